@@ -43,6 +43,8 @@ pub(crate) enum Message {
     Call(Ticket),
     /// One part of the answer, and the number of all parts. They can arrive in any order.
     Answer(Ticket, Vec<Standing>, usize),
+    /// Only small packets pass between the sender and this host. Earlier releases ignore this message.
+    Blocked(u64),
 }
 
 /// Messages with their receivers.
@@ -60,6 +62,14 @@ pub(crate) struct Checkup {
     pub(crate) cuts: CutDetector,
     pub(crate) voters: VoterKeeper,
     pub(crate) roll_calls: RollCalls,
+}
+
+/// Lets all members test their paths to both ends of a blocked one. The faulty host would otherwise stay half connected.
+pub(crate) fn announce_blocked(peer: NodeId, members: Vec<NodeId>, transport: &mut Transport) {
+    for member in members {
+        transport.test_path(member);
+        send(vec![(member, Message::Blocked(peer.get()))], transport);
+    }
 }
 
 pub(crate) fn send(messages: Outbox, transport: &mut Transport) {

@@ -57,7 +57,7 @@ pub enum OpenError {
     #[error("the state machine cannot be restored: {0}")]
     State(#[source] ReplicaError),
     /// [`HostBuilder::restore`](crate::HostBuilder::restore) needs a new directory, but this one already contains data.
-    #[error("directory {} already contains data. If the backup was restored before, call `open`. Otherwise, use a new directory", .0.display())]
+    #[error("directory {} already contains data. If the backup was restored before, start the host as usual. Otherwise, use a new directory", .0.display())]
     NotEmpty(PathBuf),
     /// The host was first started without a list of hosts, so it formed a cluster with only itself. Now its settings list other
     /// hosts. With this directory, it cannot form a cluster with them.
@@ -68,7 +68,7 @@ pub enum OpenError {
     Alone(PathBuf),
     /// The host listens on all addresses of its machine, and has neither a name nor an advertised address. So the other hosts
     /// could not identify it.
-    #[error("the host listens on all addresses of its machine. Call `name` or `advertise`")]
+    #[error("the host listens on all addresses of its machine. Set `name` or `advertise`")]
     NoName,
     /// The election timeout is out of range, or `replace_after` is shorter than the election timeout.
     #[error(
@@ -123,7 +123,7 @@ pub enum OpenError {
     /// Other machines can reach this address, but the host has no TLS settings. So these machines could connect without
     /// encryption.
     #[error(
-        "other machines can reach {0}, but connections are not encrypted. Call `tls`, use a loopback address, or call `insecure` if you trust the network"
+        "other machines can reach {0}, but connections are not encrypted. Set up TLS, use a loopback address, or set `insecure` if you trust the network"
     )]
     Insecure(SocketAddr),
     /// The operating system cannot provide the threads or the sockets that the host needs.
@@ -137,7 +137,7 @@ pub enum OpenError {
     /// [`HostBuilder::restore`](crate::HostBuilder::restore) would start a second cluster, because the listed host at this
     /// address already belongs to one.
     #[error(
-        "the host at {0} already belongs to a cluster. Restore the backup on one host only, and start the others with `open` and empty directories"
+        "the host at {0} already belongs to a cluster. Restore the backup on one host only, and start the others as usual, with empty directories"
     )]
     OtherCluster(String),
     /// The cluster has deleted the group with this id.
@@ -159,7 +159,7 @@ pub enum OpenError {
     Recovery(recovery::RecoveryError),
     /// [`HostBuilder::cluster_restore`](crate::HostBuilder::cluster_restore) has begun in this directory, but has not ended. The
     /// cluster would lack groups.
-    #[error("the restore into directory {} is incomplete. Call `cluster_restore` again with the same backup", .0.display())]
+    #[error("the restore into directory {} is incomplete. Repeat it with the same backup", .0.display())]
     IncompleteRestore(PathBuf),
     /// All addresses in [`Config::cluster`](crate::Config::cluster) are empty, perhaps because variables are not set. Each host would form
     /// a cluster of its own.

@@ -76,7 +76,11 @@ pub struct Status {
     pub max_log_bytes: u64,
     /// The [version](crate::Service::VERSION) of the group. `None` unless its state machine is a [`Service`](crate::Service).
     pub version: Option<u32>,
-    /// What an operator should know about an upgrade of the services on this host.
+    /// The version at which this host [holds](crate::HostBuilder::hold_version) all services, if it does.
+    pub held_version: Option<u32>,
+    /// The current version of each kind of placed services that this host knows, by the name of the kind.
+    pub kind_versions: BTreeMap<String, u32>,
+    /// What an operator should know about an upgrade of the services on this host, or about a recovery.
     pub notices: Vec<Notice>,
 }
 

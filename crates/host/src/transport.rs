@@ -5,6 +5,7 @@
 //!
 //! * `connections` opens links, and `names` keeps the results of DNS.
 //! * `dialing` begins handshakes, and `lane` sends frames. `admission` answers handshakes, and receives frames.
+//! * `paths` finds the peers that only small packets reach.
 //! * `sending` and `receiving` transfer snapshots.
 //! * `asking` carries the requests of a recovery, and `fencing` refuses the hosts that it has excluded. `comparing` serves the recovery
 //!   of an earlier release.
@@ -22,6 +23,7 @@ mod fencing;
 mod lane;
 mod names;
 pub(crate) mod net;
+mod paths;
 mod receiving;
 mod sending;
 mod survey;
@@ -40,6 +42,7 @@ use self::asking::Exchange;
 use self::comparing::{Compared, Comparing};
 use self::connections::{Connections, Notice};
 use self::lane::{Kind, Lane};
+use self::paths::PathTest;
 use self::receiving::{Appended, Receiving};
 use self::sending::{Offer, Piece, Sending};
 use self::wire::Purpose;
@@ -53,7 +56,7 @@ use crate::settings::Settings;
 use crate::status::SnapshotTransfer;
 use crate::status::problem::Problem;
 use crate::storage::HostDirectory;
-use crate::tuning::{PROBLEM_TIME, RELOAD_INTERVAL, TRANSFER_BACKOFF};
+use crate::tuning::{PROBLEM_TIME, RELOAD_INTERVAL, STRANGER_TIME, TRANSFER_BACKOFF};
 
 pub(crate) use self::asking::NoReply;
 pub(crate) use self::net::{ConnectionId, Link, NetEffect, NetEvent};
@@ -77,6 +80,8 @@ pub(crate) enum Report {
     Unreachable(NodeId),
     /// Entries and commands reach this replica again.
     Reachable(NodeId),
+    /// Only small packets reach this replica, so this host treats it as silent.
+    Blocked(NodeId),
     SnapshotSent(Transferred),
     /// The disk has not taken a snapshot of this group.
     SnapshotRefused(GroupId),
@@ -148,6 +153,9 @@ pub(crate) struct Transport {
     /// The addresses of the hosts that have connected to this one. `None` unless this host has to join a cluster, and its settings
     /// name no other host.
     callers: Option<BTreeSet<String>>,
+    /// The hosts of other clusters that have called this one: their addresses, their clusters and the times.
+    strangers: BTreeMap<String, (ClusterId, Duration)>,
+    path_tests: BTreeMap<NodeId, PathTest>,
     connections: Connections,
     roles: BTreeMap<Link, Role>,
     peers: BTreeMap<NodeId, Peer>,
@@ -186,6 +194,8 @@ impl Transport {
             start: directory.start,
             address: settings.address(),
             callers: takes_calls.then(BTreeSet::new),
+            strangers: BTreeMap::new(),
+            path_tests: BTreeMap::new(),
             connections: Connections::new(settings.limits),
             roles: BTreeMap::new(),
             peers: BTreeMap::new(),
@@ -259,6 +269,10 @@ impl Transport {
             return;
         }
         let kind = Kind::of(&frame);
+        self.continue_test(to);
+        if self.is_blocked(to) {
+            return self.lose(to, kind);
+        }
         let lane = &mut self.peers.entry(to).or_default().lanes[kind as usize];
         // The next link can lead to an earlier release, which would close it.
         if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !lane.has(Features::QUIET) {
@@ -304,7 +318,10 @@ impl Transport {
     }
 
     fn regain(&mut self, to: NodeId, kind: Kind) {
-        if std::mem::take(&mut self.lane(to, kind).is_lost) && kind == Kind::Data {
+        if !self.is_blocked(to)
+            && std::mem::take(&mut self.lane(to, kind).is_lost)
+            && kind == Kind::Data
+        {
             self.reports.push_back(Report::Reachable(to));
         }
     }
@@ -357,6 +374,8 @@ impl Transport {
                 lane.tick(&mut self.connections, peer.heard);
             }
         }
+        self.end_old_tests();
+        self.strangers.retain(|_, it| now - it.1 < STRANGER_TIME);
         self.written.clear();
         self.written.extend(self.peers.keys());
         let is_crowded = std::mem::take(&mut self.connections.has_refused);
@@ -446,8 +465,9 @@ impl Transport {
         match self.roles.get(&link) {
             Some(Role::Inbound(_)) => self.receive_frames(link),
             Some(&Role::Lane(peer, kind)) => {
-                connections.buffer(link).map(std::mem::take);
-                self.lane(peer, kind).confirmed();
+                if connections.buffer(link).map(std::mem::take).is_some() {
+                    self.note_confirmation(peer, kind);
+                }
             }
             Some(Role::Sending(_)) => self.sending.received(link, connections),
             Some(Role::Receiving) => self.receiving.received(link, accepts, connections),
@@ -478,6 +498,7 @@ impl Transport {
         let now = self.connections.now;
         match self.roles.remove(&link) {
             Some(Role::Lane(peer, kind)) if self.lane(peer, kind).link == Some(link) => {
+                self.note_failure(peer, kind);
                 self.lane(peer, kind).failed(now);
                 self.lose(peer, kind);
             }
@@ -519,7 +540,9 @@ impl Transport {
 
     /// Returns why connections to this address fail, although a host may run there.
     pub(crate) fn problem(&self, address: &str) -> Option<&Problem> {
-        self.connections.problem(address)
+        let is_there = |to| self.address(to).is_some_and(|it| it == address);
+        let blocked = self.blocked_paths().find(|it| is_there(it.0));
+        self.connections.problem(address).or(blocked.map(|it| it.1))
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
@@ -531,7 +554,12 @@ impl Transport {
             group_name: None,
             member: None,
         });
-        self.connections.problems().cloned().chain(transfers)
+        let blocked = self.blocked_paths().map(|it| it.1);
+        self.connections
+            .problems()
+            .chain(blocked)
+            .cloned()
+            .chain(transfers)
     }
 
     /// Asserts that each lane uses a link of its own.

@@ -125,6 +125,12 @@ pub(crate) const UNCONFIRMED_LIFETIME: Duration = Duration::from_secs(10);
 /// A lane without frames is tested after this time.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The test of a path sends this number of bytes at once, which is more than a jumbo frame carries.
+pub(crate) const PADDING_BYTES: usize = 10 << 10;
+
+/// A call from a host of another cluster counts for this time. Such a host calls its members at least once in a second.
+pub(crate) const STRANGER_TIME: Duration = Duration::from_secs(5);
+
 /// A lane without frames is closed after this time.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -188,6 +194,12 @@ pub(crate) const SETTLING_TICKS: u64 = 10;
 
 /// A standing and a clock are valid for this number of ticks.
 pub(crate) const FRESH_STANDING_TICKS: u64 = 3 * IDLE_STANDING_TICKS;
+
+/// For this number of ticks after its start, a host trusts its clock only if a majority of all members confirms it.
+pub(crate) const FIRST_CLOCKS_TICKS: u64 = 2 * ELECTION_TICKS;
+
+/// The time of a service is reported if it is ahead by this number of milliseconds more than correct clocks can explain.
+pub(crate) const AHEAD_MILLISECONDS: u64 = 5000;
 
 /// The limits of the items that wait for their comparison: bytes and ticks.
 pub(crate) const RESULT_LIMITS: (usize, u64) = (32 << 20, 30 * ELECTION_TICKS);
@@ -356,6 +368,9 @@ pub(crate) const MAX_PATIENCE: u64 = 50 << 6;
 
 /// An address counts as unreachable if its last greeting is older than this number of ticks.
 pub(crate) const GREETING_TICKS: u64 = 100;
+
+/// A host reports a problem if it is not a member of a cluster after this number of ticks.
+pub(crate) const JOINING_TICKS: u64 = 5 * ELECTION_TICKS;
 
 /// While a host belongs to no cluster, or one of its groups has no leader, it greets the other hosts after this number of ticks.
 pub(crate) const GREET_TICKS: u64 = 4;

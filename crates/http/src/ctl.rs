@@ -211,7 +211,9 @@ async fn recover(
     );
     if let Some(name) = group {
         session.confirm(&format!(
-            "The group {name:?} continues with its best remaining copy. {warning}"
+            "The group {name:?} continues with its best remaining copy. {warning}\n\
+             Lost hosts that still run or come back can acknowledge further writes until they learn of the recovery. The group will lack \
+             these too: the hosts only set them aside in a file. Keep clients away from these hosts until they are ready again."
         ))?;
         return session
             .on_any(&post(&format!("groups/{}/recover", escape(&name)), lost))

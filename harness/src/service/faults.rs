@@ -52,6 +52,8 @@ pub(crate) enum Fault {
     LostCluster,
     Divergence,
     StuckTimer,
+    /// The connections of a machine pass only small frames.
+    WrongMtu,
 }
 
 /// The faults that a storm draws, with their weights. Those of the user's code follow in [`Fault::passing`].
@@ -113,6 +115,7 @@ impl Fault {
         PASSING.into_iter().chain(code)
     }
 
+    /// Returns the faults that a plan draws together. [`Self::WrongMtu`] has a stage of its own.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::passing().map(|it| it.0).chain(OTHERS)
     }
@@ -341,7 +344,7 @@ impl Faults {
         self.inflict(cluster, hit, FOREVER);
     }
 
-    fn inflict(&mut self, cluster: &mut Cluster<'_>, hit: Hit, until: Time) {
+    pub(crate) fn inflict(&mut self, cluster: &mut Cluster<'_>, hit: Hit, until: Time) {
         let Hit {
             fault,
             at,
@@ -486,6 +489,11 @@ impl Faults {
                 network.slow_until[at] = (8 << 10 << self.dice.below(4), until);
                 totals.slow_links += 1;
             }
+            Fault::WrongMtu => {
+                network.narrow_until[at] =
+                    [[until; 2], [until, 0], [0, until]][self.dice.position(3)];
+                totals.wrong_mtus += 1;
+            }
             Fault::Dns => {
                 cluster.dns_fault = (until, is_both);
                 totals.dns_faults += u64::from(cluster.climate.has_names);
@@ -616,6 +624,7 @@ impl Faults {
             .iter_mut()
             .for_each(|it| it.end_faults(now, limit));
         let cuts = cluster.network.cut_until.iter_mut().flatten();
+        let cuts = cuts.chain(cluster.network.narrow_until.iter_mut().flatten());
         cuts.filter(|it| **it <= limit).for_each(|it| *it = 0);
         cluster.network.end_slowness(now);
         cluster.dns_fault.0 = 0;

@@ -405,6 +405,12 @@ impl Order {
         Some(self.steps_of(number).next_back()?.after)
     }
 
+    /// Returns whether a state contains a command.
+    pub(crate) fn contains(&self, state: Point, number: u64) -> bool {
+        self.steps_of(number)
+            .any(|it| self.follows(state, it.after))
+    }
+
     /// Records that a replica has loaded a state. The first one is the copy.
     pub(crate) fn loaded(&mut self, point: Point) {
         if self.is_copy && self.inherited.is_none() {

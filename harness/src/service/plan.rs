@@ -106,6 +106,9 @@ pub(crate) struct Plan {
     pub(crate) has_recovery: bool,
     /// Whether the run has to have its permanent faults, and ends afterwards.
     pub(crate) ends_with_permanent: bool,
+    /// Whether a run without a disaster ends with a wrong MTU, and with hosts that return after the recovery of their groups.
+    pub(crate) has_wrong_mtu: bool,
+    pub(crate) has_returning_hosts: bool,
 }
 
 impl Plan {
@@ -124,6 +127,8 @@ impl Plan {
             has_time_limits: false,
             has_recovery: false,
             ends_with_permanent: false,
+            has_wrong_mtu: false,
+            has_returning_hosts: false,
         }
     }
 
@@ -280,6 +285,9 @@ impl Plan {
             self.permanent = (0..count).map(|_| self.any_lasting(dice)).collect();
         }
         self.climate.has_residents = dice.chance(300) && !self.climate.lacks_features();
+        // The first release confirms no bytes, so it cannot notice this fault.
+        self.has_wrong_mtu = dice.chance(300) && !self.climate.has_old_release;
+        self.has_returning_hosts = dice.chance(700);
     }
 
     fn any_lasting(&self, dice: &mut Dice) -> Fault {

@@ -77,6 +77,8 @@ totals! {
     groups_deleted: "groups deleted",
     /// The number of times that the bandwidth of a host was limited.
     slow_links: "slow links",
+    /// How often the connections of a machine have passed only small frames.
+    wrong_mtus: "wrong MTUs",
     /// The number of connections that delivered nothing for a while.
     stalls: "stalled connections",
     /// The number of connections that were reset.
@@ -175,6 +177,8 @@ totals! {
     groups_restored: "groups restored",
     /// The number of placed groups that were recovered after the loss of their majority.
     groups_recovered: "groups recovered",
+    /// The acknowledged writes that the recovery of a group has dropped, and that were found in a file.
+    writes_set_aside: "writes set aside",
     /// The number of times that a disk became nearly full.
     nearly_full: "nearly full disks",
 }

@@ -1,10 +1,12 @@
 //! The world holds the parts of a run together, and lets the time pass.
 //!
 //! One step lets one thing happen in the cluster. The world then passes the [`Signal`]s of the cluster on: observations go to the
-//! checks, and results of calls to the operator. `random`, `endurance`, `disasters` and `collisions` decide when clients call, faults begin
-//! and the operator gets tasks. `overlaps` counts which of them meet. `errands` runs the programs that prepare a directory.
+//! checks, and results of calls to the operator. `random`, `endurance`, `disasters`, `deceptions` and `collisions` decide when clients
+//! call, faults begin and the operator gets tasks. `overlaps` counts which of them meet.
+//! `errands` runs the programs that prepare a directory.
 
 mod collisions;
+mod deceptions;
 mod disasters;
 mod endurance;
 mod errands;
@@ -14,6 +16,7 @@ mod random;
 use almadia_host::Verification;
 
 pub(crate) use self::collisions::collide;
+pub(crate) use self::deceptions::{check_set_aside, cut_off};
 pub(crate) use self::disasters::stick_timers;
 pub(crate) use self::errands::{Tool, recover, restore};
 pub(crate) use self::random::run;

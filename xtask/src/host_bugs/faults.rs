@@ -75,6 +75,10 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("held-campaigns", "a replica that waits for a recovery elects a leader", Scenario("a_held_replica_waits_for_its_recovery")),
     ("old-era", "a recovered replica accepts messages from before the recovery", Scenario("a_held_replica_waits_for_its_recovery")),
     ("unfenced", "a host that a recovery has excluded is admitted", Test("a_host_that_a_recovery_has_excluded_is_refused_and_learns_it")),
+    ("replaced-destroyed", "a replica with writes that a recovery has dropped is destroyed", Scenario("a_replaced_majority_sets_its_writes_aside")),
+    ("path-untested", "a host that loses large packets counts as working", Scenario("a_host_that_loses_large_packets_is_replaced")),
+    ("strangers-ignored", "empty hosts form a cluster beside the survivors of theirs", Scenario("empty_founders_notice_the_survivors")),
+    ("service-group-clocks", "a minority of the clocks moves the time of a group", Scenario("a_minority_of_the_clocks_moves_no_time")),
     ("copies-dropped", "a recovery drops the other copies of a group at once", Scenario("a_recovery_keeps_the_other_copies")),
     // A backup shows one moment.
     ("cut-unpaused", "writes continue while a backup chooses its moment", Scenario("a_backup_with_a_late_host_shows_one_moment")),

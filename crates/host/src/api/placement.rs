@@ -435,11 +435,14 @@ impl Placement {
     }
 
     /// Lets one group continue that has lost the majority of its replicas. `lost` names the members whose replicas are gone. Their hosts
-    /// may come back. The catalog must work. For many groups, or without the catalog, use [`Replicated::plan_recovery`].
+    /// stay members. The catalog must work. For many groups, or without the catalog, use [`Replicated::plan_recovery`].
     ///
     /// The group continues with the latest log that a remaining replica has, even if that replica is closed or has failed. The planner
     /// then adds new replicas. **Writes that only the lost hosts have stored are missing.** The handles stay valid. The call can be repeated.
     /// Until the group is complete again, a host that comes back keeps its old replica for a further recovery, unless it gets a new one.
+    ///
+    /// **Lost hosts that reach each other can acknowledge writes until they learn of the recovery.** The group lacks these writes too.
+    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside).
     ///
     /// # Errors
     ///

@@ -138,6 +138,7 @@ mod tests {
                     Message::Cuts(it) => detector.note_announcement(id(from), it, now),
                     Message::Zone(_)
                     | Message::Vacancies(..)
+                    | Message::Blocked(_)
                     | Message::Call(_)
                     | Message::Answer(..) => unreachable!(),
                 }

@@ -33,11 +33,11 @@ pub(crate) fn advice(
 /// Returns what the status of the new host `name` says about these silent members.
 pub(crate) fn explain(name: &str, silent: &[String]) -> String {
     let old = match silent {
-        [only] => format!("{only:?}"),
-        _ => "old".to_owned(),
+        [only] => only,
+        _ => "OLD",
     };
     format!(
-        "No member is named {name:?}, and the members {silent:?} do not answer. If this host takes the place of one, call \
-         `replace_member({old}, {name:?})` on a member. Otherwise call `add_member`"
+        "No member is named {name:?}, and the members {silent:?} do not answer. If this host takes the place of one, replace that \
+         member (`almadiactl member replace {old} {name}`). Otherwise add this host (`almadiactl member add {name}`)"
     )
 }

@@ -52,8 +52,19 @@ impl Bootstrap {
         storage: &mut Storage,
         transport: &Transport,
     ) -> Result<bool, String> {
+        let callers = Vec::from_iter(transport.strangers().map(|it| it.0.as_str()));
+        self.agreement.is_expected = !callers.is_empty();
         match (!self.is_storing).then(|| self.agreement.decide()) {
             Some(Next::Start) => return Ok(true),
+            Some(Next::Wait(Waiting::ForCluster))
+                if !callers.is_empty() && transport.problems().next().is_none() =>
+            {
+                return Err(format!(
+                    "the hosts at {} belong to an existing cluster, and call this one. Add one of them to the list of the cluster, and \
+                     recover it if it has lost its majority. To form a new cluster, stop them",
+                    callers.join(", ")
+                ));
+            }
             Some(Next::Wait(waiting)) => {
                 return Err(explain(&waiting, transport.problems().next()));
             }

@@ -195,8 +195,14 @@ impl Neighbors {
         groups: &Groups,
         transport: &Transport,
     ) -> impl Iterator<Item = Problem> {
-        let other = |(address, (cluster, _))| Problem::OtherCluster { address, cluster };
-        let strangers = self.strangers.clone().into_iter().map(other);
+        let listed = self.strangers.iter().map(|(at, it)| (at.clone(), it.0));
+        let callers = transport
+            .strangers()
+            .filter(|_| transport.cluster.is_some());
+        let strangers =
+            BTreeMap::from_iter(listed.chain(callers.map(|(at, it)| (at.clone(), it.0))));
+        let other = |(address, cluster)| Problem::OtherCluster { address, cluster };
+        let strangers = strangers.into_iter().map(other);
         let first = groups
             .first()
             .filter(|it| it.is_member() && it.now() >= REACHABLE_TICKS);

@@ -12,6 +12,7 @@ use crate::status::problem::Problem;
 use crate::status::published::{HostStatus, Published};
 use crate::storage::Storage;
 use crate::transport::Transport;
+use crate::tuning::JOINING_TICKS;
 
 pub(crate) struct Reporter {
     pub(crate) published: Arc<Published>,
@@ -42,6 +43,26 @@ impl Reporter {
             tracing::info!(%state, "this host is waiting for its cluster");
             status.state = state;
         }
+    }
+
+    /// Returns the problem of a host whose cluster does not form, or does not add it.
+    pub(crate) fn joining_problem(
+        &self,
+        groups: &Groups,
+        transport: &Transport,
+    ) -> Option<Problem> {
+        let first = groups.first();
+        if groups.now() < JOINING_TICKS || first.is_some_and(|it| it.was_member()) {
+            return None;
+        }
+        let State::Waiting(mut reason) = self.published.first.lock().state.clone() else {
+            return None;
+        };
+        if first.is_some_and(|it| transport.address(it.node().id()).is_none()) {
+            "it does not know the address at which the members can reach it. Set `advertise`, or add this address to its list of the cluster"
+                .clone_into(&mut reason);
+        }
+        Some(Problem::NotJoined { reason })
     }
 
     pub(crate) fn publish_hosts(

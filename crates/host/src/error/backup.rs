@@ -34,9 +34,7 @@ pub enum BackupError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The new cluster cannot get a member or a group, for this reason.
-    #[error(
-        "the restore has failed: {0}. Remove the cause, and call it again with the same directory"
-    )]
+    #[error("the restore has failed: {0}. Remove the cause, and repeat it with the same directory")]
     Restore(String),
     /// This host has stopped, or belongs to no cluster yet.
     #[error("this host has stopped, or is not a member of a cluster. Use another host")]

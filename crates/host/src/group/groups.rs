@@ -41,6 +41,7 @@ use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, Features, ReplicaKey, 
 use crate::service::{CheckResult, Clocks};
 use crate::settings::Settings;
 use crate::small::IdMap;
+use crate::status::problem::Problem;
 use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
 use crate::transport::Transport;
 use crate::tuning::MOMENT;
@@ -74,6 +75,9 @@ pub(crate) struct Groups {
     pub(crate) clocks: Clocks,
     /// Whether this host has opened a service, and so needs a correct clock.
     has_services: bool,
+    /// No service has a later time than this. While it is ahead of the clocks, `ahead` has the problems of such services.
+    latest_time: u64,
+    ahead: Vec<Problem>,
     /// The version above which this host lets no service rise.
     pub(crate) held_version: u32,
     /// The last group that has had requests or entries, and the tick from which it counts as the only such group.
@@ -110,6 +114,8 @@ impl Groups {
             held_version: held_version(&settings, storage),
             clocks: Clocks::new(settings.max_clock_offset),
             has_services: false,
+            latest_time: 0,
+            ahead: Vec::new(),
             busy: (FIRST_GROUP, 0),
             settings,
             now: 0,
@@ -248,6 +254,12 @@ impl Groups {
         group.begin_at(self.now);
         self.timetable.opened += 1;
         self.has_services |= group.is_service;
+        if self.now == 0 {
+            // The group can stamp a command before the first tick.
+            let first = self.running.get(&FIRST_GROUP).unwrap_or(&group).raft.node();
+            self.clocks
+                .set_members(Some((first.membership(), first.id())));
+        }
         group
             .checks
             .iter_mut()

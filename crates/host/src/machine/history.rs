@@ -39,6 +39,52 @@ pub(crate) struct History {
     pub(super) program: u64,
 }
 
+/// Returns the snapshot with this id and the entries up to `last`, as the backup of one group.
+pub(super) fn backup_of(
+    log: &GroupLog<AnyFiles>,
+    snapshots: &Snapshots<AnyFiles>,
+    id: Option<LogId>,
+    last: LogIndex,
+) -> io::Result<impl Read + Send + use<>> {
+    let (size, state): (_, Box<dyn Read + Send>) = match id {
+        Some(id) => (
+            snapshots.open_file(log.id(), id)?.0,
+            Box::new(snapshots.read(log.id(), id)?),
+        ),
+        None => (0, Box::new(io::empty())),
+    };
+    Ok(Cursor::new(ReplicaBackup::header(size))
+        .chain(state)
+        .chain(entries_of(log, id.unwrap_or(LogId::ZERO), last)))
+}
+
+/// Returns the part of a backup that contains the entries after `prev_log`.
+pub(super) fn entries_of(
+    log: &GroupLog<AnyFiles>,
+    mut prev_log: LogId,
+    last: LogIndex,
+) -> impl Read + Send + use<> {
+    let log = log.clone();
+    let entries = std::iter::from_fn(move || {
+        let request =
+            EntriesRequest::new(prev_log.index.next(), last, ENTRIES_BYTES, Purpose::Scan);
+        let entries = (prev_log.index < last).then(|| log.entries(&request))?;
+        Some(entries.map_err(io::Error::other).and_then(|entries| {
+            let end = entries.last_id().ok_or(io::ErrorKind::UnexpectedEof)?;
+            let prev_log = std::mem::replace(&mut prev_log, end);
+            let message = AppendEntries {
+                prev_log,
+                leader_commit: last,
+                entries,
+            };
+            Ok(ReplicaBackup::entries(&ReplicaBackup::encode_entries(
+                message,
+            )))
+        }))
+    });
+    Joined::new(entries)
+}
+
 impl History {
     fn snapshot_id(&self) -> io::Result<Option<LogId>> {
         let storage = GroupStorage::new(self.log.clone(), almadia::ConfState::default());
@@ -48,40 +94,7 @@ impl History {
 
     /// Returns the snapshot and the entries up to the applied entry `last`, as the backup of one group.
     pub(super) fn backup(&self, last: LogIndex) -> io::Result<impl Read + Send + use<>> {
-        let (log, id) = (&self.log, self.snapshot_id()?);
-        let (size, state): (_, Box<dyn Read + Send>) = match id {
-            Some(id) => (
-                self.snapshots.open_file(log.id(), id)?.0,
-                Box::new(self.snapshots.read(log.id(), id)?),
-            ),
-            None => (0, Box::new(io::empty())),
-        };
-        Ok(Cursor::new(ReplicaBackup::header(size))
-            .chain(state)
-            .chain(self.entries(id.unwrap_or(LogId::ZERO), last)))
-    }
-
-    /// Returns the part of a backup that contains the entries after `prev_log`.
-    fn entries(&self, mut prev_log: LogId, last: LogIndex) -> impl Read + Send + use<> {
-        let log = self.log.clone();
-        let entries = std::iter::from_fn(move || {
-            let request =
-                EntriesRequest::new(prev_log.index.next(), last, ENTRIES_BYTES, Purpose::Scan);
-            let entries = (prev_log.index < last).then(|| log.entries(&request))?;
-            Some(entries.map_err(io::Error::other).and_then(|entries| {
-                let end = entries.last_id().ok_or(io::ErrorKind::UnexpectedEof)?;
-                let prev_log = std::mem::replace(&mut prev_log, end);
-                let message = AppendEntries {
-                    prev_log,
-                    leader_commit: last,
-                    entries,
-                };
-                Ok(ReplicaBackup::entries(&ReplicaBackup::encode_entries(
-                    message,
-                )))
-            }))
-        });
-        Joined::new(entries)
+        backup_of(&self.log, &self.snapshots, self.snapshot_id()?, last)
     }
 
     /// Writes the [backup](Self::backup) into a file that only the operator deletes. Its name begins with `label`.
@@ -124,7 +137,7 @@ impl History {
         let file = format!("damaged-{name}.snapshot");
         snapshots.copy_aside((self.log.id(), id), &file, &on_piece)?;
         let file = format!("damaged-{name}.entries");
-        snapshots.write_state_aside(&file, &mut self.entries(id, last), &on_piece)
+        snapshots.write_state_aside(&file, &mut entries_of(&self.log, id, last), &on_piece)
     }
 
     /// Returns the id in the name of a provisional snapshot. No entry has such a term, so the file never replaces another snapshot.

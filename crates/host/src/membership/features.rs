@@ -33,8 +33,10 @@ impl Features {
     pub(crate) const QUIET: Self = Self(1024);
     /// The questions that a leader holds, and the survey of one placed group.
     pub(crate) const WATCHES: Self = Self(2048);
+    /// The last entry that the recovery of one group has kept, in the catalog.
+    pub(crate) const KEPT_ENTRY: Self = Self(8192);
     /// All features of this release.
-    pub const ALL: Self = Self(4095);
+    pub const ALL: Self = Self(4095 | 8192);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8 and 9f77f3f. Commit 39292e2f has the bits 4095, so add it

@@ -55,6 +55,10 @@ impl Engine {
         match decode(content) {
             Some(Message::Probe(it)) => outbox.extend(part.cuts.probed((from, it), me, hosts, now)),
             Some(Message::Cuts(others)) => part.cuts.note_announcement(from, others, now),
+            Some(Message::Blocked(other)) => {
+                let ends = NodeId::new(other).into_iter().chain([from]);
+                ends.for_each(|it| self.transport.test_path(it));
+            }
             Some(Message::Zone(zone)) => part.voters.note_zone(from, zone),
             Some(Message::Call(ticket)) => {
                 let is_fit = groups.is_host_fit(&self.storage);

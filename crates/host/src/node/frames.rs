@@ -3,6 +3,7 @@
 use almadia::NodeId;
 
 use super::Engine;
+use crate::checkup::announce_blocked;
 use crate::cluster::admission;
 use crate::status::State;
 use crate::storage::{Written, write_fence, write_outdated};
@@ -50,6 +51,7 @@ impl Engine {
                     self.placement.router.doubt(host);
                     groups.reachable(host);
                 }
+                Report::Blocked(host) => announce_blocked(host, groups.member_ids(), transport),
                 Report::SnapshotSent(outcome) => groups.snapshot_sent(outcome),
                 Report::SnapshotRefused(id) => groups.snapshot_refused(id),
                 Report::Fenced => write_fence(storage.report(Written::Nothing), transport.fence()),

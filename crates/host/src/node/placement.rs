@@ -12,8 +12,9 @@ use crate::log::GroupId;
 use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
 use crate::placement::{
-    Announcer, CatalogCopy, Coordinator, Kinds, Local, Outbox, PlacedReplica, PlacementError,
-    PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas, surveys,
+    Announcer, CatalogCopy, Coordinator, Kinds, Local, Order, Outbox, PlacedReplica,
+    PlacementError, PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas,
+    surveys,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
@@ -100,6 +101,12 @@ impl Engine {
                 }
             }
             PlacementRequest::Watch(watcher) => catalog.watch(watcher, now, groups),
+            PlacementRequest::Order(Order::Amend(mut amendment), caller)
+                if !groups.all_members_have(Features::KEPT_ENTRY, &self.transport) =>
+            {
+                amendment.groups.iter_mut().for_each(|it| it.kept = None);
+                catalog.order(Order::Amend(amendment), caller);
+            }
             PlacementRequest::Order(order, caller) => catalog.order(order, caller),
             PlacementRequest::Restore(order, backup, restorer, caller) => {
                 let ticket = self.random.id();

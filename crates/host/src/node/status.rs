@@ -36,7 +36,8 @@ impl Engine {
         let mut all: Vec<Problem> = (self.storage.problems())
             .chain(self.scrubber.problems(now, &self.storage))
             .chain(self.compaction.problems(now))
-            .chain(self.groups.clock_problem())
+            .chain(self.reporter.joining_problem(&self.groups, &self.transport))
+            .chain(self.groups.clock_problems())
             .chain(of_groups.take(MAX_GROUP_PROBLEMS))
             .chain(self.transport.problems())
             .chain(self.neighbors.problems(&self.groups, &self.transport))
@@ -74,6 +75,7 @@ impl Engine {
                 .reconciler
                 .notices(catalog)
                 .chain(self.compaction.notices())
+                .chain(self.placement.reconciler.set_aside.iter().cloned())
                 .map(|it| it.named(|id| self.group_name(id)))
                 .collect(),
             wanted_members: wanted.staying().cloned().collect(),
@@ -82,6 +84,8 @@ impl Engine {
                 .members
                 .pending(groups, life_cycle, storage, neighbors, catalog),
             transfers,
+            held_version: Some(groups.held_version).filter(|&it| it != u32::MAX),
+            kind_versions: catalog.versions.clone(),
             log_bytes: storage.size_bytes(),
             max_log_bytes: storage.max_bytes(),
         };

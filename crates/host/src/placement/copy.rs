@@ -50,7 +50,7 @@ struct Proposal {
 pub(crate) struct CatalogCopy {
     pub(super) view: ClusterView,
     /// The version of each kind of services. Until all members report their programs, this is the highest one of a replica on this host.
-    pub(super) versions: BTreeMap<String, u32>,
+    pub(crate) versions: BTreeMap<String, u32>,
     published: Arc<Published>,
     /// Whether the replica of the catalog runs, and whether it has stopped for good.
     is_running: bool,

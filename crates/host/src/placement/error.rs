@@ -29,7 +29,9 @@ pub enum PlacementError {
     )]
     IdsInUse,
     /// This host has no kind with this name.
-    #[error("this host does not know the kind {0:?}. Register it with `HostBuilder::kind`")]
+    #[error(
+        "this host does not know the kind {0:?}. Correct the name, or install a program that registers this kind"
+    )]
     UnknownKind(String),
     /// The kind with this name has another type than the handle.
     #[error("the kind {0:?} has state machines of the type {1}. Use this type for the handle")]
@@ -55,7 +57,7 @@ pub enum PlacementError {
         usable: usize,
     },
     /// No host is in the zone that the policy names.
-    #[error("no host is in the zone {0:?}. Correct the policy, or set `HostBuilder::zone`")]
+    #[error("no host is in the zone {0:?}. Correct the policy, or set `zone` on a host")]
     UnknownZone(String),
     /// The member with this name cannot take part in the call, for this reason.
     #[error("the member {0:?} {1}. `Placement::report` shows the hosts and their replicas")]

@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{fmt, io};
 
+use almadia::LogId;
 use bytes::Bytes;
 
 use super::{GroupInfo, Placeable, PlacementError, Remove};
 use crate::error::MAX_WRITE_BYTES;
-use crate::machine::{AnyReplica, Create, Machine, SharedReplica, guarded};
+use crate::machine::{AnyReplica, Create, Machine, Replaced, SharedReplica, guarded};
 use crate::service::{format, reading};
 
 /// A replica without a state machine, and the work that opens one for it.
 type Instance = (Arc<dyn AnyReplica>, Create);
+
+/// Provides the snapshot of a closed replica.
+type Salvage = dyn Fn(&GroupInfo, &Replaced) -> io::Result<Option<LogId>> + Send + Sync;
 
 #[derive(Clone)]
 pub(crate) struct Kind {
@@ -22,6 +26,7 @@ pub(crate) struct Kind {
     of: (TypeId, &'static str),
     pub(super) instance: Arc<dyn Fn(GroupInfo) -> Instance + Send + Sync>,
     pub(crate) remove: Arc<Remove>,
+    pub(super) salvage: Arc<Salvage>,
     answer: fn(&dyn Any, &[u8]) -> Result<Bytes, String>,
     size_bytes: fn(&dyn Any) -> Option<u64>,
     key_span: fn(&dyn Any, (u64, u64)) -> Option<u64>,
@@ -97,6 +102,12 @@ impl Kinds {
         remove: Arc<Remove>,
     ) {
         let open = Arc::new(open);
+        let reopen = Arc::clone(&open);
+        let salvage = move |group: &GroupInfo, replica: &Replaced| match M::HAS_DISK {
+            // A state machine that fails to open can still have its data, so the error must not look like damage.
+            true => guarded(|| replica.write_snapshot(reopen(group).map_err(io::Error::other)?)),
+            false => replica.stored_snapshot(),
+        };
         let instance = move |group: GroupInfo| -> Instance {
             let (replica, open) = (Arc::new(SharedReplica::<M>::empty()), Arc::clone(&open));
             let empty = Arc::clone(&replica);
@@ -107,6 +118,7 @@ impl Kinds {
             of: (TypeId::of::<M>(), type_name::<M>()),
             version: M::SERVICE_VERSION,
             instance: Arc::new(instance),
+            salvage: Arc::new(salvage),
             remove: Arc::new(move |group| guarded(|| remove(group))),
             answer: |machine, question| {
                 answer_of::<M>(

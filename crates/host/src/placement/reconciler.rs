@@ -9,10 +9,11 @@
 //!
 //! The life cycle of groups does the opening, the closing and the clearing. `seeds` prepares the first states. `duties` completes
 //! the moves of running replicas, and `splits` their splits. `children` keeps both halves of a split on this host.
-//! `versions` connects the replicas of services with the versions of their kinds.
+//! `versions` connects the replicas of services with the versions of their kinds. `replaced` keeps the writes that a recovery has dropped.
 
 mod children;
 mod duties;
+mod replaced;
 mod seeds;
 mod splits;
 #[cfg(test)]
@@ -20,7 +21,7 @@ mod tests;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::{io, mem};
 
 use metrics::gauge;
@@ -42,6 +43,7 @@ use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED};
 use crate::small::IdMap;
+use crate::status::notice::Notice;
 use crate::status::problem::Problem;
 use crate::storage::{PLACED, Storage, Written, read_on_disk, write_to_recover};
 use crate::tuning::{ELECTION_TICKS, MAX_REOPEN_TICKS};
@@ -95,6 +97,8 @@ enum Stage {
     Closing,
     Condemning,
     Condemned,
+    /// The job stores the name of its file here.
+    SettingAside(Arc<OnceLock<String>>),
     Clearing,
     Forgetting,
 }
@@ -106,6 +110,8 @@ struct Incarnation {
     has_leftovers: bool,
     /// Whether the last opening has needed a damaged snapshot.
     lacks_state: bool,
+    /// Whether the writes that a recovery has dropped are safe.
+    is_set_aside: bool,
     /// The tick from which the time limit of a split counts.
     frozen_since: Option<u64>,
     refusals: Option<Refusals>,
@@ -139,6 +145,8 @@ pub(crate) struct Reconciler {
     parents: BTreeMap<GroupId, Option<u64>>,
     /// The backups from which groups will begin, by their tickets.
     backups: BTreeMap<u64, (Backup, Sender<String>)>,
+    /// The notices about the last replicas that were set aside.
+    pub(crate) set_aside: Vec<Notice>,
     /// The commands for the first group.
     pub(crate) requests: Vec<ClusterChange>,
 }
@@ -161,6 +169,7 @@ impl Reconciler {
             stage,
             has_leftovers: false,
             lacks_state: false,
+            is_set_aside: false,
             frozen_since: None,
             refusals: None,
             parent: None,
@@ -180,7 +189,13 @@ impl Reconciler {
         let stage = self.incarnations.get(&id).map(|it| &it.stage);
         matches!(
             stage,
-            Some(Stage::Condemning | Stage::Condemned | Stage::Clearing | Stage::Forgetting)
+            Some(
+                Stage::Condemning
+                    | Stage::Condemned
+                    | Stage::SettingAside(_)
+                    | Stage::Clearing
+                    | Stage::Forgetting
+            )
         )
     }
 
@@ -351,13 +366,16 @@ impl Reconciler {
                 }
             },
             (Stage::Condemned, _) if self.may_retry(id, now) => self.clear(id, local),
-            (Stage::Condemned, _) => {}
+            (Stage::Condemned | Stage::SettingAside(_), _) => {}
         }
         true
     }
 
     /// Begins to remove the data of a replica. Only its kind knows the data of a state machine with its own disk, so the mark waits for it.
     fn clear(&mut self, id: GroupId, local: &mut Local<'_>) {
+        if self.begin_setting_aside(id, local).is_some() {
+            return;
+        }
         let mark = &self.incarnations[&id].mark;
         let keeps_data = local.storage.hold(id).is_some_and(|it| it.keeps_data);
         let has_data = read_on_disk(&local.storage.log(id)).is_some();
@@ -437,6 +455,9 @@ impl Reconciler {
         now: u64,
         storage: &mut Storage,
     ) {
+        if self.end_setting_aside(id, &result, now).is_some() {
+            return;
+        }
         if let Err(error) = result {
             self.fail(
                 id,

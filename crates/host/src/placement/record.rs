@@ -1,11 +1,12 @@
 //! What the catalog stores about one group.
 
+use almadia::LogId;
 use bytes::Bytes;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use super::{MoveReason, Policy};
-use crate::membership::{ROUTE, Target, host_of, incarnation_of, replica_id};
+use crate::membership::{ROUTE, Target, era_of, host_of, incarnation_of, next_era, replica_id};
 use crate::storage::Hold;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,6 +50,9 @@ struct Recovered {
     term: u64,
     /// Whether the group has lacked voters ever since. It then keeps the replicas that leave it, as spare copies.
     is_short: bool,
+    /// See [`Continuation::kept`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kept: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -243,14 +247,42 @@ impl Record {
     }
 
     pub(super) fn note_recovery(&mut self, term: u64) -> Option<()> {
-        let is_short = false;
-        (term > self.recovery_term()).then(|| self.recovery = Some(Recovered { term, is_short }))
+        let (is_short, kept) = (false, None);
+        (term > self.recovery_term()).then(|| {
+            self.recovery = Some(Recovered {
+                term,
+                is_short,
+                kept,
+            })
+        })
     }
 
     /// Returns whether the recovery with this hold has not reached the catalog yet. `last_term` is that of the replica's last entry: the
     /// catalog learns only later of a recovery from before an adoption.
     pub(super) fn awaits(&self, hold: Option<Hold>, last_term: u64) -> bool {
         !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term().max(last_term))
+    }
+
+    /// Returns the entry after which a log that ends with `last` may have writes that a recovery has dropped. `None` if it has none.
+    pub(super) fn dropped_after(&self, last: LogId, hold: Option<Hold>) -> Option<LogId> {
+        let has_missed = |it: &Recovered| last.index.0 > 0 && last.term.0 < it.term;
+        let recovery = self
+            .recovery
+            .filter(has_missed)
+            .filter(|_| !self.is_deleted())?;
+        match recovery.kept {
+            // Raft 5.4.1: a log that is at least as up to date has all entries that the other one has committed.
+            Some((term, index)) if era_of(term) == era_of(last.term.0) => {
+                Some(LogId::new(term, index)).filter(|&it| it < last)
+            }
+            // The recovery has compared this log with the one that it has chosen.
+            None if next_era(last.term.0) == recovery.term
+                && hold.is_some_and(|it| it.term == recovery.term) =>
+            {
+                None
+            }
+            Some(_) | None => Some(LogId::ZERO),
+        }
     }
 
     /// Returns whether a replica has left the group, so that its host may have begun to destroy it.
@@ -271,6 +303,7 @@ impl Record {
             target,
             unreadable,
             barred,
+            kept,
             ..
         } = group;
         let survivor = *target.first()?;
@@ -291,6 +324,7 @@ impl Record {
         self.recovery = Some(Recovered {
             term,
             is_short: true,
+            kept,
         });
         self.moving = Some(Box::new(Move {
             target: Target {
@@ -320,4 +354,7 @@ pub(crate) struct Continuation {
     pub(crate) barred: Vec<u64>,
     /// Whether the group is being split off from one that has no copy.
     pub(crate) has_lost_parent: bool,
+    /// The term and the index of the last entry that the recovery of one group has kept. `None` beside members of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kept: Option<(u64, u64)>,
 }

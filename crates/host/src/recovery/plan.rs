@@ -9,7 +9,7 @@ use super::decision::{Case, Fate};
 use super::protocol::Hosts;
 use super::survey::Survey;
 use crate::error::recovery::RecoveryError;
-use crate::membership::{CATALOG, FIRST_GROUP};
+use crate::status::problem::Label;
 
 /// What a recovery does with each group. [`Replicated::plan_recovery`](crate::Replicated::plan_recovery) returns it.
 ///
@@ -19,7 +19,8 @@ use crate::membership::{CATALOG, FIRST_GROUP};
 pub struct RecoveryPlan {
     /// The names of the hosts that take part.
     pub remaining: Vec<String>,
-    /// The names of the hosts that can never run again with their directories, once the plan is applied.
+    /// The names of the hosts that can never run again with their directories, once the plan is applied. A host that has come
+    /// back with an empty directory is in both lists.
     pub lost: Vec<String>,
     /// All groups, by their ids.
     pub groups: Vec<GroupRecovery>,
@@ -66,13 +67,8 @@ pub enum RecoveryOutcome {
 }
 
 impl GroupRecovery {
-    fn title(&self) -> String {
-        match &self.name {
-            Some(name) => format!("group {name:?}"),
-            None if self.id == FIRST_GROUP.0 => "the first group".to_owned(),
-            None if self.id == CATALOG.0 => "the catalog".to_owned(),
-            None => format!("group {}", self.id),
-        }
+    const fn title(&self) -> Label<'_> {
+        Label(self.id, &self.name)
     }
 
     /// Returns a value that rises with the data that the group keeps.
@@ -125,8 +121,11 @@ impl RecoveryPlan {
             }
         };
         let remaining = names(&mut survey.inventories.keys().copied());
-        let mut lost = names(&mut survey.listed.iter().copied());
-        lost.retain(|it| !remaining.contains(it));
+        let gone = survey
+            .listed
+            .iter()
+            .filter(|&&it| !remaining.contains(&survey.name(it)));
+        let lost = names(&mut gone.chain(&survey.emptied).copied());
         Self {
             remaining,
             lost,
@@ -202,11 +201,15 @@ impl fmt::Display for RecoveryPlan {
                 names.join(", ")
             }
         };
+        let describe = |name: &String| match self.lost.contains(name) {
+            true => format!("{name} (with an empty directory)"),
+            false => name.clone(),
+        };
         writeln!(
             f,
             "lost hosts: {}\nremaining hosts: {}",
             list(&self.lost),
-            list(&self.remaining)
+            list(&Vec::from_iter(self.remaining.iter().map(describe)))
         )?;
         let mut groups = Vec::from_iter(&self.groups);
         // The worst news comes last, where it stays on the screen.

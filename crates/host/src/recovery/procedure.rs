@@ -430,9 +430,10 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     pub(super) fn amendments(&self) -> Vec<Amendment> {
         let cases = self.cases();
         let placed = self.choices().filter(|it| cases[&it.0].is_placed);
-        let all = Vec::from_iter(
-            placed.map(|(id, choice)| cases[&id].continuation(choice, self.term_of(id))),
-        );
+        let all =
+            Vec::from_iter(placed.map(|(id, choice)| {
+                cases[&id].continuation(choice, self.term_of(id), self.is_single)
+            }));
         let mut amendments = Vec::from_iter(all.chunks(AMENDED_GROUPS).map(|it| Amendment {
             groups: it.to_vec(),
             ..Amendment::default()
@@ -510,7 +511,9 @@ impl Case<'_> {
         Some(Description { name, kind, policy })
     }
 
-    fn continuation(&self, choice: &Choice, term: u64) -> Continuation {
+    /// `may_return` says whether the lost replicas can come back, because their hosts are not fenced.
+    fn continuation(&self, choice: &Choice, term: u64, may_return: bool) -> Continuation {
+        let last = choice.donor.reach.last();
         let unreadable = || self.copies.iter().filter(|it| !it.is_readable());
         Continuation {
             id: choice.survivor.group(),
@@ -518,6 +521,7 @@ impl Case<'_> {
             about: self.description().filter(|_| self.record.is_none()),
             target: self.target(choice),
             has_lost_parent: self.has_lost_parent,
+            kept: may_return.then_some((last.term.0, last.index.0)),
             unreadable: unreadable().map(|it| it.replica).collect(),
             barred: unreadable()
                 .filter(|it| it.has_disk && it.is_later_than(&choice.donor.reach))

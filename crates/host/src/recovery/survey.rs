@@ -28,6 +28,8 @@ pub(super) struct Survey<'h, H> {
     pub(super) lost: BTreeSet<u64>,
     /// Those of them that the operator has listed.
     pub(super) listed: BTreeSet<u64>,
+    /// The hosts that wait to join with empty directories, in the places of lost members.
+    pub(super) emptied: BTreeSet<u64>,
     /// The hosts that answer, but whose replicas the operator has given up. The recovery reads their logs, and changes nothing there.
     given_up: BTreeSet<u64>,
     /// The only group of this recovery, if it concerns just one.
@@ -48,6 +50,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
             names: BTreeMap::new(),
             lost: BTreeSet::new(),
             listed: BTreeSet::new(),
+            emptied: BTreeSet::new(),
             given_up: BTreeSet::new(),
             only,
         }
@@ -269,7 +272,16 @@ impl<'h, H: Hosts> Survey<'h, H> {
             }
         }
         let all: BTreeSet<u64> = failures.into_keys().chain(fenced).collect();
+        let was_lost = |host: &u64| all.iter().any(|&it| self.name(it) == self.name(*host));
+        let emptied = self
+            .inventories
+            .keys()
+            .copied()
+            .filter(is_newcomer)
+            .filter(was_lost)
+            .collect();
         (self.listed, self.lost) = (all.iter().copied().filter(is_listed).collect(), all);
+        self.emptied = emptied;
         Ok(())
     }
 }

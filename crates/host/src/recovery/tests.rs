@@ -185,6 +185,7 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
             target: vec![1, 2],
             unreadable: Vec::new(),
             barred: Vec::new(),
+            kept: None,
             has_lost_parent: false,
         }],
         ..Amendment::default()

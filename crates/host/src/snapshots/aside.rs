@@ -1,5 +1,5 @@
-//! Files that are set aside, because they may contain the last copy of some data: damaged ones, and the data from before a split, an upgrade
-//! or a faulty encoding. Nothing removes them.
+//! Files that are set aside, because they may contain the last copy of some data: damaged ones, and the data from before a split, a recovery,
+//! an upgrade or a faulty encoding. Nothing removes them.
 
 use std::io::{self, Read};
 
@@ -84,6 +84,15 @@ impl<F: Files> Snapshots<F> {
             }
             Ok(())
         })
+    }
+
+    /// Returns the full name of the file that was written with this name, after making sure that it is durable.
+    pub(crate) fn find_set_aside(&self, name: &str) -> io::Result<Option<String>> {
+        let file = format!("{name}{SET_ASIDE}");
+        let exists = self.files.names()?.contains(&file);
+        exists
+            .then(|| self.files.sync_names().map(|()| file))
+            .transpose()
     }
 
     pub(crate) fn has_set_aside(&self, label: &str) -> io::Result<bool> {

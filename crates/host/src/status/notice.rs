@@ -1,4 +1,4 @@
-//! What a host reports about an upgrade of its services, although nothing is wrong.
+//! What a host reports about an upgrade of its services or about a recovery, although it works.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::status::problem::Label;
 
-/// A fact about an upgrade that an operator should know. Unlike a [`Problem`](crate::Problem), it may need no action.
+/// A fact about an upgrade or a recovery that an operator should know. Unlike a [`Problem`](crate::Problem), it may need no action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[non_exhaustive]
@@ -48,6 +48,18 @@ pub enum Notice {
         groups: usize,
         /// The size of their entries.
         bytes: u64,
+    },
+    /// A [recovery](crate::Placement::recover) has replaced the replica on this host, which may have acknowledged writes that the group
+    /// now lacks. The notice stays until the host stops, and the file until you delete it.
+    #[non_exhaustive]
+    WritesSetAside {
+        /// The id of the group.
+        group: u64,
+        /// The name of the group.
+        name: String,
+        /// The file in the directory of the host. [`Placement::restore`](crate::Placement::restore) reads it, unless its name begins
+        /// with `damaged`.
+        file: String,
     },
 }
 
@@ -137,6 +149,10 @@ impl fmt::Display for Notice {
                     members.join(", ")
                 )
             }
+            Self::WritesSetAside { name, file, .. } => write!(
+                f,
+                "group {name:?} was recovered without this host, whose replica may have acknowledged further writes. They are set aside in {file}"
+            ),
             Self::KeepsEntries { groups: 1, bytes } => {
                 write!(f, "a group keeps {bytes} bytes of entries beside the log")
             }

@@ -7,6 +7,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use self::text::list;
 pub(crate) use self::text::{HostKey, Label};
 
 /// A current problem of a host. The host continues, and the problem leaves the [status](crate::Status::problems) when its cause is
@@ -143,7 +144,7 @@ pub enum Problem {
         /// The reason that the other host gives.
         reason: String,
     },
-    /// A host in the list of the cluster belongs to another cluster.
+    /// A host of another cluster is in the list of this host, or calls it.
     #[non_exhaustive]
     OtherCluster {
         /// The address of the other host.
@@ -280,6 +281,31 @@ pub enum Problem {
         /// What is wrong with it.
         error: String,
     },
+    /// The host has run for five election timeouts, but its cluster has not formed, or has not added it.
+    #[non_exhaustive]
+    NotJoined {
+        /// What the host waits for.
+        reason: String,
+    },
+    /// Keepalives reach another host, but entries do not. This host treats it as unreachable until large packets pass again.
+    #[non_exhaustive]
+    LargePacketsLost {
+        /// The address of the other host.
+        address: String,
+        /// The name of the member there, if it is known.
+        member: Option<String>,
+    },
+    /// Wrong clocks have moved the time of a [`Service`](crate::Service) ahead. It never goes back, so it stands still until the clocks
+    /// reach it, and timers wait.
+    #[non_exhaustive]
+    TimeAhead {
+        /// The id of the group.
+        group: u64,
+        /// The name of the group, if it is placed.
+        group_name: Option<String>,
+        /// The distance from the clocks of the hosts.
+        seconds: u64,
+    },
 }
 
 /// An operation of a state machine.
@@ -326,22 +352,22 @@ impl Problem {
         match self {
             Self::DiskFull | Self::DiskNearlyFull => "Free some space on the disk",
             Self::Isolated => {
-                "Check the network and the status of the other hosts. Call `plan_recovery` only if they are lost forever"
+                "Check the network and the status of the other hosts. Recover the cluster (`almadiactl recover`) only if they are lost forever"
             }
             Self::TooFewVoters { .. } => {
-                "Call `promote_member` for a learner, or `keep_voters` with the number that you want. That needs enough working members"
+                "Promote a learner (`almadiactl member promote`), or set the number of voters (`almadiactl member keep-voters`). That needs enough working members"
             }
             Self::MajorityLost {
                 have_all_failed: true,
                 ..
             } => {
-                "Look at the problems of its hosts, correct the program, and start them again. Nothing is moved or deleted meanwhile. If their files are damaged, call `plan_recovery`"
+                "Look at the problems of its hosts, correct the program, and start them again. Nothing is moved or deleted meanwhile. If their files are damaged, recover the cluster (`almadiactl recover`)"
             }
             Self::MajorityLost { .. } => {
-                "Start its hosts, or check their status. If they are lost forever, call `plan_recovery` on any remaining host. If the plan shows no copy of a group that was split off, look for its data in the other half. Otherwise delete the group, and restore it from a backup"
+                "Start its hosts, or check their status. If they are lost forever, recover the cluster on any remaining host (`almadiactl recover`). If the plan shows no copy of a group that was split off, look for its data in the other half. Otherwise delete the group, and restore it from a backup"
             }
             Self::ReplicasMissing { .. } => {
-                "Stop no further host. `Placement::report` shows the repair, which begins after `repair_after`. It needs a spare host with the kind and free space, and a planner that is not paused"
+                "Stop no further host. The report of the groups (`almadiactl groups`) shows the repair, which begins after `repair_after`. It needs a spare host with the kind and free space, and a planner that is not paused"
             }
             Self::AwaitsRecovery { .. } => {
                 "If the recovery was interrupted, repeat it on any remaining host. Otherwise, check the host from which the group continues"
@@ -372,7 +398,9 @@ impl Problem {
             Self::Transfer { .. } => {
                 "Check the connection, and the disks of both hosts. The host tries again"
             }
-            Self::LeadershipWaits { .. } => "Check the status of that member, or drop the call",
+            Self::LeadershipWaits { .. } => {
+                "Check the status of that member, or cancel the request"
+            }
             Self::Unreachable { .. } => "Start the host, check the network, or remove the member",
             Self::Dns { .. } => "Correct the address or its DNS record",
             Self::Tls { .. } => {
@@ -397,9 +425,18 @@ impl Problem {
                  The old program may be unable to read the snapshots from now on, so try a rollback on one host first"
             }
             Self::Clock => "Synchronize the clocks of all hosts",
+            Self::TimeAhead { .. } => {
+                "Synchronize the clocks of all hosts. If the timers cannot wait, restore the group from a backup from before the wrong time"
+            }
+            Self::NotJoined { .. } => {
+                "Check the settings and the status of the listed hosts. If their cluster works, add this host as a member"
+            }
+            Self::LargePacketsLost { .. } => {
+                "Check the MTU of both hosts and of the network between them, and that they can open new connections"
+            }
             Self::Refused { .. } => "Correct the settings of one of the two hosts",
             Self::OtherCluster { .. } => {
-                "Correct the list, or start the hosts of the wrong cluster with empty directories, and keep the old ones"
+                "Check which cluster has your data. Correct the lists, or let the hosts of the wrong cluster join with empty directories, and keep the old ones"
             }
         }
     }
@@ -409,17 +446,17 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::HostMissing => f.write_str(
-                "no host with this name has asked to join. Start it. To cancel an addition, call `remove_member`. To cancel a \
-                 replacement, call `replace_member` with the names swapped",
+                "no host with this name has asked to join. Start it. To cancel an addition, remove the member. To cancel a \
+                 replacement, use `replace_member` with the names swapped",
             ),
             Self::CatchingUp => f.write_str("the host is receiving the data of the cluster"),
             Self::Replicas(count) => write!(
                 f,
-                "{count} replicas still have to move. If this number stays, look at `Placement::report`: the planner must run, each \
+                "{count} replicas still have to move. If this number stays, look at the groups (`almadiactl groups`): the planner must run, each \
                  group needs a majority, and enough other hosts need room and its kind. To cancel the removal, add the member again"
             ),
             Self::Addition(name) => {
-                write!(f, "{name} has to be added first. Start it, or keep this member with `add_member`")
+                write!(f, "{name} has to be added first. Start it, or add this member again to keep it")
             }
             Self::Unreachable(names) => write!(
                 f,
@@ -427,11 +464,12 @@ impl fmt::Display for Obstacle {
                 names.join(", ")
             ),
             Self::ClosedGroups(groups) => {
-                write!(f, "the groups {groups:?} are not open on this host. Open or delete them")
+                write!(f, "the groups {} are not open on this host. Open or delete them", list(groups, &BTreeMap::new()))
             }
             Self::Groups(groups) => write!(
                 f,
-                "the groups {groups:?} have not completed the change. Open them on all hosts, and check their status"
+                "the groups {} have not completed the change. Open them on all hosts, and check their status",
+                list(groups, &BTreeMap::new())
             ),
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use almadia::NoLeader;
+use almadia::{NoLeader, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -77,6 +77,8 @@ pub(crate) struct Contact {
 pub(crate) struct HostStatus {
     pub(crate) problems: Vec<Problem>,
     pub(crate) notices: Vec<Notice>,
+    pub(crate) held_version: Option<u32>,
+    pub(crate) kind_versions: BTreeMap<String, u32>,
     pub(crate) wanted_members: BTreeSet<String>,
     pub(crate) learners: BTreeSet<String>,
     pub(crate) pending_changes: Vec<PendingChange>,
@@ -100,6 +102,25 @@ impl Hosts {
     pub(crate) fn name(&self, replica: u64) -> Option<String> {
         let member = self.members.known.get(&ReplicaId(replica))?;
         Some(member.name.clone())
+    }
+
+    /// Describes an election with the names of the voters.
+    fn explain(&self, reason: &NoLeader) -> String {
+        let (NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes)) = reason else {
+            return reason.to_string();
+        };
+        let name = |id: &NodeId| {
+            let known = self.name(id.get()).or_else(|| self.name(host_of(id.get())));
+            known.unwrap_or_else(|| id.to_string())
+        };
+        let [yes, no, silent] = [&votes.granted, &votes.refused, &votes.silent]
+            .map(|it| Vec::from_iter(it.iter().map(name)).join(", "));
+        let sort = if matches!(reason, NoLeader::AsksForVotes(_)) {
+            "votes"
+        } else {
+            "pre-votes"
+        };
+        format!("asks for {sort}: yes [{yes}], no [{no}], silent [{silent}]")
     }
 
     fn describe(&self, replica: &Replica) -> (u64, ReplicaStatus) {
@@ -176,7 +197,7 @@ impl GroupStatus {
     pub(crate) fn complete(self, hosts: &Hosts, host: HostStatus) -> Status {
         let (leader, no_leader) = match &self.leader {
             Leader::Known(id) => (Some(*id), None),
-            Leader::Unknown(reason) => (None, Some(reason.to_string())),
+            Leader::Unknown(reason) => (None, Some(hosts.explain(reason))),
             Leader::NotAsked(reason) => (None, Some((*reason).to_owned())),
         };
         let updated = match self.state {
@@ -213,6 +234,8 @@ impl GroupStatus {
             log_bytes: host.log_bytes,
             max_log_bytes: host.max_log_bytes,
             version: self.version,
+            held_version: host.held_version,
+            kind_versions: host.kind_versions,
             state: self.state,
         }
     }

@@ -99,6 +99,9 @@ impl Transport {
             ));
         }
         let is_of_cluster = hello.cluster.is_some() && hello.cluster == self.cluster;
+        if let Some(cluster) = hello.cluster.filter(|_| !is_of_cluster) {
+            self.note_stranger(hello, cluster);
+        }
         if let Some(refusal) = is_of_cluster.then(|| self.check_fences(hello)).flatten() {
             return refusal;
         }
@@ -131,6 +134,22 @@ impl Transport {
             Features::NONE => Answer::Welcome,
             features => Answer::WelcomeWith(features),
         }
+    }
+
+    fn note_stranger(&mut self, hello: &Hello, cluster: ClusterId) {
+        planted!(StrangersIgnored => return);
+        let address = hello.address.as_deref().unwrap_or("an unknown address");
+        if self.strangers.len() < MAX_CALLERS || self.strangers.contains_key(address) {
+            self.strangers
+                .insert(address.to_owned(), (cluster, self.connections.now));
+        }
+    }
+
+    /// Returns the addresses of the hosts that have recently called this one, and belong to another cluster than it has or plans.
+    pub(crate) fn strangers(&self) -> impl Iterator<Item = (&String, ClusterId)> {
+        let own = self.identity().plan.as_ref().map(|it| it.cluster);
+        let all = self.strangers.iter().map(|(address, it)| (address, it.0));
+        all.filter(move |it| Some(it.1) != own)
     }
 
     fn note_features(&mut self, hello: &Hello) {
@@ -182,6 +201,8 @@ impl Transport {
 
     pub(super) fn receive_frames(&mut self, link: Link) {
         let now = self.connections.now;
+        let is_blocked =
+            matches!(self.roles.get(&link), Some(Role::Inbound(it)) if self.is_blocked(it.from));
         let (Some(Role::Inbound(inbound)), Some(buffer)) =
             (self.roles.get_mut(&link), self.connections.buffer(link))
         else {
@@ -207,7 +228,9 @@ impl Transport {
             if !peer.has_admitted && !planted!(OldCopyApplies) {
                 distrust_commit(&mut frame);
             }
-            self.reports.push_back(Report::Frame(from, frame));
+            if !is_blocked {
+                self.reports.push_back(Report::Frame(from, frame));
+            }
         }
     }
 }

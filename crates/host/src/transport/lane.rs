@@ -17,8 +17,8 @@ use super::wire::{Frame, MAX_FRAME_BYTES};
 use crate::log::GroupId;
 use crate::membership::Features;
 use crate::tuning::{
-    CONFIRM_TIMEOUT, IDLE_TIMEOUT, MAX_BACKOFF, MAX_CONTROL_BYTES, MIN_BACKOFF, PING_INTERVAL,
-    SILENCE_TIMEOUT, UNCONFIRMED_LIFETIME,
+    CONFIRM_TIMEOUT, IDLE_TIMEOUT, MAX_BACKOFF, MAX_CONTROL_BYTES, MIN_BACKOFF, PADDING_BYTES,
+    PING_INTERVAL, SILENCE_TIMEOUT, UNCONFIRMED_LIFETIME,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,13 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    pub(super) const fn other(self) -> Self {
+        match self {
+            Self::Control => Self::Data,
+            Self::Data => Self::Control,
+        }
+    }
+
     pub(super) fn of(frame: &Frame) -> Self {
         let Frame::Message(_, message) = frame else {
             return if is_bulk(frame) {
@@ -96,6 +103,10 @@ pub(super) struct Lane {
     backoff: Duration,
     /// Whether frames were lost, and the lane has not worked since.
     pub(super) is_lost: bool,
+    /// Whether the other lane to the peer has stalled since the last confirmation on this link.
+    pub(super) has_outlived_other: bool,
+    /// The number of confirmations since this link has got its padding.
+    since_padding: Option<u8>,
 }
 
 impl Lane {
@@ -164,8 +175,36 @@ impl Lane {
         self.backoff = Duration::ZERO;
     }
 
-    pub(super) const fn confirmed(&mut self) {
+    pub(super) fn confirmed(&mut self) {
         self.unconfirmed_since = None;
+        self.since_padding = self.since_padding.map(|it| it.saturating_add(1));
+    }
+
+    /// Returns whether the link has never opened, or has stopped carrying bytes.
+    pub(super) fn has_stalled(&self, now: Duration) -> bool {
+        self.features.is_none()
+            || self
+                .unconfirmed_since
+                .is_some_and(|it| now - it > CONFIRM_TIMEOUT)
+    }
+
+    /// Adds enough pings to fill a packet, once for each link.
+    pub(super) fn pad(&mut self, now: Duration) {
+        if self.since_padding.is_none() {
+            (self.since_padding, self.used) = (Some(0), now);
+            while self.pending.len() < PADDING_BYTES {
+                Frame::Ping.encode(&mut self.pending);
+            }
+        }
+    }
+
+    pub(super) const fn forget_padding(&mut self) {
+        self.since_padding = None;
+    }
+
+    /// Two confirmations can be for earlier bytes: one on its way, and one that was due.
+    pub(super) fn has_carried_padding(&self) -> bool {
+        self.since_padding > Some(2)
     }
 
     /// Ends the wait before the next attempt to connect, because the other host runs again.

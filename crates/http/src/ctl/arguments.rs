@@ -95,7 +95,7 @@ pub(super) enum Command {
         /// The names of the hosts that are gone forever
         #[arg(long, value_delimiter = ',', required_unless_present = "group")]
         lost: Vec<String>,
-        /// Recovers only this placed group. The lost hosts may then come back
+        /// Recovers only this placed group. The lost hosts stay members
         #[arg(long)]
         group: Option<String>,
     },

@@ -11,18 +11,15 @@ use crate::error::{Error, ErrorKind};
 pub(super) const PROBLEM: &str = "application/problem+json";
 
 /// The calls that the messages of the host recommend, and what an operator has in their place.
-const COMMANDS: [(&str, &str); 12] = [
+const COMMANDS: [(&str, &str); 9] = [
     ("`Placement::report`", "`almadiactl groups`"),
     ("`Placement::names`", "`almadiactl groups --json`"),
     ("`Placement::group`", "`almadiactl group show`"),
     ("`Status::notices`", "`almadiactl status`"),
     ("`BackupFile::extract`", "`almadiactl restore --group`"),
     ("`status`", "`almadiactl status`"),
-    ("`plan_recovery`", "`almadiactl recover`"),
-    ("`add_member`", "`almadiactl member add`"),
-    ("`remove_member`", "`almadiactl member remove`"),
-    ("`promote_member`", "`almadiactl member promote`"),
-    ("`keep_voters`", "`almadiactl member keep-voters`"),
+    ("`replace_member`", "`almadiactl member replace`"),
+    ("`Placement::enable`", "`almadiactl group create`"),
     ("`cluster_restore`", "the program with `--restore`"),
 ];
 

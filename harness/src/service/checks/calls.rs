@@ -1,6 +1,6 @@
 //! The checks of the results of calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::host_engine::REPEATED;
 use almadia_host::{PlacementError, WriteError};
@@ -17,6 +17,9 @@ pub(crate) struct Calls {
     /// The writes whose errors promise that they are never applied.
     refused: Vec<Ticket>,
     pub(crate) splits: Vec<Split>,
+    /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
+    pub(crate) left_behind: BTreeSet<usize>,
+    pub(crate) endangered: Vec<Ticket>,
 }
 
 /// A split that was requested.
@@ -64,12 +67,26 @@ impl Calls {
         let mut machines = view.cluster.machines.iter();
         let may_inherit =
             is_rebuilding && machines.any(|it| it.breakdown.skew_in(ticket.group) == Skew::Reply);
+        // Only the recovery of its group takes the call of such a machine out of the history.
+        if self.left_behind.contains(&ticket.at)
+            && view.operator.placed.known.contains_key(&ticket.group)
+            && view
+                .cluster
+                .history
+                .lock()
+                .group(ticket.group)
+                .is_recovered()
+        {
+            return None;
+        }
         before.filter(|_| {
             !may_inherit && !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State)
         })
     }
 
     pub(super) fn wrote(&mut self, view: View<'_, '_>, ticket: Ticket, result: &[u8]) {
+        self.endangered
+            .extend((!self.left_behind.is_empty()).then_some(ticket));
         if let Some(before) = self.end(view, ticket) {
             view.cluster
                 .history

@@ -1,7 +1,7 @@
 //! The simulated network: streams of bytes between the processes of the hosts.
 //!
 //! Like TCP, a stream loses and reorders nothing while it lives. A partition only delays its bytes. A stream can also be reset, or
-//! die without any sign, in one direction or in both.
+//! die without any sign, in one direction or in both. With a wrong MTU, it stalls at its first large write.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,6 +21,8 @@ pub(crate) const FOREVER: Time = Time::MAX / 2;
 const BUFFER_BYTES: usize = 8 << 10;
 /// A stream delivers its bytes in pieces of at most this size.
 const PIECE_BYTES: usize = 4 << 10;
+/// A machine with a wrong MTU loses the packets with more bytes than this.
+const SMALL_BYTES: usize = 1400;
 /// The time after which bytes that could not be delivered are tried again.
 const RETRY: Time = 200 * MILLISECOND;
 
@@ -63,6 +65,8 @@ pub(crate) struct Network {
     pub(crate) cut_until: Vec<Vec<Time>>,
     /// The bytes per second of each stream of a machine, and the time until which this limit holds.
     pub(crate) slow_until: Vec<(u64, Time)>,
+    /// The times until which each machine loses the large packets that it sends, and those that it should receive.
+    pub(crate) narrow_until: Vec<[Time; 2]>,
     /// The process that accepts connections on each machine.
     pub(crate) listeners: Vec<Option<ProcessId>>,
     /// The deliveries that the cluster has to schedule, and the events that it has to pass on.
@@ -79,6 +83,7 @@ impl Network {
             latency,
             cut_until: vec![vec![0; machines]; machines],
             slow_until: vec![(0, 0); machines],
+            narrow_until: vec![[0; 2]; machines],
             listeners: vec![None; machines],
             ..Self::default()
         }
@@ -210,7 +215,7 @@ impl Network {
     pub(crate) fn deliver(&mut self, now: Time, (stream, side): Direction, dice: &mut Dice) {
         while let Some(ends) = self.streams.get_mut(&stream) {
             let (from, to) = (ends[side].machine, ends[1 - side].machine);
-            let Some(&(arrives, _)) = ends[side]
+            let Some(&(arrives, ref item)) = ends[side]
                 .sent
                 .front()
                 .filter(|_| ends[side].stalled_until != Time::MAX)
@@ -218,7 +223,10 @@ impl Network {
                 ends[side].is_scheduled = false;
                 return;
             };
-            let is_blocked = now < self.cut_until[from][to].max(ends[side].stalled_until)
+            let is_too_large = matches!(item, Item::Bytes(bytes, _) if bytes.len() > SMALL_BYTES)
+                && now < self.narrow_until[from][0].max(self.narrow_until[to][1]);
+            let is_blocked = is_too_large
+                || now < self.cut_until[from][to].max(ends[side].stalled_until)
                 || !ends[1 - side].is_reading;
             if arrives > now || is_blocked {
                 return self.due.push((

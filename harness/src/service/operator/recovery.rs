@@ -265,6 +265,7 @@ impl Operator {
             | &plan
                 .lost
                 .iter()
+                .filter(|it| !plan.remaining.contains(it))
                 .filter_map(|it| machine(console, it))
                 .collect();
         (recovery.has_begun, recovery.excluded) = (true, &recovery.excluded | &lost);

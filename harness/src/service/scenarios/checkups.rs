@@ -289,7 +289,7 @@ pub(super) fn a_new_host_names_the_member_that_it_may_replace(world: &mut World<
     world.operate(|_, console| console.put_into_service(3));
     world.wait_until("a new host gives no advice", 20 * SECOND, |world| {
         let state = world.cluster.handle(3, FIRST).map(|it| it.status().state);
-        state.is_some_and(|it| it.to_string().contains(r#"replace_member("c", "d")"#))
+        state.is_some_and(|it| it.to_string().contains("member replace c d"))
     });
     world.begin_change(Some(3), Some(2));
 }

@@ -89,6 +89,14 @@ scenarios! {
     damage::a_disk_that_cannot_be_read_has_no_damaged_files: Hosts(1), MEMORY;
     damage::the_check_keeps_its_rate: Hosts(2), MEMORY;
     damage::an_idle_host_notices_its_broken_disk: Placement, SERVICE;
+    deceptions::a_cluster_that_does_not_form_is_a_problem: Hosts(3), MEMORY;
+    deceptions::empty_founders_notice_the_survivors: Services(Upgrade::None), MEMORY;
+    deceptions::a_host_that_loses_large_packets_is_replaced: Placement, ALL;
+    deceptions::a_minority_of_the_clocks_moves_no_time: Placement, SERVICE;
+    deceptions::a_time_that_is_ahead_is_reported: Services(Upgrade::None), SERVICE;
+    deceptions::a_replaced_majority_sets_its_writes_aside: Placement, ALL;
+    deceptions::a_replaced_replica_without_further_writes_leaves_no_file: Placement, BOTH;
+    deceptions::a_plan_names_the_hosts_that_came_back_empty: Services(Upgrade::None), MEMORY;
     damage::a_read_that_hangs_stops_no_heartbeats: Hosts(3), MEMORY;
     transport::large_commands_cause_no_election: Hosts(3), BOTH;
     transport::waiting_writes_are_not_multiplied: Hosts(3), BOTH;

@@ -5,11 +5,12 @@
 //! 3. The operator completes an upgrade or goes back. The faults end, and everything has to heal.
 //! 4. In some runs, machines then get up to three permanent faults, around which the cluster has to work.
 //! 5. Most runs end with a disaster: hosts or data are lost. The operator follows the manual, and everything has to heal again.
+//! 6. The other runs can end with hosts that only seem to work: they have a wrong MTU, or return after the recovery of their groups.
 //!
 //! This module uses the truth about the cluster to decide what happens next. It lets a loss or a risky task begin only while the
 //! cluster can bear it, so that each run can heal.
 
-use super::{World, disasters, endurance};
+use super::{World, deceptions, disasters, endurance};
 use crate::service::checks;
 use crate::service::cluster::{MILLISECOND, SECOND, Time};
 use crate::service::code::Upgrade;
@@ -44,13 +45,20 @@ pub(crate) fn run(world: &mut World<'_>) {
     if world.plan.ends_with_permanent {
         return;
     }
-    let has_happened = disasters::cause_one(world);
-    if !has_happened
-        && world
-            .dice
-            .chance(if world.plan.is_placed() { 400 } else { 850 })
+    if disasters::cause_one(world) {
+        return;
+    }
+    if world
+        .dice
+        .chance(if world.plan.is_placed() { 400 } else { 850 })
     {
         lose_in_turn(world);
+    }
+    if world.plan.has_wrong_mtu {
+        deceptions::lose_large_packets(world);
+    }
+    if world.plan.has_returning_hosts {
+        deceptions::return_after_recovery(world);
     }
 }
 

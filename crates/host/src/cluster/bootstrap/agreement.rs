@@ -89,6 +89,8 @@ pub struct Formation {
     now: u64,
     /// Whether the host may only join an existing cluster, and not form a new one.
     only_joins: bool,
+    /// Whether hosts of an existing cluster call this one. The listed hosts may be members that have all lost their directories.
+    pub(super) is_expected: bool,
 }
 
 impl Formation {
@@ -105,6 +107,7 @@ impl Formation {
             doubtful: BTreeSet::new(),
             now: 0,
             only_joins: false,
+            is_expected: false,
         }
     }
 
@@ -183,7 +186,7 @@ impl Formation {
             let plan = plan.clone();
             return self.store(Some(plan), true);
         }
-        if self.only_joins {
+        if self.only_joins || self.is_expected {
             return Next::Wait(Waiting::ForCluster);
         }
         // As long as the hosts have not started, all of them change to the same plan.

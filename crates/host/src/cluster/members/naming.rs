@@ -50,7 +50,7 @@ impl MemberChanges {
         } else {
             return Some(format!(
                 "the cluster knows this directory under the name \"{old}\", but the host was started as \"{name}\". Use the old \
-                 name. To rename a member, start a host with an empty directory, and call `replace_member`"
+                 name. To rename a member, start a host with an empty directory, and let it replace this one"
             ));
         }
         None

@@ -54,6 +54,8 @@ impl MemberChanges {
                 all.push(change);
             }
         }
+        // The removal in a replacement waits for the addition, so the cause comes first.
+        all.sort_by_key(|it| !it.is_addition);
         all
     }
 }

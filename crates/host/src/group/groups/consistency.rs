@@ -19,6 +19,7 @@ use crate::settings::{Divergence, Settings};
 use crate::status::problem::Problem;
 use crate::storage::{Storage, Written, read_version, write_diverged, write_version};
 use crate::transport::{Frame, Transport};
+use crate::tuning::{ELECTION_TICKS, MAX_NAMED};
 
 pub(super) fn held_version(settings: &Settings, storage: &Storage) -> u32 {
     let stored = storage.about.held_version;
@@ -51,6 +52,9 @@ impl Groups {
         let first = first.map(|it| &it.raft).filter(|it| !it.is_removed());
         let cluster = first.map(|it| (it.node().membership(), it.node().id()));
         self.clocks.tick(cluster, now);
+        if self.is_time_for_all(ELECTION_TICKS) {
+            self.find_times_ahead();
+        }
         while let Some(id) = self.timetable.take_timer(self.clocks.horizon()) {
             if let Some(group) = self.running.get_mut(&id) {
                 group.planned_timer = None;
@@ -62,8 +66,32 @@ impl Groups {
         }
     }
 
-    pub(crate) fn clock_problem(&self) -> Option<Problem> {
-        (self.has_services && self.clocks.is_own_wrong()).then_some(Problem::Clock)
+    /// Such services usually sleep, so they cannot report this themselves.
+    fn find_times_ahead(&mut self) {
+        self.ahead.clear();
+        if self.clocks.lead_of(self.latest_time).is_none() {
+            return;
+        }
+        let times = || {
+            self.running
+                .iter()
+                .filter_map(|(id, it)| Some((id.0, it.service()?.agenda().time)))
+        };
+        self.latest_time = times().map(|it| it.1).max().unwrap_or(0);
+        let problem = |(group, time)| {
+            Some(Problem::TimeAhead {
+                group,
+                group_name: None,
+                seconds: self.clocks.lead_of(time)? / 1000,
+            })
+        };
+        self.ahead
+            .extend(times().filter_map(problem).take(MAX_NAMED));
+    }
+
+    pub(crate) fn clock_problems(&self) -> impl Iterator<Item = Problem> {
+        let own = (self.has_services && self.clocks.is_own_wrong()).then_some(Problem::Clock);
+        own.into_iter().chain(self.ahead.iter().cloned())
     }
 
     /// Passes on what the catalog knows about the kind of a placed service.
@@ -186,6 +214,7 @@ impl Groups {
             }
         }
 
+        self.latest_time = self.latest_time.max(agenda.time);
         checks.set_agenda(agenda, group.raft.now());
         self.timetable.set_timer(group, self.clocks.horizon());
         let ((copy, inspection), is_decoded) = (findings.copy?, group.is_service);

@@ -75,6 +75,12 @@ impl LifeCycle {
         self.removals.waiting.push((id, remove));
     }
 
+    /// Runs work that has to precede the removal of a placed replica, and that can hang like it. [`LifeEvent::FilesRemoved`] has its result.
+    pub(crate) fn prepare_removal(&mut self, id: GroupId, work: RemoveData, now: u64) {
+        self.removals.uncalled.push_back((id, work, Ok(())));
+        self.call_next_removal(now);
+    }
+
     pub(super) fn start_removals(&mut self, storage: &Storage, transport: &Transport) {
         if self.removals.waiting.is_empty() || self.removals.is_removing_files {
             return;

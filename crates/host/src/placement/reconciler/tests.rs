@@ -219,6 +219,7 @@ fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
         unreadable: Vec::new(),
         barred: Vec::new(),
         has_lost_parent: false,
+        kept: None,
     }];
     let amendment = Amendment {
         groups,

@@ -1,6 +1,9 @@
 //! What a host knows about the clocks of the others. All its services share this, so an idle one needs no messages.
 //!
 //! A clock arrives with each keepalive. Earlier releases send it only in the standings of their services.
+//!
+//! The time of a group never goes back, so a clock that is ahead does lasting harm. The voters of a group can be a small part of the
+//! cluster. So their time is also limited by the clocks of all members that this host hears.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +12,7 @@ use litemap::LiteMap;
 
 use crate::membership::known_host;
 use crate::settings::Settings;
-use crate::tuning::FRESH_STANDING_TICKS;
+use crate::tuning::{AHEAD_MILLISECONDS, FIRST_CLOCKS_TICKS, FRESH_STANDING_TICKS};
 
 struct Reading {
     /// The milliseconds since 1970.
@@ -42,6 +45,11 @@ impl Moment {
 
 pub(crate) struct Clocks {
     others: LiteMap<NodeId, Reading>,
+    /// The other members of the cluster, including the learners.
+    members: Vec<NodeId>,
+    /// The latest time that most of the heard members, including this one, had reached at the last tick. `None` if it hears no other.
+    common: Option<Reading>,
+    ticks: u64,
     /// In milliseconds.
     max_offset: u64,
     /// The number of ticks for which the own clock has differed from those of a majority.
@@ -55,6 +63,9 @@ impl Clocks {
         Self {
             others: LiteMap::new(),
             max_offset: max_offset.as_millis().try_into().unwrap_or(u64::MAX),
+            members: Vec::new(),
+            common: None,
+            ticks: 0,
             wrong_ticks: 0,
             horizon: 0,
         }
@@ -92,6 +103,25 @@ impl Clocks {
 
     /// Returns the time for the commands of the leader `me`. `None` if it knows too few clocks.
     pub(super) fn time(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
+        let time = self.time_of_voters(members, me, now)?;
+        planted!(ServiceGroupClocks => return Some(time));
+        let reached = match self.ticks < FIRST_CLOCKS_TICKS {
+            // The other members may run, although they were not heard yet.
+            true => self.reached_by(|_| self.members.len().div_ceil(2) + 1, now)?,
+            false => self.common.as_ref().map_or(time, |it| it.at(now.instant)),
+        };
+        Some(time.min(reached.saturating_add(self.max_offset)))
+    }
+
+    /// Returns the latest time that some members have reached. `needed` computes their number from that of the known clocks.
+    fn reached_by(&self, needed: impl Fn(usize) -> usize, now: Moment) -> Option<u64> {
+        let heard = self.members.iter().filter_map(|it| self.others.get(it));
+        let mut clocks = Vec::from_iter(heard.map(|it| it.at(now.instant)).chain([now.clock]));
+        clocks.sort_unstable();
+        clocks.iter().copied().nth_back(needed(clocks.len()) - 1)
+    }
+
+    fn time_of_voters(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
         let is_close = |it: &Reading| it.at(now.instant).abs_diff(now.clock) <= self.max_offset;
         if members.has_quorum(|id| id == me || self.reading(id).is_some_and(is_close)) {
             // Majorities overlap, so the agreed time is close too.
@@ -105,10 +135,29 @@ impl Clocks {
     }
 
     /// `cluster` has the members of the first group, and the id of this host.
+    pub(crate) fn set_members(&mut self, cluster: Option<(&Membership, NodeId)>) {
+        self.members.clear();
+        if let Some((members, me)) = cluster {
+            self.members
+                .extend(members.members().into_iter().filter(|&it| it != me));
+        }
+    }
+
     pub(crate) fn tick(&mut self, cluster: Option<(&Membership, NodeId)>, now: Moment) {
         self.others.iter_mut().for_each(|it| it.1.age_ticks += 1);
         self.others
             .retain(|_, it| it.age_ticks <= FRESH_STANDING_TICKS);
+        self.ticks += 1;
+        self.set_members(cluster);
+        let hears_others = self.members.iter().any(|it| self.others.contains_key(it));
+        let common = self
+            .reached_by(|known| known / 2 + 1, now)
+            .filter(|_| hears_others);
+        self.common = common.map(|clock| Reading {
+            clock,
+            received: now.instant,
+            age_ticks: 0,
+        });
         let time = cluster.and_then(|(members, me)| self.time(members, me, now));
         self.wrong_ticks = match time.is_some_and(|it| it != now.clock) {
             true => self.wrong_ticks + 1,
@@ -125,6 +174,16 @@ impl Clocks {
 
     pub(crate) const fn is_own_wrong(&self) -> bool {
         self.wrong_ticks > FRESH_STANDING_TICKS
+    }
+
+    /// Returns by how many milliseconds the time of a group is ahead, unless correct clocks can explain this.
+    pub(crate) fn lead_of(&self, time: u64) -> Option<u64> {
+        let tolerance = self
+            .max_offset
+            .saturating_mul(2)
+            .saturating_add(AHEAD_MILLISECONDS);
+        time.checked_sub(self.horizon)
+            .filter(|&it| it > tolerance && self.wrong_ticks == 0)
     }
 
     /// Returns the time up to which timers can be due.

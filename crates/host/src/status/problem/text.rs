@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::{Operation, Problem};
-use crate::membership::CATALOG;
+use crate::membership::{CATALOG, FIRST_GROUP};
 
 /// A group as texts name it: its id, and its name if it is placed.
 pub(crate) struct Label<'a>(pub(crate) u64, pub(crate) &'a Option<String>);
@@ -14,6 +14,7 @@ impl fmt::Display for Label<'_> {
         match self {
             Self(_, Some(name)) => write!(f, "group {name:?}"),
             Self(id, None) if *id == CATALOG.0 => f.write_str("the catalog"),
+            Self(id, None) if *id == FIRST_GROUP.0 => f.write_str("the first group"),
             Self(id, None) => write!(f, "group {id}"),
         }
     }
@@ -26,10 +27,11 @@ pub(crate) enum HostKey<'a> {
     Address(&'a str),
 }
 
-fn list(groups: &[u64], names: &BTreeMap<u64, String>) -> String {
+pub(super) fn list(groups: &[u64], names: &BTreeMap<u64, String>) -> String {
     let label = |id: &u64| match names.get(id) {
         Some(name) => format!("{name:?}"),
         None if *id == CATALOG.0 => "the catalog".to_owned(),
+        None if *id == FIRST_GROUP.0 => "the first group".to_owned(),
         None => id.to_string(),
     };
     format!("[{}]", Vec::from_iter(groups.iter().map(label)).join(", "))
@@ -87,6 +89,10 @@ macro_rules! of_one_group {
             group: $group,
             group_name: $name,
             ..
+        } | Problem::TimeAhead {
+            group: $group,
+            group_name: $name,
+            ..
         } | Problem::Encoding {
             group: $group,
             group_name: $name,
@@ -140,6 +146,7 @@ impl Problem {
             | Self::Tls {
                 address, member, ..
             }
+            | Self::LargePacketsLost { address, member }
             | Self::Refused {
                 address, member, ..
             } => *member = of_host(HostKey::Address(address)),
@@ -290,12 +297,24 @@ impl fmt::Display for Problem {
                 f,
                 "in {group}, {name} has begun to differ from this host between the indexes {first} and {last}"
             ),
+            Self::NotJoined { reason } => {
+                write!(f, "this host is not a member of a cluster yet: {reason}")
+            }
+            Self::LargePacketsLost { address, member } => write!(
+                f,
+                "only small packets reach {}, so it counts as unreachable",
+                place(member, address)
+            ),
+            Self::TimeAhead { seconds, .. } => write!(
+                f,
+                "the time of {group} is ahead of the clocks: its timers wait for {seconds} s"
+            ),
             Self::Clock => {
                 f.write_str("the clock of this host differs from those of other members")
             }
             Self::OtherCluster { address, cluster } => write!(
                 f,
-                "the listed host at {address} belongs to another cluster, {cluster}"
+                "the host at {address} belongs to another cluster, {cluster}"
             ),
         }
     }

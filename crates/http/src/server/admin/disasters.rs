@@ -98,7 +98,7 @@ pub(super) fn recoveries<M: Machine>(admin: &Arc<Admin<M>>) -> Vec<Route> {
                 // The groups would wait for the end of a recovery whose connection has broken.
                 let recovery = tokio::spawn(async move { it.host.apply_recovery(plan).await });
                 let plan = recovery.await.map_err(failed)??;
-                let text = format!("the recovery is complete. Replace or remove {:?}", plan.lost);
+                let text = format!("the recovery is complete. Replace or remove {:?}, unless they run with new directories", plan.lost);
                 Reply::new(&plan, text)
             },
         ),

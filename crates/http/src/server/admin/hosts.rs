@@ -87,11 +87,16 @@ fn health<M: Machine>(admin: &Admin<M>) -> Replied {
         status
             .problems
             .iter()
-            .map(|it| format!("{it}. {}", with_commands(it.remedy()))),
+            .map(|it| format!("{it}. {}", it.remedy())),
     );
     let changes = status.pending_changes.iter();
-    problems
-        .extend(changes.map(|it| format!("the change of {:?} waits: {}", it.name, it.obstacle)));
+    problems.extend(changes.map(|it| {
+        format!(
+            "the change of {:?} waits: {}",
+            it.name,
+            with_commands(&it.obstacle)
+        )
+    }));
     let text = if problems.is_empty() {
         "healthy".to_owned()
     } else {

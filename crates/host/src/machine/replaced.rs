@@ -1,0 +1,114 @@
+//! How a closed replica is set aside, because a recovery has continued its group without its last writes.
+//!
+//! The file is the backup of one group. It has all entries of the log, because a follower does not know which ones were acknowledged.
+
+use std::io;
+use std::sync::Arc;
+
+use almadia::{ConfState, Entry, LogId, LogIndex, Payload, StorageError};
+
+use super::Machine;
+use super::history::{backup_of, entries_of};
+use super::replica::Replica;
+use crate::error::replica::ReplicaError;
+use crate::files::AnyFiles;
+use crate::log::GroupLog;
+use crate::membership::Members;
+use crate::snapshots::{Snapshots, is_permanent};
+use crate::storage::{GroupStorage, entries_from, is_temporary};
+
+pub(crate) struct Replaced {
+    pub(crate) replica: u64,
+    pub(crate) log: GroupLog<AnyFiles>,
+    pub(crate) snapshots: Arc<Snapshots<AnyFiles>>,
+    /// The last entry that the recovered group is known to have.
+    pub(crate) kept: LogId,
+}
+
+impl Replaced {
+    fn storage(&self) -> GroupStorage<AnyFiles> {
+        GroupStorage::new(self.log.clone(), ConfState::default())
+    }
+
+    /// Returns the snapshot that the log continues.
+    pub(crate) fn stored_snapshot(&self) -> io::Result<Option<LogId>> {
+        let snapshot = self.storage().last_snapshot().map_err(io::Error::other)?;
+        Ok(snapshot.map(|it| it.last_included))
+    }
+
+    /// Writes such a snapshot for a state machine with its own disk.
+    pub(crate) fn write_snapshot(&self, machine: impl Machine) -> io::Result<Option<LogId>> {
+        let mut replica = Replica::new(machine);
+        match replica.open(&mut self.storage(), &self.snapshots, Members::default()) {
+            Ok(()) => {}
+            Err(ReplicaError::OtherDirectory(_)) => return Err(io::ErrorKind::NotFound.into()),
+            Err(error) if error.is_lost_state() => return Err(io::ErrorKind::InvalidData.into()),
+            Err(error) => return Err(io::Error::other(error.to_string())),
+        }
+        let Some(id) = Some(replica.last_applied()).filter(|&it| it != LogId::ZERO) else {
+            return Ok(None);
+        };
+        self.snapshots
+            .write(self.log.id(), id, &mut replica.snapshot()?.1)?;
+        Ok(Some(id))
+    }
+
+    /// Returns the last index before any damage, and whether a command may follow the kept entry. Elections alone add none.
+    fn scan(&self, after: LogIndex) -> io::Result<(LogIndex, bool)> {
+        let is_further = |it: &Entry| {
+            it.id.index > self.kept.index
+                && matches!(&it.payload, Payload::Data(data) if !data.is_empty())
+        };
+        let has_kept =
+            after <= self.kept.index && self.log.term(self.kept.index) == Ok(self.kept.term);
+        let (mut last, mut has_further) = (after, !has_kept);
+        for entries in entries_from(&self.log, after.next()) {
+            let entries = match entries {
+                Err(StorageError::Other(error)) if !is_temporary(&*error) => {
+                    return Ok((last, true));
+                }
+                entries => entries.map_err(io::Error::other)?,
+            };
+            has_further |= entries.iter().any(is_further);
+            last = entries.last_id().map_or(last, |it| it.index);
+        }
+        Ok((last, has_further))
+    }
+
+    /// Returns the name of the file, or `None` if the replica has no further writes. `snapshot` provides its state.
+    pub(crate) fn set_aside(
+        &self,
+        snapshot: impl FnOnce() -> io::Result<Option<LogId>>,
+    ) -> io::Result<Option<String>> {
+        let (log, snapshots, start) = (&self.log, &self.snapshots, self.log.begins_after());
+        let name = format!("replaced-{:016x}-{:016x}", log.id().0, self.replica);
+        let remains = format!("damaged-{name}.entries");
+        // A crash can have interrupted the removal that follows.
+        for name in [&name, &remains] {
+            if let Some(file) = snapshots.find_set_aside(name)? {
+                return Ok(Some(file));
+            }
+        }
+        let (readable, true) = self.scan(start.index)? else {
+            return Ok(None);
+        };
+        let write = |id: Option<LogId>| {
+            let after = Some(id.unwrap_or(LogId::ZERO).index).filter(|&it| it >= start.index);
+            let (last, _) = self.scan(after.ok_or(io::ErrorKind::NotFound)?)?;
+            snapshots.write_state_aside(&name, &mut backup_of(log, snapshots, id, last)?, &|| {})
+        };
+        match snapshot().and_then(write) {
+            Ok(()) => snapshots.find_set_aside(&name),
+            Err(error) if is_permanent(&error) => {
+                snapshots.set_aside(log.id(), &format!("damaged-{name}"))?;
+                snapshots.write_state_aside(
+                    &remains,
+                    &mut entries_of(log, start, readable),
+                    &|| {},
+                )?;
+                snapshots.find_set_aside(&remains)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The replicas that a recovery has replaced. Their old majority can have acknowledged writes until it has learned of this. So such a
+//! replica is set aside before it is destroyed.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use almadia::LogId;
+
+use super::{Local, Reconciler, Stage};
+use crate::log::GroupId;
+use crate::machine::Replaced;
+use crate::placement::error::PlacementError;
+use crate::status::notice::Notice;
+use crate::storage::read_on_disk;
+use crate::tuning::MAX_GROUP_PROBLEMS;
+
+impl Reconciler {
+    /// Returns `None` if the replica can be destroyed at once.
+    pub(super) fn begin_setting_aside(&mut self, id: GroupId, local: &mut Local<'_>) -> Option<()> {
+        planted!(ReplacedDestroyed => return None);
+        let mark = &self
+            .incarnations
+            .get(&id)
+            .filter(|it| !it.is_set_aside)?
+            .mark;
+        let log = local.storage.log(id);
+        let last = LogId::new(
+            log.term(log.last_index()).map_or(0, |it| it.0),
+            log.last_index().0,
+        );
+        let replica = Replaced {
+            kept: local
+                .catalog
+                .record(id)?
+                .dropped_after(last, local.storage.hold(id))?,
+            replica: mark.replica,
+            snapshots: Arc::clone(&local.storage.snapshots),
+            log,
+        };
+        let (group, kind, name) = (mark.info(id), self.kind_of(mark), mark.kind.clone());
+        let file = Arc::new(OnceLock::new());
+        self.enter(id, Stage::SettingAside(Arc::clone(&file)));
+        let work = move || {
+            let written = replica.set_aside(|| match kind {
+                Some(kind) => (kind.salvage)(&group, &replica),
+                None if read_on_disk(&replica.log).is_none() => replica.stored_snapshot(),
+                None => Err(io::Error::other(PlacementError::UnknownKind(name))),
+            })?;
+            if let Some(written) = written {
+                file.get_or_init(|| written);
+            }
+            Ok(())
+        };
+        local
+            .life_cycle
+            .prepare_removal(id, Box::new(work), local.groups.now());
+        Some(())
+    }
+
+    /// Returns `None` if the result belongs to another stage.
+    pub(super) fn end_setting_aside(
+        &mut self,
+        id: GroupId,
+        result: &Result<(), String>,
+        now: u64,
+    ) -> Option<()> {
+        let incarnation = self.incarnations.get_mut(&id)?;
+        let Stage::SettingAside(file) = &incarnation.stage else {
+            return None;
+        };
+        if let Some(file) = file.get().cloned() {
+            let (group, name) = (id.0, incarnation.mark.name.clone());
+            let notice = Notice::WritesSetAside { group, name, file };
+            tracing::warn!("{notice}");
+            self.set_aside.insert(0, notice);
+            self.set_aside.truncate(MAX_GROUP_PROBLEMS);
+        }
+        (incarnation.stage, incarnation.is_set_aside) = (Stage::Condemned, result.is_ok());
+        self.due.insert(id);
+        if let Err(error) = result {
+            let error = format!(
+                "a recovery has replaced it, and its last writes cannot be set aside: {error}"
+            );
+            self.fail(id, Some(error), now);
+        }
+        Some(())
+    }
+}

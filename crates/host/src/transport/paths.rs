@@ -1,0 +1,156 @@
+//! The paths to other hosts that carry keepalives, but no entries. A wrong MTU has this effect, because only full packets are lost.
+//!
+//! If one lane to a peer stalls while the other one works, this host *tests* the path: it sends padding on the lane for data. If that lane
+//! stalls too, the path is *blocked*. This host then exchanges no frames with the peer until padding gets through. So all other parts see
+//! a silent host, and elect other leaders, route around it and replace its replicas.
+//!
+//! The padding consists of pings, which each host that confirms bytes knows.
+
+use std::mem;
+use std::time::Duration;
+
+use almadia::NodeId;
+
+use super::lane::Kind;
+use super::{Report, Role, Transport};
+use crate::membership::Features;
+use crate::status::problem::Problem;
+use crate::tuning::{CONFIRM_TIMEOUT, PROBLEM_TIME};
+
+/// The test of the path to one peer.
+pub(super) struct PathTest {
+    began: Duration,
+    /// The time of the last sign that only small packets pass. A host that has stopped gives none.
+    suspected: Duration,
+    /// `None` until the path is blocked.
+    problem: Option<Problem>,
+}
+
+impl Transport {
+    /// Begins to test the path to a peer, unless a test runs.
+    pub(crate) fn test_path(&mut self, to: NodeId) {
+        let is_possible =
+            self.peers.contains_key(&to) && self.all_have(&[to], Features::SUPERVISION);
+        if is_possible && !self.path_tests.contains_key(&to) && !planted!(PathUntested) {
+            let now = self.connections.now;
+            let test = PathTest {
+                began: now,
+                suspected: now,
+                problem: None,
+            };
+            self.path_tests.insert(to, test);
+            self.lane(to, Kind::Data).forget_padding();
+        }
+    }
+
+    pub(super) fn is_blocked(&self, peer: NodeId) -> bool {
+        self.path_tests
+            .get(&peer)
+            .is_some_and(|it| it.problem.is_some())
+    }
+
+    /// Pads each new link during a test. Only frames cause this, so the test of a former member ends.
+    pub(super) fn continue_test(&mut self, to: NodeId) {
+        if self.path_tests.contains_key(&to) {
+            let now = self.connections.now;
+            self.lane(to, Kind::Data).pad(now);
+        }
+    }
+
+    /// Call this before the lane forgets the link that has ended.
+    pub(super) fn note_failure(&mut self, to: NodeId, kind: Kind) {
+        let now = self.connections.now;
+        let lane = self.lane(to, kind);
+        let (has_stalled, was_open) = (lane.has_stalled(now), lane.has(Features::SUPERVISION));
+        let other = self.lane(to, kind.other());
+        other.has_outlived_other |= has_stalled && other.has(Features::SUPERVISION);
+        if let Some(test) = self
+            .path_tests
+            .get_mut(&to)
+            .filter(|_| has_stalled && was_open)
+        {
+            test.suspected = now;
+        }
+    }
+
+    pub(super) fn note_confirmation(&mut self, to: NodeId, kind: Kind) {
+        let (now, lane) = (self.connections.now, self.lane(to, kind));
+        lane.confirmed();
+        let (is_alone, has_passed) = (
+            mem::take(&mut lane.has_outlived_other),
+            lane.has_carried_padding(),
+        );
+        match self.path_tests.get(&to) {
+            None if is_alone => self.test_path(to),
+            Some(_) if has_passed => self.end_test(to),
+            Some(test)
+                if is_alone && kind == Kind::Control && now - test.began >= CONFIRM_TIMEOUT =>
+            {
+                self.block(to)
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    fn block(&mut self, to: NodeId) {
+        let (now, address) = (
+            self.connections.now,
+            self.address(to).cloned().unwrap_or_default(),
+        );
+        if let Some(test) = self.path_tests.get_mut(&to) {
+            test.suspected = now;
+            test.problem = Some(Problem::LargePacketsLost {
+                address,
+                member: None,
+            });
+        }
+        for kind in [Kind::Control, Kind::Data] {
+            if let Some(link) = self.lane(to, kind).link {
+                self.connections.close(link);
+            }
+            self.lane(to, kind).failed(now);
+            self.lose(to, kind);
+        }
+        self.close_links_from(to);
+        self.reports.push_back(Report::Blocked(to));
+    }
+
+    fn end_test(&mut self, to: NodeId) {
+        if self
+            .path_tests
+            .remove(&to)
+            .is_some_and(|it| it.problem.is_some())
+        {
+            self.close_links_from(to);
+            if self.lane(to, Kind::Data).has(Features::SUPERVISION) {
+                self.regain(to, Kind::Data);
+            }
+        }
+    }
+
+    /// Makes a peer notice that its frames were lost.
+    fn close_links_from(&mut self, peer: NodeId) {
+        for (&link, role) in &self.roles {
+            if matches!(role, Role::Inbound(it) if it.from == peer) {
+                self.connections.close(link);
+            }
+        }
+    }
+
+    pub(super) fn end_old_tests(&mut self) {
+        let now = self.connections.now;
+        let old = self
+            .path_tests
+            .iter()
+            .filter(|it| now - it.1.suspected > PROBLEM_TIME);
+        for to in Vec::from_iter(old.map(|it| *it.0)) {
+            self.end_test(to);
+        }
+    }
+
+    pub(super) fn blocked_paths(&self) -> impl Iterator<Item = (NodeId, &Problem)> {
+        self.path_tests
+            .iter()
+            .filter_map(|(&to, it)| Some((to, it.problem.as_ref()?)))
+    }
+}

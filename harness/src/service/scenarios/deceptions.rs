@@ -1,0 +1,208 @@
+//! The scenarios about clusters that could seem healthy although they are broken.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use almadia_host::{Policy, Problem};
+
+use super::placement::{begin_with_group, cast, recover_placed, restart, set_paused, use_group};
+use crate::service::checks::running_replicas;
+use crate::service::cluster::{FIRST, FOREVER, SECOND};
+use crate::service::world::{World, check_set_aside, cut_off};
+
+const YEAR: i64 = 365 * 86_400_000;
+
+fn wait_for_problem(world: &mut World<'_>, at: usize, is_it: fn(&Problem) -> bool) {
+    world.wait_until("a problem is not reported", 15 * SECOND, |world| {
+        world.cluster.handle(at, FIRST).is_some() && world.has_problem(at, is_it)
+    });
+}
+
+pub(super) fn a_cluster_that_does_not_form_is_a_problem(world: &mut World<'_>) {
+    world.stop_for_long(2);
+    wait_for_problem(
+        world,
+        0,
+        |it| matches!(it, Problem::NotJoined { reason, .. } if reason.contains("no host answers")),
+    );
+    world.calm();
+    // No call adds this host.
+    world.start(3);
+    wait_for_problem(world, 3, |it| matches!(it, Problem::NotJoined { .. }));
+    world.cluster.retire(3);
+}
+
+/// The three founders list only each other, and lose their directories.
+pub(super) fn empty_founders_notice_the_survivors(world: &mut World<'_>) {
+    world.calm();
+    world.begin_change(Some(3), None);
+    world.calm();
+    // The operator would complain about the second cluster.
+    world.next_look = FOREVER;
+    (0..3).for_each(|at| world.cluster.wipe(at));
+    for at in 0..3 {
+        world.cluster.machines[at].may_form = true;
+        world.start(at);
+        world.pass(3 * SECOND);
+    }
+    wait_for_problem(
+        world,
+        0,
+        |it| matches!(it, Problem::NotJoined { reason, .. } if reason.contains("an existing cluster")),
+    );
+    assert!(
+        (0..3).all(|at| world.status(at, FIRST).cluster.is_none()),
+        "a second cluster has formed"
+    );
+
+    world.cluster.network.isolate(3, FOREVER);
+    world.wait_until(
+        "a silent host prevents a new cluster",
+        20 * SECOND,
+        |world| (0..3).all(|at| world.status(at, FIRST).leader.is_some()),
+    );
+    world.cluster.network.isolate(3, 0);
+    for at in 0..3 {
+        wait_for_problem(world, at, |it| matches!(it, Problem::OtherCluster { .. }));
+    }
+}
+
+/// The host is the leader or a follower, and loses the packets in one direction or in both.
+pub(super) fn a_host_that_loses_large_packets_is_replaced(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, follower, third] = cast(world, id);
+    let cases = [
+        (leader, [FOREVER; 2]),
+        (leader, [FOREVER, 0]),
+        (follower, [FOREVER; 2]),
+        (follower, [0, FOREVER]),
+    ];
+    let (narrow, until) = cases[world.dice.position(cases.len())];
+    world.cluster.network.narrow_until[narrow] = until;
+    world.write(leader, id, 3000);
+    wait_for_problem(world, leader, |it| {
+        matches!(
+            it,
+            Problem::LargePacketsLost {
+                member: Some(_),
+                ..
+            }
+        )
+    });
+    world.write(third, id, 3000);
+    world.wait_until("a working majority commits nothing", 10 * SECOND, |world| {
+        let mut hosts = world.cluster.running().filter(|it| it.0 == third);
+        hosts.all(|it| it.1.calls.iter().all(|it| it.what != ("write", id)))
+    });
+    set_paused(world, false);
+    world.wait_until("the replica is not replaced", 40 * SECOND, |world| {
+        world.view().progress(0, id) == world.view().progress(third, id)
+    });
+}
+
+/// The wrong clocks are the majority of a group, and later its only voter. The checks of the world compare each stamp with the true time.
+pub(super) fn a_minority_of_the_clocks_moves_no_time(world: &mut World<'_>) {
+    let id = begin_with_group(world, 5);
+    let [leader, follower, _] = cast(world, id);
+    for at in [leader, follower] {
+        world.cluster.machines[at].clock_error.store(YEAR, Relaxed);
+    }
+    wait_for_problem(world, leader, |it| *it == Problem::Clock);
+    use_group(world, 0, id);
+    world.change_policy(0, id, Policy::replicas(1));
+    set_paused(world, false);
+    world.heal();
+    let only = running_replicas(&world.cluster, Some(id))[0].0;
+    world.cluster.machines[only]
+        .clock_error
+        .store(YEAR, Relaxed);
+    use_group(world, only, id);
+    world
+        .cluster
+        .network
+        .isolate(only, world.cluster.now + SECOND / 2);
+    restart(world, only);
+    use_group(world, only, id);
+    world.pass(SECOND);
+}
+
+/// All clocks were wrong. The group sleeps when they are corrected.
+pub(super) fn a_time_that_is_ahead_is_reported(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    assert_eq!(
+        Vec::from_iter(world.status(0, FIRST).kind_versions.into_values()),
+        [1]
+    );
+    world.checks.hosts.expects_alarms = true;
+    world
+        .cluster
+        .machines
+        .iter()
+        .for_each(|it| it.clock_error.store(YEAR, Relaxed));
+    world.pass(SECOND);
+    use_group(world, 0, id);
+    world.pass(3 * SECOND);
+    world.cluster.correct_clocks();
+    restart(world, 1);
+    for at in 1..4 {
+        wait_for_problem(world, at, |it| {
+            matches!(
+                it,
+                Problem::TimeAhead {
+                    group_name: Some(_),
+                    ..
+                }
+            )
+        });
+    }
+    world.cluster.jump(YEAR as u64 / 1000 * SECOND);
+    world.heal();
+}
+
+/// Some of the writes leave the log before the hosts return, and one host restarts.
+pub(super) fn a_replaced_majority_sets_its_writes_aside(world: &mut World<'_>) {
+    world.cluster.climate.max_log_bytes = Some(32 << 10);
+    let id = begin_with_group(world, 4);
+    let [leader, follower, _] = cast(world, id);
+    cut_off(world, &[leader, follower].into());
+    world.pass(3 * SECOND);
+    assert_eq!(recover_placed(world, 0, id, &[leader, follower]), Ok(()));
+    use_group(world, 0, id);
+    let before = world.totals().writes;
+    world.fill_log(leader, id);
+    use_group(world, follower, id);
+    let dropped = world.totals().writes - before;
+    world.stop_for_long(follower);
+    set_paused(world, false);
+    world.heal();
+    check_set_aside(world);
+    assert_eq!(world.totals().writes_set_aside, dropped);
+}
+
+/// The lost hosts only elect a leader.
+pub(super) fn a_replaced_replica_without_further_writes_leaves_no_file(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [_, first, second] = cast(world, id);
+    world.pass(SECOND);
+    cut_off(world, &[first, second].into());
+    world.pass(5 * SECOND);
+    assert_eq!(recover_placed(world, 0, id, &[first, second]), Ok(()));
+    set_paused(world, false);
+    world.heal();
+    let mut files = world.cluster.machines.iter().flat_map(|it| it.file_names());
+    assert_eq!(files.find(|it| it.ends_with(".set-aside")), None);
+}
+
+pub(super) fn a_plan_names_the_hosts_that_came_back_empty(world: &mut World<'_>) {
+    world.calm();
+    (1..3).for_each(|at| world.cluster.wipe(at));
+    world.pass(8 * SECOND);
+    let reason = world.status(0, FIRST).no_leader.unwrap_or_default();
+    assert!(
+        reason.contains("yes [a]"),
+        "an election shows ids: {reason}"
+    );
+    let plan = world.complete_on(0, |it| async move {
+        it.plan_recovery(vec!["b".to_owned(), "c".to_owned()]).await
+    });
+    assert_eq!(plan.expect("the remaining host runs").lost, ["b", "c"]);
+}
