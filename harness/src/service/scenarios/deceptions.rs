@@ -108,6 +108,7 @@ pub(super) fn a_minority_of_the_clocks_moves_no_time(world: &mut World<'_>) {
     }
     wait_for_problem(world, leader, |it| *it == Problem::Clock);
     use_group(world, 0, id);
+    world.operator.placed.replicas = Some((1, 3));
     world.change_policy(0, id, Policy::replicas(1));
     set_paused(world, false);
     world.heal();
@@ -130,7 +131,7 @@ pub(super) fn a_time_that_is_ahead_is_reported(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
     assert_eq!(
         Vec::from_iter(world.status(0, FIRST).kind_versions.into_values()),
-        [1]
+        [world.cluster.program(0).version()]
     );
     world.checks.hosts.expects_alarms = true;
     world
