@@ -81,7 +81,11 @@ impl Replaced {
         snapshot: impl FnOnce() -> io::Result<Option<LogId>>,
     ) -> io::Result<Option<String>> {
         let (log, snapshots, start) = (&self.log, &self.snapshots, self.log.begins_after());
-        let name = format!("replaced-{:016x}-{:016x}", log.id().0, self.replica);
+        let (group, end) = (log.id(), log.last_index());
+        let name = format!(
+            "replaced-{:016x}-{:016x}-{:016x}",
+            group.0, self.replica, end.0
+        );
         let remains = format!("damaged-{name}.entries");
         // A crash can have interrupted the removal that follows.
         for name in [&name, &remains] {
@@ -100,7 +104,13 @@ impl Replaced {
         match snapshot().and_then(write) {
             Ok(()) => snapshots.find_set_aside(&name),
             Err(error) if is_permanent(&error) => {
-                snapshots.set_aside(log.id(), &format!("damaged-{name}"))?;
+                if let Some(id) = self.stored_snapshot()? {
+                    snapshots.copy_aside(
+                        (group, id),
+                        &format!("damaged-{name}.snapshot"),
+                        &|| {},
+                    )?;
+                }
                 snapshots.write_state_aside(
                     &remains,
                     &mut entries_of(log, start, readable),

@@ -97,8 +97,8 @@ enum Stage {
     Closing,
     Condemning,
     Condemned,
-    /// The job stores the name of its file here.
-    SettingAside(Arc<OnceLock<String>>),
+    /// The job stores the name of its file here. The flag says whether the replica is condemned, or only closed.
+    SettingAside(Arc<OnceLock<String>>, bool),
     Clearing,
     Forgetting,
 }
@@ -180,6 +180,8 @@ impl Reconciler {
 
     fn enter(&mut self, id: GroupId, stage: Stage) {
         if let Some(incarnation) = self.incarnations.get_mut(&id) {
+            // A further recovery can let such a replica run again.
+            incarnation.is_set_aside &= !matches!(stage, Stage::Opening(_));
             incarnation.stage = stage;
         }
     }
@@ -192,7 +194,7 @@ impl Reconciler {
             Some(
                 Stage::Condemning
                     | Stage::Condemned
-                    | Stage::SettingAside(_)
+                    | Stage::SettingAside(_, true)
                     | Stage::Clearing
                     | Stage::Forgetting
             )
@@ -349,6 +351,7 @@ impl Reconciler {
             (Stage::Closed, None) if record.is_some_and(|it| local.awaits_recovery(id, it)) => {}
             // A host that was given up has returned. Its replica is the last copy if the recovered one gets lost too.
             (Stage::Closed, None) if assigned.is_none() && record.is_some_and(Record::is_short) => {
+                self.begin_setting_aside(id, local);
             }
             (Stage::Closed, None) => match recovered {
                 Some((new, record)) => {
@@ -366,7 +369,7 @@ impl Reconciler {
                 }
             },
             (Stage::Condemned, _) if self.may_retry(id, now) => self.clear(id, local),
-            (Stage::Condemned | Stage::SettingAside(_), _) => {}
+            (Stage::Condemned | Stage::SettingAside(..), _) => {}
         }
         true
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia_host::{Policy, Problem};
+use almadia_host::{Notice, Policy, Problem};
 
 use super::placement::{begin_with_group, cast, recover_placed, restart, set_paused, use_group};
 use crate::service::checks::running_replicas;
@@ -173,6 +173,17 @@ pub(super) fn a_replaced_majority_sets_its_writes_aside(world: &mut World<'_>) {
     use_group(world, follower, id);
     let dropped = world.totals().writes - before;
     world.stop_for_long(follower);
+    world.cluster.network.cut_all(0);
+    world.wait_until(
+        "the report waits for the repair of the group",
+        15 * SECOND,
+        |world| {
+            let notices = world.status(leader, FIRST).notices;
+            notices
+                .iter()
+                .any(|it| matches!(it, Notice::WritesSetAside { .. }))
+        },
+    );
     set_paused(world, false);
     world.heal();
     check_set_aside(world);

@@ -1,5 +1,5 @@
 //! The replicas that a recovery has replaced. Their old majority can have acknowledged writes until it has learned of this. So such a
-//! replica is set aside before it is destroyed.
+//! replica is set aside at once, and is not destroyed before this has succeeded.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -15,9 +15,10 @@ use crate::storage::read_on_disk;
 use crate::tuning::MAX_GROUP_PROBLEMS;
 
 impl Reconciler {
-    /// Returns `None` if the replica can be destroyed at once.
+    /// Returns `None` if there is nothing to do, or if the next attempt is not due.
     pub(super) fn begin_setting_aside(&mut self, id: GroupId, local: &mut Local<'_>) -> Option<()> {
         planted!(ReplacedDestroyed => return None);
+        self.may_retry(id, local.groups.now()).then_some(())?;
         let mark = &self
             .incarnations
             .get(&id)
@@ -39,7 +40,10 @@ impl Reconciler {
         };
         let (group, kind, name) = (mark.info(id), self.kind_of(mark), mark.kind.clone());
         let file = Arc::new(OnceLock::new());
-        self.enter(id, Stage::SettingAside(Arc::clone(&file)));
+        self.enter(
+            id,
+            Stage::SettingAside(Arc::clone(&file), self.is_leaving(id)),
+        );
         let work = move || {
             let written = replica.set_aside(|| match kind {
                 Some(kind) => (kind.salvage)(&group, &replica),
@@ -65,7 +69,7 @@ impl Reconciler {
         now: u64,
     ) -> Option<()> {
         let incarnation = self.incarnations.get_mut(&id)?;
-        let Stage::SettingAside(file) = &incarnation.stage else {
+        let Stage::SettingAside(file, is_condemned) = &incarnation.stage else {
             return None;
         };
         if let Some(file) = file.get().cloned() {
@@ -75,13 +79,20 @@ impl Reconciler {
             self.set_aside.insert(0, notice);
             self.set_aside.truncate(MAX_GROUP_PROBLEMS);
         }
-        (incarnation.stage, incarnation.is_set_aside) = (Stage::Condemned, result.is_ok());
+        let stage = if *is_condemned {
+            Stage::Condemned
+        } else {
+            Stage::Closed
+        };
+        (incarnation.stage, incarnation.is_set_aside) = (stage, result.is_ok());
         self.due.insert(id);
         if let Err(error) = result {
             let error = format!(
                 "a recovery has replaced it, and its last writes cannot be set aside: {error}"
             );
             self.fail(id, Some(error), now);
+        } else {
+            self.failures.remove(&id);
         }
         Some(())
     }
