@@ -49,6 +49,8 @@ pub(crate) enum Message {
     CatalogAt(u64),
     /// The answer of a host whose catalog has this higher index.
     CatalogAhead(u64),
+    /// Only small packets pass between the sender and this host. Earlier releases ignore this message.
+    Blocked(u64),
 }
 
 /// Messages with their receivers.
@@ -70,6 +72,14 @@ pub(crate) struct Checkup {
     pub(crate) stop_checks: StopChecks,
     pub(crate) lag: lag::CatalogLag,
     pub(crate) sampler: Sampler,
+}
+
+/// Lets all members test their paths to both ends of a blocked one. The faulty host would otherwise stay half connected.
+pub(crate) fn announce_blocked(peer: NodeId, members: Vec<NodeId>, transport: &mut Transport) {
+    for member in members {
+        transport.test_path(member);
+        send(vec![(member, Message::Blocked(peer.get()))], transport);
+    }
 }
 
 pub(crate) fn send(messages: Outbox, transport: &mut Transport) {

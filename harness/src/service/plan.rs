@@ -118,6 +118,9 @@ pub(crate) struct Plan {
     pub(crate) has_restore: bool,
     /// Whether the run has to have its permanent faults, and ends afterwards.
     pub(crate) ends_with_permanent: bool,
+    /// Whether a run without a disaster ends with a wrong MTU, and with hosts that return after the recovery of their groups.
+    pub(crate) has_wrong_mtu: bool,
+    pub(crate) has_returning_hosts: bool,
 }
 
 impl Plan {
@@ -137,6 +140,8 @@ impl Plan {
             has_recovery: false,
             has_restore: false,
             ends_with_permanent: false,
+            has_wrong_mtu: false,
+            has_returning_hosts: false,
         }
     }
 
@@ -297,6 +302,9 @@ impl Plan {
             self.permanent = (0..count).map(|_| self.any_lasting(dice)).collect();
         }
         self.climate.has_residents = dice.chance(300) && !self.climate.lacks_features();
+        // The first release confirms no bytes, so it cannot notice this fault.
+        self.has_wrong_mtu = dice.chance(300) && !self.climate.has_old_release;
+        self.has_returning_hosts = dice.chance(700);
     }
 
     fn any_lasting(&self, dice: &mut Dice) -> Fault {

@@ -140,9 +140,9 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         let (mut waited, mut waited_for_splits, mut cuts) = (0, 0, 0);
         loop {
             let listing = self.list().await?;
-if listing.is_current && !listing.restoring.is_empty() && !is_partial {
- return Err(BackupError::Restoring(listing.restoring));
-}
+            if listing.is_current && !listing.restoring.is_empty() && !is_partial {
+                return Err(BackupError::Restoring(listing.restoring));
+            }
             let sources = self.survey().await?;
             let (lacking, is_available) =
                 (listing.lacking(&sources), listing.is_available(&sources));

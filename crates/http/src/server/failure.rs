@@ -12,7 +12,6 @@ pub(super) const PROBLEM: &str = "application/problem+json";
 
 /// The calls that the messages of the host recommend, and what an operator has in their place.
 const COMMANDS: &[(&str, &str)] = &[
-    ("`abandon_restore`", "`almadiactl abandon-restore`"),
     ("`skip_existing` or `group_as`", "--skip-existing or --as"),
     ("`Placement::report`", "`almadiactl groups`"),
     ("`Placement::names`", "`almadiactl groups --json`"),
@@ -20,11 +19,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("`Status::notices`", "`almadiactl status`"),
     ("`BackupFile::extract`", "`almadiactl restore --group`"),
     ("`status`", "`almadiactl status`"),
-    ("`plan_recovery`", "`almadiactl recover`"),
-    ("`add_member`", "`almadiactl member add`"),
-    ("`remove_member`", "`almadiactl member remove`"),
-    ("`promote_member`", "`almadiactl member promote`"),
-    ("`keep_voters`", "`almadiactl member keep-voters`"),
+    ("`replace_member`", "`almadiactl member replace`"),
+    ("`Placement::enable`", "`almadiactl group create`"),
     ("`cluster_restore`", "the program with `--restore`"),
 ];
 
