@@ -103,6 +103,7 @@ pub(crate) enum Fault {
     PlacedUncopiedChild,
     PlacedEarlySnapshot,
     RestoreUnfinished,
+    ReadyDuringRestore,
     ServiceUnknownField,
     ServiceEarlyCommand,
     ServiceEarlyVersion,

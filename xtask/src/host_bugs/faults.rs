@@ -129,6 +129,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-incomplete-copy", "a backup lacks ignored values", Scenario("a_backup_contains_ignored_values")),
     ("service-split-on-trial", "a split writes a snapshot that a rollback may not read", Scenario("a_split_waits_for_the_end_of_an_upgrade")),
     ("service-split-refused", "a split succeeds without a command that needs a higher version", Scenario("a_split_needs_the_version_of_its_commands")),
+    ("ready-during-restore", "the hosts of a new cluster are ready without its groups", Scenario("a_new_cluster_serves_only_after_its_restore")),
     ("restore-unfinished", "a restore counts a group that only the catalog has", Scenario("another_host_continues_a_restore")),
     ("service-restore-on-trial", "a restore writes a snapshot that a rollback may not read", Scenario("a_restore_waits_for_the_end_of_an_upgrade")),
     ("saves-at-once", "all replicas save a large state at the same time", Scenario("the_replicas_of_a_large_state_take_turns")),

@@ -4,15 +4,13 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
-use super::Host;
-use super::replicated::Replicated;
 use super::timeout::within;
 use super::waiting::race;
+use super::{Admin, Host};
 use crate::checkup::CheckupRequest;
 use crate::checkup::local::{NotReady, UnreadyGroup};
 use crate::checkup::serving::{Sample, Trial, unready};
 use crate::log::GroupId;
-use crate::machine::Machine;
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::node::event::Request;
 use crate::tuning::{SAMPLE_TICKS, SERVING_TICKS};
@@ -86,7 +84,7 @@ async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
     }
 }
 
-impl<M: Machine> Replicated<M> {
+impl Admin {
     /// Checks that calls through this host succeed. Use it for the probe of a load balancer.
     ///
     /// The call returns within two election timeouts. On a working host, it reads one group. Single failed groups do not count, and
@@ -97,13 +95,14 @@ impl<M: Machine> Replicated<M> {
     /// The error has one of these reasons:
     ///
     /// * This host has not joined its cluster yet, or stops.
+    /// * Its cluster is new, and its [restore](Self::restore) is unfinished.
     /// * It is cut off: it hears no majority of the members, and the majorities of fewer than half of the placed groups.
     /// * It cannot follow the catalog that another host has.
     /// * It has placed replicas, and none of them is open.
     /// * It reaches no group. The first group counts only beside at most one other. Groups on all hosts need the disk of this host.
     pub async fn can_serve(&self) -> Result<(), NotReady> {
         let late = unready(FIRST_GROUP, "the time limit has passed");
-        let verdict = within(self.timeout, pin!(probe(&self.host)), late).await;
+        let verdict = within(self.0.timeout, pin!(probe(&self.0.host)), late).await;
         verdict.map_err(|it| NotReady { groups: vec![it] })
     }
 }

@@ -19,7 +19,7 @@ use crate::status::{State, Verification};
 use crate::storage::Storage;
 use crate::tuning::MAX_NAMED;
 
-/// The error of [`ready_all`](crate::Replicated::ready_all) and of [`can_serve`](crate::Replicated::can_serve).
+/// The error of [`ready_all`](crate::Replicated::ready_all) and of [`can_serve`](crate::Admin::can_serve).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct NotReady {

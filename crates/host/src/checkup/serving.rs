@@ -91,6 +91,12 @@ impl Prober<'_> {
         if self.groups.is_leaving() {
             return Err(unready(FIRST_GROUP, "this host is stopping"));
         }
+        if self.parts.catalog.catalog().is_rebuilding() && !planted!(ReadyDuringRestore) {
+            return Err(unready(
+                CATALOG,
+                "the restore of this cluster is unfinished",
+            ));
+        }
         if sample != Sample::None && self.is_cut_off() {
             return Err(unready(
                 FIRST_GROUP,
@@ -166,7 +172,7 @@ impl Prober<'_> {
             .catalog
             .catalog()
             .groups()
-            .filter(|it| it.1.seed.is_none())
+            .filter(|it| it.1.seed.is_none() && !self.parts.catalog.catalog().is_unfinished(it.1))
     }
 
     fn hears_majority(&self, hosts: impl ExactSizeIterator<Item = u64>) -> bool {

@@ -104,7 +104,11 @@ impl ClusterView {
         first: Option<u64>,
     ) -> Result<Option<Vec<u64>>, PlacementError> {
         let needed = self.needed_hosts(about)?;
-        let working = Vec::from_iter(self.usable(&about.kind).filter(|&it| self.can_store(it)));
+        let mut working = Vec::from_iter(self.usable(&about.kind).filter(|&it| self.can_store(it)));
+        let can_open = |&it: &u64| !self.is_avoided(it, &about.kind);
+        if working.iter().copied().filter(can_open).count() >= needed {
+            working.retain(can_open);
+        }
         let hosts = (working.len() >= needed && self.has_profiles())
             .then(|| self.choose_hosts(about, first, &working));
         Ok(hosts)

@@ -32,7 +32,7 @@ fn verdict(is_good: bool) -> Outcome {
 }
 
 pub(super) fn probes<M: Machine>(host: &Replicated<M>) -> Vec<Route> {
-    let (live, host) = (host.admin(), host.with_timeout(READY_TIME));
+    let (live, host) = (host.admin(), host.admin().with_timeout(READY_TIME));
     vec![
         Route::new(
             (Method::GET, "/live", Role::Probe),

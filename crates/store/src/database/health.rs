@@ -1,7 +1,7 @@
 //! Whether the cluster is healthy, and whether this node is ready.
 //!
 //! *Healthy* means that the configured redundancy exists. `almadia-host` decides this, and this module adds the state of the database files.
-//! *Ready* means that this node can serve. Faults of other nodes and of single regions do not count there, because no other node could do better.
+//! *Ready* means that this node can serve. `almadia-host` decides this too, and this module adds the files and the ranges of keys.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::kv::{CLOSED, REPAIR};
 /// If `almadia-host` has not updated its status for longer than this, this node reports that its disk does not finish a write.
 /// Normally, the status is updated several times within this period.
 const MAX_AGE: Duration = Duration::from_secs(2);
-/// A ready node applies all committed entries within this time.
-const CATCH_UP: Duration = Duration::from_secs(2);
+/// The time limit for the verdict of a host that is stuck.
+const PROBE: Duration = Duration::from_secs(3);
 
 const GAP: &str = "this node has not received all regions yet";
 const REPLACEMENT: &str = "the cluster replaces this replica after `--repair-after`, if a majority works; otherwise use `cli recover`";
@@ -89,26 +89,17 @@ impl Database {
         let status = self.first.status();
         let mut reasons = self.faults_of_node(&status);
         reasons.extend(self.lacks_working_region().then(|| GAP.to_owned()));
-        let (all, led) = self.count_led();
-        // A node without the leader of the cluster can be on the smaller side of a partition.
-        if led == 0 || status.leader.is_none() && 2 * led < all {
-            reasons.push(format!(
-                "this node reaches the leaders of only {led} of {all} regions; see `cli health`"
-            ));
-        }
-        if reasons.is_empty() && status.leader.is_some() && !self.is_current(led == all).await {
-            reasons.push("this node has not caught up with the others yet".to_owned());
+        if reasons.is_empty()
+            && let Err(unready) = self.admin.with_timeout(PROBE).can_serve().await
+        {
+            let (all, led) = self.count_led();
+            reasons.extend(unready.groups.iter().map(|it| {
+                format!(
+                    "{it}; this node knows the leaders of {led} of {all} regions; see `cli health`"
+                )
+            }));
         }
         reasons
-    }
-
-    /// Placed replicas do not count, because their leaders answer the requests. Regions without a leader would never become ready.
-    async fn is_current(&self, are_all_led: bool) -> bool {
-        let host = self.first.with_timeout(CATCH_UP);
-        match are_all_led && !self.has_placement() {
-            true => host.ready_all().await.is_ok(),
-            false => host.ready().await.is_ok(),
-        }
     }
 
     /// Returns the number of regions, and the number of those with a leader.

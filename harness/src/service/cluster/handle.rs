@@ -99,6 +99,7 @@ impl Handle {
 
     forward! {
         admin:
+        async fn can_serve() -> Result<(), NotReady>;
         async fn add_member(name: String) -> Result<(), WriteError>;
         async fn add_learner(name: String) -> Result<(), WriteError>;
         async fn promote_member(name: String) -> Result<(), WriteError>;
@@ -112,7 +113,6 @@ impl Handle {
         async fn keep_voters(count: Option<usize>) -> Result<(), WriteError>;
         async fn hold_version(version: Option<u32>) -> Result<(), WriteError>;
         async fn can_stop(members: Vec<String>) -> Result<StopCheck, WriteError>;
-        async fn can_serve() -> Result<(), NotReady>;
         async fn ready_all() -> Result<(), NotReady>;
         async fn verify_all() -> Result<HostVerification, WriteError>;
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use almadia_host::{GroupBackup, PlacementReport, Policy};
+use almadia_host::{GroupBackup, PlacementError, PlacementReport, Policy};
 
 use super::backups::{ClusterBackup, sort_of_kind};
 use super::groups::Group;
@@ -200,6 +200,14 @@ impl Operator {
                     Record::MetRestore(
                         group,
                         created.ok().map(|_| "has lost its name to a new group"),
+                    )
+                }
+                2 if host.can_serve().await.is_ok() => {
+                    let found = PlacedHandle::find(&placement, &group, sort).await;
+                    Record::MetRestore(
+                        group,
+                        matches!(found, Err(PlacementError::Restoring(_)))
+                            .then_some("is missing on a ready host"),
                     )
                 }
                 _ => match PlacedHandle::find(&placement, &group, sort).await {

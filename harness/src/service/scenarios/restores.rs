@@ -195,7 +195,7 @@ pub(super) fn giving_up_keeps_the_complete_groups(world: &mut World<'_>) {
 }
 
 fn can_serve(world: &mut World<'_>, at: usize) -> bool {
-    world.complete_on(at, |it| async move { it.admin().ready_all().await.is_ok() })
+    world.complete_on(at, |it| async move { it.can_serve().await.is_ok() })
 }
 
 pub(super) fn a_new_cluster_serves_only_after_its_restore(world: &mut World<'_>) {
