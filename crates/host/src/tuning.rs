@@ -557,4 +557,4 @@ pub(crate) const RESTORED_BYTES: u64 = 256 << 20;
 pub(crate) const RESERVED_BYTES: usize = 12 << 20;
 /// When a majority has joined, the restore of a cluster waits this long for the other hosts, so that the groups spread over all.
 /// At its end, a restore waits as long for hosts that have become silent.
-pub(crate) const JOINING_TICKS: u64 = 10 * ELECTION_TICKS;
+pub(crate) const RESTORE_PATIENCE_TICKS: u64 = 10 * ELECTION_TICKS;

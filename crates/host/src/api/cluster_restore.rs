@@ -21,7 +21,7 @@ use crate::machine::Machine;
 use crate::node::launch;
 use crate::placement::{PlacementError, Purpose};
 use crate::runtime::block_on;
-use crate::tuning::{ELECTION_TICKS, JOINING_TICKS};
+use crate::tuning::{ELECTION_TICKS, RESTORE_PATIENCE_TICKS};
 
 /// The start of a new cluster from a backup, before it has begun. See [`HostBuilder::cluster_restore`].
 #[must_use = "nothing is restored before `open`"]
@@ -212,7 +212,7 @@ impl Admin {
         members: &Mutex<Vec<(String, bool)>>,
         has_placement: bool,
     ) -> Result<(), BackupError> {
-        let mut patience = JOINING_TICKS;
+        let mut patience = RESTORE_PATIENCE_TICKS;
         for waited in 1_u64.. {
             let (status, all) = (self.status(), members.lock().clone());
             let (count, voters) = (all.len(), all.iter().filter(|it| !it.1).count());

@@ -27,7 +27,7 @@ use crate::placement::{
 };
 use crate::status::problem::Problem;
 use crate::tuning::{
-    ELECTION_TICKS, JOINING_TICKS, RESERVED_BYTES, RESTORED_BYTES, RESTORED_GROUPS,
+    ELECTION_TICKS, RESERVED_BYTES, RESTORE_PATIENCE_TICKS, RESTORED_BYTES, RESTORED_GROUPS,
 };
 
 /// A restore into a running cluster, before it has begun. See [`Admin::restore`].
@@ -337,9 +337,9 @@ impl<'a> Job<'a> {
     pub(super) async fn lost_groups(&self, client: &Client) -> Result<Vec<String>, BackupError> {
         let groups = self.groups();
         let lost = client.watch(move |it| {
-            let lost = (it.waited % ELECTION_TICKS == 0 || it.waited > JOINING_TICKS)
+            let lost = (it.waited % ELECTION_TICKS == 0 || it.waited > RESTORE_PATIENCE_TICKS)
                 .then(|| it.view.lost_since(&groups))?;
-            (lost.is_empty() || it.waited >= JOINING_TICKS).then_some(lost)
+            (lost.is_empty() || it.waited >= RESTORE_PATIENCE_TICKS).then_some(lost)
         });
         lost.await.map_err(failed)
     }

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::{Arc, Once, Weak};
 use std::time::{Duration, Instant};
 
-use almadia_host::{Machine, Replicated};
+use almadia_host::{Admin, Machine, Replicated};
 use axum::body::Body;
 use axum::extract::Query;
 use axum::http::header::CONTENT_TYPE;
@@ -37,20 +37,21 @@ struct Calls {
     services: Arc<Services>,
     limits: Limits,
     watches: Arc<Semaphore>,
-    has_leader: Box<dyn Fn() -> bool + Send + Sync>,
+    admin: Admin,
     /// Asks all watches to check their groups. The first watch starts the task that does this.
     doubts: Notify,
     doubter: Once,
 }
 
-/// A host that is cut off learns of no change. Its watches have to end, so that their callers go to another host.
-async fn doubt_without_leader(calls: Weak<Calls>, period: Duration) {
+/// A host that is cut off or sick learns of no change. Its watches have to end, so that their callers go to another host.
+async fn doubt_while_behind(calls: Weak<Calls>, period: Duration) {
     loop {
         tokio::time::sleep(period).await;
-        match calls.upgrade() {
-            Some(calls) if (calls.has_leader)() => {}
-            Some(calls) => calls.doubts.notify_waiters(),
-            None => return,
+        let Some(calls) = calls.upgrade() else {
+            return;
+        };
+        if calls.admin.status().leader.is_none() || calls.admin.can_serve().await.is_err() {
+            calls.doubts.notify_waiters();
         }
     }
 }
@@ -60,13 +61,13 @@ pub(super) fn routes<M: Machine>(
     services: Arc<Services>,
     limits: &Limits,
 ) -> Vec<Route> {
-    let (host, host_id) = (host.clone(), host.status().replica);
+    let host_id = host.status().replica;
     let calls = Arc::new(Calls {
         host_id,
         services,
         limits: *limits,
         watches: Arc::new(Semaphore::new(limits.watches.min(Semaphore::MAX_PERMITS))),
-        has_leader: Box::new(move || host.status().leader.is_some()),
+        admin: host.admin().with_timeout(limits.timeout),
         doubts: Notify::new(),
         doubter: Once::new(),
     });
@@ -253,7 +254,7 @@ impl Calls {
             Ok((answers.next().await.transpose()?, answers, group))
         });
         let (first, later, group) = self.in_time(begin).await.map_err(Error::unapplied)?;
-        let doubter = || doubt_without_leader(Arc::downgrade(&self), self.limits.timeout);
+        let doubter = || doubt_while_behind(Arc::downgrade(&self), self.limits.timeout);
         self.doubter.call_once(|| drop(tokio::spawn(doubter())));
         // The body can share a large buffer of its connection.
         let question = Encoded(question.0, Bytes::copy_from_slice(&question.1));
