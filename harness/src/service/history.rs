@@ -303,11 +303,7 @@ impl Facts {
             || comparison().is_some_and(|(is_same, flag)| {
                 // The comparison expects the bytes of the new program first, so it can be wrong about those of the old one.
                 let agrees = |own, other| is_same(evidence, own, other, *flag) != Some(false);
-                let may_be_old = match evidence {
-                    CheckKind::Results => self.old_results.contains(first),
-                    CheckKind::States => false,
-                };
-                agrees(first, second) || may_be_old && agrees(second, first)
+                agrees(first, second) || self.old_results.contains(first) && agrees(second, first)
             })
     }
 

@@ -221,7 +221,13 @@ pub(crate) fn check_states(view: View<'_, '_>, group: u64) {
         let typed = cluster.program(first).are_equal(own.state(), other.state());
         own.point == other.point
             && typed.unwrap_or_else(|| {
-                let [own, other] = [own, other].map(|it| it.content().unwrap_or_default());
+                // The comparison expects the state of the new program first.
+                let both = if own.is_old {
+                    [other, own]
+                } else {
+                    [own, other]
+                };
+                let [own, other] = both.map(|it| it.content().unwrap_or_default());
                 cluster
                     .history
                     .lock()

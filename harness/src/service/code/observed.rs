@@ -155,7 +155,7 @@ pub(crate) struct Observed {
     pub(super) is_users_service: bool,
     pub(super) program: Option<Arc<dyn PlacedProgram>>,
     /// Whether it is the old program of a service during an upgrade.
-    pub(super) is_old: bool,
+    pub(crate) is_old: bool,
 }
 
 impl Observed {

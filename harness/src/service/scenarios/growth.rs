@@ -108,15 +108,13 @@ pub(super) fn a_new_replica_computes_the_replies_for_its_callers(world: &mut Wor
     });
     let machine = &mut world.cluster.machines[leader];
     *machine.breakdown.skew() = (Skew::Reply, None);
-    machine.add_defect(Defect::new(Hook::Snapshot, Mishap::Fails, FOREVER));
-    world.wait_until("the new host finds no leader", 30 * SECOND, |it| {
-        let host = it.cluster.handle(new, FIRST);
-        host.is_some_and(|it| it.status().leader.is_some())
+    // So the snapshot is taken only after the writes could have arrived.
+    machine.slow_until = FOREVER;
+    world.wait_until("the new host does not start", 30 * SECOND, |it| {
+        it.cluster.handle(new, FIRST).is_some()
     });
     let before = world.totals().writes;
     (0..8).for_each(|_| world.write(new, FIRST, 0));
-    world.pass(SECOND / 4);
-    world.cluster.machines[leader].broken_until = world.now();
     world.wait_for_calls("write");
     assert_eq!(world.totals().writes, before + 8);
 }
