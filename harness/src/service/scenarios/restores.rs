@@ -278,4 +278,7 @@ pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>)
         again.summary().group(&inert).is_some_and(|it| it.is_inert),
         "a backup forgets that a copy is inert"
     );
+    // Its timers stay due, so the cluster would not count as healed.
+    let id = find(world, 0, &inert).expect("the copy exists").id();
+    world.operate(|operator, console| operator.delete_placed(console, 0, id, inert));
 }
