@@ -134,7 +134,7 @@ impl ClusterView {
                 .named(&about.name)
                 .filter(|it| it.1.about.origin == about.origin)
         });
-        own.filter(|it| !self.has_majority(it.1))
+        own.filter(|it| !self.has_majority(it.1) && !planted!(RestoreUnfinished))
             .map(|it| it.1.about.name.clone())
             .collect()
     }

@@ -19,7 +19,9 @@ fn begin(world: &mut World<'_>, hosts: usize, groups: usize) -> Vec<u64> {
 
 fn back_up(world: &mut World<'_>) -> Rc<BackupFile> {
     world.operator.cluster_backup = None;
+    let limit = world.now() + 30 * SECOND;
     loop {
+        assert!(world.now() < limit, "no backup succeeds");
         world.operate(|operator, console| operator.back_up_cluster(console, 0));
         world.wait_for_calls("back up cluster");
         if let Some(backup) = &world.operator.cluster_backup {
@@ -42,12 +44,13 @@ fn lose_groups(world: &mut World<'_>) -> (Rc<BackupFile>, Vec<String>) {
 
 /// Repeats the call if the disk of a simulated state machine is full.
 fn restore(world: &mut World<'_>, at: usize, file: &Rc<BackupFile>) -> Restored {
+    let limit = world.now() + 30 * SECOND;
     loop {
         let file = Rc::clone(file);
         match world.complete_on(at, |it| async move {
             it.admin().restore(&file).skip_existing().run().await
         }) {
-            Err(BackupError::Restore(_)) if world.has_disk() => {}
+            Err(BackupError::Restore(_)) if world.has_disk() && world.now() < limit => {}
             result => return result.expect("a majority runs"),
         }
     }
