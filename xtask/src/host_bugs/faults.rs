@@ -112,7 +112,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-diverged-reads", "a diverged replica can be read", Scenario("a_replica_with_other_replies_stops")),
     ("service-diverged-starts", "a diverged replica starts again", Scenario("a_replica_with_other_replies_stops")),
     // Readiness agrees with what calls experience.
-    ("ready-by-first-group", "a probe reads only the first group", Runs(PLACEMENT, 0)),
+    ("ready-by-first-group", "a probe reads only the first group", Scenario("a_host_is_ready_while_it_reaches_a_group")),
     ("ready-needs-majority", "no host is ready while the catalog lacks its majority", Scenario("hosts_stay_ready_without_the_first_group")),
     ("ready-with-old-catalog", "a host with an outdated catalog is ready", Scenario("an_outdated_catalog_ends_readiness_and_watches")),
     ("ready-without-replicas", "a host that opens no placed replica is ready", Scenario("a_host_that_opens_no_replica_or_stops_is_not_ready")),

@@ -139,6 +139,8 @@ mod tests {
                     Message::Zone(_)
                     | Message::Vacancies(..)
                     | Message::Blocked(_)
+                    | Message::CatalogAt(_)
+                    | Message::CatalogAhead(_)
                     | Message::Call(_)
                     | Message::Answer(..) => unreachable!(),
                 }

@@ -104,12 +104,18 @@ impl Prober<'_> {
             ));
         }
         let now = self.groups.now();
+        // The only hosts with the catalog can be down. A new member then has an empty copy, and hears of no later one.
+        let is_listed = self
+            .parts
+            .catalog
+            .roster()
+            .any(|it| it == self.parts.storage.me());
         let has_catalog = !self.parts.catalog.is_enabled()
             || self
                 .groups
                 .get(CATALOG)
                 .is_some_and(RunningGroup::is_at_rest)
-            || self.lag.is_level(now) && !planted!(ReadyNeedsMajority)
+            || is_listed && self.lag.is_level(now) && !planted!(ReadyNeedsMajority)
             || planted!(ReadyWithOldCatalog);
         let mut ids = match (sample, sampler.witness.filter(|&it| self.may_answer(it))) {
             (Sample::None, _) => Vec::new(),

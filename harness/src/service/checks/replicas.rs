@@ -102,7 +102,10 @@ impl Replicas {
         let order = facts.group(group);
         let is_born = placed.known.contains_key(&group)
             || !order.is_copy
-            || order.inherited.is_some_and(|it| order.len() > it);
+            || order.inherited.is_some_and(|it| order.len() > it)
+                && self
+                    .name(group)
+                    .is_none_or(|it| !placed.restored.contains(it));
         let is_deleted = view.operator.deleted.contains(&group)
             || view
                 .operator

@@ -36,6 +36,8 @@ pub(crate) struct Placing {
     /// The names for which a deletion has begun, and those for which it has returned.
     pub(crate) doomed: BTreeSet<String>,
     pub(crate) deleted: BTreeSet<String>,
+    /// The names of the copies from the backup of the cluster. A restore can delete such a group until it has reported it.
+    pub(crate) restored: BTreeSet<String>,
     /// The groups on all hosts for which an adoption has begun.
     pub(crate) adopting: BTreeSet<u64>,
     /// Those of them that a host has called placed, although their adoption has not returned.

@@ -289,6 +289,7 @@ impl Operator {
             return false;
         };
         let copy = format!("{COPY} {}", console.next_number());
+        self.placed.restored.insert(copy.clone());
         console.note(format_args!("{} restores {original} as {copy}", name(at)));
         console.call(at, ("restore", id), async move {
             let restored = admin
