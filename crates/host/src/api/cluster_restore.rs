@@ -183,7 +183,7 @@ impl Admin {
                 summary.missing.join(", ")
             );
         }
-        self.store(|it| (it.restoring, it.is_restore_shared) = (None, false))
+        self.store(|it| it.restoring = None)
             .await
             .ok_or(BackupError::Stopped)
     }
