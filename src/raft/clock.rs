@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 use super::backlog::Retry;
 use super::core::Core;
 use super::patience::Patience;
-use super::{Raft, Role};
+use super::{Next, Raft, Role};
 use crate::config::Config;
 use crate::error::{Halted, ReadDropped};
 use crate::event::Event;
@@ -22,8 +22,10 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn tick(&mut self) -> Result<(), Halted> {
         self.core.check_running()?;
         self.core.tick();
-        self.hold_clock(1);
+        let is_held = self.hold_clock(1);
         let next = match &mut self.role {
+            // Even a timeout of zero has to wait.
+            _ if is_held => Ok(Next::Stay),
             Role::Follower(follower) => Ok(follower.tick(&mut self.core)),
             Role::PreCandidate(pre_candidate) => Ok(pre_candidate.tick(&mut self.core)),
             Role::Candidate(candidate) => Ok(candidate.tick(&mut self.core)),
@@ -96,11 +98,14 @@ impl<S: Storage> Raft<S> {
         is_free
     }
 
-    fn hold_clock(&mut self, ticks: u32) {
-        if self.clock_is_held() {
+    /// Returns whether the clock stands still.
+    fn hold_clock(&mut self, ticks: u32) -> bool {
+        let is_held = self.clock_is_held();
+        if is_held {
             self.core.patience.wait_for_disk(ticks, &self.core.config);
             self.core.restart_clock();
         }
+        is_held
     }
 
     /// Advances the clock by `ticks`. The caller has checked that the node has no work during this time.
