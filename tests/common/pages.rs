@@ -45,6 +45,7 @@ pub(crate) fn commands(root: &Path, program: &str) -> Vec<(PathBuf, Vec<String>)
             let is_name = |word: &str| word.chars().all(|it| it.is_ascii_uppercase());
             let arguments = arguments
                 .split_whitespace()
+                .take_while(|word| *word != "|")
                 .map(|word| match is_name(word) {
                     // A number also fits where a file or a name is expected.
                     true => "1".to_owned(),

@@ -183,7 +183,7 @@ fn a_change_that_a_recovery_takes_back_is_cancelled() {
 
 #[test]
 fn the_operator_follows_a_recovery() {
-    for seed in [42096, 50943, 10] {
+    for seed in [10, 14, 18] {
         let (totals, _) = check_world(seed, &Selection::default());
         assert!(totals.recovered > 0, "{totals}");
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use crate::backup::format::{BackupSummary, GroupBackup, MAGIC, NO_BACKUP};
+use crate::backup::format::{BackupSummary, MAGIC, NO_BACKUP, UNRESTORED};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::directory::sync_name;
@@ -100,24 +100,19 @@ impl BackupSummary {
     ///
     /// # Errors
     ///
-    /// [`BackupError::Protected`] if the file has the backup of another cluster or one that cannot be read, or has groups that this partial
-    /// backup lacks. Other content is not protected.
+    /// [`BackupError::Protected`] if the file has the backup of another cluster or one that cannot be read. Also if this backup is
+    /// partial because of an unfinished restore. Other content is not protected.
     pub fn may_replace(&self, path: impl AsRef<Path>) -> Result<(), BackupError> {
         let path = path.as_ref();
         if !path.is_file() {
             return Ok(());
         }
-        let is_lacking = |old: &GroupBackup| {
-            self.groups
-                .binary_search_by_key(&old.id, |it| it.id)
-                .is_err()
-        };
         let reason = match Self::check(File::open(path).map_err(|it| named(path, &it))?) {
             Ok(old) if old.cluster != self.cluster => {
                 format!("the backup of another cluster ({old})")
             }
-            Ok(old) if !self.missing.is_empty() && old.groups.iter().any(is_lacking) => {
-                "groups that this partial backup lacks".to_owned()
+            Ok(_) if self.missing.iter().any(|it| it.ends_with(UNRESTORED)) => {
+                "a backup that the unfinished restore may need".to_owned()
             }
             Err(BackupError::Damaged(fault)) if fault != NO_BACKUP => {
                 format!("a backup whose cluster is unknown, because {fault}")

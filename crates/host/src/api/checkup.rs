@@ -8,8 +8,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{Receiver, Sender};
 
 use super::Admin;
-use super::timeout::within;
-use super::waiting::race;
+use super::timeout::{race, within};
 use crate::checkup::CheckupRequest;
 use crate::checkup::local::{GroupVerification, HostVerification, Inspected, NotReady, Scope};
 use crate::checkup::stopping::StopCheck;

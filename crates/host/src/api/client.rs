@@ -7,8 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot::{self, Sender};
 
 use super::Host;
-use super::timeout::within;
-use super::waiting::race;
+use super::timeout::{race, within};
 use crate::log::GroupId;
 use crate::machine::Backup;
 use crate::node::event::Request;

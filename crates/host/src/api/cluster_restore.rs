@@ -13,7 +13,7 @@ use super::builder::HostBuilder;
 use super::cluster_backup::OnProgress;
 use super::replicated::Replicated;
 use super::restore::{Job, failed};
-use super::waiting::race;
+use super::timeout::race;
 use crate::backup::saving::BackupProgress;
 use crate::error::WriteError;
 use crate::error::backup::BackupError;
@@ -138,12 +138,12 @@ impl Admin {
             client.read().await.map_err(failed)?;
             // No host may join before the catalog has the names. A repetition must not bring back a restore that was given up.
             if !self
-                .store(|it| it.is_restore_shared)
+                .store(|it| it.has_reserved)
                 .await
                 .ok_or(BackupError::Stopped)?
             {
                 job.reserve(client, Purpose::Cluster).await?;
-                self.store(|it| it.is_restore_shared = true)
+                self.store(|it| it.has_reserved = true)
                     .await
                     .ok_or(BackupError::Stopped)?;
             }
@@ -213,8 +213,15 @@ impl Admin {
         has_placement: bool,
     ) -> Result<(), BackupError> {
         let mut patience = RESTORE_PATIENCE_TICKS;
+        let mut is_private = has_placement;
         for waited in 1_u64.. {
             let (status, all) = (self.status(), members.lock().clone());
+            if is_private && (status.replicas.len() > 1 || all.is_empty()) {
+                is_private = false;
+                self.store(|it| it.is_restore_shared = true)
+                    .await
+                    .ok_or(BackupError::Stopped)?;
+            }
             let (count, voters) = (all.len(), all.iter().filter(|it| !it.1).count());
             let absent = self.0.watch(move |outlook| {
                 let is_absent = |(name, is_learner): &&(String, bool)| {

@@ -16,7 +16,7 @@ use metrics::counter;
 use super::client::Client;
 use super::placement::Placement;
 use super::replicated::Replicated;
-use super::waiting::race;
+use super::timeout::race;
 use super::writing::WritePath;
 use crate::error::CallError;
 use crate::log::GroupId;

@@ -1,7 +1,7 @@
 //! The calls that change the members, that hold an upgrade, and that stop a host.
 
 use super::Admin;
-use super::waiting::race;
+use super::timeout::race;
 use crate::error::WriteError;
 use crate::membership::{NamesChange, RoleChange};
 use crate::node::event::Request;

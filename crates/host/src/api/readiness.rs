@@ -4,8 +4,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
-use super::timeout::within;
-use super::waiting::race;
+use super::timeout::{race, within};
 use super::{Admin, Host};
 use crate::checkup::CheckupRequest;
 use crate::checkup::local::{NotReady, UnreadyGroup};

@@ -1,8 +1,8 @@
-//! The time limit of calls.
+//! The time limit of calls, and other ways to end them early.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -29,4 +29,14 @@ pub(super) fn within<T, E: Clone + Unpin, F: Future<Output = Result<T, E>> + Unp
             None => polled,
         }
     })
+}
+
+/// Returns the result of the future that ends first.
+pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
+    let (mut first, mut second) = (pin!(first), pin!(second));
+    poll_fn(|context| match first.as_mut().poll(context) {
+        Poll::Pending => second.as_mut().poll(context),
+        ready @ Poll::Ready(_) => ready,
+    })
+    .await
 }

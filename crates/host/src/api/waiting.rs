@@ -1,8 +1,6 @@
 //! The calls that wait for a condition.
 
-use std::future::poll_fn;
 use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
 use super::replicated::Replicated;
@@ -10,16 +8,6 @@ use super::timeout::within;
 use crate::error::ReadError;
 use crate::machine::Machine;
 use crate::status::{State, Status};
-
-/// Returns the result of the future that ends first.
-pub(super) async fn race<T>(first: impl Future<Output = T>, second: impl Future<Output = T>) -> T {
-    let (mut first, mut second) = (pin!(first), pin!(second));
-    poll_fn(|context| match first.as_mut().poll(context) {
-        Poll::Pending => second.as_mut().poll(context),
-        ready @ Poll::Ready(_) => ready,
-    })
-    .await
-}
 
 impl<M: Machine> Replicated<M> {
     /// Returns a handle whose calls end with an error after this time. This needs no particular runtime.

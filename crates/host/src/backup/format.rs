@@ -23,6 +23,9 @@ pub(crate) const MAGIC: &[u8; 24] = b"almadia cluster backup 1";
 pub(crate) const NO_BACKUP: &str =
     "it is no backup of a cluster (it may be compressed, or the backup of one group)";
 
+/// The end of the text for a missing group that a restore has not completed.
+pub(crate) const UNRESTORED: &str = " (being restored)";
+
 /// The term and the index of an entry.
 pub(super) type Position = (u64, u64);
 

@@ -8,7 +8,7 @@ use std::io::Write;
 use bytes::Bytes;
 
 use super::cut::{Source, sources};
-use super::format::{BackupSummary, GroupBackup, Item, Position, Writer};
+use super::format::{BackupSummary, GroupBackup, Item, Position, UNRESTORED, Writer};
 use crate::error::backup::BackupError;
 use crate::placement::Description;
 use crate::recovery::{
@@ -129,7 +129,11 @@ impl Listing {
             .filter(|(id, _)| !sources.contains_key(id) || self.splitting.contains_key(id));
         let list = (!self.is_current).then(|| "the list of groups".to_owned());
         list.into_iter()
-            .chain(self.restoring.iter().map(|it| format!("{it:?}")))
+            .chain(
+                self.restoring
+                    .iter()
+                    .map(|it| format!("{it:?}{UNRESTORED}")),
+            )
             .chain(lacking.map(|(&id, about)| title(id, about.as_ref())))
             .collect()
     }

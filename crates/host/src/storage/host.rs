@@ -60,7 +60,10 @@ pub(crate) struct About {
     /// The id of the backup from which this host has begun the cluster, until all its placed groups are restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restoring: Option<u64>,
-    /// Whether the catalog knows of that restore, so that it no longer depends on this host.
+    /// Whether the catalog has reserved the names of that restore.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_reserved: bool,
+    /// Whether the cluster also has further hosts or groups by now. They can need this host, so it may start without the backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_restore_shared: bool,
     /// The version above which an operator lets no service rise.
@@ -117,6 +120,7 @@ impl HostDirectory {
                     is_alone: false,
                     former_clusters: Vec::new(),
                     restoring: None,
+                    has_reserved: false,
                     is_restore_shared: false,
                     held_version: None,
                 },
