@@ -14,7 +14,8 @@ use crate::service::operator::Task;
 
 /// Gives one machine a wrong MTU: for good, or for a time that ends anywhere in the tests of the hosts.
 pub(super) fn lose_large_packets(world: &mut World<'_>) {
-    if world.dice.chance(600) {
+    // Damage that shows only at the next start would be a second lasting fault.
+    if world.dice.chance(600) && is_stable(world) {
         return disasters::endure(world, Fault::WrongMtu);
     }
     if let Some(hit) = world.faults.aim(&world.cluster, Fault::WrongMtu, &[]) {
@@ -143,6 +144,8 @@ pub(crate) fn check_set_aside(world: &mut World<'_>) {
     world.pass(SECOND);
     let writes = std::mem::take(&mut world.checks.calls.endangered);
     world.checks.calls.left_behind.clear();
+    // Each of the next reads has to show the state of its group.
+    world.clients.has_time_limits = false;
     let placed = &world.operator.placed;
     let lasting = placed
         .known
@@ -160,7 +163,9 @@ pub(crate) fn check_set_aside(world: &mut World<'_>) {
         for write in writes.iter().filter(is_dropped) {
             assert!(
                 states.iter().any(|&it| order.contains(it, write.number)),
-                "an acknowledged write is neither in its group nor set aside: {write:?}"
+                "an acknowledged write is neither in its group nor set aside: {write:?} leads to {:?}, the group has {:?}, and the files have {states:?}",
+                order.after(write.number),
+                order.before().seen
             );
             world.cluster.totals.writes_set_aside += 1;
         }
