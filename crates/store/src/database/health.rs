@@ -200,7 +200,6 @@ impl Database {
     }
 
     /// Returns `None` for the findings that [`problems`](Self::problems) has already described with their regions or their disk.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other texts fit")]
     fn translate(&self, finding: &Finding) -> Option<String> {
         match finding {
             Finding::NotRunning(_) | Finding::Stuck | Finding::NoLeader(_) => None,
