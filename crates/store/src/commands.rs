@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::options::{Options, Placing};
 use crate::processes::Processes;
 use crate::server::{Served, serve};
-use crate::{Failure, bench, check, cli, offline};
+use crate::{Failure, bench, check, cli, offline, restore};
 
 /// A small distributed key-value database.
 #[derive(Parser)]
@@ -62,6 +62,9 @@ struct Cluster {
 struct Restore {
     /// The backup file that `cli backup` has written, a pipe, or `-` for the standard input.
     file: PathBuf,
+    /// Spread the placed regions over this node and these further ones, so that no disk needs room for all. Start them with `serve --join`.
+    #[arg(long, value_delimiter = ',', value_name = "IDS", value_parser = clap::value_parser!(u64).range(1..))]
+    members: Vec<u64>,
     #[command(flatten)]
     node: Options,
 }
@@ -133,8 +136,12 @@ async fn run(command: Command) -> Result<(), Failure> {
             stop_signal().await;
             cluster.stop_all().await;
         }
+        Command::Restore(options) if !options.members.is_empty() => {
+            restore::on_cluster(&options.node, &options.file, &options.members)?;
+            println!("the data is restored; start this node with `serve`");
+        }
         Command::Restore(options) => {
-            offline::restore(&options.node, &options.file)?;
+            restore::on_one_node(&options.node, &options.file)?;
             println!(
                 "the data is restored; start this node with `serve`, and add other nodes with `--join`"
             );

@@ -19,6 +19,7 @@ mod offline;
 mod options;
 pub mod processes;
 mod region;
+mod restore;
 mod server;
 mod state;
 #[cfg_attr(not(feature = "format-1"), path = "no_upgrade.rs")]

@@ -1,88 +1,16 @@
-//! How to start a new cluster with old data.
-//!
-//! Owns the commands `restore` and `recover`. Run them only while the node is stopped. `restore` uses a backup. `recover` uses
-//! the data of the remaining nodes, after the cluster has lost a majority.
+//! The command `recover`, which lets a stopped node continue with the data of the remaining nodes, after the cluster has lost a majority.
 
-use std::fs;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
-use std::path::Path;
 use std::sync::Arc;
 
-use almadia_host::{FirstMember, OnDisk};
+use almadia_host::OnDisk;
 
 use crate::Failure;
-use crate::cli::open_backup;
-use crate::directory::{NodeDirectory, set_aside};
+use crate::directory::NodeDirectory;
 use crate::options::Options;
 use crate::region::{RegionId, gaps};
-use crate::server::DATA;
-use crate::state::{RegionMachine, State, UNPACKING};
+use crate::state::{RegionMachine, State};
 use crate::upgrade::convert;
-
-/// The upper limit of the random ids that [`restore`] gives to the new cluster and its first replica. JSON clients can represent
-/// every integer below this limit exactly.
-const MAX_ID: u64 = 1 << 53;
-/// The file that marks the data in a directory as an incomplete copy of a backup.
-const RESTORING: &str = "restoring";
-
-/// Creates the directory of a node with the data of a backup. The node then forms a cluster with only itself, which other nodes
-/// can join.
-/// Fails if the directory contains data already, or the backup cannot be read.
-pub(crate) fn restore(options: &Options, backup: &Path) -> Result<(), Failure> {
-    let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
-    if directory.identity.is_some() {
-        let path = options.data.display();
-        return Err(format!("{path} already contains data; use a new directory").into());
-    }
-    let address = options.own_address()?;
-    let mark = directory.path(RESTORING);
-    if !mark.exists() && DATA.iter().any(|name| directory.path(name).exists()) {
-        // The node may only have lost its identity.
-        eprintln!("the old files are now in {}", set_aside(&options.data)?);
-    }
-    fs::write(&mark, "")?;
-    // These files come from a failed attempt.
-    for path in DATA.map(|name| directory.path(name)) {
-        match path.is_dir() {
-            true => fs::remove_dir_all(&path)?,
-            false if path.exists() => fs::remove_file(&path)?,
-            false => {}
-        }
-    }
-    let state = State::open(&directory.path("state.redb"))?;
-    let folder = directory.path(UNPACKING);
-    let imported = open_backup(backup, &folder).and_then(|mut content| state.import(&mut content));
-    drop(fs::remove_dir_all(folder));
-    imported.map_err(|error| {
-        let is_full = error.kind() == io::ErrorKind::StorageFull;
-        let path = if is_full { &options.data } else { backup };
-        format!("{}: {error}", path.display())
-    })?;
-    if !gaps(&state.regions()?).is_empty() {
-        eprintln!(
-            "warning: the saved cluster had lost some keys; they begin again without data, and the node logs their ranges"
-        );
-        state.set_recovered(true)?;
-    }
-    let members = [FirstMember {
-        replica: rand::random_range(1..MAX_ID),
-        name: options.id.to_string(),
-        address,
-    }];
-    let first = RegionMachine::new(state, RegionId::FIRST);
-    let host = options.host(&directory, None)?;
-    let host = host.found(
-        rand::random_range(1..MAX_ID),
-        members[0].replica,
-        &members,
-        OnDisk(first),
-    )?;
-    // The directory of the host is complete now.
-    drop(host);
-    fs::remove_file(mark)?;
-    directory.store_identity(&options.cluster, options.id)?;
-    Ok(())
-}
 
 /// Turns this node into a new cluster, after a majority of the nodes was lost forever. `lost` contains the ids of all nodes that
 /// will stay off. If `is_confirmed` is false, asks the operator whether that is certain.
@@ -162,6 +90,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::time::Duration;
 
+    use almadia_host::FirstMember;
     use almadia_store_front::client::Client;
     use clap::Parser;
     use serde_json::json;
@@ -192,21 +121,6 @@ mod tests {
         let host = options.host(&directory, None).unwrap();
         drop(host.found(7, 1, &[member(1), member(2)], first).unwrap());
         directory.store_identity("almadia", 1).unwrap();
-    }
-
-    #[test]
-    fn a_restore_keeps_the_files_of_a_node_without_its_identity() {
-        let directory = tempfile::tempdir().unwrap();
-        let data = directory.path().to_str().unwrap();
-        let Node { options } =
-            Node::parse_from(["", "--id", "1", "--data", data, "--peers", "1=127.0.0.1:1"]);
-        fs::write(options.data.join("state.redb"), "the only copy").unwrap();
-        for _ in 0..2 {
-            restore(&options, &options.data.join("no backup")).unwrap_err();
-        }
-        let folders = fs::read_dir(data).unwrap();
-        let kept = folders.filter_map(|it| fs::read(it.unwrap().path().join("state.redb")).ok());
-        assert_eq!(Vec::from_iter(kept), [b"the only copy"]);
     }
 
     #[test]

@@ -97,6 +97,20 @@ async fn both_formats_of_a_backup_have_the_regions_that_split_meanwhile() {
     succeeds(&cli(&cluster.nodes[2].client, &["backup", &files[0]]));
     std::fs::write(&files[1], backup_without_stream(&mut client).await).unwrap();
     splits.await.unwrap();
+    // The restores below need both files unchanged.
+    let refused = cli(&cluster.nodes[2].client, &["backup", &files[1]]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("another release"));
+    let appended = std::fs::File::options().append(true).open(&files[0]);
+    let mut backup = std::process::Command::new(PROGRAM);
+    backup.args(["cli", "--node", &cluster.nodes[2].client, "backup", "-"]);
+    assert!(
+        !backup
+            .stdout(appended.unwrap())
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
     cluster.stop_all().await;
 
     for file in files {

@@ -1,8 +1,9 @@
 //! Regions that live on a few nodes each.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use almadia_store::client::Client;
@@ -224,6 +225,58 @@ async fn a_backup_shows_one_moment() {
         data.len() == 22 && (first == last || first == last + 1),
         "{first} {last}"
     );
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_spreads_the_regions_over_its_members() {
+    let directory = TempDir::new().unwrap();
+    let mut cluster = nodes(directory.path(), 1, &["--replicas=1"]);
+    cluster.start_all().await.unwrap();
+    fill(&cluster, "m").await;
+    let regions = at_rest(&cluster, 1).await.len();
+    let (saved, file) = (
+        content(&cluster, 0).await,
+        directory.path().join("backup").display().to_string(),
+    );
+    let (is_written, said) = cli(&cluster, &["backup", &file]);
+    assert!(is_written, "{said}");
+    cluster.stop_all().await;
+
+    let mut new = nodes(&directory.path().join("new"), 3, &[]);
+    let mut restore = new.command(0, &["restore", &file, "--members=2,3"]);
+    let mut first = restore.stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(first.stderr.take().unwrap()).lines();
+    assert!(lines.any(|it| it.unwrap().contains("the restore waits for the hosts")));
+    first.kill().unwrap();
+    first.wait().unwrap();
+    assert!(
+        !new.command(0, &["serve"])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    for at in 1..3 {
+        new.nodes[at].join = true;
+        new.start(at).unwrap();
+    }
+    let output = restore.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    for at in 1..3 {
+        assert!(
+            new.dir(at)
+                .join("regions")
+                .read_dir()
+                .unwrap()
+                .next()
+                .is_some()
+        );
+    }
+    assert!(!restore.output().unwrap().status.success());
+    new.start(0).unwrap();
+    assert_eq!(content(&new, 1).await, saved);
+    assert_eq!(at_rest(&new, 1).await.len(), regions);
+    fill(&new, "n").await;
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! `almadia-store cli backup`: a copy of all data in one file.
 //!
-//! Owns the writing and the check of the file. The file gets its final name only after the check. `offline.rs` starts a new
+//! Owns the writing and the check of the file. The file gets its final name only after the check. `restore.rs` starts a new
 //! cluster with it.
 
 use std::fs::File;
@@ -27,6 +27,9 @@ const STREAM: &[u8] = b"almadia cluster backup";
 
 /// Writes a backup of all regions into a file.
 pub(super) async fn back_up(nodes: Nodes, path: &Path, overwrites: bool) -> Result<(), Failure> {
+    if output::is_appended(path) {
+        return Err("the output is a file with content, and a backup needs a file of its own; name the file without a redirection".into());
+    }
     let mut nodes = nodes.again(PART);
     let begun = nodes
         .call("cluster.backup", &json!({ "stream": true }))
@@ -99,19 +102,34 @@ pub(crate) fn open_backup(path: &Path, folder: &Path) -> io::Result<Box<dyn Read
         };
         return open_backup(stored.path(), folder);
     }
-    let (mut file, mut beginning) = (File::open(path)?, Vec::new());
-    (&file)
-        .take(STREAM.len() as u64)
-        .read_to_end(&mut beginning)?;
-    if beginning == STREAM {
+    if is_of_cluster(path)? {
         let backup = BackupFile::open(path).map_err(io::Error::other)?;
         return Ok(Box::new(Unpacked::new(
             backup,
             Unpacked::folder_in(folder)?,
         )?));
     }
-    file.rewind()?;
-    Ok(Box::new(content_of(file)?))
+    Ok(Box::new(content_of(File::open(path)?)?))
+}
+
+fn is_of_cluster(path: &Path) -> io::Result<bool> {
+    let mut beginning = Vec::new();
+    File::open(path)?
+        .take(STREAM.len() as u64)
+        .read_to_end(&mut beginning)?;
+    Ok(beginning == STREAM)
+}
+
+/// A backup with records does not name its cluster. So it and one in the current format may well be from different clusters.
+fn has_other_format(old: &Path, is_stream: bool) -> io::Result<bool> {
+    if is_of_cluster(old)? {
+        return Ok(!is_stream);
+    }
+    let file = File::open(old)?;
+    Ok(is_stream
+        && content_of(file)
+            .and_then(|mut it| State::count_regions(&mut it))
+            .is_ok())
 }
 
 /// Returns a reader for a file with records and their checksum.
@@ -124,15 +142,22 @@ fn content_of(file: File) -> io::Result<Checked<BufReader<File>>> {
 
 /// Reads the whole backup to check it, and that it may take the place of the file `replaced`. Returns the number of regions in it.
 fn check(mut file: File, is_stream: bool, replaced: Option<&Path>) -> Result<usize, Failure> {
+    let refuse = |reason| Err(format!("{reason}; name another file, or add `--overwrite`").into());
+    if let Some(old) = replaced.filter(|it| it.is_file())
+        && has_other_format(old, is_stream)?
+    {
+        return refuse(format!(
+            "{} has the backup of another release, which may be from another cluster",
+            old.display()
+        ));
+    }
     file.rewind()?;
     if !is_stream {
         return Ok(State::count_regions(&mut content_of(file)?)?);
     }
     let summary = BackupSummary::check(file)?;
     match replaced.map_or(Ok(()), |it| summary.may_replace(it)) {
-        Err(BackupError::Protected(reason)) => {
-            return Err(format!("{reason}; name another file, or add `--overwrite`").into());
-        }
+        Err(BackupError::Protected(reason)) => return refuse(reason),
         checked => checked?,
     }
     let groups = summary.groups;

@@ -46,6 +46,12 @@ pub(super) fn is_stream(path: &Path) -> bool {
     descriptor(path).is_some() || fs::metadata(path).is_ok_and(|it| !it.is_file())
 }
 
+/// Returns whether a path names an open regular file that has content already.
+pub(super) fn is_appended(path: &Path) -> bool {
+    let found = descriptor(path).and_then(|it| fs::metadata(format!("/dev/fd/{it}")).ok());
+    found.is_some_and(|it| it.is_file() && it.len() > 0)
+}
+
 pub(super) fn open_stream(path: &Path) -> Result<File, Failure> {
     let opened = match descriptor(path) {
         Some(1) => io::stdout().as_fd().try_clone_to_owned().map(File::from),

@@ -62,7 +62,8 @@ impl Database {
     /// Returns the problems that an operator has to solve.
     pub(super) fn problems(&self) -> Vec<String> {
         let status = self.first.status();
-        let mut problems = self.faults_of_node(&status);
+        let mut problems = self.faults_of_host(&status);
+        problems.extend(self.faults_of_files(&status));
         problems.extend(self.has_gap().then(|| GAP.to_owned()));
         problems.extend(self.lacking_leaders(&status));
         let damaged = self.placing.files.damaged();
@@ -84,14 +85,22 @@ impl Database {
         problems
     }
 
+    pub(crate) fn is_restoring(&self) -> bool {
+        let problems = self.admin.status().problems;
+        problems
+            .iter()
+            .any(|it| matches!(it, Problem::RestoreUnfinished { .. }))
+    }
+
     /// Returns why clients should ask another node.
     pub(super) async fn why_not_ready(&self) -> Vec<String> {
         let status = self.first.status();
-        let mut reasons = self.faults_of_node(&status);
+        let mut reasons = self.faults_of_files(&status);
         reasons.extend(self.lacks_working_region().then(|| GAP.to_owned()));
         if reasons.is_empty()
             && let Err(unready) = self.admin.with_timeout(PROBE).can_serve().await
         {
+            reasons = self.faults_of_host(&status);
             let (all, led) = self.count_led();
             reasons.extend(unready.groups.iter().map(|it| {
                 format!(
@@ -148,18 +157,23 @@ impl Database {
         faults
     }
 
-    /// Returns the faults that keep this node from serving.
-    fn faults_of_node(&self, status: &Status) -> Vec<String> {
+    /// Returns the faults of the database files, which `almadia-host` cannot judge.
+    fn faults_of_files(&self, status: &Status) -> Vec<String> {
+        let mut faults = self.faults_of_disk(status);
+        for (id, error) in &*self.unopened.lock() {
+            faults.push(format!("this node cannot open region {id}: {error}"));
+        }
+        faults
+    }
+
+    /// Describes the status of the host in the words of the database.
+    fn faults_of_host(&self, status: &Status) -> Vec<String> {
         let mut faults = Vec::new();
         if status.state != State::Running {
             faults.push(format!(
                 "this node is not working as a member: {}",
                 status.state
             ));
-        }
-        faults.extend(self.faults_of_disk(status));
-        for (id, error) in &*self.unopened.lock() {
-            faults.push(format!("this node cannot open region {id}: {error}"));
         }
         let leader = status.leader.and_then(|it| status.replicas.get(&it));
         let cut_off = leader.and_then(|leader| Some((&leader.name, leader.problem.as_ref()?)));
@@ -219,7 +233,7 @@ impl Database {
     }
 
     /// Describes a problem for an operator, who has `cli` instead of the calls that `almadia-host` recommends. Returns `None` for
-    /// those among the [faults of the node](Self::faults_of_node).
+    /// those among the faults of the [host](Self::faults_of_host) and of the [files](Self::faults_of_files).
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other texts fit")]
     fn describe(&self, problem: &Problem) -> Option<String> {
         Some(match problem {
@@ -233,7 +247,8 @@ impl Database {
             Problem::Isolated => {
                 "this node hears no majority of the nodes; check the network, and use `cli recover` only if they are lost".to_owned()
             }
-            Problem::ReplicasMissing { count, names, .. } => lacking_replicas(*count, names),
+            Problem::RestoreUnfinished { .. } => format!("{problem}; if it no longer runs, repeat `almadia-store restore`, or run `almadiactl restore`"),
+Problem::ReplicasMissing { count, names, .. } => lacking_replicas(*count, names),
             Problem::MajorityLost { name, .. } => format!(
                 "region {name} has lost the majority of its replicas; start or repair its nodes, or use `cli recover` if they are lost"
             ),
