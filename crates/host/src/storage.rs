@@ -38,7 +38,8 @@ pub(crate) use self::group::{
 pub(crate) use self::hold::{Hold, read_hold, write_hold};
 use self::host::Others;
 pub(crate) use self::host::{
-    About, HostDirectory, Random, read_about, read_acted, write_acted, write_fence, write_outdated,
+    About, HostDirectory, Random, RestoreStage, read_about, read_acted, write_acted, write_fence,
+    write_outdated,
 };
 pub(crate) use self::reach::{Reach, entries_from, later_entries, reaches, take_over};
 pub(crate) use self::writer::{LogJob, LogReport, Writer};

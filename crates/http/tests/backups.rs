@@ -1,6 +1,7 @@
 //! Scheduled backups, pipes and copies, with real processes.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command as Process;
 
 use serde_json::json;
@@ -66,6 +67,9 @@ fn the_backup_of_another_cluster_is_replaced_only_on_request() {
     fs::write(new.path("nightly"), &saved).unwrap();
     let (code, _, messages) = new.try_ctl("a", "backup nightly --yes");
     assert!(code == 3 && messages.contains("--overwrite"), "{messages}");
+    for name in ["nightly", "-"] {
+        assert!(!shell(&new, &format!(r#""$CTL" backup {name} >>nightly"#)));
+    }
     assert_eq!(fs::read(new.path("nightly")).unwrap(), saved);
 
     new.ctl("a", "restore nightly");
@@ -74,5 +78,12 @@ fn the_backup_of_another_cluster_is_replaced_only_on_request() {
         json!(["acme"])
     );
     new.ctl("a", "backup nightly --overwrite");
-    new.ctl("a", "backup nightly");
+    assert!(shell(
+        &new,
+        r#"chmod 664 nightly; umask 077; "$CTL" backup nightly"#
+    ));
+    assert_eq!(
+        new.path("nightly").metadata().unwrap().mode() & 0o777,
+        0o664
+    );
 }

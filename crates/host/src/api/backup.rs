@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use crate::backup::format::{BackupSummary, MAGIC, NO_BACKUP, UNRESTORED};
+use crate::backup::format::{BackupSummary, MAGIC};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::directory::sync_name;
@@ -16,6 +16,8 @@ use crate::snapshots::{Checked, write_checked};
 
 /// The maximum length of a chain of symbolic links.
 const MAX_LINKS: usize = 40;
+
+const WHOLE_CLUSTER: &str = "this is the backup of a whole cluster. Call `cluster_restore`, or `BackupFile::extract` for one group";
 
 /// Returns the file that a backup to `path` creates or replaces. A rename would replace a symbolic link or a device itself, so this
 /// follows the former, and refuses the latter.
@@ -62,15 +64,15 @@ impl NewBackup {
     /// If the file cannot be created, or if `path` names a directory, a device, a pipe or an open file such as `/dev/stdout`.
     pub fn create(path: impl AsRef<Path>) -> io::Result<Self> {
         let create = |target: PathBuf| {
-            let mode = target
-                .metadata()
-                .map_or(Permissions::from_mode(0o666), |it| it.permissions());
+            let old = target.metadata().map(|it| it.permissions()).ok();
             let mut builder = tempfile::Builder::new();
             let file = builder
                 .prefix("backup.")
                 .suffix(".incomplete")
-                .permissions(mode)
+                .permissions(old.clone().unwrap_or(Permissions::from_mode(0o666)))
                 .tempfile_in(target.parent().unwrap_or(&target))?;
+            // The umask has applied to them. Some file systems have no permissions.
+            drop(old.map(|it| file.as_file().set_permissions(it)));
             Ok(Self { file, target })
         };
         target_of(path.as_ref())
@@ -107,23 +109,13 @@ impl BackupSummary {
         if !path.is_file() {
             return Ok(());
         }
-        let reason = match Self::check(File::open(path).map_err(|it| named(path, &it))?) {
-            Ok(old) if old.cluster != self.cluster => {
-                format!("the backup of another cluster ({old})")
-            }
-            Ok(_) if self.missing.iter().any(|it| it.ends_with(UNRESTORED)) => {
-                "a backup that the unfinished restore may need".to_owned()
-            }
-            Err(BackupError::Damaged(fault)) if fault != NO_BACKUP => {
-                format!("a backup whose cluster is unknown, because {fault}")
-            }
-            Ok(_) | Err(BackupError::Damaged(_)) => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        Err(BackupError::Protected(format!(
-            "{} has {reason}",
-            path.display()
-        )))
+        match self.protection_of(File::open(path).map_err(|it| named(path, &it))?)? {
+            Some(content) => Err(BackupError::Protected(format!(
+                "{} has {content}",
+                path.display()
+            ))),
+            None => Ok(()),
+        }
     }
 }
 
@@ -144,12 +136,12 @@ pub(super) fn reader(path: &Path) -> Backup {
     Box::new(move || {
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let opened = opened.and_then(|(size, file)| {
-    let mut file = BufReader::new(file);
-    match file.fill_buf()?.starts_with(MAGIC) {
-        true => Err(io::Error::other("this is the backup of a whole cluster. Call `cluster_restore`, or `BackupFile::extract` for one group")),
-        false => Ok((size, file)),
-    }
-});
+            let mut file = BufReader::new(file);
+            match file.fill_buf()?.starts_with(MAGIC) {
+                true => Err(io::Error::other(WHOLE_CLUSTER)),
+                false => Ok((size, file)),
+            }
+        });
         let (size, file) = opened.map_err(|error| OpenError::Directory { path, error })?;
         let content = size.saturating_sub(Checked::<File>::CHECKSUM_BYTES);
         Ok(Box::new(Checked::new(file, content)))

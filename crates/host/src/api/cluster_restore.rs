@@ -19,8 +19,9 @@ use crate::error::WriteError;
 use crate::error::backup::BackupError;
 use crate::machine::Machine;
 use crate::node::launch;
-use crate::placement::{PlacementError, Purpose};
+use crate::placement::Purpose;
 use crate::runtime::block_on;
+use crate::storage::RestoreStage;
 use crate::tuning::{ELECTION_TICKS, RESTORE_PATIENCE_TICKS};
 
 /// The start of a new cluster from a backup, before it has begun. See [`HostBuilder::cluster_restore`].
@@ -99,15 +100,10 @@ impl<'a> ClusterRestore<'a> {
     /// any other error, and after a crash, call this again with the same directory. The hosts that have joined can also
     /// [continue the restore](Admin::restore).
     pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, BackupError> {
-        let (archive, kinds) = (&self.backup.archive, self.builder.kinds());
-        let mut needed = archive
-            .summary
-            .groups
-            .iter()
-            .filter_map(|it| it.kind.as_ref());
-        if let Some(kind) = needed.find(|it| !kinds.0.contains_key(*it)) {
-            return Err(failed(PlacementError::UnknownKind(kind.clone())));
-        }
+        Job::new(self.backup)
+            .check_kinds(&self.builder.kinds())
+            .map_err(failed)?;
+        let archive = &self.backup.archive;
         let host = self.builder.start(|settings, files, environment| {
             launch::restore_cluster(settings, files, (archive, machine), environment)
         })?;
@@ -137,15 +133,9 @@ impl Admin {
             client.enable().await.map_err(failed)?;
             client.read().await.map_err(failed)?;
             // No host may join before the catalog has the names. A repetition must not bring back a restore that was given up.
-            if !self
-                .store(|it| it.has_reserved)
-                .await
-                .ok_or(BackupError::Stopped)?
-            {
+            if self.reach(RestoreStage::Begun).await? == RestoreStage::Begun {
                 job.reserve(client, Purpose::Cluster).await?;
-                self.store(|it| it.has_reserved = true)
-                    .await
-                    .ok_or(BackupError::Stopped)?;
+                self.reach(RestoreStage::Reserved).await?;
             }
         }
         let members = Mutex::new(members.to_vec());
@@ -162,21 +152,13 @@ impl Admin {
                 ..it
             })
         };
-        let filled = job
-            .fill(client, &BTreeSet::new(), &mut (Box::new(report) as _))
-            .await;
+        let filled = self.fill_cluster(&job, Box::new(report)).await;
         if let Err(BackupError::Restore(reason)) = &filled {
             return Err(BackupError::Restore(format!(
                 "{reason} (this host can also start as usual, with the groups that are complete)"
             )));
         }
         filled?;
-        // An error would stop this host, which the other groups may need.
-        while let [first, ..] = &job.lost_groups(client).await?[..] {
-            tracing::warn!(
-                "the restore waits for the group {first:?}, which has lost its majority. Start its hosts, or recover it"
-            );
-        }
         if !summary.missing.is_empty() {
             tracing::warn!(
                 "the backup is partial, so the cluster is MISSING these groups: {}",
@@ -186,6 +168,30 @@ impl Admin {
         self.store(|it| it.restoring = None)
             .await
             .ok_or(BackupError::Stopped)
+    }
+
+    /// Stores that the restore has at least this stage, and returns its stage.
+    async fn reach(&self, stage: RestoreStage) -> Result<RestoreStage, BackupError> {
+        let stored = self.store(move |it| {
+            it.restore_stage = it.restore_stage.max(stage);
+            it.restore_stage
+        });
+        stored.await.ok_or(BackupError::Stopped)
+    }
+
+    async fn fill_cluster(
+        &self,
+        job: &Job<'_>,
+        mut progress: OnProgress<'_>,
+    ) -> Result<(), BackupError> {
+        job.fill(&self.0, &BTreeSet::new(), &mut progress).await?;
+        // An error would stop this host, which the other groups may need.
+        while let [first, ..] = &job.lost_groups(&self.0, BTreeSet::new()).await?[..] {
+            tracing::warn!(
+                "the restore waits for the group {first:?}, which has lost its majority. Start its hosts, or recover it"
+            );
+        }
+        Ok(())
     }
 
     /// Returns only errors. The calls also wait for the groups on all hosts, which the user can open only after the restore.
@@ -218,9 +224,7 @@ impl Admin {
             let (status, all) = (self.status(), members.lock().clone());
             if is_private && (status.replicas.len() > 1 || all.is_empty()) {
                 is_private = false;
-                self.store(|it| it.is_restore_shared = true)
-                    .await
-                    .ok_or(BackupError::Stopped)?;
+                self.reach(RestoreStage::Shared).await?;
             }
             let (count, voters) = (all.len(), all.iter().filter(|it| !it.1).count());
             let absent = self.0.watch(move |outlook| {

@@ -22,9 +22,10 @@ use crate::backup::format::GroupBackup;
 use crate::backup::saving::BackupProgress;
 use crate::error::backup::BackupError;
 use crate::placement::{
-    Change, Description, Occupant, Order, Origin, PlacementError, PlacementRequest, Policy,
+    Change, Description, Kinds, Occupant, Order, Origin, PlacementError, PlacementRequest, Policy,
     Purpose, Reservation, RestoreStep,
 };
+use crate::recovery::Hosts;
 use crate::status::problem::Problem;
 use crate::tuning::{
     ELECTION_TICKS, RESERVED_BYTES, RESTORE_PATIENCE_TICKS, RESTORED_BYTES, RESTORED_GROUPS,
@@ -310,7 +311,7 @@ impl<'a> Job<'a> {
         let purpose = self.prepare(client, &groups).await.map_err(refused)?;
         let skipped = self.reserve(client, purpose).await?;
         self.fill(client, &skipped, progress).await?;
-        let lost = self.lost_groups(client).await?;
+        let lost = self.lost_groups(client, skipped.clone()).await?;
         if let Some(first) = lost.first() {
             return Err(BackupError::Restore(format!(
                 "{} groups were complete, but have no working majority now, beginning with {first:?}. Start their hosts, or recover them. Delete those without a copy",
@@ -334,24 +335,35 @@ impl<'a> Job<'a> {
     }
 
     /// Returns the completed groups that stay without a majority for some time. Hosts can be lost during a restore.
-    pub(super) async fn lost_groups(&self, client: &Client) -> Result<Vec<String>, BackupError> {
+    pub(super) async fn lost_groups(
+        &self,
+        client: &Client,
+        skipped: BTreeSet<String>,
+    ) -> Result<Vec<String>, BackupError> {
         let groups = self.groups();
         let lost = client.watch(move |it| {
             let lost = (it.waited % ELECTION_TICKS == 0 || it.waited > RESTORE_PATIENCE_TICKS)
-                .then(|| it.view.lost_since(&groups))?;
-            (lost.is_empty() || it.waited >= RESTORE_PATIENCE_TICKS).then_some(lost)
+                .then(|| it.view.lost_since(&groups, &skipped))?;
+            let may_return = lost.as_ref().is_ok_and(|it| !it.is_empty());
+            (!may_return || it.waited >= RESTORE_PATIENCE_TICKS).then_some(lost)
         });
-        lost.await.map_err(failed)
+        lost.await.and_then(|it| it).map_err(failed)
+    }
+
+    pub(super) fn check_kinds(&self, kinds: &Kinds) -> Outcome<()> {
+        match self
+            .groups()
+            .iter()
+            .find(|it| !kinds.0.contains_key(&it.kind))
+        {
+            Some(about) => Err(PlacementError::UnknownKind(about.kind.clone())),
+            None => Ok(()),
+        }
     }
 
     /// Checks the kinds, and enables placement.
     async fn prepare(&self, client: &Client, groups: &[Description]) -> Outcome<Purpose> {
-        if let Some(about) = groups
-            .iter()
-            .find(|it| !client.host.kinds.0.contains_key(&it.kind))
-        {
-            return Err(PlacementError::UnknownKind(about.kind.clone()));
-        }
+        self.check_kinds(&client.host.kinds)?;
         client.enable().await?;
         client.read().await?;
         let found = client.watch(|it| {
@@ -486,7 +498,7 @@ impl<'a> Job<'a> {
         saved: u64,
         about: Description,
     ) -> Result<(), BackupError> {
-        let me = client.host.published.hosts.lock().replica;
+        let me = client.me();
         let (_, mut reason) = oneshot::channel();
         loop {
             let (own, about) = (about.clone(), about.clone());

@@ -20,11 +20,14 @@ use crate::transport::wire::{read_frame, write_frame};
 /// The name of the format, and its version.
 pub(crate) const MAGIC: &[u8; 24] = b"almadia cluster backup 1";
 
-pub(crate) const NO_BACKUP: &str =
+/// The beginning of all versions of the format.
+const NAME: &[u8] = MAGIC.split_at(MAGIC.len() - 1).0;
+
+const NO_BACKUP: &str =
     "it is no backup of a cluster (it may be compressed, or the backup of one group)";
 
 /// The end of the text for a missing group that a restore has not completed.
-pub(crate) const UNRESTORED: &str = " (being restored)";
+pub(super) const UNRESTORED: &str = " (being restored)";
 
 /// The term and the index of an entry.
 pub(super) type Position = (u64, u64);
@@ -158,8 +161,7 @@ pub(super) fn scan(
     let mut magic = Vec::new();
     from.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
     if magic != MAGIC {
-        let fault = match magic.starts_with(&MAGIC[..MAGIC.len() - 1]) && magic.len() == MAGIC.len()
-        {
+        let fault = match magic.starts_with(NAME) && magic.len() == MAGIC.len() {
             true => "a later release has written it",
             false => NO_BACKUP,
         };
@@ -217,6 +219,35 @@ impl BackupSummary {
     /// If the backup cannot be read, is cut, or is damaged.
     pub fn check(backup: impl Read) -> Result<Self, BackupError> {
         scan(&mut io::BufReader::new(backup)).map(|it| it.0)
+    }
+
+    /// Describes the content `old` if this backup [may not replace](Self::may_replace) it. This is not part of the API.
+    ///
+    /// # Errors
+    ///
+    /// If the content cannot be read.
+    #[doc(hidden)]
+    pub fn protection_of(&self, mut old: impl Read) -> Result<Option<String>, BackupError> {
+        let mut name = Vec::new();
+        old.by_ref()
+            .take(NAME.len() as u64)
+            .read_to_end(&mut name)?;
+        if name != NAME {
+            return Ok(None);
+        }
+        let is_restoring = self.missing.iter().any(|it| it.ends_with(UNRESTORED));
+        Ok(match Self::check(NAME.chain(old)) {
+            Ok(old) if old.cluster != self.cluster => {
+                Some(format!("the backup of another cluster ({old})"))
+            }
+            Ok(_) => {
+                is_restoring.then(|| "a backup that the unfinished restore may need".to_owned())
+            }
+            Err(BackupError::Damaged(fault)) => Some(format!(
+                "a backup whose cluster is unknown, because {fault}"
+            )),
+            Err(error) => return Err(error),
+        })
     }
 
     /// Returns the placed group with this name.

@@ -14,12 +14,12 @@ use crate::log::{Batch, GroupLog};
 use crate::machine::{Backup, Machine, Owner, Replica, begin_with_state, replace_log};
 use crate::membership::{ClusterId, FIRST_GROUP, Greeting, Identity, Member, Plan, ReplicaId};
 use crate::settings::Settings;
-use crate::storage::{HostDirectory, entries_from};
+use crate::storage::{HostDirectory, RestoreStage, entries_from};
 
 /// Opens the directory. A host without a list of other hosts forms a cluster with only itself.
 pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
-    if directory.about.restoring.is_some() && !directory.about.is_restore_shared {
+    if directory.about.restoring.is_some() && directory.about.restore_stage < RestoreStage::Shared {
         return Err(OpenError::IncompleteRestore(settings.directory.clone()));
     }
     let is_alone = settings.cluster.is_empty() && !settings.only_joins;

@@ -1,5 +1,7 @@
 //! The decisions of a restore. They follow from the catalog, so any host can continue the restore of another one.
 
+use std::collections::BTreeSet;
+
 use super::catalog::{Change, GroupChange};
 use super::error::PlacementError;
 use super::record::{Description, Record};
@@ -24,6 +26,13 @@ pub(crate) enum RestoreStep {
     /// The attempt waits for a host that does not work. This command deletes it.
     Discard(Change),
     Done,
+}
+
+fn vanished(about: &Description) -> PlacementError {
+    PlacementError::Group(
+        about.name.clone(),
+        "was deleted, or its restore was given up",
+    )
 }
 
 impl ClusterView {
@@ -127,16 +136,32 @@ impl ClusterView {
         record.is_restored() || !self.has_majority(record) || awaited.any(is_unable)
     }
 
-    /// Returns the groups from this backup that have lost their majority since they were complete.
-    pub(crate) fn lost_since(&self, groups: &[Description]) -> Vec<String> {
-        let own = groups.iter().filter_map(|about| {
-            self.catalog
-                .named(&about.name)
-                .filter(|it| it.1.about.origin == about.origin)
-        });
-        own.filter(|it| !self.has_majority(it.1) && !planted!(RestoreUnfinished))
-            .map(|it| it.1.about.name.clone())
-            .collect()
+    /// Returns the group that has the name and the origin of a description.
+    fn own_group(&self, about: &Description) -> Option<(u64, &Record)> {
+        self.catalog
+            .named(&about.name)
+            .filter(|it| it.1.about.origin == about.origin)
+    }
+
+    /// Returns the groups from this backup that have lost their majority since they were complete. Fails if one of them is gone, or if a
+    /// recovery has taken back its completion.
+    pub(crate) fn lost_since(
+        &self,
+        groups: &[Description],
+        skipped: &BTreeSet<String>,
+    ) -> Result<Vec<String>, PlacementError> {
+        let mut lost = Vec::new();
+        for about in groups.iter().filter(|_| !planted!(RestoreUnfinished)) {
+            match self.own_group(about) {
+                Some((_, it)) if self.catalog.is_unfinished(it) => {
+                    return Err(PlacementError::Restoring(about.name.clone()));
+                }
+                Some((_, it)) => lost.extend((!self.has_majority(it)).then(|| about.name.clone())),
+                None if skipped.contains(&about.name) => {}
+                None => return Err(vanished(about)),
+            }
+        }
+        Ok(lost)
     }
 
     /// Returns `None` if the restore on the host `me` has to wait.
@@ -150,18 +175,11 @@ impl ClusterView {
             .reserved
             .get(&about.name)
             .filter(|it| Some(it.origin) == about.origin);
-        let own = self
-            .catalog
-            .named(&about.name)
-            .filter(|it| it.1.about.origin == about.origin);
-        match (reserved, own) {
+        match (reserved, self.own_group(about)) {
             (None, Some((_, record))) => {
                 Ok((!record.depends_on_founder()).then_some(RestoreStep::Done))
             }
-            (None, None) => Err(PlacementError::Group(
-                about.name.clone(),
-                "was deleted, or its restore was given up",
-            )),
+            (None, None) => Err(vanished(about)),
             (Some(_), _) if !self.can_store(me) => Ok(None),
             (Some(_), None) if !self.catalog.head.roster.stays(me) => Err(PlacementError::Member(
                 self.name(me),

@@ -44,6 +44,23 @@ impl Random {
     }
 }
 
+/// How far a host has come with the backup from which it has begun its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum RestoreStage {
+    #[default]
+    Begun,
+    /// The catalog has reserved the names.
+    Reserved,
+    /// The cluster has further hosts or groups. They can need this host, so it may start without the backup.
+    Shared,
+}
+
+impl RestoreStage {
+    fn is_first(&self) -> bool {
+        *self == Self::Begun
+    }
+}
+
 /// The data that a host stores about itself. Later releases can add fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct About {
@@ -60,12 +77,8 @@ pub(crate) struct About {
     /// The id of the backup from which this host has begun the cluster, until all its placed groups are restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restoring: Option<u64>,
-    /// Whether the catalog has reserved the names of that restore.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_reserved: bool,
-    /// Whether the cluster also has further hosts or groups by now. They can need this host, so it may start without the backup.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_restore_shared: bool,
+    #[serde(default, skip_serializing_if = "RestoreStage::is_first")]
+    pub(crate) restore_stage: RestoreStage,
     /// The version above which an operator lets no service rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) held_version: Option<u32>,
@@ -120,8 +133,7 @@ impl HostDirectory {
                     is_alone: false,
                     former_clusters: Vec::new(),
                     restoring: None,
-                    has_reserved: false,
-                    is_restore_shared: false,
+                    restore_stage: RestoreStage::Begun,
                     held_version: None,
                 },
             },

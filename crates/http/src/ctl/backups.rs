@@ -63,12 +63,16 @@ pub(super) fn is_standard_output(path: &Path) -> bool {
 /// Opens a pipe or the standard output. Returns `None` for all other paths.
 fn open_stream(path: &Path) -> io::Result<Option<File>> {
     if is_standard_output(path) {
-        return match io::stdout().is_terminal() {
-            true => Err(io::Error::other(
-                "the output is a terminal. Redirect it, or name a file",
-            )),
-            false => standard_output().map(Some),
+        let output = standard_output()?;
+        let found = output.metadata()?;
+        let fault = match output.is_terminal() {
+            true => "the output is a terminal. Redirect it, or name a file",
+            false if found.is_file() && found.len() > 0 => {
+                "the output is a file with content, and a backup needs a file of its own. Name the file without a redirection"
+            }
+            false => return Ok(Some(output)),
         };
+        return Err(io::Error::other(fault));
     }
     let is_pipe = path.metadata().is_ok_and(|it| it.file_type().is_fifo());
     is_pipe

@@ -50,7 +50,11 @@ async fn doubt_while_behind(calls: Weak<Calls>, period: Duration) {
         let Some(calls) = calls.upgrade() else {
             return;
         };
-        if calls.admin.status().leader.is_none() || calls.admin.can_serve().await.is_err() {
+        // The permit of each watch shares the semaphore.
+        let has_watches = Arc::strong_count(&calls.watches) > 1;
+        if has_watches
+            && (calls.admin.status().leader.is_none() || calls.admin.can_serve().await.is_err())
+        {
             calls.doubts.notify_waiters();
         }
     }

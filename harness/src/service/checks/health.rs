@@ -1,12 +1,11 @@
 //! The checks that a cluster is as healthy as it says.
 //!
-//! The manual calls a host healthy if it runs, has a leader and no problems, and has updated its status recently. No change of the
-//! members may be pending either.
+//! `Admin::health` gives the verdict. It cannot judge the age of a status here, because it has no simulated clock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use almadia_host::State;
+use almadia_host::Finding;
 
 use super::{Replicas, View, shortfall};
 use crate::service::cluster::{FIRST, SECOND, Time, name};
@@ -34,19 +33,18 @@ enum Replica {
 
 fn claims_health(view: View<'_, '_>) -> bool {
     let (cluster, placed) = (view.cluster, &view.operator.placed);
+    let is_accepted =
+        |it: &Finding| matches!(it, Finding::Problem(it) if view.operator.accepts(it));
+    // A sick member has to show a problem of its own, because programs can also read only the status.
+    let is_harmless = |it: &Finding| is_accepted(it) || matches!(it, Finding::SickMember(_));
     let is_healthy = |&at: &usize| {
-        view.handle(at, FIRST)
-            .map(|it| it.status())
-            .is_some_and(|it| {
-                let is_recent = cluster.clock(at) - it.updated < Duration::from_secs(1);
-                it.state == State::Running
-                    && it.leader.is_some()
-                    && it.problems.iter().all(|it| view.operator.accepts(it))
-                    && it.pending_changes.is_empty()
-                    && is_recent
-                    // With the first release, a transfer over a dead connection takes ten minutes.
-                    && (it.transfers.is_empty() || !cluster.climate.has_old_release)
-            })
+        view.handle(at, FIRST).is_some_and(|host| {
+            let status = host.status();
+            cluster.clock(at) - status.updated < Duration::from_secs(1)
+// With the first release, a transfer over a dead connection takes ten minutes.
+&& (status.transfers.is_empty() || !cluster.climate.has_old_release)
+&& host.admin().health().findings.iter().all(is_harmless)
+        })
     };
     let report = placed
         .report

@@ -83,7 +83,6 @@ impl Handle {
         fn has_leader() -> bool;
         fn admin() -> Admin;
         fn placement() -> Placement;
-        fn call_host(address: String) -> ();
     }
 
     forward! {

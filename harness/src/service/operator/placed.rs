@@ -571,8 +571,11 @@ impl Operator {
             name(at)
         ));
         console.record(Record::RecoveringGroup(id));
-        ask(console, at, ("recover group", id), |it| async move {
-            let result = it.recover(&group, lost).await;
+        let Some(admin) = console.handle(at, FIRST).map(|it| it.admin()) else {
+            return;
+        };
+        console.call(at, ("recover group", id), async move {
+            let result = admin.recover_group(&group, lost).await;
             Signal::then(move |operator, console| {
                 console.note(format_args!("the recovery of {group} returns {result:?}"));
                 console.record(Record::RecoveredGroup(id, result.clone()));

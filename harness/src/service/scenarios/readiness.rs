@@ -134,3 +134,28 @@ pub(super) fn an_outdated_catalog_ends_readiness_and_watches(world: &mut World<'
     world.heal();
     assert_eq!(refusal(world, 4), None);
 }
+
+pub(super) fn only_an_ended_host_needs_a_restart(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    world.calm();
+    let admin = world.complete_on(0, |it| async move { it.admin() });
+    assert!(
+        admin.is_alive() && admin.health().is_healthy(),
+        "{}",
+        admin.health()
+    );
+    (1..3).for_each(|it| world.stop_for_long(it));
+    world.pass(5 * SECOND);
+    assert!(admin.is_alive() && !admin.health().is_healthy());
+    let recovered = world.complete_on(0, |it| async move {
+        it.admin().recover_group("any", ["b"]).await
+    });
+    assert_eq!(recovered, Err(PlacementError::NoMajority));
+    world.heal();
+    world.operator.placed.replicas = Some((1, 1));
+    world.begin_change(None, Some(0));
+    world.wait_until("a removed host counts as alive", 30 * SECOND, |_| {
+        !admin.is_alive()
+    });
+}

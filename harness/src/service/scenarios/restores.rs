@@ -1,13 +1,18 @@
 //! The scenarios about restores that are interrupted, lack a host, or only make a copy.
 
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use almadia_host::{BackupError, BackupFile, PlacementError, Policy, Problem, Restored};
+use almadia_host::{
+    BackupError, BackupFile, BackupSummary, PlacementError, Policy, Problem, Restored,
+};
 
 use super::placement::{create_with_data, use_group};
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, PlacedHandle, SECOND};
 use crate::service::code::{COPY, Sort, Wrapped};
+use crate::service::faults::Fault;
 use crate::service::operator::Operator;
 use crate::service::world::World;
 
@@ -78,19 +83,28 @@ fn check_restored(world: &mut World<'_>, at: usize, names: &[String]) {
 
 /// Begins a restore on machine 0, which stops soon after it has opened the first new replica.
 fn interrupt(world: &mut World<'_>, file: &Rc<BackupFile>, delay: u64) {
+    begin_restore(world, file);
+    world.pass(delay);
+    world.stop_for_long(0);
+}
+
+/// Returns the place for the result of a restore on machine 0, which has opened its first new replica.
+fn begin_restore(
+    world: &mut World<'_>,
+    file: &Rc<BackupFile>,
+) -> Rc<Cell<Option<Result<Restored, BackupError>>>> {
     let (file, count) = (
         Rc::clone(file),
         running_replicas(&world.cluster, None).len(),
     );
-    world.call_on(0, "restore", |it| async move {
+    let result = world.call_on(0, "restore", |it| async move {
         it.admin().restore(&file).skip_existing().run().await
     });
     let limit = world.now() + 10 * SECOND;
     while running_replicas(&world.cluster, None).len() == count {
         assert!(world.step(limit), "the restore does not begin");
     }
-    world.pass(delay);
-    world.stop_for_long(0);
+    result
 }
 
 fn is_unfinished(world: &World<'_>, at: usize) -> bool {
@@ -148,6 +162,59 @@ pub(super) fn a_restore_reports_no_group_that_was_lost_meanwhile(world: &mut Wor
     );
 }
 
+pub(super) fn a_restore_reports_no_group_that_was_deleted_meanwhile(world: &mut World<'_>) {
+    begin(world, 5, 2);
+    let (file, names) = lose_groups(world);
+    let (one, first) = (Rc::clone(&file), names[0].clone());
+    let restored = world.complete_on(0, |it| async move {
+        it.admin().restore(&one).group(&first).run().await
+    });
+    restored.expect("all hosts run");
+    world.calm();
+    // The next restore waits for this group after it has completed the other one.
+    let hosts = running_replicas(&world.cluster, None)
+        .into_iter()
+        .map(|it| it.0);
+    let absent = Vec::from_iter(hosts.filter(|&it| it != 0).take(2));
+    absent.iter().for_each(|&it| world.stop_for_long(it));
+    world.pass(3 * SECOND);
+    let result = begin_restore(world, &file);
+    world.pass(5 * SECOND);
+    let id = find(world, 0, &names[1])
+        .expect("the group is complete")
+        .id();
+    world.operate(|operator, console| operator.delete_placed(console, 0, id, names[1].clone()));
+    world.wait_for_calls("delete");
+    world.heal();
+    let result = result.take();
+    assert!(
+        matches!(&result, Some(Err(BackupError::Restore(it))) if it.contains(&names[1])),
+        "{result:?}"
+    );
+}
+
+/// The hosts that remain can have any part of the groups and of their reservations.
+pub(super) fn a_restore_continues_after_a_recovery(world: &mut World<'_>) {
+    begin(world, 3, 3);
+    let (file, names) = lose_groups(world);
+    begin_restore(world, &file);
+    let (delay, left) = (world.dice.below(SECOND), world.dice.position(3));
+    world.pass(delay);
+    let lost = BTreeSet::from_iter((0..3).filter(|&it| it != left));
+    world.faults.lose_machines(
+        &mut world.cluster,
+        Fault::LostMajority,
+        lost.iter().copied(),
+    );
+    world.operate(|operator, console| operator.recover(console, lost, false));
+    world.wait_until("the recovery does not end", 120 * SECOND, |it| {
+        it.operator.procedure().is_none()
+    });
+    world.pass(20 * SECOND);
+    restore(world, left, &file);
+    check_restored(world, left, &names);
+}
+
 pub(super) fn giving_up_keeps_the_complete_groups(world: &mut World<'_>) {
     begin(world, 4, 3);
     let (file, names) = lose_groups(world);
@@ -183,7 +250,11 @@ pub(super) fn giving_up_keeps_the_complete_groups(world: &mut World<'_>) {
         matches!(complete, Err(BackupError::Restoring(_))),
         "{complete:?}"
     );
-    assert_eq!(partial.expect("one group works").missing.len(), 2);
+    let partial = partial.expect("one group works");
+    assert!(
+        partial.missing.len() == 2 && is_protected(&file, &partial),
+        "{partial}"
+    );
     assert!(can_serve(world, 2), "a working cluster is turned off");
 
     assert_eq!(
@@ -197,14 +268,25 @@ pub(super) fn giving_up_keeps_the_complete_groups(world: &mut World<'_>) {
     check_restored(world, 1, &names[..1]);
 }
 
+fn is_protected(old: &BackupFile, new: &BackupSummary) -> bool {
+    let mut content = Vec::new();
+    let found = old
+        .copy_to(None, &mut content)
+        .and_then(|()| new.protection_of(&content[..]));
+    found.expect("the backup is in memory").is_some()
+}
+
 fn can_serve(world: &mut World<'_>, at: usize) -> bool {
     world.complete_on(at, |it| async move { it.can_serve().await.is_ok() })
 }
 
 pub(super) fn a_new_cluster_serves_only_after_its_restore(world: &mut World<'_>) {
     begin(world, 3, 2);
-    back_up(world);
+    let old = back_up(world);
+    assert!(!is_protected(&old, back_up(world).summary()));
     world.operate(Operator::restore_cluster);
+    // The absent host has to be a minority of the voters too.
+    world.operator.learners.clear();
     world.wait_until("the restore does not begin", 10 * SECOND, |it| {
         it.is_calling("restore cluster")
     });
@@ -225,6 +307,8 @@ pub(super) fn a_new_cluster_serves_only_after_its_restore(world: &mut World<'_>)
     });
     world.pass(SECOND);
     assert!(world.cluster.handle(third, FIRST).is_none() && can_serve(world, second));
+    world.heal();
+    assert!(is_protected(&old, back_up(world).summary()));
 }
 
 /// Restores a copy, and returns the numbers of commands and of effects with which it has continued by itself.

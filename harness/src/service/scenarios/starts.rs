@@ -58,12 +58,12 @@ pub(super) fn a_single_host_grows(world: &mut World<'_>) {
     world.cluster.machines[1].adjust = |it| it.cluster::<String>([]);
     world.begin_change(Some(1), None);
     world.pass(SECOND);
-    let host = world
-        .cluster
-        .handle(0, FIRST)
-        .cloned()
-        .expect("the host runs");
-    host.call_host(world.cluster.address(1));
+    let address = world.cluster.address(1);
+    let added = world.complete_on(0, |it| async move {
+        let admin = it.admin();
+        admin.calling(Some(&address), admin.add_member("b")).await
+    });
+    assert_eq!(added, Ok(()));
     world.calm();
     world.cluster.end_process(0, false);
     (
