@@ -217,12 +217,21 @@ impl Planner {
             .then_some(*awaited.first()?)
     }
 
+    /// Returns whether the end of a move drops no replica that could still vote. One on a former member cannot.
+    fn keeps_replicas(&self, record: &Record) -> bool {
+        let mut leaving = record
+            .replicas
+            .iter()
+            .filter(|it| !record.target().contains(it));
+        !record.is_adopting && !leaving.any(|&it| self.view.is_member(host_of(it)))
+    }
+
     /// Confirms a move in the place of an absent voter. This is possible only if no replica leaves, because that voter could still need it.
     fn complete(&self, id: u64, record: &Record) -> Option<GroupChange> {
         let epoch = record.moving.as_ref()?.target.epoch;
         let absent = self
             .absent_voter(id, record)
-            .filter(|_| record.keeps_replicas())?;
+            .filter(|_| self.keeps_replicas(record))?;
         Some(GroupChange::Confirm(absent, epoch))
     }
 
@@ -262,7 +271,7 @@ impl Planner {
         };
         let is_leaving = |&&it: &&u64| !target.contains(&it) && !hosts.contains(&host_of(it));
         // But the move would never end with a voter that cannot confirm it. Once the target is without faults, no such voter returns.
-        let is_stuck = self.absent_voter(id, record).is_some() && !record.keeps_replicas();
+        let is_stuck = self.absent_voter(id, record).is_some() && !self.keeps_replicas(record);
         let needs_work = is_stuck || faulty.is_empty();
         faulty.extend(record.voters.iter().filter(is_leaving));
         faulty.retain(|&it| may_return(it) && (!needs_work || view.works(record, it)));

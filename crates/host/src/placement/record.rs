@@ -160,11 +160,6 @@ impl Record {
         moving.map_or(&self.voters, |it| &it.target.voters)
     }
 
-    /// Returns whether the end of the move drops no replica.
-    pub(super) fn keeps_replicas(&self) -> bool {
-        !self.is_adopting && self.replicas.len() == self.target().len()
-    }
-
     pub(crate) fn parent(&self) -> Option<u64> {
         match self.seed.as_deref()? {
             Seed::Split(parent, _) => *parent,

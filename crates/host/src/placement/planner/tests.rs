@@ -204,6 +204,28 @@ fn a_move_that_drops_no_replica_keeps_a_lost_voter() {
 }
 
 #[test]
+fn the_successor_of_a_lost_directory_keeps_its_vote_while_it_is_absent() {
+    let mut view = cluster("aaaa", 2);
+    let id = *view.catalog.records.keys().next().unwrap();
+    let moved = GroupChange::Retarget(vec![1, 2, 4], MoveReason::Repair);
+    view.catalog.apply(Change::Group(id, None, moved)).unwrap();
+    let record = view.catalog.records[&id].clone();
+    assert!(record.replica_on(3).is_some());
+    for &voter in record.target().iter().filter(|&&it| host_of(it) != 4) {
+        view.catalog.apply(Change::Group(
+            id,
+            None,
+            GroupChange::Confirm(voter, record.epoch),
+        ));
+    }
+    view.catalog.head.roster.names.remove(&3);
+    lose(&mut view, &[4]);
+    let absent = record.replica_on(4).unwrap();
+    let is_confirmed = |it: &Change| matches!(it, Change::Group(_, _, GroupChange::Confirm(it, _)) if *it == absent);
+    assert!(plan(view, 16, false).iter().any(is_confirmed));
+}
+
+#[test]
 fn the_letter_case_of_a_zone_makes_no_difference() {
     let mut view = cluster("aAbc", 5);
     assert_eq!(settle(&mut view, false), [MoveReason::Zones; 5]);
