@@ -24,6 +24,18 @@ pub(crate) fn bug(id: &str) -> bool {
 }
 ";
 
+/// Removes the command `host` from the simulator. No hunt uses it, and it takes most of the build time.
+const WITHOUT_HOST: &[Patch] = &[
+    ("Cargo.toml", "\"dep:tokio\", \"host\"]", "\"dep:tokio\"]"),
+    ("src/cli.rs", "#[cfg(unix)]", "#[cfg(feature = \"host\")]"),
+    (
+        "src/main.rs",
+        "unix)]\n    Host",
+        "feature = \"host\")]\n    Host",
+    ),
+    ("src/main.rs", "#[cfg(unix)]", "#[cfg(feature = \"host\")]"),
+];
+
 /// At most so many seeds are tried.
 const SEEDS: &str = "40000";
 
@@ -112,6 +124,7 @@ fn build(root: &Path, folder: &Path, tree: &Path) -> Outcome<PathBuf> {
     let program = folder.join("build/release/almadia-harness");
     let built = Command::new("cargo")
         .args(["build", "--release", "-p", "almadia-harness"])
+        .args(["--no-default-features", "--features", "cli,raft-rs"])
         .env("CARGO_TARGET_DIR", folder.join("build"))
         .env("RUSTFLAGS", "--cap-lints allow")
         .current_dir(tree)
@@ -167,7 +180,7 @@ fn put_all_in(tree: &Path) -> Outcome<()> {
     for bug in BUGS {
         put_in(bug.id, bug.patches, &tree.join("src"))?;
     }
-    Ok(())
+    put_in("the simulator", WITHOUT_HOST, &tree.join("harness"))
 }
 
 /// Changes the sources as these patches have it, each at the one place that it names.
