@@ -51,6 +51,8 @@ pub(crate) struct Writes {
     last_with_data: u64,
     /// The [`Number::own`] of the last write that counts as durable.
     pub(crate) durable: u64,
+    /// The time from the beginning of the last reported fsync to its report.
+    reported_ticks: usize,
     habit: Habit,
     /// Whether a change waits for a report that only a further entry can cause.
     pub(crate) needs_entry: bool,
@@ -81,8 +83,14 @@ impl<T: Storage> Raft<T> {
     /// Processes the report of the application that all writes up to this [`Number::own`] are durable.
     pub(crate) fn end_writes(&mut self, own: u64) {
         let writes = &mut self.writes;
-        let pending = writes.pending.iter().map(|it| &it.0);
-        for write in pending.take_while(|it| it.number.own <= own) {
+        for (write, begun) in writes
+            .pending
+            .iter()
+            .take_while(|it| it.0.number.own <= own)
+        {
+            if write.must_sync {
+                writes.reported_ticks = self.now.wrapping_sub(*begun);
+            }
             if !write.has_data && write.number.own == own {
                 writes.habit = Habit::All;
             } else if !write.has_data && write.has_hard_state && writes.habit == Habit::Unknown {
@@ -123,7 +131,10 @@ impl<T: Storage> Raft<T> {
                 return;
             }
             self.writes.needs_entry = true;
-            assume_after = assume_after.max(TIMEOUTS_FOR_ENTRY);
+            // The write may have to wait for an earlier one.
+            let two_writes = self.writes.reported_ticks.saturating_mul(2) / self.election_tick;
+            let patience = TIMEOUTS_FOR_ENTRY.saturating_add(two_writes);
+            assume_after = assume_after.max(patience.min(MAX_TIMEOUTS));
         }
         if waited >= assume_after {
             self.writes.habit = Habit::OnlyData;

@@ -274,3 +274,35 @@ fn a_follower_without_a_report_and_without_a_leader_continues_after_four_timeout
     group.tick();
     assert_eq!(group.count_with(4), 2);
 }
+
+/// The follower cannot ask for an entry, because its request waits for the same write.
+#[test]
+fn a_follower_without_a_report_allows_for_the_measured_speed_of_its_disk() {
+    for (has_leader, is_queued) in [(true, false), (false, false), (false, true)] {
+        let mut group = follower_without_report();
+        (0..20).for_each(|_| group.tick());
+        group.members[1].sync_ticks = 100;
+        assert!(group.adds(5, 110));
+        if is_queued {
+            group.members[1].writes[0].done_at += 100;
+        }
+        group.isolated = u64::from(!has_leader);
+        (0..240).for_each(|_| group.tick());
+        assert_eq!(group.count_with(5), 2);
+    }
+}
+
+#[test]
+fn one_hanging_write_delays_a_change_by_at_most_32_timeouts() {
+    let mut group = follower_without_report();
+    (0..20).for_each(|_| group.tick());
+    group.members[1].sync_ticks = 1000;
+    assert!(!group.adds(5, 10));
+    group.members[1].sync_ticks = 2;
+    assert!(group.adds(5, 1000));
+    group.isolated = 1;
+    (0..319).for_each(|_| group.tick());
+    assert_eq!(group.count_with(5), 1);
+    group.tick();
+    assert_eq!(group.count_with(5), 2);
+}
