@@ -218,7 +218,9 @@ fn the_successor_of_a_lost_directory_keeps_its_vote_while_it_is_absent() {
             GroupChange::Confirm(voter, record.epoch),
         ));
     }
-    view.catalog.head.roster.names.remove(&3);
+    std::sync::Arc::make_mut(&mut view.catalog.head.roster)
+        .names
+        .remove(&3);
     lose(&mut view, &[4]);
     let absent = record.replica_on(4).unwrap();
     let is_confirmed = |it: &Change| matches!(it, Change::Group(_, _, GroupChange::Confirm(it, _)) if *it == absent);
