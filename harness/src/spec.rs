@@ -3,22 +3,18 @@
 //! The cluster reports each call of a node, each write and each message. [`Translator`] names the actions that
 //! explain them, and adds the real values. It checks nothing: the program `check-trace` runs the actions, and
 //! compares the values. `spec/lines.rs` owns the text of the trace.
-//!
-//! A message can wait in its node while the node changes. So the action that sends it is inserted at the last
-//! point where the node had the term and the commit index of the message.
 
+mod disk;
 mod lines;
+mod messages;
+mod reads;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::Write as _;
 
-use almadia::{
-    AppendEntriesResponse, Body, ConfState, Entry, HardState, LogId, LogIndex, Membership, Message,
-    NodeId, Payload, RoleKind, Term, VoteResponse,
-};
+use almadia::{Body, ConfState, Entry, HardState, LogIndex, Message, NodeId, RoleKind, Term};
 
-use self::lines::{entries, hard_state, members, payload, position, stored_log};
-use crate::disk::Write;
+use self::lines::{hard_state, list, members, payload, position, stored_log};
+use self::reads::Reads;
 use crate::embedder::Store;
 use crate::node::Node;
 use crate::profile::Profile;
@@ -26,8 +22,6 @@ use crate::simulation::translate;
 
 /// Makes the random run of a seed, without the checks of the simulator. Returns its trace for the program
 /// `check-trace` of the specification. The text can change in each release.
-///
-/// The run has only features that the specification describes.
 #[must_use]
 pub fn spec_trace(seed: u64) -> String {
     let profile = Profile::specified(seed);
@@ -36,13 +30,16 @@ pub fn spec_trace(seed: u64) -> String {
         Ok(_) => "end".into(),
         Err(violation) => format!("failed {}", violation.kind).replace('\n', " "),
     };
-    let lines = translator.map(|it| it.lines.concat()).unwrap_or_default();
+    let lines = translator.map(|it| it.text()).unwrap_or_default();
     format!("run {seed} {}\n{lines}{end}\n", profile.name)
 }
 
 /// The trace of one run.
 #[derive(Debug)]
 pub(crate) struct Translator {
+    first_members: ConfState,
+    /// The number of reads.
+    contexts: u64,
     lines: Vec<String>,
     nodes: BTreeMap<NodeId, Known>,
 }
@@ -61,8 +58,15 @@ struct Known {
     role: Role,
     hard_state: HardState,
     last_index: LogIndex,
-    /// The index of the first entry of a leader.
-    term_start: LogIndex,
+    is_witness: bool,
+    /// The value of `max_apply_unpersisted_entries`.
+    early_entries: u64,
+    /// The terms that the node has led since its start, by the indexes of their first entries.
+    led: Vec<(LogIndex, Term)>,
+    /// The last entry that was handed out to apply, and the end of the last snapshot that has replaced the log.
+    handed_out: LogIndex,
+    installed: LogIndex,
+    reads: Reads,
     applied: LogIndex,
     /// The membership changes that are handed out, and not in effect.
     changes: VecDeque<LogIndex>,
@@ -79,9 +83,21 @@ struct Known {
 impl Translator {
     pub(crate) fn new(first_members: &ConfState) -> Self {
         Self {
-            lines: vec![format!("members {}\n", members(first_members))],
+            first_members: first_members.clone(),
+            contexts: 0,
+            lines: Vec::new(),
             nodes: BTreeMap::new(),
         }
+    }
+
+    fn text(&self) -> String {
+        let witnesses = self.nodes.iter().filter(|it| it.1.is_witness);
+        let witnesses = list(witnesses.map(|it| it.0.to_string()));
+        format!(
+            "members {} {witnesses}\n{}",
+            members(&self.first_members),
+            self.lines.concat()
+        )
     }
 
     pub(crate) fn step(&mut self, step: u64) {
@@ -120,21 +136,29 @@ impl NodeTrace<'_> {
         self.lines.push(format!("{} {action}\n", self.id));
     }
 
-    // --- Calls ---
-
-    pub(crate) fn started<S: Store>(&mut self, node: &Node<S>, disk: &S, applied: LogIndex) {
-        let stored = disk.hard_state();
+    pub(crate) fn started<S: Store>(&mut self, node: &Node<S>, disk: &S) {
+        let Some(config) = node.as_almadia().map(|it| it.config()) else {
+            return;
+        };
+        let (stored, applied) = (disk.hard_state(), config.applied());
+        if node.membership().members().is_empty() && stored.current_term == Term::ZERO {
+            self.act("join");
+        }
         *self.known = Known {
             hard_state: HardState {
                 commit_index: node.commit_index(),
                 ..stored
             },
             last_index: node.last_log().index,
-            applied,
+            is_witness: config.witness(),
+            early_entries: config.max_apply_unpersisted_entries(),
+            reads: Reads::new(config.incarnation()),
+            applied: applied.index,
             ..Known::default()
         };
         self.act(&format!(
-            "restart {applied} {} {}",
+            "restart {} {} {}",
+            position(applied),
             hard_state(stored),
             stored_log(disk)
         ));
@@ -145,6 +169,11 @@ impl NodeTrace<'_> {
         self.known.received = Some(message.clone());
     }
 
+    /// A message that the node has rejected counts as lost.
+    pub(crate) fn has_rejected(&mut self) {
+        self.known.received = None;
+    }
+
     /// Explains how the last call has changed a node, and adds its real state.
     pub(crate) fn observe<S: Store>(&mut self, node: &Node<S>) {
         let received = self.known.received.take();
@@ -152,16 +181,26 @@ impl NodeTrace<'_> {
         let Some(real) = node.as_almadia().filter(|it| it.halted().is_none()) else {
             return;
         };
-        let (state, last) = (real.hard_state(), real.last_log());
+        // The hard state of a witness has a mark in its commit index.
+        let state = HardState {
+            commit_index: real.commit_index(),
+            ..real.hard_state()
+        };
+        let last = real.last_log();
         self.apply(real.last_applied());
         self.follow_term(state);
+        let preview = || real.preview(node.storage().inner().clone()).ok().flatten();
         if let Some(message) = received {
             self.receive(&message, state, last.index);
+            if let Body::InstallSnapshot(_) = message.body {
+                let installed =
+                    preview().and_then(|it| Some(it.snapshot.as_ref()?.last_included.index));
+                self.known.installed = installed.unwrap_or(self.known.installed);
+            }
         }
         self.commit(state.commit_index);
         if last.index > self.known.last_index {
-            let next = real.preview(node.storage().inner().clone()).ok().flatten();
-            self.append(next.iter().flat_map(|it| it.entries.iter().flatten()));
+            self.append(preview().iter().flat_map(|it| it.entries.iter().flatten()));
         }
         let role = match real.role() {
             RoleKind::Follower | RoleKind::PreCandidate => Role::Follower,
@@ -207,49 +246,6 @@ impl NodeTrace<'_> {
         }
     }
 
-    fn receive(&mut self, message: &Message, real: HardState, last_index: LogIndex) {
-        let from = message.from;
-        let has_learned = real.commit_index > self.known.hard_state.commit_index;
-        if let Some((term, last)) = commit_in(message).filter(|_| has_learned) {
-            self.known.hard_state.commit_index = real.commit_index;
-            self.act(&format!("learnCommit {from} {term} {}", position(last)));
-        }
-        if message.term != real.current_term {
-            return;
-        }
-        let action = match (&message.body, self.known.role) {
-            (Body::RequestVote(request), _)
-                if real.voted_for == Some(from)
-                    && self.known.hard_state.voted_for != Some(from) =>
-            {
-                self.known.hard_state.voted_for = Some(from);
-                format!("grantVote {from} {}", position(request.last_log))
-            }
-            (Body::RequestVoteResponse(VoteResponse::Granted), Role::Candidate) => {
-                format!("countVote {from}")
-            }
-            (
-                Body::AppendEntriesResponse(AppendEntriesResponse::Accepted {
-                    match_index, ..
-                }),
-                Role::Leader,
-            ) => {
-                format!("countAcknowledgement {from} {match_index}")
-            }
-            (Body::AppendEntries(append), _) => {
-                (self.known.role, self.known.hard_state) = (Role::Follower, real);
-                self.known.last_index = last_index;
-                format!("receiveAppend {from} {}", lines::append(append))
-            }
-            (Body::Heartbeat(heartbeat), _) => {
-                (self.known.role, self.known.hard_state) = (Role::Follower, real);
-                format!("receiveHeartbeat {from} {}", heartbeat.leader_commit)
-            }
-            (_, _) => return,
-        };
-        self.act(&action);
-    }
-
     fn commit(&mut self, index: LogIndex) {
         if index > self.known.hard_state.commit_index {
             self.known.hard_state.commit_index = index;
@@ -265,154 +261,11 @@ impl NodeTrace<'_> {
             match std::mem::replace(&mut self.known.role, Role::Leader) {
                 Role::Leader => self.act(&format!("propose {}", payload(entry))),
                 Role::Follower | Role::Candidate => {
-                    self.known.term_start = entry.index();
+                    self.known.led.push((entry.index(), entry.id.term));
                     self.act("becomeLeader");
+                    self.accept_own_reads();
                 }
             }
         }
-    }
-
-    // --- Messages ---
-
-    /// Adds the part of a message that depends on the disk, at the moment when the message leaves.
-    pub(crate) fn send_promise(&mut self, message: &Message) {
-        if let Some(promise) = lines::promise(message) {
-            self.lines.push(format!(
-                "{} sendPromise {} {promise}\n",
-                self.id, message.term
-            ));
-        }
-    }
-
-    /// Adds the other parts of a message, where the node has created it.
-    pub(crate) fn send_rest(&mut self, message: &Message) {
-        let (marks, term) = (&self.known.marks, message.term);
-        let (mark, action) = if let Body::AppendEntries(append) = &message.body {
-            let mark = marks.get(&(term, true, append.leader_commit));
-            (mark, format!("sendAppend {term} {}", lines::append(append)))
-        } else if let Body::Heartbeat(heartbeat) = &message.body {
-            let mut led = marks.range((term, true, LogIndex::ZERO)..=(term, true, LogIndex::MAX));
-            let action = format!(
-                "sendHeartbeat {term} {} {}",
-                message.to, heartbeat.leader_commit
-            );
-            (led.next_back().map(|it| it.1), action)
-        } else if let Some((term, last)) = commit_in(message) {
-            let [follows, leads] = [false, true].map(|leads| marks.get(&(term, leads, last.index)));
-            (
-                follows.max(leads),
-                format!("sendCommit {term} {}", position(last)),
-            )
-        } else {
-            return;
-        };
-        let at = mark.copied().unwrap_or(self.lines.len() - 1);
-        let _ = writeln!(self.lines[at], "{} {action}", self.id);
-    }
-
-    // --- The disk and the state machine ---
-
-    pub(crate) fn begin_write(&mut self, write: &Write) {
-        if !has_data(write) {
-            return;
-        }
-        // Within `drive`, only the writes show what the node has done.
-        if let Some(state) = write.hard_state {
-            self.follow_term(state);
-            self.commit(state.commit_index);
-        }
-        self.append(write.entries.iter().flatten());
-        let state = write
-            .hard_state
-            .map_or("0".into(), |it| format!("1 {}", hard_state(it)));
-        let first = write
-            .entries
-            .iter()
-            .flatten()
-            .next()
-            .map(Entry::index)
-            .unwrap_or_default();
-        self.act(&format!(
-            "beginWrite {state} {first} {}",
-            entries(write.entries.iter().flatten())
-        ));
-    }
-
-    pub(crate) fn complete_write(&mut self, write: &Write) {
-        self.known.unsynced += usize::from(has_data(write));
-        if write.must_sync {
-            self.sync();
-        }
-    }
-
-    pub(crate) fn sync(&mut self) {
-        for _ in 0..std::mem::take(&mut self.known.unsynced) {
-            self.act("completeWrite");
-        }
-    }
-
-    pub(crate) fn hand_out<'a>(&mut self, committed: impl Iterator<Item = &'a Entry> + Clone) {
-        let Some(last) = committed.clone().last() else {
-            return;
-        };
-        let changes = committed
-            .clone()
-            .filter(|it| matches!(it.payload, Payload::Change(_)));
-        self.known.changes.extend(changes.map(Entry::index));
-        self.act(&format!("handOut {} {}", last.index(), entries(committed)));
-    }
-
-    /// Notes a call of `apply_conf_change`.
-    pub(crate) fn apply_change(&mut self) {
-        if let Some(&index) = self.known.changes.front() {
-            self.apply(index);
-        }
-    }
-
-    pub(crate) fn apply(&mut self, index: LogIndex) {
-        if index > self.known.applied {
-            self.known.applied = index;
-            self.known.changes.retain(|&it| it > index);
-            self.act(&format!("apply {index}"));
-        }
-    }
-
-    /// Names the commit of a leader in `drive` before it applies entries. No callback shows this commit until
-    /// the next write. `matches` are the real match indexes, and `limit` is the commit index after
-    /// the call.
-    pub(crate) fn commit_after_write(
-        &mut self,
-        membership: &Membership,
-        matches: &BTreeMap<NodeId, LogIndex>,
-        limit: LogIndex,
-    ) {
-        if self.known.role == Role::Leader {
-            let stored = |voter| match voter == self.id {
-                true => self.known.last_index,
-                false => matches.get(&voter).copied().unwrap_or_default(),
-            };
-            let index = membership.quorum_index(stored).min(limit);
-            if index >= self.known.term_start {
-                self.commit(index);
-            }
-        }
-    }
-}
-
-fn has_data(write: &Write) -> bool {
-    write.hard_state.is_some() || !write.entries.is_empty()
-}
-
-/// Returns the term of the sender and its last committed entry, if this is a message about votes that names it.
-fn commit_in(message: &Message) -> Option<(Term, LogId)> {
-    match (&message.body, message.term) {
-        (Body::PreVote(request), term) => Some((Term(term.0 - 1), request.commit)),
-        (Body::RequestVote(request), term) => Some((term, request.commit)),
-        (
-            Body::RequestVoteResponse(VoteResponse::Refused { commit })
-            | Body::PreVoteResponse(VoteResponse::Refused { commit }),
-            term,
-        ) => Some((term, *commit)),
-        (_, _) => None,
     }
 }

@@ -1,8 +1,28 @@
-import Almadia.Rules
+import Almadia.Reads
 
 /-! # A cluster, and its runs -/
 
 namespace Almadia
+
+inductive ReadAction
+  | beginRead (token : Nat)
+  | acceptRead (read : Read)
+  | sendRound (number : Nat)
+  | answerRound (leader : NodeId) (number : Nat)
+  | countAnswer (peer : NodeId) (number : Nat)
+  | confirmReads
+  | answerRead (read : Read) (index : Nat)
+  | finishRead (leader : NodeId) (term token index : Nat)
+
+def ReadAction.rule (group : Group) (self : NodeId) (node : Node) : ReadAction → Rule
+  | .beginRead token => .beginRead node token
+  | .acceptRead read => .acceptRead node read
+  | .sendRound number => .sendRound node number
+  | .answerRound leader number => .answerRound node leader number
+  | .countAnswer peer number => .countAnswer self node peer number
+  | .confirmReads => .confirmReads group self node
+  | .answerRead read index => .answerRead node read index
+  | .finishRead leader term token index => .finishRead self node leader term token index
 
 inductive Action
   | enterTerm (term : Nat)
@@ -15,17 +35,24 @@ inductive Action
   | learnCommit (sender : NodeId) (term : Nat) (last : LogId)
   | propose (payload : Payload)
   | sendAppend (previous : Nat) (count : Nat)
-  | receiveAppend (leader : NodeId) (previous : LogId) (entries : Log) (leaderCommit : Nat)
+  | receiveAppend (leader : NodeId) (previous : LogId) (entries : Log) (leaderCommit count : Nat) (hasPayloads : Bool)
   | countAcknowledgement (peer : NodeId) (index : Nat)
   | commit (index : Nat)
   | sendHeartbeat (peer : NodeId) (index : Nat)
   | receiveHeartbeat (leader : NodeId) (index : Nat)
+  | learnReadIndex (leader : NodeId) (token index : Nat)
+  | sendSnapshot (index : Nat)
+  | receiveSnapshot (leader : NodeId) (entries : Log) (hasPayloads : Bool)
+  | restore (index : Nat)
+  | compact (index : Nat)
+  | join
   | beginWrite
   | completeWrite
   | sendPromise (term : Nat) (promise : Promise)
-  | handOut (index : Nat)
+  | handOut (index early : Nat)
   | apply (index : Nat)
   | restart (applied : Nat)
+  | read (action : ReadAction)
 
 def Action.rule (group : Group) (self : NodeId) (node : Node) : Action → Rule
   | .enterTerm term => .enterTerm node term
@@ -38,17 +65,25 @@ def Action.rule (group : Group) (self : NodeId) (node : Node) : Action → Rule
   | .learnCommit sender term last => .learnCommit node sender term last
   | .propose payload => .propose node payload
   | .sendAppend previous count => .sendAppend node previous count
-  | .receiveAppend leader previous entries leaderCommit => .receiveAppend node leader previous entries leaderCommit
+  | .receiveAppend leader previous entries leaderCommit count hasPayloads =>
+    .receiveAppend group self node leader previous entries leaderCommit count hasPayloads
   | .countAcknowledgement peer index => .countAcknowledgement node peer index
   | .commit index => .commit group self node index
   | .sendHeartbeat peer index => .sendHeartbeat node peer index
   | .receiveHeartbeat leader index => .receiveHeartbeat self node leader index
+  | .learnReadIndex leader token index => .learnReadIndex self node leader token index
+  | .sendSnapshot index => .sendSnapshot node index
+  | .receiveSnapshot leader entries hasPayloads => .receiveSnapshot group self node leader entries hasPayloads
+  | .restore index => .restore node index
+  | .compact index => .compact node index
+  | .join => .join node
   | .beginWrite => .beginWrite node
   | .completeWrite => .completeWrite node
   | .sendPromise term promise => .sendPromise node term promise
-  | .handOut index => .handOut node index
+  | .handOut index early => .handOut node index early
   | .apply index => .apply node index
   | .restart applied => .restart node applied
+  | .read action => action.rule group self node
 
 structure Cluster where
   /-- The nodes that have taken an action. -/

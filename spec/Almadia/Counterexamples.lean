@@ -52,14 +52,14 @@ def replicate (id : NodeId) (index : Nat) (peers : List NodeId) : Script Unit :=
   act id [.sendAppend 0 index]
   peers.forM fun peer => do
     reach peer it.term
-    act peer [.receiveAppend id ⟨0, 0⟩ (it.log.take index) it.commitIndex]
+    act peer [.receiveAppend id ⟨0, 0⟩ (it.log.take index) it.commitIndex index true]
     store peer
     act peer [.sendPromise it.term (.acknowledge index)]
     act id [.countAcknowledgement peer index]
 
 def apply (id : NodeId) (index : Nat) : Script Unit := do
   store id
-  act id [.handOut index, .apply index]
+  act id [.handOut index 0, .apply index]
 
 def result (script : Script Bool) (removed : List Condition) : Option Bool := (script removed {}).map (·.1)
 
@@ -136,7 +136,55 @@ def twoChanges : Script Bool := do
   machinesDiffer 1 3
 
 /-- Without Thesis 4.1, State Machine Safety fails. -/
-theorem changes_must_wait : result twoChanges [.previousChangeIsDone] = some true ∧ result twoChanges [] = none := by
+theorem changes_must_wait :
+    result twoChanges [.previousChangeIsApplied, .previousChangeIsCommitted] = some true ∧ result twoChanges [] = none := by
+  decide +kernel
+
+/-- Node 3 applies a change before it has stored it, and crashes. As the leader, it proposes the next change at once.
+So node 2 gets both without a commit index, and campaigns with the first membership. -/
+def earlyChange : Script Bool := do
+  elect 1 1 [2]
+  act 1 [.propose (.change (.single (.addVoter 4)))]
+  replicate 1 2 [2]
+  act 1 [.commit 2, .sendAppend 0 2]
+  let log := (← node 1).log
+  act 3 [.enterTerm 1, .receiveAppend 1 ⟨0, 0⟩ log 2 2 true, .handOut 2 2, .apply 2, .restart 2]
+  act 3 [.enterTerm 1, .receiveAppend 1 ⟨0, 0⟩ log 0 2 true]
+  elect 3 2 [2, 4]
+  act 3 [.propose (.change (.single (.addVoter 5)))]
+  replicate 3 4 [2, 4]
+  act 3 [.commit 4]
+  apply 3 4
+  act 3 [.propose (.command 7)]
+  replicate 3 5 [4, 5]
+  act 3 [.commit 5]
+  apply 3 5
+  elect 2 3 [1]
+  replicate 2 5 [1]
+  act 2 [.commit 5]
+  apply 2 5
+  machinesDiffer 2 3
+
+/-- Without both rules of Deviation D12, State Machine Safety fails. Each of them prevents this run. -/
+theorem changes_need_their_commit :
+    result earlyChange [.commitOfChangesIsDurable, .previousChangeIsCommitted] = some true ∧
+    result earlyChange [.commitOfChangesIsDurable] = none ∧ result earlyChange [.previousChangeIsCommitted] = none := by
+  decide +kernel
+
+/-- A new leader answers a read before it knows what the previous one has committed. -/
+def earlyRead : Script Bool := do
+  elect 1 1 [2]
+  replicate 1 1 [2]
+  act 1 [.commit 1]
+  elect 2 2 [3]
+  let committed := (← node 1).commitIndex
+  act 2 [.read (.beginRead 1), .read (.acceptRead (2, 1)), .read (.sendRound 1)]
+  act 3 [.read (.answerRound 2 1)]
+  act 2 [.read (.countAnswer 3 1), .read .confirmReads, .read (.answerRead (2, 1) 0), .read (.finishRead 2 2 1 0)]
+  return (← node 2).finishedReads.any (·.2 < committed)
+
+/-- Without the first step of Thesis 6.4, a read misses a committed entry. -/
+theorem reads_need_a_commit : result earlyRead [.entryIsOfOwnTerm] = some true ∧ result earlyRead [] = none := by
   decide +kernel
 
 end Almadia.Counterexamples

@@ -2,19 +2,25 @@ import Almadia.Node
 
 /-! # The duties of the embedder
 
-These are the only premises of the theorems. They are built into the definitions below, and into `Cluster.lean`.
+These are the only premises of the theorems. They are built into the definitions and the conditions that this list names.
 
-1. All nodes begin with the same membership, and with an empty log (`Group.initial`). So do nodes that are added later.
-2. All nodes reject the same changes (`Group.rejects`).
-3. The membership of a node results from its applied entries, also at a start (`Node.membership`).
-4. Writes are atomic and ordered, and a durable write stays (`Node.completeWrite`, `Node.restart`).
-5. A state machine contains only entries that its node has handed out, in their order (`Node.restart`).
-6. The embedder reports a write, and sends the messages that wait for it, only when it is durable. So the rules
-   can read `Node.disk`.
-7. An id belongs to one node with one disk, and is never reused (`Cluster.node`).
-8. The network neither invents nor changes messages, and has none of other groups (`Cluster.network`).
-9. All nodes follow `Rules.lean` from their first start: they run this core with `validate_conf_changes`, and use none of
-   the features that `docs/proof.md` lists as only tested. -/
+1. All nodes begin with an empty log. They have the same membership (`Group.initial`), or none (`Rule.join`).
+2. With `membership_from_log`, the log adds every voter before it gives a vote to a node that joins (`logAddsEveryVoter`).
+3. All nodes reject the same changes (`Group.rejects`).
+4. The membership of a node results from its applied entries, also at a start and in a snapshot (`Node.membership`).
+5. Writes are atomic and ordered, and a durable write stays (`Node.completeWrite`, `Node.restart`).
+6. A state machine and its snapshots contain only what its node has handed out, in that order (`Node.restart`,
+   `Rule.sendSnapshot`).
+7. The embedder reports a write, sends the messages that wait for it, and restores its snapshot only when it is
+   durable. So the rules can read `Node.disk`.
+8. The embedder compacts only entries that are applied and within the stored commit index (`Rule.compact`). At a start,
+   the state machine has at least these (`snapshotIsRestored`).
+9. An id belongs to one node with one disk, and is never reused (`Cluster.node`). Neither is an incarnation (`tokenIsNew`).
+10. The network invents no messages, and has none of other groups (`Cluster.network`). It changes a message only
+    with `remove_payloads` (`hasPayloads`).
+11. A node is a witness always or never (`Group.witnesses`). One theorem needs a node with data in every quorum
+    (`Group.quorumsHaveData`).
+12. All nodes follow the rules from their first start: they run this core with `validate_conf_changes`. -/
 
 namespace Almadia
 
@@ -23,6 +29,9 @@ structure Group where
   initial : Membership
   /-- Whether the embedder rejects a change. The list has its entry, and then all earlier entries, newest first. -/
   rejects : List Entry → Bool := fun _ => false
+  /-- The nodes that store no data of commands. Their logs in the specification keep it, so that a theorem can name
+  an entry. It never leaves them, because only a leader sends entries (`witness_never_leads`). -/
+  witnesses : List NodeId := []
 
 /-- The membership after these entries, newest first. -/
 def Group.replay (group : Group) : List Entry → Membership
@@ -38,15 +47,26 @@ def Group.membershipAfter (group : Group) (log : Log) : Membership := group.repl
 /-- A change takes effect when it is applied. -/
 def Node.membership (node : Node) (group : Group) : Membership := group.membershipAfter node.appliedEntries
 
+/-- The membership as far as the node knows it. Before its first snapshot, a node that joins knows only the members that
+its applied entries have added. Once its voters equal those of `Node.membership`, the same changes keep them equal. -/
+def Node.knownMembership (node : Node) (group : Group) : Membership :=
+  node.membership (if node.membersFrom.any (· ≤ node.applied) then group else { group with initial := { incoming := [] } })
+
+/-- No membership up to the end of this log has a quorum that consists of witnesses. -/
+def Group.quorumsHaveData (group : Group) (log : Log) : Prop :=
+  ∀ before quorum, before <+: log → (group.membershipAfter before).isQuorum quorum → ∃ id, quorum id ∧ id ∉ group.witnesses
+
 /-- The oldest write becomes durable as a whole. -/
 def Node.completeWrite (node : Node) : Node :=
   match node.writes with
   | [] => node
   | oldest :: writes => { node with disk := oldest, writes }
 
-/-- A crash loses the memory and the pending writes. The state machine keeps its first `applied` entries
-(`Config::applied`), and these count as committed. -/
+/-- A crash loses the memory and the pending writes. The state machine begins with `applied` entries (`Config::applied`),
+and can be ahead of the log. These count as committed if the log has the last one. -/
 def Node.restart (node : Node) (applied : Nat) : Node :=
-  { disk := node.disk, memory := node.disk.commitTo applied, handedOut := node.handedOut.take applied, applied }
+  let handedOut := node.furthest.take applied
+  let memory := if holds node.disk.log (lastId handedOut) then node.disk.commitTo handedOut.length else node.disk
+  { node with role := .follower, rounds := {}, writes := [], memory, handedOut, applied }
 
 end Almadia

@@ -43,6 +43,9 @@ def isQuorum (members : Membership) (agrees : NodeId → Bool) : Bool :=
 def isVoter (members : Membership) (id : NodeId) : Bool :=
   id ∈ members.incoming || id ∈ members.outgoing
 
+def hasVotersOf (members other : Membership) : Bool :=
+  members.incoming.isPerm other.incoming && members.outgoing.isPerm other.outgoing
+
 def without (members : Membership) (id : NodeId) : Membership :=
   { members with
     incoming := members.incoming.erase id

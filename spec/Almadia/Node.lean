@@ -12,6 +12,19 @@ inductive Promise
   | acknowledge (index : Nat)
   deriving DecidableEq, Repr
 
+/-- A read: the node on which it has begun, and its token. -/
+abbrev Read := NodeId × Nat
+
+/-- No message about reads waits for a disk. -/
+inductive ReadBody
+  | request (token : Nat)
+  /-- The number of a round, as a part of a heartbeat. -/
+  | round (number : Nat)
+  /-- The answer to such a heartbeat. -/
+  | confirm (leader : NodeId) (round : Nat)
+  | answer (read : Read) (index : Nat)
+  deriving DecidableEq, Repr
+
 /-- Other messages of the core can only make a node enter a term, step down or campaign. A node may do
 that at any time, so they are left out. -/
 inductive Body
@@ -20,6 +33,9 @@ inductive Body
   | heartbeat (receiver : NodeId) (leaderCommit : Nat)
   /-- The last committed entry, as a part of a vote request, a pre-vote request or a refusal. -/
   | committed (last : LogId)
+  /-- A snapshot stands for these entries. A real one has their last position, and the state and the membership after them. -/
+  | snapshot (entries : Log)
+  | read (body : ReadBody)
   deriving DecidableEq, Repr
 
 structure Message where
@@ -34,6 +50,8 @@ structure Stored where
   term : Nat := 0
   votedFor : Option NodeId := none
   commitIndex : Nat := 0
+  /-- All entries from the index 1 on. A real node has a snapshot in place of the first `Node.compacted` ones.
+  A real witness lacks the data of the commands: see `Group.witnesses`. -/
   log : Log := []
   /-- The messages that may leave once this version is durable, with their terms: the `messages_after_persist`
   of this write and of all earlier ones. A real disk does not contain them, so adding one needs no write.
@@ -48,6 +66,21 @@ inductive Role
   /-- A match index is at most the highest of these acknowledgements, so it may also fall (Deviation D4). -/
   | leader (acknowledgements : List (NodeId × Nat))
 
+/-- A read at a leader, with the commit index at its arrival and the first round that has begun later. -/
+structure Pending where
+  read : Read
+  index : Nat
+  round : Nat
+
+/-- What a leader knows about reads. -/
+structure Rounds where
+  /-- The highest number that a heartbeat has had. -/
+  last : Nat := 0
+  /-- The peers that have answered heartbeats, with the numbers of these. -/
+  answers : List (NodeId × Nat) := []
+  waiting : List Pending := []
+  confirmed : List Pending := []
+
 structure Node where
   role : Role := .follower
   memory : Stored := {}
@@ -58,6 +91,17 @@ structure Node where
   handedOut : Log := []
   /-- The number of these entries that count as applied. Their membership changes are in effect. -/
   applied : Nat := 0
+  /-- The longest that `handedOut` has been. The embedder can have saved the state after any part of it. -/
+  furthest : Log := []
+  /-- The number of entries that the disk has only as a snapshot. -/
+  compacted : Nat := 0
+  /-- The applied index from which the node knows all members. On a node that joins, this is the end of its first snapshot. -/
+  membersFrom : Option Nat := some 0
+  rounds : Rounds := {}
+  /-- The tokens of all reads that have ever begun here, and the read indexes that the embedder has received.
+  These are records for the theorems, so they outlast a crash. -/
+  begunReads : List Nat := []
+  finishedReads : List (Nat × Nat) := []
 
 def Stored.committed (stored : Stored) : Log := stored.log.take stored.commitIndex
 
@@ -99,6 +143,9 @@ def acknowledgements (node : Node) : List (NodeId × Nat) := if let .leader all 
 
 def appliedEntries (node : Node) : Log := node.handedOut.take node.applied
 
+def withHandedOut (node : Node) (entries : Log) : Node :=
+  { node with handedOut := entries, furthest := if node.furthest.length < entries.length then entries else node.furthest }
+
 abbrev hasAppliedAllChanges (node : Node) : Prop :=
   changeCount node.memory.committed ≤ changeCount node.appliedEntries
 
@@ -110,6 +157,12 @@ term and these entries. If the disk has them already, it does not wait. -/
 def acknowledge (node : Node) (index : Nat) : Node :=
   let add := Stored.acknowledge node.term (node.log.take index)
   { node with memory := add node.memory, writes := node.writes.map add, disk := add node.disk }
+
+/-- The node follows a leader whose log equals `log` up to `last`. It commits at most up to there, and acknowledges
+that index or a higher commit index (Figure 2, Deviation D3). -/
+def accept (node : Node) (log : Log) (last leaderCommit : Nat) : Node :=
+  let memory := Stored.commitTo { node.memory with log } (min leaderCommit last)
+  acknowledge { node with role := .follower, memory } (max node.commitIndex last)
 
 /-- Whether a leader has the acknowledgement of a peer for this index. -/
 def peerHas (node : Node) (peer : NodeId) (index : Nat) : Bool :=

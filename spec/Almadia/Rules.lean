@@ -2,7 +2,8 @@ import Almadia.Embedder
 
 /-! # The rules of a node
 
-Each action has one rule. A rule sees only the state of one node, and one received message. A node may take any
+Each action has one rule, and `Reads.lean` has those for reads.
+A rule sees only the state of one node, and one received message. A node may take any
 action whose conditions hold, at any time. So timers, flow control, priorities and pre-votes need no rule.
 
 `{ node with role := .follower }` is a copy of `node` with another role. `⟨sender, term, body⟩` is a message.
@@ -15,12 +16,13 @@ namespace Almadia
 
 /-- The names of the conditions. The trace check reports them, and `Counterexamples.lean` removes some. -/
 inductive Condition
-  | laterTerm | isLeader | isNotLeader | isCandidate | isVoter
+  | laterTerm | isLeader | isNotLeader | isCandidate | isFollower | isVoter | storesData | hasPayloads
   | allChangesApplied | noOtherVote | logIsUpToDate | ownVoteIsDurable | quorumHasVoted
-  | previousChangeIsDone | entriesAreInLog | indexIsCommitted | peerHasAcknowledged
+  | previousChangeIsApplied | previousChangeIsCommitted | entriesAreInLog | indexIsCommitted | peerHasAcknowledged
   | indexIsNew | entryIsOfOwnTerm | quorumHasEntry | termOfCommitIsReached
   | messageExists | requestIsDurable | answerIsDurable | writeIsPending
   | entriesAreDurable | termOfCommitIsDurable | commitOfChangesIsDurable | entriesAreHandedOut
+  | isNew | logAddsEveryVoter | commitIsDurable | snapshotIsRestored | tokenIsNew | readIsConfirmed
   deriving DecidableEq, Repr
 
 structure Rule where
@@ -45,9 +47,14 @@ def enterTerm (term : Nat) : Rule where
 def stepDown : Rule where
   becomes := { node with role := .follower }
 
-/-- A voter that knows the committed membership starts an election (Raft 5.2, Thesis 4.1). -/
+/-- A voter that knows the committed membership starts an election (Raft 5.2, Thesis 4.1). A witness never does
+(Deviation D11). -/
 def campaign : Rule where
-  requires := [(.isVoter, (node.membership group).isVoter self), (.allChangesApplied, node.hasAppliedAllChanges)]
+  requires := [
+    (.isVoter, (node.knownMembership group).isVoter self),
+    (.logAddsEveryVoter, (node.knownMembership group).hasVotersOf (node.membership group)),
+    (.storesData, self ∉ group.witnesses),
+    (.allChangesApplied, node.hasAppliedAllChanges)]
   becomes :=
     let memory := (node.memory.enterTerm (node.term + 1)).promise (.requestVote (lastId node.log))
     { node with role := .candidate [], memory := memory.voteFor self }
@@ -72,7 +79,7 @@ def becomeLeader : Rule where
     (.isCandidate, node.isCandidate),
     (.ownVoteIsDurable, (node.term, .vote self) ∈ node.disk.promises),
     (.quorumHasVoted, (node.membership group).isQuorum (· ∈ self :: node.votes))]
-  becomes := { node with role := .leader [], memory := node.memory.appendOwn (.command 0) }
+  becomes := { node with role := .leader [], rounds := {}, memory := node.memory.appendOwn (.command 0) }
 
 /-- A vote request, a pre-vote request or a refusal names the last committed entry (Deviation D13). -/
 def sendCommit : Rule where
@@ -98,8 +105,8 @@ index (Thesis 4.1, Deviation D12). -/
 def propose (payload : Payload) : Rule where
   requires := [
     (.isLeader, node.isLeader),
-    (.previousChangeIsDone,
-      payload.isChange → changeCount node.log ≤ min (changeCount node.appliedEntries) (changeCount node.memory.committed))]
+    (.previousChangeIsApplied, payload.isChange → changeCount node.log ≤ changeCount node.appliedEntries),
+    (.previousChangeIsCommitted, payload.isChange → changeCount node.log ≤ changeCount node.memory.committed)]
   becomes := { node with memory := node.memory.appendOwn payload }
 
 /-- A leader sends any part of its log, which need not be durable, with its current commit index (Raft 5.3). -/
@@ -109,17 +116,16 @@ def sendAppend (previous count : Nat) : Rule where
   sends := some (node.term, .append (lastId (node.log.take previous)) ((node.log.drop previous).take count) node.commitIndex)
 
 /-- A node follows the leader of its term. It accepts the entries if it has the entry before them, or has
-committed beyond it. It commits at most up to the last received entry (Figure 2, Deviation D3). The code also
-rejects entries that contradict committed ones. By Leader Completeness, no such message exists. -/
-def receiveAppend (leader : NodeId) (previous : LogId) (entries : Log) (leaderCommit : Nat) : Rule where
+committed beyond it (Figure 2). It takes only the first `count`, because its log does not grow while it asks for a
+snapshot. The code also rejects entries that contradict committed ones. By Leader Completeness, no such message exists. -/
+def receiveAppend (leader : NodeId) (previous : LogId) (entries : Log) (leaderCommit count : Nat) (hasPayloads : Bool) : Rule where
   receives := some ⟨leader, node.term, .append previous entries leaderCommit⟩
-  requires := [(.isNotLeader, !node.isLeader)]
+  requires := [(.isNotLeader, !node.isLeader), (.hasPayloads, hasPayloads ∨ self ∈ group.witnesses)]
   becomes :=
     if previous.index < node.commitIndex ∨ holds node.log previous then
-      let last := previous.index + entries.length
-      let log := node.log.take previous.index ++ merge (node.log.drop previous.index) entries
-      let memory := Stored.commitTo { node.memory with log } (min leaderCommit last)
-      Node.acknowledge { node with role := .follower, memory } (max node.commitIndex last)
+      let taken := entries.take count
+      let log := node.log.take previous.index ++ merge (node.log.drop previous.index) taken
+      node.accept log (previous.index + taken.length) leaderCommit
     else { node with role := .follower }
 
 /-- A leader counts an acknowledgement of its term. -/
@@ -128,7 +134,8 @@ def countAcknowledgement (peer : NodeId) (index : Nat) : Rule where
   requires := [(.isLeader, node.isLeader)]
   becomes := { node with role := .leader ((peer, index) :: node.acknowledgements) }
 
-/-- A leader commits an entry of its own term that is durable on a quorum (Raft 5.3 and 5.4.2). -/
+/-- A leader commits an entry of its own term that is durable on a quorum (Raft 5.3 and 5.4.2). It need not be the
+last such entry, so commit groups need no rule. -/
 def commit (index : Nat) : Rule where
   requires := [
     (.isLeader, node.isLeader),
@@ -153,6 +160,46 @@ def receiveHeartbeat (leader : NodeId) (index : Nat) : Rule where
   requires := [(.isNotLeader, !node.isLeader)]
   becomes := { node with role := .follower, memory := node.memory.commitTo index }
 
+/-- The answer to a read names a committed entry of the leader's term. A follower commits it, if it has it. -/
+def learnReadIndex (leader : NodeId) (token index : Nat) : Rule where
+  receives := some ⟨leader, node.term, .read (.answer (self, token) index)⟩
+  requires := [(.isFollower, node.role matches .follower), (.entriesAreInLog, holds node.log ⟨node.term, index⟩)]
+  becomes := { node with role := .follower, memory := node.memory.commitTo index }
+
+/-! ## Snapshots, and nodes that join -/
+
+/-- A leader sends a snapshot of its state machine, if its log has the last entry (Raft 7). -/
+def sendSnapshot (index : Nat) : Rule where
+  requires := [(.isLeader, node.isLeader), (.entriesAreInLog, holds node.log (lastId (node.furthest.take index)))]
+  becomes := node
+  sends := some (node.term, .snapshot (node.furthest.take index))
+
+/-- A snapshot replaces the log, unless the node has its last entry or has committed as far (Raft 7). The code also installs
+a requested snapshot that ends with the last entry of the log. That one stands for the same log. -/
+def receiveSnapshot (leader : NodeId) (entries : Log) (hasPayloads : Bool) : Rule where
+  receives := some ⟨leader, node.term, .snapshot entries⟩
+  requires := [(.isNotLeader, !node.isLeader), (.hasPayloads, hasPayloads ∨ self ∈ group.witnesses)]
+  becomes :=
+    let log := if entries.length ≤ node.commitIndex ∨ holds node.log (lastId entries) then node.log else entries
+    node.accept log entries.length entries.length
+
+/-- A received snapshot has become durable, and goes to the state machine. It can set the state machine back.
+Its membership takes effect with `apply`. A node does not campaign while it stores a snapshot. -/
+def restore (index : Nat) : Rule where
+  requires := [(.isFollower, node.role matches .follower), (.commitIsDurable, index ≤ node.disk.commitIndex)]
+  becomes := { node.withHandedOut (node.disk.log.take index) with
+    applied := min node.applied index, compacted := index, membersFrom := node.membersFrom.or index }
+
+/-- The embedder replaces the first entries on the disk by a snapshot of its state machine. -/
+def compact (index : Nat) : Rule where
+  requires := [(.entriesAreHandedOut, index ≤ node.furthest.length), (.commitIsDurable, index ≤ node.disk.commitIndex)]
+  becomes := { node with compacted := max node.compacted index }
+
+/-- A new node begins without a membership (Deviation D10). It votes and acknowledges like any other one. -/
+def join : Rule where
+  requires := [(.isNew, node.disk.term = 0)]
+  becomes := { node with membersFrom := none }
+
 /-! ## The disk and the state machine -/
 
 /-- The node passes its state to the embedder, in a `Ready` or through `Duties::persist`. -/
@@ -173,17 +220,19 @@ def sendPromise (term : Nat) (promise : Promise) : Rule where
   becomes := node
   sends := some (term, .promise promise)
 
-/-- The node passes committed entries to the state machine. They are durable, and no pending write replaces
-them. The term of their commit is durable, and for a change also the commit itself (Deviations D12 and D13). -/
-def handOut (index : Nat) : Rule :=
+/-- The node passes committed entries to the state machine. All but the last `early` ones are durable, and no pending
+write replaces them (`max_apply_unpersisted_entries`). No disk can have them without the term of their commit.
+For a change, the commit itself is durable (Deviations D12 and D13). -/
+def handOut (index early : Nat) : Rule :=
   let entries := node.log.take index
   { requires := [
       (.indexIsNew, node.handedOut.length < index),
       (.indexIsCommitted, index ≤ node.commitIndex),
-      (.entriesAreDurable, ∀ version ∈ node.versions, entries <+: version.log),
-      (.termOfCommitIsDurable, node.disk.term = node.term ∨ index ≤ node.disk.commitIndex),
+      (.entriesAreDurable, ∀ version ∈ node.versions, node.log.take (index - early) <+: version.log),
+      (.termOfCommitIsDurable, node.disk.term = node.term ∨ index ≤ node.disk.commitIndex ∨
+        holds node.log ⟨node.term, node.handedOut.length + 1⟩),
       (.commitOfChangesIsDurable, changeCount entries ≤ changeCount node.disk.committed)]
-    becomes := { node with handedOut := node.handedOut ++ entries.drop node.handedOut.length } }
+    becomes := node.withHandedOut (node.handedOut ++ entries.drop node.handedOut.length) }
 
 /-- Entries count as applied, and their membership changes take effect (Deviation D9). -/
 def apply (index : Nat) : Rule where
@@ -192,7 +241,7 @@ def apply (index : Nat) : Rule where
 
 /-- The node crashes, and starts from its disk and its state machine. -/
 def restart (applied : Nat) : Rule where
-  requires := [(.entriesAreHandedOut, applied ≤ node.handedOut.length)]
+  requires := [(.entriesAreHandedOut, applied ≤ node.furthest.length), (.snapshotIsRestored, node.compacted ≤ applied)]
   becomes := node.restart applied
 
 end Almadia.Rule

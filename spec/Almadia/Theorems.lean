@@ -1,4 +1,4 @@
-import Almadia.Proof.Safety
+import Almadia.Proof.Reads
 
 /-! # The theorems
 
@@ -42,17 +42,37 @@ theorem state_machine_safety (run : Moments group earlier later) (position : Nat
     x = y :=
   run.machines
 
-/-- A state machine receives only committed entries. -/
-theorem applied_is_committed (run : Moments group earlier later) :
-    (earlier.node a).handedOut <+: (earlier.node a).memory.committed :=
-  run.handedOut
+/-- The entries that a node has committed, or has passed to its state machine. After a crash, the latter can be more. -/
+abbrev Node.hasCommitted (node : Node) (entries : Log) : Prop :=
+  entries <+: node.memory.committed ∨ entries <+: node.handedOut
 
 /-- Committed entries stay on the disks of a quorum, of the membership after them or before their last change. -/
 theorem committed_stays_durable (run : Moments group earlier later) (entries : Log) :
-    entries <+: (earlier.node a).memory.committed → entries ≠ [] →
+    (earlier.node a).hasCommitted entries → entries ≠ [] →
     ∃ before, before <+: entries ∧ changeCount entries ≤ changeCount before + 1 ∧
       ∃ quorum, (group.membershipAfter before).isQuorum quorum ∧ ∀ id, quorum id → entries <+: (later.node id).disk.log :=
   run.durable
+
+/-- A snapshot replaces only committed entries, whichever writes a crash keeps. So no rule has to remove a part of it. -/
+theorem compacted_is_committed (run : Moments group earlier later) :
+    ∀ version ∈ (later.node a).versions, (later.node a).compacted ≤ version.commitIndex :=
+  fun _ => run.compacted
+
+/-- A read contains all that was committed before it began. -/
+theorem read_contains_committed (run : Moments group earlier later) (entries : Log) (token index : Nat) :
+    (earlier.node a).hasCommitted entries → token ∉ (earlier.node b).begunReads →
+    (token, index) ∈ (later.node b).finishedReads → entries.length ≤ index :=
+  run.fresh
+
+/-- A witness never leads. So the entries and snapshots in all messages come from a node with their data. -/
+theorem witness_never_leads (run : Moments group earlier later) : (later.node a).isLeader → a ∉ group.witnesses :=
+  run.leader_stores_data
+
+/-- A committed command stays durable on a node with data. -/
+theorem committed_keeps_data (run : Moments group earlier later) (entries : Log) :
+    group.quorumsHaveData entries → (earlier.node a).hasCommitted entries → entries ≠ [] →
+    ∃ id, id ∉ group.witnesses ∧ entries <+: (later.node id).disk.log :=
+  run.data
 
 /-- A log has at most one change beyond its commit index: in memory, in each write, and on the disk. -/
 theorem one_uncommitted_change (run : Moments group earlier later) :

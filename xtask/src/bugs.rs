@@ -21,9 +21,6 @@ pub(crate) struct Bug {
 /// What a tool does not find, and which tool. (`docs/test-results.md` explains why.) A tool that misses
 /// more than this has become worse.
 pub(crate) const MISSES: &[(&str, &str)] = &[
-    ("B02", "spec"),
-    ("B30", "spec"),
-    ("B39", "spec"),
     ("B45", "model"),
     ("B46", "model"),
     ("C1", "model"),
@@ -36,7 +33,8 @@ pub(crate) const MISSES: &[(&str, &str)] = &[
     ("W4", "model"),
 ];
 
-/// The bugs that break a rule of the specification. The others affect only progress, or features that it lacks.
+/// The bugs that break a rule of the specification. The others affect only progress, leases or the number of copies, or need a disk
+/// without atomic writes.
 pub(crate) const SPECIFIED: &[&str] = &[
     "B01",
     "B02",
@@ -57,12 +55,21 @@ pub(crate) const SPECIFIED: &[&str] = &[
     "B39",
     "B41",
     "B43",
+    "B45",
+    "B46",
     "B57",
+    "B66",
+    "B67",
+    "B69",
     "AE2",
     "C5",
+    "E12",
     "K1",
+    "K2",
     "K4",
     "K6",
+    "W1",
+    "W3",
 ];
 
 macro_rules! bug {

@@ -36,6 +36,27 @@ const WITHOUT_HOST: &[Patch] = &[
     ("src/main.rs", "#[cfg(unix)]", "#[cfg(feature = \"host\")]"),
 ];
 
+/// With the variable `UNCHECKED`, the core checks neither its invariants nor its storage. They would stop a run before the trace shows the bug.
+const UNCHECKED: &[Patch] = &[
+    (
+        "raft/invariants.rs",
+        "let core = &self.core;",
+        "let core = &self.core; if crate::is_unchecked() { return; }",
+    ),
+    (
+        "raft/acknowledge.rs",
+        "let durable = self.durability.log();",
+        "let durable = self.durability.log(); if crate::is_unchecked() { return Ok(()); }",
+    ),
+];
+
+const UNCHECKED_SWITCH: &str = "
+pub(crate) fn is_unchecked() -> bool {
+    static IS_SET: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+    *IS_SET.get_or_init(|| std::env::var_os(\"UNCHECKED\").is_some())
+}
+";
+
 /// At most so many seeds are tried.
 const SEEDS: &str = "40000";
 
@@ -120,7 +141,7 @@ pub(crate) fn run(root: &Path, only: &str, by: &str) -> Outcome<()> {
 fn build(root: &Path, folder: &Path, tree: &Path) -> Outcome<PathBuf> {
     tree::copy(root, tree)?;
     put_all_in(tree)?;
-    tree::allow_lints(tree, SWITCH)?;
+    tree::allow_lints(tree, &[SWITCH, UNCHECKED_SWITCH].concat())?;
     let program = folder.join("build/release/almadia-harness");
     let built = Command::new("cargo")
         .args(["build", "--release", "-p", "almadia-harness"])
@@ -159,7 +180,7 @@ fn first_rejection(id: &str, program: &Path, checker: &Path) -> Outcome<Option<S
     let mut from = 0;
     loop {
         let mut harness = Command::new(program);
-        harness.env("BUG", id);
+        harness.env("BUG", id).env("UNCHECKED", "");
         let sample = spec::Sample {
             seeds: TRACES - from,
             from,
@@ -180,6 +201,7 @@ fn put_all_in(tree: &Path) -> Outcome<()> {
     for bug in BUGS {
         put_in(bug.id, bug.patches, &tree.join("src"))?;
     }
+    put_in("the checks", UNCHECKED, &tree.join("src"))?;
     put_in("the simulator", WITHOUT_HOST, &tree.join("harness"))
 }
 

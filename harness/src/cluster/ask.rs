@@ -12,6 +12,7 @@ use super::Cluster;
 use crate::embedder::{Embedder, Machine};
 use crate::host::{Groups, Host};
 use crate::node::{Embedding, Kind, Node};
+use crate::spec::Translator;
 use crate::trace::What;
 use crate::violation::ViolationKind;
 
@@ -22,16 +23,29 @@ impl<E: Embedder> Cluster<E> {
             return;
         }
         self.settle_clock(at);
+        let context = self
+            .translator
+            .as_mut()
+            .map_or(context, Translator::new_context);
         self.checker.before_read(at, context.clone(), by_lease);
         self.tell_read(at, &context, by_lease);
-        let taken = self.call(at, |node| {
-            if by_lease {
-                node.lease_read(context)
-            } else {
-                node.read_index(context)
+        let pending = |node: &Node<_>| node.as_almadia().map(|it| it.pending_reads());
+        // Returns whether a lease has answered the read, unless the node rejects it.
+        let read = |node: &mut Node<E::Store>| {
+            let before = pending(node);
+            match by_lease {
+                true => node
+                    .lease_read(context.clone())
+                    .then(|| pending(node) == before),
+                false => node.read_index(context.clone()).then_some(false),
             }
+        };
+        let taken = self.call_and_translate(at, read, |trace, taken| {
+            taken
+                .iter()
+                .for_each(|&it| trace.begin_read(context.clone(), it));
         });
-        if taken != Some(true) {
+        if taken.flatten().is_none() {
             self.checker.read_refused(at);
             let text = "the read is rejected".into();
             self.tell(at, || What::Read { text });

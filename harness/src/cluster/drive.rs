@@ -15,6 +15,7 @@ use crate::duty::Duty;
 use crate::embedder::{Embedder, Store};
 use crate::host::{ApplyJob, DiskMode};
 use crate::node::{Batch, Node, Refusal};
+use crate::spec::NodeTrace;
 use crate::state_machine::StateMachine;
 use crate::trace::{SnapshotStage, What};
 use crate::violation::ViolationKind;
@@ -63,11 +64,22 @@ impl<E: Embedder> Cluster<E> {
         at: usize,
         call: impl FnOnce(&mut Node<E::Store>) -> T,
     ) -> Option<T> {
+        self.call_and_translate(at, call, |_, _| {})
+    }
+
+    /// Like [`call`](Self::call), but first reports the result to the translator, if there is one.
+    pub(super) fn call_and_translate<T>(
+        &mut self,
+        at: usize,
+        call: impl FnOnce(&mut Node<E::Store>) -> T,
+        report: impl FnOnce(&mut NodeTrace<'_>, &T),
+    ) -> Option<T> {
         if self.hosts[at].busy.is_some() {
             return None;
         }
         self.settle_clock(at);
         let result = call(self.hosts[at].node.as_mut()?);
+        self.translate(at, |it, _| report(it, &result));
         self.observe(at);
         if self.is_instant {
             self.pump(at);
@@ -122,7 +134,12 @@ impl<E: Embedder> Cluster<E> {
         };
         self.settle_clock(at);
         self.translate(at, |it, _| it.will_receive(&message));
-        let refusal = match self.call(at, |node| node.step(message)) {
+        let report = |trace: &mut NodeTrace<'_>, result: &Result<_, _>| {
+            if result.is_err() {
+                trace.has_rejected();
+            }
+        };
+        let refusal = match self.call_and_translate(at, |node| node.step(message), report) {
             Some(Err(refusal)) => refusal,
             Some(Ok(())) => {
                 return self.on_forwarded(from, to, proposals);
@@ -252,6 +269,7 @@ impl<E: Embedder> Cluster<E> {
         }
         for read in &batch.read_states {
             self.tell(at, || What::read_ended(read));
+            self.translate(at, |it, _| it.end_read(read));
         }
         let has_outcomes = !batch.read_states.is_empty() || !batch.transfer_outcomes.is_empty();
         if let Some(outcomes) = self.outcomes.as_mut().filter(|_| has_outcomes) {
@@ -535,7 +553,7 @@ impl<E: Embedder> Cluster<E> {
         self.expect(at, "start", result);
         self.translate(at, |it, host| {
             if let Some(node) = &host.node {
-                it.started(node, &host.disk.durable, host.machine.applied_index());
+                it.started(node, &host.disk.durable);
             }
         });
         self.tell_start(at);
@@ -575,6 +593,10 @@ impl<E: Embedder> Cluster<E> {
         let Some(node) = host.node.as_mut().filter(|_| !is_installing) else {
             return;
         };
+        // The disk syncs before it saves a snapshot.
+        self.translator
+            .iter_mut()
+            .for_each(|it| it.of(host.id).sync());
         if host.disk.save_snapshot(&host.machine).is_some() {
             let snapshot = host.machine.snapshot();
             let result = node.store_mut().save_snapshot(snapshot);
@@ -591,6 +613,9 @@ impl<E: Embedder> Cluster<E> {
             .iter()
             .any(|write| write.snapshot.is_some());
         let node = host.node.as_mut().filter(|_| !is_installing)?;
+        self.translator
+            .iter_mut()
+            .for_each(|it| it.of(host.id).sync());
         let through = host.disk.save_snapshot(&host.machine)?;
         let through = through.min(node.compacts_to());
         let storage = node.store_mut();
@@ -604,6 +629,7 @@ impl<E: Embedder> Cluster<E> {
             return None;
         }
         self.stats.compactions += 1;
+        self.translate(at, |it, _| it.compact(through));
         self.tell(at, || What::Compacted { through });
         self.trace(&(at, "compact", through));
         Some(through)

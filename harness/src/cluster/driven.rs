@@ -34,6 +34,18 @@ enum Output {
     Lost(Write),
 }
 
+impl Output {
+    /// Returns the commit index that a write shows. A write without a hard state shows that it has not risen.
+    fn commit_index(&self) -> Option<LogIndex> {
+        match self {
+            Self::Sent(_) => None,
+            Self::Written(it) | Self::Lost(it) => {
+                Some(it.hard_state.unwrap_or_default().committed())
+            }
+        }
+    }
+}
+
 /// A request of a node to its state machine, or a result for its users.
 #[derive(Debug)]
 enum Step {
@@ -157,7 +169,10 @@ impl Record {
                 .next_if(|it| it.0 == position)
                 .map(|it| &self.steps[it.1])
             {
-                trace.commit_after_write(&membership, &matches, commit);
+                let shown = self.outputs[position..]
+                    .iter()
+                    .find_map(Output::commit_index);
+                trace.commit_after_write(&membership, &matches, shown.unwrap_or(commit));
                 if let Some(next) = next.as_ref().and_then(|it| Membership::try_from(it).ok()) {
                     membership = next;
                 }
@@ -169,6 +184,11 @@ impl Record {
                 Some(Output::Written(write)) => {
                     trace.begin_write(write);
                     trace.complete_write(write);
+                    if let Some(snapshot) = &write.snapshot {
+                        trace.apply(snapshot.last_included.index);
+                        membership =
+                            Membership::try_from(&snapshot.conf_state).unwrap_or(membership);
+                    }
                 }
                 Some(Output::Lost(write)) => trace.begin_write(write),
                 None => {}
@@ -345,6 +365,7 @@ impl<E: Embedder> Cluster<E> {
                     );
                 }
                 self.tell(at, || What::read_ended(&read));
+                self.translate(at, |it, _| it.end_read(&read));
                 batch.read_states.push(read);
             }
             Step::CreateSnapshot(snapshot) => {

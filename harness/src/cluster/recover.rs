@@ -64,8 +64,7 @@ impl<E: Embedder> Cluster<E> {
     pub(super) fn pass_tick(&mut self, tick: u64) {
         self.tick_all();
         self.deliver_all();
-        // The specification has no snapshots.
-        if tick % 10 != 0 || self.translator.is_some() {
+        if tick % 10 != 0 {
             return;
         }
         for at in 0..self.hosts.len() {

@@ -67,8 +67,7 @@ impl<E: Embedder> Simulation<'_, E> {
         let lost = leader.unwrap_or(any);
         self.act(MachineAction::LoseDisk.at(lost));
         let at = usize::try_from(lost - 1).unwrap_or(0);
-        // The specification has no nodes that join through a snapshot.
-        if !self.cluster.hosts[at].is_lost || self.cluster.translator.is_some() {
+        if !self.cluster.hosts[at].is_lost {
             return;
         }
         let node = self.cluster.hosts.len() as u64 + 1;

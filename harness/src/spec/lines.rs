@@ -5,12 +5,13 @@
 
 use almadia::{
     AppendEntries, AppendEntriesResponse, Body, ConfState, EntriesRequest, Entry, HardState, LogId,
-    LogIndex, MemberChange, Message, NodeId, Payload, Purpose, Storage, Transition, VoteResponse,
+    LogIndex, MemberChange, Message, NodeId, Payload, Purpose, Snapshot, Storage, Transition,
+    VoteResponse,
 };
 
 use crate::digest::Digest;
 
-fn list(items: impl Iterator<Item = String>) -> String {
+pub(super) fn list(items: impl Iterator<Item = String>) -> String {
     let items: Vec<String> = items.collect();
     items
         .iter()
@@ -23,7 +24,7 @@ pub(super) fn position(id: LogId) -> String {
 
 pub(super) fn hard_state(state: HardState) -> String {
     let vote = state.voted_for.map_or(0, NodeId::get);
-    format!("{} {vote} {}", state.current_term, state.commit_index)
+    format!("{} {vote} {}", state.current_term, state.committed())
 }
 
 pub(super) fn members(state: &ConfState) -> String {
@@ -46,11 +47,12 @@ fn member_change(change: &MemberChange) -> String {
     }
 }
 
-/// A command is a hash of its data and its context.
+/// A command is a hash of its data and its context. 0 stands for an empty one, and 1 for a removed one.
 pub(super) fn payload(entry: &Entry) -> String {
     match &entry.payload {
         Payload::Data(data) if data.is_empty() && entry.context.is_empty() => "0 0".into(),
-        Payload::Data(data) => format!("0 {}", 1 + (Digest::of(&(data, &entry.context)) >> 32)),
+        Payload::Data(_) if entry.is_payload_removed() => "0 1".into(),
+        Payload::Data(data) => format!("0 {}", 2 + (Digest::of(&(data, &entry.context)) >> 32)),
         Payload::Change(change) => match (&change.changes[..], change.transition) {
             ([], Transition::Auto) => "3".into(),
             ([single], Transition::Auto) => format!("1 {}", member_change(single)),
@@ -63,11 +65,25 @@ pub(super) fn entries<'a>(entries: impl Iterator<Item = &'a Entry>) -> String {
     list(entries.map(|it| format!("{} {}", it.id.term, payload(it))))
 }
 
+pub(super) fn snapshot(snapshot: &Snapshot) -> String {
+    format!(
+        "{} {}",
+        position(snapshot.last_included),
+        members(&snapshot.conf_state)
+    )
+}
+
+/// Returns the position of the last compacted entry, and the later entries.
 pub(super) fn stored_log(disk: &impl Storage) -> String {
+    let compacted = disk.first_index().unwrap_or_default().previous();
+    let term = disk.term(compacted).unwrap_or_default();
     let last = disk.last_index().unwrap_or_default();
     let read = |index| disk.entries(&EntriesRequest::new(index, index, u64::MAX, Purpose::Scan));
-    let runs: Vec<_> = (1..=last.0).map(LogIndex).flat_map(read).collect();
-    entries(runs.iter().flatten())
+    let runs: Vec<_> = (compacted.0 + 1..=last.0)
+        .map(LogIndex)
+        .flat_map(read)
+        .collect();
+    format!("{term} {compacted} {}", entries(runs.iter().flatten()))
 }
 
 pub(super) fn append(append: &AppendEntries) -> String {

@@ -7,14 +7,8 @@ namespace Almadia.Context
 variable {group : Group} {h : History} {me : NodeId} {n : Node} (known : Context group h me n)
 include known
 
-/-- A role does not depend on writes, and stays valid when more entries are applied. -/
-theorem role_stays {writes disk handedOut applied} (more : n.appliedEntries <+: handedOut.take applied) :
-    n.role.Valid group h me { n with writes, disk, handedOut, applied } :=
-  known.role.imp (fun it => { it with campaign := it.campaign.imp fun _ => .imp_right (.imp_left (·.trans more)) })
-    fun it => { it with oneChange := Nat.le_trans it.oneChange (Nat.succ_le_succ (changeCount_mono more)) }
-
 theorem beginWrite : Preserves group h me (.beginWrite n) := by
-  refine known.preserves ⟨fun V member => known.node.stored V ?_, ?_, known.node.handedOut⟩ (known.role_stays List.prefix_rfl)
+  refine known.preserves ⟨fun V member => known.node.stored V ?_, ?_, known.node.beside⟩ known.role_stays
   · simpa [Rule.beginWrite, Node.versions] using member
   · exact List.pairwise_append.2 ⟨known.node.ordered, by simp, fun V old W new => List.mem_singleton.1 new ▸ (known.node.between old).2⟩
 
@@ -23,44 +17,79 @@ theorem completeWrite : Preserves group h me (.completeWrite n) := by
   split
   next => exact known.preserves known.node known.role
   next oldest writes pending =>
-    have ⟨stored, ordered, handedOut⟩ := known.node
+    have ⟨stored, ordered, beside⟩ := known.node
     rw [Node.versions, pending] at stored ordered
     have ⟨first, ordered⟩ := List.pairwise_cons.1 ordered
-    exact known.preserves ⟨fun V member => stored V (.tail _ member), ordered, handedOut⟩ (known.role_stays List.prefix_rfl)
-      (first oldest (.head _)).toGrows
+    have before := first oldest (.head _)
+    exact known.preserves ⟨fun V member => stored V (.tail _ member), ordered, beside.later before⟩ known.role_stays before.toGrows
 
 theorem sendPromise {term promise} (enabled : Enabled group h (.sendPromise n term promise)) :
     Preserves group h me (.sendPromise n term promise) := by
   simp [Enabled, Rule.sendPromise, ← known.disk] at enabled
   exact known.sends enabled.2
 
-theorem handOut {index} (enabled : Enabled group h (.handOut n index)) : Preserves group h me (.handOut n index) := by
+theorem furthest {L} (received : Received group h n.disk L) : Received group h n.disk (n.withHandedOut L).furthest := by
+  simp only [Node.withHandedOut]
+  split
+  · exact received
+  · exact known.node.beside.furthest
+
+theorem handOut {index early} (enabled : Enabled group h (.handOut n index early)) : Preserves group h me (.handOut n index early) := by
   simp [Enabled, Rule.handOut] at enabled
-  obtain ⟨new, within, durable, term, _⟩ := enabled
+  obtain ⟨new, within, _, term, changes⟩ := enabled
+  have valid := known.node.memory
+  have old := known.node.beside.handedOut
+  have d : Committed group h n.term (n.log.take index) := valid.committed.shorter (take_mono _ within)
+  have length : (n.log.take index).length = index := List.length_take_of_le (Nat.le_trans within valid.bounded)
   have more : n.handedOut <+: n.log.take index :=
-    List.prefix_take_iff.2 ⟨known.node.handedOut.trans n.memory.committed_prefix, Nat.le_of_lt new⟩
-  have d : Committed group h n.disk.term (n.log.take index) := by
-    rcases term with same | stored
-    · exact same ▸ known.node.memory.committed.shorter (take_mono _ within)
-    · exact known.node.disk.committed.shorter (List.prefix_take_iff.2 ⟨durable _ (.head _), Nat.le_trans (List.length_take_le _ _) stored⟩)
+    (known.sound.agree (old.committed List.prefix_rfl) d).resolve_right fun short => by have := short.length_le; omega
+  have received : Received group h n.disk (n.log.take index) := by
+    refine ⟨fun {P} p => ?_, changes⟩
+    have has := p.trans (List.take_prefix _ _)
+    rcases term with same | stored | own
+    · exact d.weaken (by omega) p
+    · refine known.node.disk.received.committed (prefix_of_shorter has (known.node.disk_before.committed.trans n.memory.committed_prefix) ?_)
+      have := p.length_le
+      have := known.node.disk.committed_length
+      omega
+    · rcases Nat.lt_or_ge n.handedOut.length P.length with long | short
+      · have first := prefix_of_shorter (List.take_prefix (n.handedOut.length + 1) _) has (Nat.le_trans (List.length_take_le _ _) long)
+        have := (known.sound.tree (first.trans (known.sound.genuine valid.genuine has))).2
+        have : lastTerm (n.log.take (n.handedOut.length + 1)) = n.term := congrArg LogId.term own
+        exact d.weaken (by omega) p
+      · exact old.committed (prefix_of_shorter p more short)
   simp only [Rule.handOut, List.prefix_iff_eq_append.1 more]
-  refine known.preserves ⟨fun V member => ?_, known.node.ordered, take_mono _ within⟩ (known.role_stays ?_)
-  · exact ⟨(known.node.stored V member).1, durable V member, d.later (known.node.between member).1.term⟩
-  · exact List.prefix_take_iff.2 ⟨(List.take_prefix _ _).trans more, List.length_take_le _ _⟩
+  exact known.preserves { known.node with beside := ⟨received, known.furthest received, known.node.beside.compacted⟩ }
+    (known.role_stays (List.prefix_take_iff.2 ⟨(List.take_prefix _ _).trans more, List.length_take_le _ _⟩))
+
+theorem restore {index} (enabled : Enabled group h (.restore n index)) : Preserves group h me (.restore n index) := by
+  simp [Enabled, Rule.restore] at enabled
+  have received := known.node.disk.received.shorter (take_mono _ enabled.2)
+  refine known.preserves { known.node with beside := ⟨received, known.furthest received, ?_⟩ } ?_
+  · exact Nat.le_trans enabled.2 (Nat.le_of_eq known.node.disk.committed_length.symm)
+  · have follows : n.role = .follower := by grind
+    simp [Rule.restore, Node.withHandedOut, follows, Role.Valid]
+
+theorem compact {index} (enabled : Enabled group h (.compact n index)) : Preserves group h me (.compact n index) := by
+  simp [Enabled, Rule.compact, ← known.node.disk.committed_length] at enabled
+  have ⟨handedOut, furthest, compacted⟩ := known.node.beside
+  exact known.preserves { known.node with beside := ⟨handedOut, furthest, Nat.max_le.2 ⟨compacted, enabled.2⟩⟩ } known.role_stays
+
+theorem join : Preserves group h me (.join n) := known.preserves { known.node with } known.role_stays
 
 theorem apply {index} (enabled : Enabled group h (.apply n index)) : Preserves group h me (.apply n index) := by
   simp [Enabled, Rule.apply] at enabled
   exact known.preserves { known.node with } (known.role_stays (take_mono _ (Nat.le_of_lt enabled.1)))
 
-theorem restart {applied} (enabled : Enabled group h (.restart n applied)) : Preserves group h me (.restart n applied) := by
-  simp [Enabled, Rule.restart] at enabled
-  obtain ⟨valid, has, d⟩ := known.node.stored n.disk (.head _)
-  have has := (List.take_prefix applied _).trans has
-  have d := d.shorter (List.take_prefix applied _)
-  have next := valid.commitTo has d
-  rw [List.length_take_of_le enabled] at next
-  refine known.preserves ⟨?_, List.pairwise_pair.2 next.before, ?_⟩ trivial
-  · exact List.forall_mem_cons.2 ⟨⟨valid, has, d⟩, List.forall_mem_singleton.2 ⟨next.valid, has, d⟩⟩
-  · exact List.prefix_take_iff.2 ⟨has, Nat.le_trans (List.length_take_le _ _) (Nat.le_max_right _ _)⟩
+theorem restart {applied} : Preserves group h me (.restart n applied) := by
+  have valid := known.node.disk
+  have received := known.node.beside.furthest.shorter (List.take_prefix applied _)
+  have next : Next group h me n.disk (n.restart applied).memory := by
+    simp only [Node.restart]
+    split
+    next has => exact (valid.has_received known.sound received has).elim valid.commitTo
+    next => exact ⟨valid, .refl⟩
+  exact known.preserves ⟨List.forall_mem_cons.2 ⟨valid, List.forall_mem_singleton.2 next.valid⟩, List.pairwise_pair.2 next.before,
+    { known.node.beside with handedOut := received }⟩ trivial
 
 end Almadia.Context

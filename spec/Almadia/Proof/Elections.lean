@@ -19,9 +19,9 @@ theorem campaign (enabled : Enabled group h (.campaign group me n)) : Preserves 
   have entered := valid.enterTerm (Nat.lt_add_one _)
   have asked := entered.valid.promise (.requestVote (lastId n.log)) trivial
   have voted := asked.valid.voteFor (c := me) (last := lastId n.log) (.inl rfl) (.inr ⟨rfl, Nat.le_refl _⟩) (.inr ⟨rfl, .head _⟩)
-  refine known.preserves (known.node.next _ ((entered.trans asked).trans voted)) ⟨⟨_, ?_, List.prefix_rfl, enabled.2⟩, ?_, nofun, ?_⟩
-  · exact ⟨valid.genuine, Nat.lt_succ_of_le valid.older, valid.committed.shorter known.node.applied,
-      known.node.applied.trans n.memory.committed_prefix, Nat.le_trans valid.oneChange (Nat.succ_le_succ enabled.2)⟩
+  refine known.preserves (known.node.next _ ((entered.trans asked).trans voted))
+    ⟨⟨n.memory.committed, ?_, enabled.2.2.2, Nat.le_refl _⟩, ?_, nofun, ?_, enabled.2.2.1⟩
+  · exact ⟨valid.genuine, Nat.lt_succ_of_le valid.older, valid.committed, n.memory.committed_prefix, valid.oneChange⟩
   · intro last member
     simp [Rule.campaign, Stored.voteFor, Stored.promise, Stored.enterTerm, Node.term] at member
     exact member.resolve_right fun old => Nat.not_succ_le_self _ (valid.past old)
@@ -53,8 +53,9 @@ theorem becomeLeader (enabled : Enabled group h (.becomeLeader group me n)) : Pr
   rw [← known.disk] at own
   have stands := known.candidacy is
   obtain ⟨A, campaign, applied, all⟩ := stands.campaign
-  have := changeCount_mono known.node.applied
-  have same : n.membership group = group.membershipAfter A := (membership_near applied (by omega)).resolve_right fun it => by omega
+  have := known.node.applied.changes
+  have same : n.membership group = group.membershipAfter A :=
+    known.sound.same_membership (known.node.applied.committed List.prefix_rfl) campaign.committed (by omega)
   have votes : Quorum group A (Supports h (n.term + 1) n.term me n.log) := by
     refine ⟨_, same ▸ quorum, fun v voted => known.supports stands ?_⟩
     simp at voted
@@ -63,26 +64,28 @@ theorem becomeLeader (enabled : Enabled group h (.becomeLeader group me n)) : Pr
     obtain ⟨v, x, y⟩ := known.sound.common_voter ⟨A, campaign, votes⟩ (known.sound.elected won).2.2
     exact stands.fresh M ((known.disks v).oneVote x y ▸ won)
   have empty : h.log n.term = [] := Classical.byContradiction fun led => have ⟨_, _, won⟩ := known.sound.owned led; first won
-  refine known.appendOwn ⟨A, campaign, votes.imp ?_⟩ List.prefix_rfl ((known.disks me).past own) (first · |>.elim) (by simp [empty]) ?_ nofun
+  refine known.appendOwn ⟨A, campaign, votes.imp ?_⟩ List.prefix_rfl ((known.disks me).past own) (first · |>.elim) (by simp [empty]) ?_
+    (by simp) (fun x => absurd empty (known.sound.decided x)) stands.data
   · -- The term had no leader, so none of its entries has replaced an acknowledged one.
     rintro v ⟨vote, term, M, g, up, keeps⟩
     refine ⟨vote, term, M, g, up, fun u k ack lt => (keeps u k ack lt).imp_right fun keeps P p short => (keeps P p short).imp_right ?_⟩
     exact fun ⟨w, x, y, c, L, won, no⟩ => ⟨w, x, Nat.lt_of_le_of_ne (Nat.le_of_lt_succ y) fun same => first (same ▸ won), c, L, won, no⟩
-  · simpa [changeCount_concat, Payload.isChange] using Nat.le_trans campaign.oneChange (Nat.succ_le_succ (changeCount_mono applied))
+  · simpa [changeCount_concat, Payload.isChange] using Nat.le_trans campaign.oneChange (Nat.succ_le_succ applied)
 
 theorem sendCommit : Preserves group h me (.sendCommit n) :=
-  known.sends ⟨_, rfl, known.sound.genuine known.node.memory.genuine n.memory.committed_prefix, known.node.memory.committed⟩
+  known.sends ⟨_, rfl, known.node.memory.committed⟩
 
 theorem learnCommit {sender term last} (enabled : Enabled group h (.learnCommit n sender term last)) :
     Preserves group h me (.learnCommit n sender term last) := by
   simp [Enabled, Rule.learnCommit] at enabled
-  obtain ⟨⟨P, rfl, g, d⟩, _, reached, has⟩ := enabled
-  have next := known.node.memory.commitTo (known.has_of_holds g has) (d.later reached)
+  obtain ⟨⟨P, rfl, d⟩, _, reached, has⟩ := enabled
+  have next := known.commitTo (d.later reached) has
   simp only [Rule.learnCommit]
   split
   case isFalse => exact known.preserves (known.node.next _ next) trivial
   case isTrue all =>
-    refine known.preserves (known.node.next _ next) (known.role.imp (fun it => { it with campaign := ?_ }) fun it => { it with })
-    exact it.campaign.imp fun _ => .imp_right (.imp_right (Nat.le_trans (Nat.le_trans all (changeCount_mono known.node.applied))))
+    refine known.preserves (known.node.next _ next) (known.role.imp (fun it => { it with campaign := ?_ })
+      fun it => { it with decided := fun x => Nat.le_trans (it.decided x) (Nat.le_max_left _ _) })
+    exact it.campaign.imp fun _ => .imp_right (.imp_right (Nat.le_trans (Nat.le_trans all known.node.applied.changes)))
 
 end Almadia.Context

@@ -13,6 +13,8 @@ structure History where
   log : Nat → Log := fun _ => []
   /-- `won term node log`: the node has won this term with this log. -/
   won : Nat → NodeId → Log → Prop := fun _ _ _ => False
+  /-- `decided term index`: the leader of this term has raised its commit index to this value. -/
+  decided : Nat → Nat → Prop := fun _ _ => False
   disk : NodeId → Stored := fun _ => {}
 
 /-- A later version keeps all promises, and adds none for an earlier term. -/
@@ -29,12 +31,13 @@ theorem Grows.trans {a b c} (x : Grows a b) (y : Grows b c) : Grows a c :=
 structure Extends (h h' : History) : Prop where
   log : ∀ t, h.log t <+: h'.log t
   won : ∀ {t c L}, h.won t c L → h'.won t c L
+  decided : ∀ {t k}, h.decided t k → h'.decided t k
   disk : ∀ v, Grows (h.disk v) (h'.disk v)
 
-theorem Extends.refl (h) : Extends h h := ⟨fun _ => List.prefix_rfl, id, fun _ => .refl _⟩
+theorem Extends.refl (h) : Extends h h := ⟨fun _ => List.prefix_rfl, id, id, fun _ => .refl _⟩
 
 theorem Extends.trans {a b c} (x : Extends a b) (y : Extends b c) : Extends a c :=
-  ⟨fun t => (x.log t).trans (y.log t), y.won ∘ x.won, fun v => (x.disk v).trans (y.disk v)⟩
+  ⟨fun t => (x.log t).trans (y.log t), y.won ∘ x.won, y.decided ∘ x.decided, fun v => (x.disk v).trans (y.disk v)⟩
 
 section
 variable (group : Group) (h : History)
@@ -66,7 +69,7 @@ structure Supports (bound t : Nat) (c : NodeId) (L : Log) (v : NodeId) : Prop wh
 inductive Committed : Nat → Log → Prop
   | nil : Committed 0 []
   | commit {t A P} : Committed t A → changeCount P ≤ changeCount A + 1 → P <+: h.log t → lastTerm P = t →
-    Quorum group A (Acknowledged h · t P.length) → Committed t P
+    Quorum group A (Acknowledged h · t P.length) → h.decided t P.length → Committed t P
   | weaken {t u P R} : Committed t P → t ≤ u → R <+: P → Committed u R
 
 /-- A campaign in term `t` with the log `L`, and with the membership after `A`. -/
@@ -85,6 +88,8 @@ structure History.Sound : Prop where
   owned : ∀ {t}, h.log t ≠ [] → ∃ c L, h.won t c L
   unique : ∀ {t c d L M}, h.won t c L → h.won t d M → c = d
   elected : ∀ {t c L}, h.won t c L → L <+: h.log t ∧ t ≤ (h.disk c).term ∧ Elected group h t t c L
+  decided : ∀ {t k}, h.decided t k → h.log t ≠ []
+  data : ∀ {t c L}, h.won t c L → c ∉ group.witnesses
 
 /-- Leader Completeness for the leaders before `bound`. -/
 def Complete (bound : Nat) : Prop := ∀ {u w P}, Committed group h u P → u < w → w < bound → ¬ Lacks h w P
@@ -112,7 +117,7 @@ theorem Compared.mono {old new last} (e : Extends h h') (fresh : ∀ {p}, p ∈ 
 theorem Committed.mono (e : Extends h h') (d : Committed group h t P) : Committed group h' t P := by
   induction d with
   | nil => exact .nil
-  | commit _ few p last q ih => exact .commit ih few (p.trans (e.log _)) last (q.imp fun _ => .mono e)
+  | commit _ few p last q decided ih => exact .commit ih few (p.trans (e.log _)) last (q.imp fun _ => .mono e) (e.decided decided)
   | weaken _ le p ih => exact ih.weaken le p
 
 theorem Campaign.mono (e : Extends h h') (x : Campaign group h t L A) : Campaign group h' t L A :=
@@ -135,7 +140,7 @@ theorem Genuine.matching (a : Genuine h L) (b : Genuine h M) (same : lastId L = 
 theorem Committed.origin (d : Committed group h u P) : ∃ w, w ≤ u ∧ P <+: h.log w ∧ Committed group h w P := by
   induction d with
   | nil => exact ⟨0, by omega, by simp, .nil⟩
-  | commit a few p last q => exact ⟨_, Nat.le_refl _, p, .commit a few p last q⟩
+  | commit a few p last q decided => exact ⟨_, Nat.le_refl _, p, .commit a few p last q decided⟩
   | weaken _ le p ih => obtain ⟨w, _, q, d⟩ := ih; exact ⟨w, by omega, p.trans q, d.shorter p⟩
 
 namespace History.Sound
@@ -190,9 +195,9 @@ theorem winner_has (complete : Complete group h b) (le : t ≤ b) (elected : Ele
   induction d with
   | nil => simp
   | weaken _ _ p ih => exact fun _ => p.trans (ih (by omega))
-  | @commit u B P earlier few p last acks ih =>
+  | @commit u B P earlier few p last acks decided ih =>
     intro lt
-    have d := Committed.commit earlier few p last acks
+    have d := Committed.commit earlier few p last acks decided
     rcases sound.agree_before complete d campaign.committed (by omega) (by omega) with short | long
     · exact short.trans campaign.applied
     have := changeCount_mono long
@@ -214,6 +219,17 @@ theorem leader_has (d : Committed group h t P) (led : h.log t ≠ []) : P <+: h.
 
 theorem agree (p : Committed group h u P) (r : Committed group h w R) : P <+: R ∨ R <+: P :=
   sound.agree_before (sound.complete (u + w + 1)) p r (by omega) (by omega)
+
+theorem committed_genuine (d : Committed group h t P) : Genuine h P :=
+  have ⟨_, _, p, _⟩ := d.origin
+  (sound.tree p).1
+
+/-- The number of committed changes determines the membership. -/
+theorem same_membership (p : Committed group h u P) (r : Committed group h w R) (same : changeCount P = changeCount R) :
+    group.membershipAfter P = group.membershipAfter R := by
+  rcases sound.agree p r with x | x
+  · exact ((membership_near x (by omega)).resolve_right fun it => by omega).symm
+  · exact (membership_near x (by omega)).resolve_right fun it => by omega
 
 /-- Two winners of a term have a voter in common, because each has the applied entries of the other. -/
 theorem common_voter {d} (x : Elected group h (t + 1) t c L) (y : Elected group h t t d M) :

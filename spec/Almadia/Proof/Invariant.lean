@@ -8,16 +8,24 @@ namespace Almadia
 section
 variable (group : Group) (h : History) (me : NodeId)
 
+/-- What the embedder keeps beside a disk. -/
+structure Beside (disk : Stored) (handedOut furthest : Log) (compacted : Nat) : Prop where
+  handedOut : Received group h disk handedOut
+  furthest : Received group h disk furthest
+  compacted : compacted ≤ disk.committed.length
+
 structure Node.Valid (n : Node) : Prop where
-  stored : ∀ V ∈ n.versions, V.Valid group h me ∧ n.handedOut <+: V.log ∧ Committed group h V.term n.handedOut
+  stored : ∀ V ∈ n.versions, V.Valid group h me
   ordered : n.versions.Pairwise (Before h)
-  handedOut : n.handedOut <+: n.memory.committed
+  beside : Beside group h n.disk n.handedOut n.furthest n.compacted
 
 structure Candidacy (n : Node) (votes : List NodeId) : Prop where
-  campaign : ∃ A, Campaign group h n.term n.log A ∧ A <+: n.appliedEntries ∧ changeCount n.memory.committed ≤ changeCount A
+  campaign : ∃ A, Campaign group h n.term n.log A ∧ changeCount A ≤ changeCount n.appliedEntries ∧
+    changeCount n.memory.committed ≤ changeCount A
   request : ∀ {last}, (n.term, .requestVote last) ∈ n.memory.promises → last = lastId n.log
   votes : ∀ v ∈ votes, Promised h v n.term (.vote me)
   fresh : ∀ L, ¬ h.won n.term me L
+  data : me ∉ group.witnesses
 
 structure Leadership (n : Node) (acknowledgements : List (NodeId × Nat)) : Prop where
   won : ∃ L, h.won n.term me L
@@ -25,6 +33,14 @@ structure Leadership (n : Node) (acknowledgements : List (NodeId × Nat)) : Prop
   nonempty : n.log ≠ []
   oneChange : changeCount n.log ≤ changeCount n.appliedEntries + 1
   acknowledged : ∀ it ∈ acknowledgements, Promised h it.1 n.term (.acknowledge it.2)
+  decided : ∀ {k}, h.decided n.term k → k ≤ n.commitIndex
+
+/-- A leader of this term can send the log `X` with this commit index. -/
+structure Offer (t : Nat) (X : Log) (commit : Nat) : Prop where
+  led : X <+: h.log t
+  some : h.log t ≠ []
+  committed : Committed group h t (X.take commit)
+  oneChange : changeCount X ≤ changeCount (X.take commit) + 1
 
 def Role.Valid (n : Node) : Role → Prop
   | .follower => True
@@ -33,11 +49,12 @@ def Role.Valid (n : Node) : Role → Prop
 
 def Body.Valid (t : Nat) : Body → Prop
   | .promise p => Promised h me t p
-  | .append previous entries commit => ∃ B, previous = lastId B ∧ B ++ entries <+: h.log t ∧ h.log t ≠ [] ∧
-    Committed group h t ((B ++ entries).take commit) ∧ changeCount (B ++ entries) ≤ changeCount ((B ++ entries).take commit) + 1
+  | .append previous entries commit => ∃ B, previous = lastId B ∧ ∀ count, Offer group h t (B ++ entries.take count) commit
+  | .snapshot entries => Offer group h t entries entries.length
   | .heartbeat peer index => ∃ P, P.length = index ∧ P <+: h.log t ∧ Committed group h t P ∧
     (index = 0 ∨ Acknowledged h peer t index)
-  | .committed last => ∃ P, last = lastId P ∧ Genuine h P ∧ Committed group h t P
+  | .committed last => ∃ P, last = lastId P ∧ Committed group h t P
+  | .read body => ∀ read index, body = .answer read index → ∃ P, ⟨t, index⟩ = lastId P ∧ Committed group h t P
 
 structure Invariant (cluster : Cluster) : Prop where
   sound : h.Sound group
@@ -59,7 +76,8 @@ def Enabled (rule : Rule) : Prop :=
   (∀ m, rule.receives = some m → m.body.Valid group h m.sender m.term) ∧ rule.requires.all (·.2)
 
 /-- The later history `h'` has nothing new about the terms that `me` has won. -/
-def Untouched (h' : History) : Prop := ∀ {t L}, h'.won t me L → h.won t me L ∧ h'.log t = h.log t
+def Untouched (h' : History) : Prop :=
+  ∀ {t L}, h'.won t me L → h.won t me L ∧ h'.log t = h.log t ∧ ∀ {k}, h'.decided t k → h.decided t k
 
 /-- The result of a rule is valid in a history that differs only in the terms of `me`. -/
 def Preserves (rule : Rule) : Prop :=
@@ -71,14 +89,20 @@ end
 
 variable {group : Group} {h h' : History} {me : NodeId} {n : Node} {rule : Rule} {cluster : Cluster}
 
+theorem Beside.later {V W L M k} (x : Beside group h V L M k) (before : Before h V W) : Beside group h W L M k :=
+  ⟨x.handedOut.later before, x.furthest.later before, Nat.le_trans x.compacted before.committed.length_le⟩
+
+theorem Offer.mono {t X commit} (x : Offer group h t X commit) (e : Extends h h') : Offer group h' t X commit :=
+  ⟨x.led.trans (e.log _), (e.log _).ne_nil x.some, x.committed.mono e, x.oneChange⟩
+
 namespace Node.Valid
 
 variable (valid : n.Valid group h me)
 include valid
 
-theorem memory : n.memory.Valid group h me := (valid.stored _ (by simp [versions])).1
+theorem memory : n.memory.Valid group h me := valid.stored _ (by simp [versions])
 
-theorem disk : n.disk.Valid group h me := (valid.stored _ (by simp [versions])).1
+theorem disk : n.disk.Valid group h me := valid.stored _ (by simp [versions])
 
 theorem between {V} (member : V ∈ n.versions) : Before h n.disk V ∧ Before h V n.memory := by
   have := valid.ordered
@@ -88,18 +112,19 @@ theorem between {V} (member : V ∈ n.versions) : Before h n.disk V ∧ Before h
 
 theorem disk_before : Before h n.disk n.memory := (valid.between (by simp [versions])).1
 
-theorem applied : n.appliedEntries <+: n.memory.committed := (List.take_prefix _ _).trans valid.handedOut
+theorem applied : Received group h n.memory n.appliedEntries :=
+  (valid.beside.handedOut.later valid.disk_before).shorter (List.take_prefix _ _)
 
 theorem mono (e : Extends h h') : n.Valid group h' me :=
-  ⟨fun V m => (valid.stored V m).imp (·.mono e) (.imp_right (·.mono e)), valid.ordered.imp (·.mono e), valid.handedOut⟩
+  ⟨fun V m => (valid.stored V m).mono e, valid.ordered.imp (·.mono e),
+    valid.beside.handedOut.mono e, valid.beside.furthest.mono e, valid.beside.compacted⟩
 
 theorem next {memory} (role) (next : Next group h me n.memory memory) : Node.Valid group h me { n with role, memory } := by
-  have handedOut := valid.handedOut.trans next.committed
-  refine ⟨fun V member => ?_, ?_, handedOut⟩
+  refine ⟨fun V member => ?_, ?_, valid.beside⟩
   · rcases List.mem_append.1 member with old | new
     · exact valid.stored V (List.mem_append_left _ old)
     · obtain rfl := List.mem_singleton.1 new
-      exact ⟨next.valid, handedOut.trans V.committed_prefix, next.valid.committed.shorter handedOut⟩
+      exact next.valid
   · refine List.pairwise_append.2 ⟨(List.pairwise_append.1 valid.ordered).1, by simp, fun V old W new => ?_⟩
     exact List.mem_singleton.1 new ▸ (valid.between (List.mem_append_left _ old)).2.trans next.before
 
@@ -117,23 +142,22 @@ theorem Role.Valid.mono {role : Role} (valid : role.Valid group h me n) (e : Ext
     role.Valid group h' me n :=
   valid.imp
     (fun it => ⟨it.campaign.imp fun _ => .imp_left (·.mono e), it.request, fun v m => (e.disk v).kept (it.votes v m),
-      fun L won => it.fresh L (same won).1⟩)
+      fun L won => it.fresh L (same won).1, it.data⟩)
     (fun it =>
       have ⟨L, won⟩ := it.won
-      ⟨⟨L, e.won won⟩, (same (e.won won)).2.trans it.log, it.nonempty, it.oneChange, fun v m => (e.disk _).kept (it.acknowledged v m)⟩)
+      ⟨⟨L, e.won won⟩, (same (e.won won)).2.1.trans it.log, it.nonempty, it.oneChange,
+        fun v m => (e.disk _).kept (it.acknowledged v m), fun x => it.decided ((same (e.won won)).2.2 x)⟩)
 
 theorem Body.Valid.mono {body : Body} {t} (valid : body.Valid group h me t) (e : Extends h h') : body.Valid group h' me t := by
   cases body with
   | promise => exact (e.disk _).kept valid
-  | append =>
-    obtain ⟨B, previous, led, some, d, one⟩ := valid
-    exact ⟨B, previous, led.trans (e.log _), (e.log _).ne_nil some, d.mono e, one⟩
+  | append => exact valid.imp fun _ => .imp_right fun offers count => (offers count).mono e
+  | snapshot => exact Offer.mono valid e
   | heartbeat =>
     obtain ⟨P, index, led, d, ack⟩ := valid
     exact ⟨P, index, led.trans (e.log _), d.mono e, ack.imp_right (·.mono e)⟩
-  | committed =>
-    obtain ⟨P, last, g, d⟩ := valid
-    exact ⟨P, last, g.mono e, d.mono e⟩
+  | committed => exact valid.imp fun _ => .imp_right (·.mono e)
+  | read => exact fun read index is => (valid read index is).imp fun _ => .imp_right (·.mono e)
 
 namespace Context
 
@@ -148,11 +172,34 @@ theorem leadership (is : n.isLeader) : Leadership h me n n.acknowledgements := b
   have := known.role
   cases role : n.role <;> simp_all [Node.isLeader, Node.acknowledgements, Role.Valid]
 
+/-- The membership is that after a part of the committed log, even if the state machine is further. -/
+theorem membership : ∃ A, A <+: n.memory.committed ∧ changeCount A = changeCount n.appliedEntries ∧
+    n.membership group = group.membershipAfter A := by
+  have d := known.node.applied.committed List.prefix_rfl
+  rcases known.sound.agree d known.node.memory.committed with behind | ahead
+  · exact ⟨_, behind, rfl, rfl⟩
+  · have same := Nat.le_antisymm known.node.applied.changes (changeCount_mono ahead)
+    exact ⟨_, List.prefix_rfl, same.symm, known.sound.same_membership d known.node.memory.committed same⟩
+
+/-- A node may commit up to a committed entry that it has. -/
+theorem commitTo {P} (d : Committed group h n.term P) (has : holds n.log (lastId P)) :
+    Next group h me n.memory (n.memory.commitTo P.length) :=
+  known.node.memory.commitTo (known.node.memory.has_of_holds known.sound (known.sound.committed_genuine d) has) d
+
+/-- A role depends only on the memory, and stays valid when more entries are applied. -/
+theorem role_stays {n' : Node} (more : n.appliedEntries <+: n'.appliedEntries := by exact List.prefix_rfl)
+    (same : n'.memory = n.memory := by rfl) : n.role.Valid group h me n' := by
+  have more := changeCount_mono more
+  cases n'
+  subst same
+  exact known.role.imp (fun it => { it with campaign := it.campaign.imp fun _ => .imp_right (.imp_left (Nat.le_trans · more)) })
+    fun it => { it with oneChange := Nat.le_trans it.oneChange (Nat.succ_le_succ more) }
+
 /-- Most rules change nothing in the history, apart from a disk. -/
 theorem preserves (node : rule.becomes.Valid group h me) (role : rule.becomes.role.Valid group h me rule.becomes)
     (disk : Grows n.disk rule.becomes.disk := by exact .refl _)
     (sent : ∀ t body, rule.sends = some (t, body) → body.Valid group h me t := by exact nofun) : Preserves group h me rule :=
-  ⟨h, .refl _, rfl, known.sound, fun _ _ _ _ won => ⟨won, rfl⟩, node, role, known.disk ▸ disk, sent⟩
+  ⟨h, .refl _, rfl, known.sound, fun _ _ _ _ won => ⟨won, rfl, id⟩, node, role, known.disk ▸ disk, sent⟩
 
 theorem sends {requires t body} (valid : Body.Valid group h me t body) :
     Preserves group h me { requires, becomes := n, sends := some (t, body) } :=
@@ -172,7 +219,7 @@ theorem Invariant.after (holds : Invariant group h cluster) (preserves : Preserv
   obtain ⟨middle, first, disks, sound, others, node, role, grows, sent⟩ := preserves
   let h' := { middle with disk := fun v => ((cluster.after me rule).node v).disk }
   have second : Extends middle h' := by
-    refine ⟨fun _ => List.prefix_rfl, id, fun v => ?_⟩
+    refine ⟨fun _ => List.prefix_rfl, id, id, fun v => ?_⟩
     simp only [h', disks, Cluster.node_after]
     split
     next same => exact same ▸ grows
@@ -186,7 +233,7 @@ theorem Invariant.after (holds : Invariant group h cluster) (preserves : Preserv
     next => exact (holds.node v).mono both
   · rw [Cluster.node_after]
     split
-    next same => exact same ▸ role.mono second fun won => ⟨won, rfl⟩
+    next same => exact same ▸ role.mono second fun won => ⟨won, rfl, id⟩
     next other => exact (holds.role v).mono both (others v other)
   · simp only [Cluster.after] at member
     split at member
@@ -198,8 +245,9 @@ theorem Invariant.after (holds : Invariant group h cluster) (preserves : Preserv
 theorem Invariant.initial : Invariant group {} {} := by
   have empty (v) : Stored.Valid group {} v {} :=
     ⟨List.prefix_rfl, Nat.le_refl _, Nat.le_refl _, .nil, Nat.zero_le _, nofun, nofun, nofun, nofun, nofun⟩
-  refine ⟨⟨by simp +contextual [Genuine], by simp, nofun, nofun⟩, fun _ => rfl, fun v => ⟨?_, ?_, List.prefix_rfl⟩, fun _ => trivial, nofun⟩
-  · simpa [Cluster.node, Node.versions] using ⟨empty v, Committed.nil⟩
+  refine ⟨⟨by simp +contextual [Genuine], by simp, nofun, nofun, nofun, nofun⟩, fun _ => rfl,
+    fun v => ⟨?_, ?_, (empty v).received, (empty v).received, Nat.le_refl _⟩, fun _ => trivial, nofun⟩
+  · simpa [Cluster.node, Node.versions] using empty v
   · simpa [Cluster.node, Node.versions] using Before.refl
 
 end Almadia

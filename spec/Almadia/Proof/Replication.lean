@@ -16,13 +16,9 @@ theorem Node.Valid.acknowledge {index} (valid : n.Valid group h me) (led : n.log
     (n.acknowledge index).Valid group h me := by
   have all : (n.acknowledge index).versions = n.versions.map (.acknowledge n.term (n.log.take index)) := by
     simp [versions, Node.acknowledge]
-  refine ⟨?_, ?_, valid.handedOut.trans (valid.memory.acknowledge led).committed⟩
+  refine ⟨?_, ?_, valid.beside.later (valid.disk.acknowledge led).before⟩
   · rw [all, List.forall_mem_map]
-    intro V member
-    obtain ⟨stored, rest⟩ := valid.stored V member
-    refine ⟨(stored.acknowledge led).valid, ?_⟩
-    unfold Stored.acknowledge
-    split <;> exact rest
+    exact fun V member => ((valid.stored V member).acknowledge led).valid
   · rw [all, List.pairwise_map]
     exact valid.ordered.imp_of_mem fun _ member before => before.acknowledge led (valid.between member).2.term
 
@@ -31,12 +27,13 @@ namespace Context
 variable (known : Context group h me n)
 include known
 
-/-- The only change of the history: the winner of a term, with the log `L`, appends an entry. -/
-theorem appendOwn {L payload all requires} (elected : Elected group h n.term n.term me L) (base : L <+: n.log)
+/-- The winner of a term, with the log `L`, appends an entry. -/
+theorem appendOwn {L payload all requires rounds} (elected : Elected group h n.term n.term me L) (base : L <+: n.log)
     (durable : n.term ≤ (h.disk me).term) (only : ∀ {c M}, h.won n.term c M → c = me) (old : h.log n.term <+: n.log)
     (one : changeCount (n.log ++ [⟨n.term, payload⟩]) ≤ changeCount n.appliedEntries + 1)
-    (acknowledged : ∀ it ∈ all, Promised h it.1 n.term (.acknowledge it.2)) :
-    Preserves group h me { requires, becomes := { n with role := .leader all, memory := n.memory.appendOwn payload } } := by
+    (acknowledged : ∀ it ∈ all, Promised h it.1 n.term (.acknowledge it.2))
+    (decided : ∀ {k}, h.decided n.term k → k ≤ n.commitIndex) (data : me ∉ group.witnesses) :
+    Preserves group h me { requires, becomes := { n with role := .leader all, rounds, memory := n.memory.appendOwn payload } } := by
   let h' : History := { h with
     log := fun t => if t = n.term then n.log ++ [⟨n.term, payload⟩] else h.log t
     won := fun t c M => h.won t c M ∨ (t = n.term ∧ c = me ∧ M = L) }
@@ -44,12 +41,13 @@ theorem appendOwn {L payload all requires} (elected : Elected group h n.term n.t
   have other {t} (ne : t ≠ n.term) : h'.log t = h.log t := if_neg ne
   have won : h'.won n.term me L := .inr ⟨rfl, rfl, rfl⟩
   have e : Extends h h' := by
-    refine ⟨fun t => ?_, .inl, fun _ => .refl _⟩
+    refine ⟨fun t => ?_, .inl, id, fun _ => .refl _⟩
     by_cases same : t = n.term
     · rw [same, log]; exact old.trans (List.prefix_append _ _)
     · rw [other same]; exact List.prefix_rfl
   have sound : h'.Sound group := by
-    refine ⟨fun {t P} p => ?_, fun {t} led => ?_, ?_, ?_⟩
+    refine ⟨fun {t P} p => ?_, fun {t} led => ?_, ?_, ?_, fun x => (e.log _).ne_nil (known.sound.decided x),
+      fun won => won.elim known.sound.data (·.2.1 ▸ data)⟩
     · by_cases same : t = n.term
       · rw [same, log] at p
         rcases List.prefix_concat_iff.1 p with rfl | p
@@ -68,10 +66,11 @@ theorem appendOwn {L payload all requires} (elected : Elected group h n.term n.t
       · exact (known.sound.elected earlier).imp (·.trans (e.log _)) (.imp_right (·.mono e))
       · exact ⟨log ▸ base.trans (List.prefix_append _ _), durable, elected.mono e⟩
   have node := known.node.mono e
-  have next := node.memory.appendOwn sound log (Nat.le_trans one (Nat.succ_le_succ (changeCount_mono node.applied)))
-  refine ⟨h', e, rfl, sound, ?_, node.next _ next, ⟨⟨L, won⟩, log, List.concat_ne_nil _ _, one, acknowledged⟩, known.disk ▸ .refl _, nofun⟩
+  have next := node.memory.appendOwn sound log (Nat.le_trans one (Nat.succ_le_succ node.applied.changes))
+  refine ⟨h', e, rfl, sound, ?_, { node.next .follower next with },
+    ⟨⟨L, won⟩, log, List.concat_ne_nil _ _, one, acknowledged, decided⟩, known.disk ▸ .refl _, nofun⟩
   rintro v ne t M (earlier | ⟨_, same, _⟩)
-  · exact ⟨earlier, other fun same => ne (only (same ▸ earlier))⟩
+  · exact ⟨earlier, other fun same => ne (only (same ▸ earlier)), id⟩
   · exact absurd same ne
 
 theorem propose {payload} (enabled : Enabled group h (.propose n payload)) : Preserves group h me (.propose n payload) := by
@@ -81,7 +80,8 @@ theorem propose {payload} (enabled : Enabled group h (.propose n payload)) : Pre
   have ⟨base, durable, elected⟩ := known.sound.elected won
   have role : n.role = .leader n.acknowledgements := by grind [Node.isLeader, Node.acknowledgements]
   simp only [Rule.propose, role]
-  refine known.appendOwn elected (leads.log ▸ base) durable (known.sound.unique · won) (leads.log ▸ List.prefix_rfl) ?_ leads.acknowledged
+  refine known.appendOwn elected (leads.log ▸ base) durable (known.sound.unique · won) (leads.log ▸ List.prefix_rfl) ?_
+    leads.acknowledged leads.decided (known.sound.data won)
   have := leads.oneChange
   grind [changeCount_concat]
 
@@ -89,17 +89,24 @@ theorem sendAppend {previous count} (enabled : Enabled group h (.sendAppend n pr
     Preserves group h me (.sendAppend n previous count) := by
   simp [Enabled, Rule.sendAppend] at enabled
   have leads := known.leadership enabled.1
-  refine known.sends ⟨_, rfl, ?_⟩
-  rw [← List.take_add, leads.log, List.take_take]
-  refine ⟨List.take_prefix _ _, leads.nonempty, known.node.memory.committed.shorter (take_mono _ (Nat.min_le_left _ _)), ?_⟩
-  rw [Nat.min_def]
-  split
-  · exact Nat.le_trans (changeCount_mono (List.take_prefix _ _)) known.node.memory.oneChange
-  · omega
+  refine known.sends ⟨_, rfl, fun _ => ?_⟩
+  rw [List.take_take, ← List.take_add]
+  generalize previous + _ = last
+  refine ⟨leads.log.symm ▸ List.take_prefix _ _, leads.log.symm ▸ leads.nonempty, ?_, ?_⟩ <;> rw [List.take_take]
+  · exact known.node.memory.committed.shorter (take_mono _ (Nat.min_le_left _ _))
+  · rw [Nat.min_def]
+    split
+    · exact Nat.le_trans (changeCount_mono (List.take_prefix _ _)) known.node.memory.oneChange
+    · omega
 
-/-- A node has the entries before a position that it holds. -/
-theorem has_of_holds {P} (g : Genuine h P) (has : holds n.log (lastId P)) : P <+: n.log :=
-  (known.sound.genuine known.node.memory.genuine (List.take_prefix _ _)).matching g has ▸ List.take_prefix _ _
+/-- The two ways in which a node knows that it has a part of the leader's log. -/
+theorem has_part {P} (led : P <+: h.log n.term) (some : h.log n.term ≠ [])
+    (found : P.length ≤ n.commitIndex ∨ holds n.log (lastId P)) : P <+: n.log :=
+  have valid := known.node.memory
+  found.elim
+    (fun early => (prefix_of_shorter led (known.sound.leader_has valid.committed some) (valid.committed_length ▸ early)).trans
+      n.memory.committed_prefix)
+    (valid.has_of_holds known.sound (known.sound.tree led).1)
 
 theorem merged {B entries} (has : B <+: n.log) (g : Genuine h (B ++ entries)) :
     n.log.take B.length ++ merge (n.log.drop B.length) entries = if B ++ entries <+: n.log then n.log else B ++ entries := by
@@ -109,34 +116,60 @@ theorem merged {B entries} (has : B <+: n.log) (g : Genuine h (B ++ entries)) :
   have := merge_eq B rest entries fun P Q p q => (known.sound.genuine own p).matching (known.sound.genuine g q)
   by_cases contained : entries <+: rest <;> simp [this, contained]
 
-theorem receiveAppend {leader previous entries commit} (enabled : Enabled group h (.receiveAppend n leader previous entries commit)) :
-    Preserves group h me (.receiveAppend n leader previous entries commit) := by
-  obtain ⟨B, rfl, led, some, d, one⟩ := enabled.1 _ rfl
+theorem accept {X commit receives requires} (offer : Offer group h n.term X commit) :
+    Preserves group h me { receives, requires, becomes := n.accept (if X <+: n.log then n.log else X) X.length commit } := by
+  obtain ⟨led, some, d, one⟩ := offer
+  have valid := known.node.memory
+  have committed := known.sound.leader_has valid.committed some
+  simp only [Node.accept, ← List.length_take]
+  generalize result : (if X <+: n.log then n.log else X) = log
+  have ⟨received, next⟩ : X <+: log ∧ Next group h me n.memory (Stored.commitTo { n.memory with log } (X.take commit).length) := by
+    subst result
+    split
+    next contained => exact ⟨contained, valid.commitTo ((List.take_prefix _ _).trans contained) d⟩
+    next longer => exact ⟨List.prefix_rfl, valid.replace known.sound led longer (List.take_prefix _ _) d one rfl⟩
+  have equal : log.take (max n.commitIndex X.length) <+: h.log n.term := by
+    have kept : n.memory.committed <+: log := next.before.committed.trans (Stored.committed_prefix _)
+    rw [Nat.max_def]
+    split
+    · rwa [take_length_eq received]
+    · rwa [Node.commitIndex, ← valid.committed_length, take_length_eq kept]
+  exact known.preserves ((known.node.next .follower next).acknowledge equal) trivial (known.node.disk.acknowledge equal).before.toGrows
+
+theorem receiveAppend {leader previous entries commit count full}
+    (enabled : Enabled group h (.receiveAppend group me n leader previous entries commit count full)) :
+    Preserves group h me (.receiveAppend group me n leader previous entries commit count full) := by
+  obtain ⟨B, rfl, offers⟩ := enabled.1 _ rfl
+  have offer := offers count
   unfold Rule.receiveAppend
   split
   case isFalse => exact known.preserves { known.node with } trivial
   case isTrue accepts =>
-    have valid := known.node.memory
-    have committed := known.sound.leader_has valid.committed some
-    have base := (List.prefix_append B entries).trans led
-    have has : B <+: n.log := accepts.elim
-      (fun early => (prefix_of_shorter base committed (valid.committed_length ▸ Nat.le_of_lt early)).trans n.memory.committed_prefix)
-      (known.has_of_holds (known.sound.tree base).1)
-    simp only [lastId, known.merged has (known.sound.tree led).1, ← List.length_append, ← List.length_take]
-    generalize B ++ entries = X at *
-    generalize result : (if X <+: n.log then n.log else X) = log
-    have ⟨received, next⟩ : X <+: log ∧ Next group h me n.memory (Stored.commitTo { n.memory with log } (X.take commit).length) := by
-      subst result
-      split
-      next contained => exact ⟨contained, valid.commitTo ((List.take_prefix _ _).trans contained) d⟩
-      next longer => exact ⟨List.prefix_rfl, valid.replace known.sound led longer (List.take_prefix _ _) d one rfl⟩
-    have equal : log.take (max n.commitIndex X.length) <+: h.log n.term := by
-      have kept : n.memory.committed <+: log := next.committed.trans (Stored.committed_prefix _)
-      rw [Nat.max_def]
-      split
-      · rwa [take_length_eq received]
-      · rwa [Node.commitIndex, ← valid.committed_length, take_length_eq kept]
-    exact known.preserves ((known.node.next .follower next).acknowledge equal) trivial (known.node.disk.acknowledge equal).before.toGrows
+    have has := known.has_part ((List.prefix_append B _).trans offer.led) offer.some (accepts.imp_left Nat.le_of_lt)
+    simp only [lastId, known.merged has (known.sound.tree offer.led).1, ← List.length_append]
+    exact known.accept offer
+
+theorem sendSnapshot {index} (enabled : Enabled group h (.sendSnapshot n index)) : Preserves group h me (.sendSnapshot n index) := by
+  simp [Enabled, Rule.sendSnapshot] at enabled
+  have leads := known.leadership enabled.1
+  have received := (known.node.beside.furthest.later known.node.disk_before).shorter (List.take_prefix index _)
+  obtain ⟨has, d⟩ := known.node.memory.has_received known.sound received enabled.2
+  exact known.sends ⟨leads.log.symm ▸ has, leads.log.symm ▸ leads.nonempty, by rwa [List.take_length], by rw [List.take_length]; omega⟩
+
+theorem receiveSnapshot {leader entries full} (enabled : Enabled group h (.receiveSnapshot group me n leader entries full)) :
+    Preserves group h me (.receiveSnapshot group me n leader entries full) := by
+  have offer : Offer group h n.term entries entries.length := enabled.1 _ rfl
+  have has : entries.length ≤ n.commitIndex ∨ holds n.log (lastId entries) ↔ entries <+: n.log :=
+    ⟨known.has_part offer.led offer.some, fun has => .inr (congrArg lastId (take_length_eq has))⟩
+  simp only [Rule.receiveSnapshot, has]
+  exact known.accept offer
+
+theorem learnReadIndex {leader token index} (enabled : Enabled group h (.learnReadIndex me n leader token index)) :
+    Preserves group h me (.learnReadIndex me n leader token index) := by
+  obtain ⟨P, last, d⟩ := enabled.1 _ rfl _ _ rfl
+  simp [Enabled, Rule.learnReadIndex] at enabled
+  obtain rfl : index = P.length := congrArg LogId.index last
+  exact known.preserves (known.node.next _ (known.commitTo d (last ▸ enabled.2.2))) trivial
 
 theorem countAcknowledgement {peer index} (enabled : Enabled group h (.countAcknowledgement n peer index)) :
     Preserves group h me (.countAcknowledgement n peer index) := by
@@ -150,9 +183,9 @@ theorem commit {index} (enabled : Enabled group h (.commit group me n index)) : 
   have leads := known.leadership is
   have length : (n.log.take index).length = index := congrArg LogId.index own
   have has := List.take_prefix index n.log
-  have d : Committed group h n.term (n.log.take index) := by
-    refine .commit (known.node.memory.committed.shorter known.node.applied) (Nat.le_trans (changeCount_mono has) leads.oneChange)
-      (leads.log.symm ▸ has) (congrArg LogId.term own) ⟨_, quorum, fun v acknowledged => ?_⟩
+  obtain ⟨A, applied, changes, members⟩ := known.membership
+  have acknowledged : Quorum group A (Acknowledged h · n.term (n.log.take index).length) := by
+    refine ⟨_, members ▸ quorum, fun v acknowledged => ?_⟩
     rw [length]
     split at acknowledged
     next same =>
@@ -160,9 +193,25 @@ theorem commit {index} (enabled : Enabled group h (.commit group me n index)) : 
       simp only [Acknowledged, Promised, same, known.disk]
       split at reaches <;> grind
     next => exact leads.peerHas acknowledged
-  have next := known.node.memory.commitTo has d
+  let h' : History := { h with decided := fun t k => h.decided t k ∨ (t = n.term ∧ k = index) }
+  have e : Extends h h' := ⟨fun _ => List.prefix_rfl, id, .inl, fun _ => .refl _⟩
+  have node := known.node.mono e
+  have d : Committed group h' n.term (n.log.take index) :=
+    .commit (node.memory.committed.shorter applied) (changes ▸ Nat.le_trans (changeCount_mono has) leads.oneChange)
+      (show _ <+: h.log _ from leads.log.symm ▸ has) (congrArg LogId.term own) acknowledged (.inr ⟨rfl, length⟩)
+  have next := node.memory.commitTo has d
   rw [length] at next
-  exact known.preserves (known.node.next _ next) (known.role.imp (fun it => (leads.won.elim it.fresh).elim) fun it => { it with })
+  refine ⟨h', e, rfl, { known.sound with elected := ?_, decided := ?_ }, ?_, node.next _ next, ?_, known.disk ▸ .refl _, nofun⟩
+  · exact fun won => (known.sound.elected won).imp_right (.imp_right (·.mono e))
+  · rintro t k (earlier | ⟨rfl, _⟩)
+    · exact known.sound.decided earlier
+    · exact show h.log _ ≠ _ from leads.log.symm ▸ leads.nonempty
+  · exact fun v other t L won => ⟨won, rfl, fun x => x.resolve_right fun new =>
+      leads.won.elim fun _ own => other (known.sound.unique won (new.1 ▸ own))⟩
+  · refine known.role.imp (fun it => (leads.won.elim it.fresh).elim) fun it => { it with decided := ?_ }
+    rintro k (earlier | ⟨_, rfl⟩)
+    · exact Nat.le_trans (it.decided earlier) (Nat.le_max_left _ _)
+    · exact Nat.le_max_right _ _
 
 theorem sendHeartbeat {peer index} (enabled : Enabled group h (.sendHeartbeat n peer index)) :
     Preserves group h me (.sendHeartbeat n peer index) := by

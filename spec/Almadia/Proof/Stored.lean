@@ -27,12 +27,18 @@ def Follows (t : Nat) (old new : Log) : Prop := new = old ∨ (new <+: h.log t �
 
 structure Before (old new : Stored) : Prop extends Grows old new where
   log : old.term = new.term → Follows h old.term old.log new.log
+  committed : old.committed <+: new.committed
 
 /-- A correct change of the memory. -/
 structure Next (old new : Stored) : Prop where
   valid : new.Valid group h me
   before : Before h old new
-  committed : old.committed <+: new.committed
+
+/-- A state machine can have the entries `L` beside this disk. A disk that has some of them has the term of their commit.
+It has committed all their changes, so a membership is never ahead of its log. -/
+structure Received (disk : Stored) (L : Log) : Prop where
+  committed : ∀ {P}, P <+: L → Committed group h (max disk.term (lastTerm P)) P
+  changes : changeCount L ≤ changeCount disk.committed
 
 end
 
@@ -43,23 +49,32 @@ theorem Follows.keeps (f : Follows h t L M) (p : P <+: h.log t) (has : P <+: L) 
   · exact has
   · exact (comparable p m).resolve_right fun short => longer (short.trans has)
 
-theorem Before.refl : Before h V V := ⟨.refl _, fun _ => .inl rfl⟩
+theorem Before.refl : Before h V V := ⟨.refl _, fun _ => .inl rfl, List.prefix_rfl⟩
 
 theorem Before.trans (x : Before h U V) (y : Before h V W) : Before h U W := by
-  refine ⟨x.toGrows.trans y.toGrows, fun same => ?_⟩
+  refine ⟨x.toGrows.trans y.toGrows, fun same => ?_, x.committed.trans y.committed⟩
   have middle : U.term = V.term := by have := x.term; have := y.term; omega
   rcases middle ▸ y.log (by omega) with unchanged | ⟨p, longer⟩
   · exact unchanged ▸ x.log middle
   · exact .inr ⟨p, fun has => longer ((x.log middle).keeps p has)⟩
 
 theorem Before.mono (e : Extends h h') (x : Before h V W) : Before h' V W :=
-  ⟨x.toGrows, fun same => (x.log same).imp_right (.imp_left (·.trans (e.log _)))⟩
+  ⟨x.toGrows, fun same => (x.log same).imp_right (.imp_left (·.trans (e.log _))), x.committed⟩
 
 theorem Before.promise (p) : Before h V (V.promise p) :=
-  ⟨⟨Nat.le_refl _, .tail _, by grind [Stored.promise]⟩, fun _ => .inl rfl⟩
+  ⟨⟨Nat.le_refl _, .tail _, by grind [Stored.promise]⟩, fun _ => .inl rfl, List.prefix_rfl⟩
 
 theorem Next.trans (x : Next group h me U V) (y : Next group h me V W) : Next group h me U W :=
-  ⟨y.valid, x.before.trans y.before, x.committed.trans y.committed⟩
+  ⟨y.valid, x.before.trans y.before⟩
+
+theorem Received.mono (e : Extends h h') (x : Received group h V L) : Received group h' V L :=
+  ⟨fun p => (x.committed p).mono e, x.changes⟩
+
+theorem Received.shorter (x : Received group h V L) (p : P <+: L) : Received group h V P :=
+  ⟨fun r => x.committed (r.trans p), Nat.le_trans (changeCount_mono p) x.changes⟩
+
+theorem Received.later (x : Received group h V L) (before : Before h V W) : Received group h W L :=
+  ⟨fun p => (x.committed p).later (by have := before.term; omega), Nat.le_trans x.changes (changeCount_mono before.committed)⟩
 
 theorem Stored.committed_prefix (V : Stored) : V.committed <+: V.log := List.take_prefix _ _
 
@@ -77,9 +92,22 @@ theorem mono (e : Extends h h') : V.Valid group h' me :=
 
 theorem committed_length : V.committed.length = V.commitIndex := List.length_take_of_le valid.bounded
 
+theorem received : Received group h V V.committed :=
+  ⟨fun p => valid.committed.weaken (Nat.le_max_left _ _) p, Nat.le_refl _⟩
+
+/-- A version has the entries before a position that it holds. -/
+theorem has_of_holds (sound : h.Sound group) (g : Genuine h P) (has : holds V.log (lastId P)) : P <+: V.log :=
+  (sound.genuine valid.genuine (List.take_prefix _ _)).matching g has ▸ List.take_prefix _ _
+
+/-- The entries of a state machine count as committed if the log has the last one. -/
+theorem has_received (sound : h.Sound group) (received : Received group h V P) (last : holds V.log (lastId P)) :
+    P <+: V.log ∧ Committed group h V.term P :=
+  have d := received.committed List.prefix_rfl
+  have has := valid.has_of_holds sound (sound.committed_genuine d) last
+  ⟨has, d.later (Nat.max_le.2 ⟨Nat.le_refl _, Nat.le_trans (sound.tree (has.trans valid.genuine)).2 valid.older⟩)⟩
+
 theorem enterTerm (later : V.term < t) : Next group h me V (V.enterTerm t) where
-  before := ⟨⟨Nat.le_of_lt later, id, .inl⟩, fun _ => .inl rfl⟩
-  committed := List.prefix_rfl
+  before := ⟨⟨Nat.le_of_lt later, id, .inl⟩, fun _ => .inl rfl, List.prefix_rfl⟩
   valid :=
     have le := Nat.le_of_lt later
     { valid with
@@ -102,7 +130,7 @@ theorem promise (p) (allowed : Allows h me V p) : Next group h me V (V.promise p
     rintro c (_ | ⟨_, old⟩)
     · exact allowed.1
     · exact valid.voted old
-  refine ⟨{ valid with voted, past := ?_, acknowledged := ?_, oneVote := ?_, compared := ?_ }, .promise p, List.prefix_rfl⟩
+  refine ⟨{ valid with voted, past := ?_, acknowledged := ?_, oneVote := ?_, compared := ?_ }, .promise p⟩
   · rintro t p (_ | ⟨_, old⟩)
     · exact Nat.le_refl _
     · exact valid.past old
@@ -127,13 +155,13 @@ theorem voteFor {last} (free : V.votedFor = none ∨ V.votedFor = some c) (up : 
     (request : Promised h c V.term (.requestVote last) ∨ c = me ∧ (V.term, .requestVote last) ∈ V.promises) :
     Next group h me V (V.voteFor c) :=
   have first : Next group h me V { V with votedFor := some c } :=
-    ⟨{ valid with voted := fun p => by have := valid.voted p; grind }, ⟨⟨Nat.le_refl _, id, .inl⟩, fun _ => .inl rfl⟩, List.prefix_rfl⟩
+    ⟨{ valid with voted := fun p => by have := valid.voted p; grind }, ⟨⟨Nat.le_refl _, id, .inl⟩, fun _ => .inl rfl, List.prefix_rfl⟩⟩
   first.trans (first.valid.promise (.vote c) ⟨rfl, last, up, request⟩)
 
 theorem commitTo (has : P <+: V.log) (d : Committed group h V.term P) : Next group h me V (V.commitTo P.length) := by
   have more : V.committed <+: (V.commitTo P.length).committed := take_mono _ (Nat.le_max_left _ _)
   refine ⟨{ valid with bounded := Nat.max_le.2 ⟨valid.bounded, has.length_le⟩, committed := ?_, oneChange := ?_ },
-    ⟨⟨Nat.le_refl _, id, .inl⟩, fun _ => .inl rfl⟩, more⟩
+    ⟨⟨Nat.le_refl _, id, .inl⟩, fun _ => .inl rfl, more⟩⟩
   · simp only [Stored.commitTo, Stored.committed, Nat.max_def]
     split
     · rwa [take_length_eq has]
@@ -152,7 +180,7 @@ theorem replace (sound : h.Sound group) (led : L <+: h.log V.term) (longer : ¬ 
   refine ⟨{ valid with
       genuine := (sound.tree led).1, older := (sound.tree led).2
       bounded := Nat.max_le.2 ⟨old.length_le, has.length_le⟩, committed := ?_, oneChange := ?_, acknowledged := ?_ },
-    ⟨⟨Nat.le_refl _, id, .inl⟩, fun _ => follows⟩, List.prefix_take_iff.2 ⟨old, Nat.le_max_left _ _⟩⟩
+    ⟨⟨Nat.le_refl _, id, .inl⟩, fun _ => follows, List.prefix_take_iff.2 ⟨old, Nat.le_max_left _ _⟩⟩⟩
   · show Committed group h V.term (L.take (max V.committed.length P.length))
     rw [Nat.max_def]
     split
@@ -176,7 +204,7 @@ theorem acknowledge (led : P <+: h.log t) : Next group h me V (V.acknowledge t P
   unfold Stored.acknowledge
   split
   next covers => exact valid.promise (.acknowledge _) ⟨P, covers.1 ▸ led, covers.2, rfl⟩
-  next => exact ⟨valid, .refl, List.prefix_rfl⟩
+  next => exact ⟨valid, .refl⟩
 
 end Stored.Valid
 
@@ -191,7 +219,7 @@ theorem Before.acknowledge (x : Before h V W) (led : P <+: h.log t) (le : W.term
     rw [if_pos ⟨same.symm, (x.log same).keeps led has⟩]
     have := @x.kept
     have := @x.added
-    exact ⟨⟨x.term, by grind [Stored.promise], by grind [Stored.promise]⟩, x.log⟩
+    exact ⟨⟨x.term, by grind [Stored.promise], by grind [Stored.promise]⟩, x.log, x.committed⟩
   next =>
     split
     · exact x.trans (.promise _)

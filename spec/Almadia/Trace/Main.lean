@@ -15,15 +15,20 @@ structure Progress where
   cluster : Cluster := {}
   accepted : Nat := 0
   comparisons : Nat := 0
+  leaseReads : Nat := 0
   counts : Array Nat := .replicate actions.length 0
 
 def Progress.next (it : Progress) : String → Parser Progress
   | "step" => return { it with step := ← number }
-  | "members" => return { it with group := { initial := ← members }, cluster := {} }
+  | "members" => return { it with group := { initial := ← members, witnesses := ← list number }, cluster := {} }
   | "end" => return { it with run := none, accepted := it.accepted + 1 }
   | "state" => do
     compareState it.group it.cluster (← number)
     return { it with comparisons := it.comparisons + 1 }
+  | "forwards" => do
+    unless (it.cluster.node (← number)).begunReads.contains (← number) do throw "no read has this token"
+    return it
+  | "leaseRead" => return { it with leaseReads := it.leaseReads + 1 }
   | word => do
     let index := actions.findIdx (·.1 = word)
     let some (_, action) := actions[index]? | throw "this is no action"
@@ -47,6 +52,7 @@ def Progress.report (it : Progress) (expected : Nat) : IO UInt32 := do
   for (name, _) in actions, count in it.counts do
     IO.println s!"{"".pushn ' ' (12 - (toString count).length)}{count} {name}"
   IO.println s!"{it.accepted} of {expected} runs accepted, with {it.counts.sum} actions and {it.comparisons} compared states"
+  IO.println s!"{it.leaseReads} answers from a lease are not checked"
   if runsForAllActions ≤ expected && it.counts.contains 0 then
     IO.println "error: an action is unused; let the simulator cause it, or remove it"
     return 1

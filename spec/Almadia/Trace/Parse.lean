@@ -48,6 +48,10 @@ def payload : Parser Payload := do
 
 def entries : Parser Log := list do return ⟨← number, ← payload⟩
 
+/-- What a witness keeps of an entry. In a trace, the command 1 stands for a removed payload. -/
+def withoutPayload (entry : Entry) : Entry :=
+  if let .command (_ + 1) := entry.payload then { entry with payload := .command 1 } else entry
+
 def promise : Parser Promise := do
   match ← number with
   | 0 => return .requestVote (← position)
