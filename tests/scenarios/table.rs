@@ -206,7 +206,9 @@ fn every_rule_stands_where_its_row_says_and_has_tests() {
 
 #[test]
 fn the_rules_name_all_actions_of_the_specification() {
-    let rules = fs::read_to_string(root().join("spec/Almadia/Rules.lean")).expect("the rules");
+    let read =
+        |file| fs::read_to_string(root().join("spec/Almadia").join(file)).expect("the rules");
+    let rules = read("Rules.lean") + &read("Reads.lean");
     let actions = rules
         .lines()
         .filter_map(|it| it.strip_prefix("def ")?.split(' ').next());
