@@ -254,10 +254,13 @@ impl<S: Storage> RawNode<S> {
     /// every [`Payload::Change`] among the committed entries, in order.
     ///
     /// Until you call this method, the entry counts as not applied, even if you have reported it as
-    /// applied. During this time, the node proposes no further change and does not campaign.
+    /// applied. During this time, the node proposes no further change and does not campaign. If you restore a
+    /// later snapshot first, the call has no effect, and you can omit it.
     ///
     /// To reject a change, pass a change that contains only
-    /// [`MemberChange::Nothing`](crate::MemberChange::Nothing) in its place.
+    /// [`MemberChange::Nothing`](crate::MemberChange::Nothing) in its place. All nodes must reject the same
+    /// changes, also when they apply them again after a restart. A rejection does not name its change. So if you
+    /// reject changes, make no call for an entry after you have restored a later snapshot.
     ///
     /// # Errors
     ///
@@ -334,6 +337,10 @@ impl<S: Storage> RawNode<S> {
     /// The node sends the request as soon as its log contains an entry from the leader's term. It
     /// repeats the request until it has received a snapshot that covers its whole log. Until then, its
     /// log does not grow. If this node becomes the leader, it drops the request.
+    ///
+    /// The node does not know that the state is wrong, so it still returns entries and read indexes, and
+    /// can campaign. Until you have restored the snapshot, serve no reads and create no snapshot. If the node
+    /// becomes the leader, [transfer the leadership](Self::transfer_leader), and repeat the request.
     ///
     /// # Errors
     ///

@@ -218,6 +218,10 @@ impl<S: Storage> Core<S> {
         if self.log.holds(committed)? {
             self.log.commit_to(read_index);
         }
+        // Without an incarnation, the node forwards no reads. So the answer is for an earlier start.
+        if self.config.incarnation.is_none() {
+            return Ok(());
+        }
         if let Some(context) = self.reads.take(&response.token) {
             self.end_read(context, Ok(read_index));
         }

@@ -33,6 +33,11 @@ impl<S: Storage> Raft<S> {
         if self.core.awaits_membership() {
             return Err(ChangeError::NoMembership);
         }
+        // The change would undo later ones that the snapshot contains too (Deviation D9).
+        let core = &mut self.core;
+        if core.unapplied.take_superseded(change, &core.membership) {
+            return Ok(());
+        }
         let membership = match self.core.unapplied.is_rejected_by(change) {
             true => self.core.membership.clone(),
             false => self.core.membership.changed(change)?,

@@ -31,6 +31,9 @@ struct Waiting {
     /// late call does no harm (Deviation D9). A change that is impossible in the current membership has no
     /// effect and needs no call.
     changes: VecDeque<(LogIndex, Arc<MembershipChange>)>,
+    /// The changes that still waited for their call when a snapshot was restored. The snapshot contains them, so
+    /// their calls must have no effect. The embedder can also omit these calls.
+    superseded: Vec<Arc<MembershipChange>>,
     /// The highest index that the embedder has reported as applied while a change was waiting. If no change
     /// waits, a report takes effect immediately and is not noted here.
     reported: LogIndex,
@@ -78,6 +81,37 @@ impl Unapplied {
     /// Returns whether a change waits for a call of `apply_conf_change`.
     pub(super) fn has_changes(&self) -> bool {
         self.0.as_ref().is_some_and(|it| !it.changes.is_empty())
+    }
+
+    /// Returns whether this call of `apply_conf_change` is for a change that a restored snapshot contains, and
+    /// then forgets the change.
+    ///
+    /// If the next waiting change is equal, the call counts for that one, because the embedder may omit the
+    /// late call. Otherwise its second call counts as the late one.
+    pub(super) fn take_superseded(
+        &mut self,
+        called: &MembershipChange,
+        membership: &Membership,
+    ) -> bool {
+        let Some(waiting) = self.0.as_mut().filter(|it| !it.superseded.is_empty()) else {
+            return false;
+        };
+        let mut changes = waiting.changes.iter().map(|(_, change)| &**change);
+        let next = changes.find(|&it| it == called || membership.changed(it).is_ok());
+        let rejects = next.is_none() && *called.changes == [MemberChange::Nothing];
+        let position = waiting
+            .superseded
+            .iter()
+            .position(|it| rejects || **it == *called);
+        match position {
+            Some(_) if next == Some(called) => return false,
+            Some(position) => drop(waiting.superseded.remove(position)),
+            // Calls come in the order of the log, so no late one follows that for a later change.
+            None if next == Some(called) => waiting.superseded.clear(),
+            None => {}
+        }
+        self.forget_if_empty();
+        position.is_some()
     }
 
     /// Returns whether the embedder rejects the next waiting change. To do so, it passes
@@ -179,13 +213,17 @@ impl Unapplied {
     }
 
     /// Notes that the state machine contains everything up to `index`. If this includes a snapshot that was
-    /// not restored before, returns the membership of the snapshot. In this case, also removes the waiting
-    /// changes from before the snapshot.
+    /// not restored before, returns the membership of the snapshot. In this case, the changes from before
+    /// the snapshot wait no longer.
     pub(super) fn restored(&mut self, index: LogIndex) -> Option<Membership> {
         let waiting = self.0.as_mut()?;
         let restored = waiting.restoring.take_if(|(last, _)| *last <= index);
         let (last_included, membership) = restored?;
-        waiting.changes.retain(|&(at, _)| at > last_included);
+        let count = waiting
+            .changes
+            .partition_point(|&(at, _)| at <= last_included);
+        let contained = waiting.changes.drain(..count).map(|(_, change)| change);
+        waiting.superseded.extend(contained);
         self.forget_if_empty();
         Some(membership)
     }
@@ -250,6 +288,7 @@ impl Unapplied {
     fn forget_if_empty(&mut self) {
         self.0.take_if(|it| {
             it.changes.is_empty()
+                && it.superseded.is_empty()
                 && it.reads.is_empty()
                 && it.restoring.is_none()
                 && !it.is_older_than_log

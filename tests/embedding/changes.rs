@@ -1,10 +1,11 @@
 //! Membership changes that the run loop applies late, or never.
 
 use almadia::{
-    Config, MemStorage, MemberChange, MembershipChange, Payload, ProposeError, RoleKind, Transition,
+    Body, Bytes, Config, Entry, LogId, MemStorage, MemberChange, MembershipChange, Payload,
+    ProposeError, RoleKind, Term, Transition,
 };
 
-use crate::common::nodes::{Node, id, index, open, settle, take, write};
+use crate::common::nodes::{Node, append, id, index, message, open, settle, snapshot, take, write};
 use crate::embedding::world::observed;
 
 fn alone() -> MemStorage {
@@ -159,38 +160,71 @@ fn a_missing_call_is_reported() {
     }
 }
 
-/// A snapshot contains the changes before it. They wait for no call any more.
-#[test]
-fn a_restored_snapshot_ends_the_wait_for_earlier_changes() {
-    use crate::common::nodes::{append, message, snapshot};
-    use almadia::{Body, Entry, LogId, Term};
-
-    let mut node = open(
-        Config::builder(id(1)),
-        MemStorage::with_voters([id(1), id(2)]),
-    );
-    let change = MembershipChange::of([MemberChange::AddLearner(id(3))]);
+/// Commits a change on a follower, which reports it as applied without the call.
+fn receive_change(node: &mut Node, previous: (u64, u64), change: &MembershipChange) {
     let entry = Entry {
-        id: LogId::new(1, 1),
-        payload: Payload::Change(change.into()),
-        context: almadia::Bytes::new(),
+        id: LogId::new(1, previous.1 + 1),
+        payload: Payload::Change(change.clone().into()),
+        context: Bytes::new(),
     };
-    let Body::AppendEntries(mut entries) = append((0, 0), &[], 1) else {
+    let Body::AppendEntries(mut entries) = append(previous, &[], previous.1 + 1) else {
         unreachable!("it is an append")
     };
     entries.entries = [entry].into_iter().collect();
     node.step(message(2, 1, 1, Body::AppendEntries(entries)))
         .unwrap();
-    assert_eq!(forget_changes(&mut node).len(), 1);
-    assert_eq!(node.last_applied(), index(0));
-    let snapshot = Body::InstallSnapshot(Box::new(snapshot((1, 5), 2)));
+    assert_eq!(forget_changes(node).len(), 1);
+    assert_eq!(node.last_applied(), index(previous.1));
+}
+
+fn demotion() -> MembershipChange {
+    MembershipChange::of([MemberChange::AddLearner(id(3))])
+}
+
+/// Returns a node that lacks the call for a demotion, and has restored a snapshot in which that member votes again.
+fn restored_before_the_call() -> Node {
+    let mut node = open(
+        Config::builder(id(1)),
+        MemStorage::with_voters([1, 2, 3].map(id)),
+    );
+    receive_change(&mut node, (0, 0), &demotion());
+    let snapshot = Body::InstallSnapshot(Box::new(snapshot((1, 5), 3)));
     node.step(message(2, 1, 1, snapshot)).unwrap();
     let ready = take(&mut node);
     write(&mut node, &ready);
     node.advance(ready).unwrap();
+    node
+}
+
+/// A snapshot contains the changes before it. They wait for no call any more.
+#[test]
+fn a_restored_snapshot_ends_the_wait_for_earlier_changes() {
+    let node = restored_before_the_call();
     assert_eq!(node.current_term(), Term(1));
     assert_eq!(node.last_applied(), index(5));
-    assert!(!node.has_pending_conf_change());
+    assert!(!node.has_pending_conf_change() && !node.has_ready());
+}
+
+#[test]
+fn a_late_call_does_not_undo_a_snapshot() {
+    let members = restored_before_the_call().apply_conf_change(&demotion());
+    assert_eq!(members.unwrap().voters, [1, 2, 3].map(id));
+}
+
+#[test]
+fn the_next_change_takes_effect_with_and_without_the_late_call() {
+    let addition = MembershipChange::of([MemberChange::AddVoter(id(4))]);
+    for (next, voters) in [(demotion(), 2), (addition, 4)] {
+        for calls_late in [false, true] {
+            let mut node = restored_before_the_call();
+            receive_change(&mut node, (1, 5), &next);
+            if calls_late {
+                node.apply_conf_change(&demotion()).unwrap();
+            }
+            assert_eq!(node.apply_conf_change(&next).unwrap().voters.len(), voters);
+            assert_eq!(node.last_applied(), index(6));
+        }
+    }
 }
 
 /// A leader without validation can put a change into the log that is impossible. It waits for no call, and does

@@ -316,6 +316,27 @@ fn an_answer_to_a_read_of_an_earlier_life_is_not_taken() {
     assert_eq!(settle_reads(&mut second_life).1, []);
 }
 
+#[test]
+fn a_node_without_an_incarnation_takes_no_answer() {
+    let mut node = open(
+        almadia::Config::builder(id(1)).pre_vote(false),
+        disk(3, &[1]),
+    );
+    elect(&mut node);
+    node.read_index("new").unwrap();
+    let late = ReadIndexResponse {
+        read_index: LogIndex(1),
+        token: Token::Number(1),
+    };
+    for body in [heartbeat(0), Body::ReadIndexResponse(late)] {
+        node.step(message(2, 1, 3, body)).unwrap();
+    }
+    assert_eq!(
+        (settle_reads(&mut node).1, node.pending_reads()),
+        (vec![], 1)
+    );
+}
+
 /// An answer of who does not lead is none.
 #[test]
 fn only_the_leader_answers() {
