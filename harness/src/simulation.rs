@@ -18,6 +18,7 @@ use self::time::Time;
 use crate::action::{Action, MachineAction, Request};
 use crate::cluster::Cluster;
 use crate::dice::Dice;
+use crate::duty::Duty;
 use crate::embedder::{Embedder, Simulated};
 use crate::host::Settings;
 use crate::node::Embedding;
@@ -206,6 +207,11 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         }
         if self.profile.replays_members() {
             self.begin_with_log();
+        }
+        if self.profile.has_late_calls() {
+            for at in 0..self.cluster.hosts.len() {
+                self.act(MachineAction::Omit(Duty::ApplyChangeFirst).at(self.id(at)));
+            }
         }
         if self.profile.is_steered() {
             self.choose_succession();

@@ -22,9 +22,11 @@ use crate::simulation::translate;
 
 /// Makes the random run of a seed, without the checks of the simulator. Returns its trace for the program
 /// `check-trace` of the specification. The text can change in each release.
+///
+/// Without a profile, the seed chooses one whose nodes and embedders are correct.
 #[must_use]
-pub fn spec_trace(seed: u64) -> String {
-    let profile = Profile::specified(seed);
+pub fn spec_trace(seed: u64, profile: Option<Profile>) -> String {
+    let profile = profile.unwrap_or_else(|| Profile::specified(seed));
     let (translator, result) = translate(seed, &profile);
     let end = match result {
         Ok(_) => "end".into(),
@@ -69,7 +71,7 @@ struct Known {
     reads: Reads,
     applied: LogIndex,
     /// The membership changes that are handed out, and not in effect.
-    changes: VecDeque<LogIndex>,
+    changes: VecDeque<Entry>,
     /// The number of completed writes that wait for an fsync.
     unsynced: usize,
     /// The message that the next call receives.

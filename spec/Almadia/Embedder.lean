@@ -5,11 +5,12 @@ import Almadia.Node
 These are the only premises of the theorems. They are built into the definitions and the conditions that this list names.
 
 1. All nodes begin with an empty log. They have the same membership (`Group.initial`), or none (`Rule.join`).
-2. With `membership_from_log`, the log adds every voter before it gives a vote to a node that joins (`logAddsEveryVoter`).
+2. With `membership_from_log`, the group begins with one voter, whose first change adds itself. A node that joins then
+   finds the true voters in the log (`logAddsEveryVoter`, `joining_node_finds_members`). No node can check this.
 3. All nodes reject the same changes (`Group.rejects`).
 4. The membership of a node results from its applied entries, also at a start and in a snapshot (`Node.membership`).
 5. Writes are atomic and ordered, and a durable write stays (`Node.completeWrite`, `Node.restart`).
-6. A state machine and its snapshots contain only what its node has handed out, in that order (`Node.restart`,
+6. A state machine and its snapshots contain exactly what its node has handed out, up to some entry (`Node.restart`,
    `Rule.sendSnapshot`).
 7. The embedder reports a write, sends the messages that wait for it, and restores its snapshot only when it is
    durable. So the rules can read `Node.disk`.
@@ -44,13 +45,18 @@ def Group.replay (group : Group) : List Entry → Membership
 
 def Group.membershipAfter (group : Group) (log : Log) : Membership := group.replay log.reverse
 
+def Group.withoutMembers (group : Group) : Group := { group with initial := { incoming := [] } }
+
 /-- A change takes effect when it is applied. -/
 def Node.membership (node : Node) (group : Group) : Membership := group.membershipAfter node.appliedEntries
 
 /-- The membership as far as the node knows it. Before its first snapshot, a node that joins knows only the members that
-its applied entries have added. Once its voters equal those of `Node.membership`, the same changes keep them equal. -/
+its applied entries have added. By duty 2, that is no member or `Node.membership`. -/
 def Node.knownMembership (node : Node) (group : Group) : Membership :=
-  node.membership (if node.membersFrom.any (· ≤ node.applied) then group else { group with initial := { incoming := [] } })
+  let knowsAll : Bool := match node.membersFrom with
+    | none => false
+    | some index => index ≤ node.applied
+  node.membership (if knowsAll then group else group.withoutMembers)
 
 /-- No membership up to the end of this log has a quorum that consists of witnesses. -/
 def Group.quorumsHaveData (group : Group) (log : Log) : Prop :=

@@ -55,6 +55,7 @@ structure Stored where
   log : Log := []
   /-- The messages that may leave once this version is durable, with their terms: the `messages_after_persist`
   of this write and of all earlier ones. A real disk does not contain them, so adding one needs no write.
+  For example, a vote is first only in the memory, then also in a write, and may leave when the disk has it.
   The own vote among those of the disk stands for `vote_is_durable()`, and a leader's own acknowledgement for
   `durability.log()`. -/
   promises : List (Nat × Promise) := []

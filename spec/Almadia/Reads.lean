@@ -3,7 +3,9 @@ import Almadia.Rules
 /-! # The rules for reads (Thesis 6.4)
 
 They change neither a role nor a log. A read on the leader takes the same steps as one on a follower, with messages
-from the node to itself. Answers from a lease have no rule. -/
+from the node to itself. Answers from a lease have no rule.
+
+`read.1` is the node of a read, and `read.2` its token. -/
 
 namespace Almadia.Rule
 
@@ -46,7 +48,7 @@ def confirmReads : Rule :=
   { requires := [(.isLeader, node.isLeader)]
     becomes := { node with
       rounds.confirmed := node.rounds.waiting.filter hasQuorum ++ node.rounds.confirmed
-      rounds.waiting := node.rounds.waiting.filter (!hasQuorum ·) } }
+      rounds.waiting := node.rounds.waiting.filter fun it => !hasQuorum it } }
 
 /-- The answer is a commit index from after the arrival of the read, and names an entry of the leader's own term.
 The code takes the one at the start of the round. -/

@@ -188,7 +188,7 @@ Its membership takes effect with `apply`. A node does not campaign while it stor
 def restore (index : Nat) : Rule where
   requires := [(.isFollower, node.role matches .follower), (.commitIsDurable, index ≤ node.disk.commitIndex)]
   becomes := { node.withHandedOut (node.disk.log.take index) with
-    applied := min node.applied index, compacted := index, membersFrom := node.membersFrom.or index }
+    applied := min node.applied index, compacted := index, membersFrom := if node.membersFrom = none then some index else node.membersFrom }
 
 /-- The embedder replaces the first entries on the disk by a snapshot of its state machine. -/
 def compact (index : Nat) : Rule where
@@ -221,8 +221,11 @@ def sendPromise (term : Nat) (promise : Promise) : Rule where
   sends := some (term, .promise promise)
 
 /-- The node passes committed entries to the state machine. All but the last `early` ones are durable, and no pending
-write replaces them (`max_apply_unpersisted_entries`). No disk can have them without the term of their commit.
-For a change, the commit itself is durable (Deviations D12 and D13). -/
+write replaces them (`max_apply_unpersisted_entries`). The theorems hold for any `early`. A change waits until its
+commit is durable (Deviation D12).
+
+After a restart, applied entries in the log count as committed. So the disk must then have the term of their commit
+(Deviation D13). It has this term already, or it has the commit, or the entries are of this term and bring it along. -/
 def handOut (index early : Nat) : Rule :=
   let entries := node.log.take index
   { requires := [

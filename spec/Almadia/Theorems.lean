@@ -28,8 +28,8 @@ theorem log_matching (run : Moments group earlier later) (id : LogId) :
     (earlier.node a).log.take id.index = (later.node b).log.take id.index :=
   run.logs
 
-/-- Once a node has committed entries, each leader of its term or of a later one has them. For the leader that
-commits them first, this is the term of the commit. -/
+/-- Once a node has committed entries, each leader of its term or of a later one has them.  In the paper,
+`a` is the leader that commits them. -/
 theorem leader_completeness (run : Moments group earlier later) :
     (later.node b).isLeader → (earlier.node a).term ≤ (later.node b).term →
     (earlier.node a).memory.committed <+: (later.node b).log :=
@@ -53,7 +53,7 @@ theorem committed_stays_durable (run : Moments group earlier later) (entries : L
       ∃ quorum, (group.membershipAfter before).isQuorum quorum ∧ ∀ id, quorum id → entries <+: (later.node id).disk.log :=
   run.durable
 
-/-- A snapshot replaces only committed entries, whichever writes a crash keeps. So no rule has to remove a part of it. -/
+/-- A snapshot replaces only committed entries, whichever writes a crash keeps.  -/
 theorem compacted_is_committed (run : Moments group earlier later) :
     ∀ version ∈ (later.node a).versions, (later.node a).compacted ≤ version.commitIndex :=
   fun _ => run.compacted
@@ -78,6 +78,14 @@ theorem committed_keeps_data (run : Moments group earlier later) (entries : Log)
 theorem one_uncommitted_change (run : Moments group earlier later) :
     ∀ version ∈ (later.node a).versions, changeCount version.log ≤ changeCount version.committed + 1 :=
   fun _ => run.changes
+
+/-- If the only first voter adds itself with the first change, a node without members finds the same membership in the log
+from there on. These lists have the newest entry first. -/
+theorem joining_node_finds_members (founder : NodeId) (term : Nat) (before after : List Entry) :
+    let addition : Entry := ⟨term, .change (.single (.addVoter founder))⟩
+    group.initial = { incoming := [founder] } → changeCount before = 0 → group.rejects (addition :: before) = false →
+    group.withoutMembers.replay (after ++ addition :: before) = group.replay (after ++ addition :: before) :=
+  replay_joined after
 
 /-- A quorum before a single or joint change shares a node with each quorum after it. -/
 theorem quorums_overlap (members : Membership) (change : Change) (before after : NodeId → Bool) :

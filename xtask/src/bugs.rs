@@ -29,6 +29,7 @@ pub(crate) const MISSES: &[(&str, &str)] = &[
     ("K3", "model"),
     ("K5", "model"),
     ("K6", "model"),
+    ("K7", "model"),
     ("W3", "model"),
     ("W4", "model"),
 ];
@@ -68,6 +69,7 @@ pub(crate) const SPECIFIED: &[&str] = &[
     "K2",
     "K4",
     "K6",
+    "K7",
     "W1",
     "W3",
 ];
@@ -215,6 +217,9 @@ pub(crate) const BUGS: &[Bug] = &[
     ]),
     bug!("K6", "a node takes a commit index without its term", Some("seven"), [], [
         ("raft.rs", "if !self.reach_term_of_commit(", "if !crate::bug(\"K6\") && !self.reach_term_of_commit("),
+    ]),
+    bug!("K7", "a late call changes the membership of a later snapshot", Some("hurried-late-calls"), [], [
+        ("raft/reconfigure.rs", "if core.unapplied.take_superseded(", "if !crate::bug(\"K7\") && core.unapplied.take_superseded("),
     ]),
     bug!("W1", "a witness campaigns", Some("witness"), ["witness"], [
         ("raft.rs", "        self.check_stores_data()?;\n", "        if !crate::bug(\"W1\") {\n            self.check_stores_data()?;\n        }\n"),

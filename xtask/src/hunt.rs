@@ -61,7 +61,7 @@ pub(crate) fn is_unchecked() -> bool {
 const SEEDS: &str = "40000";
 
 /// The number of runs for the trace check.
-const TRACES: u64 = 1000;
+const TRACES: u64 = 5000;
 
 /// Random runs that take longer have met a bug that makes them hang.
 const RUNS: Duration = Duration::from_secs(600);
@@ -184,6 +184,7 @@ fn first_rejection(id: &str, program: &Path, checker: &Path) -> Outcome<Option<S
         let sample = spec::Sample {
             seeds: TRACES - from,
             from,
+            profile: BUGS.iter().find(|it| it.id == id).and_then(|it| it.profile),
         };
         let (_, report) = spec::check(harness, checker, &sample, Stdio::null)?;
         let rejection = report

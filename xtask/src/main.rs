@@ -126,6 +126,7 @@ fn main() -> ExitCode {
     let (mut record, mut all) = (false, false);
     let (mut sample, mut harness) = (
         spec::Sample {
+            profile: None,
             seeds: 200,
             from: 0,
         },

@@ -22,6 +22,7 @@ spec/lean-toolchain. Or install Lean from conda-forge:
 pub(crate) struct Sample {
     pub(crate) seeds: u64,
     pub(crate) from: u64,
+    pub(crate) profile: Option<&'static str>,
 }
 
 /// Checks the proofs, and then the runs. Builds the simulator, unless `harness` names its program.
@@ -74,6 +75,7 @@ pub(crate) fn check(
     let (seeds, from) = (sample.seeds.to_string(), sample.from.to_string());
     harness
         .args(["spec", "--seeds", &seeds, "--from", &from])
+        .args(sample.profile.iter().flat_map(|it| ["--profile", it]))
         .stdout(Stdio::piped())
         .stderr(progress());
     let mut runs = harness

@@ -65,7 +65,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     })
 }
 
-fn known() -> impl Iterator<Item = Profile> {
+pub(super) fn known() -> impl Iterator<Item = Profile> {
     let all = Profile::named().into_iter().chain(Profile::planted());
     let all = all
         .chain(Profile::unrepaired())

@@ -29,6 +29,7 @@ impl<E: Embedder> Cluster<E> {
             .map_or(context, Translator::new_context);
         self.checker.before_read(at, context.clone(), by_lease);
         self.tell_read(at, &context, by_lease);
+        let has_leases = self.hosts[at].settings.lease_reads;
         let pending = |node: &Node<_>| node.as_almadia().map(|it| it.pending_reads());
         // Returns whether a lease has answered the read, unless the node rejects it.
         let read = |node: &mut Node<E::Store>| {
@@ -36,7 +37,7 @@ impl<E: Embedder> Cluster<E> {
             match by_lease {
                 true => node
                     .lease_read(context.clone())
-                    .then(|| pending(node) == before),
+                    .then(|| has_leases && pending(node) == before),
                 false => node.read_index(context.clone()).then_some(false),
             }
         };

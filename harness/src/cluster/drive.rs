@@ -371,7 +371,10 @@ impl<E: Embedder> Cluster<E> {
             .complete(&write)
             .map_err(|error| error.to_string());
         self.expect(at, "the write", result);
-        self.translate(at, |it, _| it.complete_write(&write));
+        self.translate(at, |it, _| {
+            it.complete_write(&write);
+            it.restore(write.snapshot.as_ref());
+        });
         self.tell_persisted(at, &write);
         if !write.is_acknowledged {
             self.acknowledge(at, &mut write);
@@ -474,7 +477,10 @@ impl<E: Embedder> Cluster<E> {
         };
         let host = &mut self.hosts[at];
         host.machine = machine;
-        host.late_changes.clear();
+        // A run loop may omit the calls for the changes in the snapshot, or still make them.
+        if host.incarnation % 3 == 0 {
+            host.late_changes.clear();
+        }
         self.stats.snapshots += 1;
         self.on_restored(at, through);
         self.tell(at, || What::Snapshot {
@@ -508,7 +514,7 @@ impl<E: Embedder> Cluster<E> {
                 };
                 let before = host.machine.conf_state();
                 let result = node.apply_conf_change(change, entry.index(), before);
-                self.translate(at, |it, _| it.apply_change());
+                self.translate(at, |it, _| it.apply_change(change));
                 self.observe(at);
                 self.stats.changes += 1;
                 let refusal = result.as_ref().map(drop).map_err(String::clone);
@@ -571,11 +577,10 @@ impl<E: Embedder> Cluster<E> {
         self.tell_crash(at, kept);
         self.trace(&(at, "crash", kept));
         self.translate(at, |it, host| {
-            host.disk
-                .pending
-                .iter()
-                .take(kept)
-                .for_each(|write| it.complete_write(write));
+            for write in host.disk.pending.iter().take(kept) {
+                it.complete_write(write);
+                it.restore(write.snapshot.as_ref());
+            }
             if synced {
                 it.sync();
             }

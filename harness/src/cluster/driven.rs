@@ -71,7 +71,7 @@ pub(crate) struct PowerFailure {
 struct Record {
     outputs: Vec<Output>,
     steps: Vec<Step>,
-    /// For each `Step::Apply`: the number of earlier outputs, and its position in `steps`.
+    /// For each step of the state machine: the number of earlier outputs, and its position in `steps`.
     applies: Vec<(usize, usize)>,
     transfers: Vec<TransferOutcome>,
     /// Whether a power failure interrupts the next write. `None` means that there is no power failure.
@@ -118,6 +118,7 @@ impl<S: Store> Duties<Unreliable<S>> for Record {
     }
 
     fn restore(&mut self, _: &mut Unreliable<S>, snapshot: &Snapshot) -> Result<(), StorageError> {
+        self.applies.push((self.outputs.len(), self.steps.len()));
         self.steps.push(Step::Restore(snapshot.clone()));
         Ok(())
     }
@@ -165,30 +166,36 @@ impl Record {
         let mut membership = before.membership;
         let mut applies = self.applies.iter().peekable();
         for position in 0..=self.outputs.len() {
-            while let Some(Step::Apply(entries, next)) = applies
-                .next_if(|it| it.0 == position)
-                .map(|it| &self.steps[it.1])
-            {
-                let shown = self.outputs[position..]
-                    .iter()
-                    .find_map(Output::commit_index);
-                trace.commit_after_write(&membership, &matches, shown.unwrap_or(commit));
-                if let Some(next) = next.as_ref().and_then(|it| Membership::try_from(it).ok()) {
-                    membership = next;
+            while let Some(&(_, step)) = applies.next_if(|it| it.0 == position) {
+                let next = match &self.steps[step] {
+                    Step::Apply(entries, next) => {
+                        let shown = self.outputs[position..]
+                            .iter()
+                            .find_map(Output::commit_index);
+                        trace.commit_after_write(&membership, &matches, shown.unwrap_or(commit));
+                        trace.hand_out(entries.iter());
+                        trace.apply(entries.last().map(Entry::index).unwrap_or_default());
+                        next.as_ref()
+                    }
+                    Step::Restore(snapshot) => {
+                        trace.restore(Some(snapshot));
+                        trace.apply(snapshot.last_included.index);
+                        Some(&snapshot.conf_state)
+                    }
+                    Step::Answer(_) | Step::CreateSnapshot(_) => None,
+                };
+                if let Some(next) = next {
+                    trace.show_members(next);
+                    membership = Membership::try_from(next).unwrap_or(membership);
                 }
-                trace.hand_out(entries.iter());
-                trace.apply(entries.last().map(Entry::index).unwrap_or_default());
             }
             match self.outputs.get(position) {
                 Some(Output::Sent(message)) => trace.send_promise(message),
                 Some(Output::Written(write)) => {
                     trace.begin_write(write);
                     trace.complete_write(write);
-                    if let Some(snapshot) = &write.snapshot {
-                        trace.apply(snapshot.last_included.index);
-                        membership =
-                            Membership::try_from(&snapshot.conf_state).unwrap_or(membership);
-                    }
+                    // After a power failure in this write, the machine restores the snapshot at its start.
+                    trace.restore(write.snapshot.as_ref().filter(|_| self.has_failed));
                 }
                 Some(Output::Lost(write)) => trace.begin_write(write),
                 None => {}

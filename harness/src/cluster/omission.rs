@@ -87,7 +87,7 @@ impl<E: Embedder> Cluster<E> {
                 Some(node) => node.apply_conf_change(&change).map(drop),
                 None => Ok(()),
             };
-            self.translate(at, |it, _| it.apply_change());
+            self.translate(at, |it, _| it.apply_change(&change));
             self.observe(at);
             let result = result.map_err(|error| error.to_string());
             if result.is_ok() || !self.has_applied_membership(at) {

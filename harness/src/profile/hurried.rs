@@ -7,11 +7,13 @@ use super::{Membership, Profile};
 /// The prefix of the name of every such profile.
 const PREFIX: &str = "hurried";
 
+const LATE_CALLS: &str = "hurried-late-calls";
 const LOSING_COMMITS: &str = "hurried-lost-commits";
 
 impl Profile {
     /// Returns the profiles in which leaders receive a membership change in most steps. Messages outlast the
-    /// restarts of their senders and receivers. In the last profile, disks also lose their commit index.
+    /// restarts of their senders and receivers. In the last two profiles, run loops call `apply_conf_change` late, and
+    /// disks lose their commit index.
     #[must_use]
     pub fn hurried() -> Vec<Self> {
         let of = |name, membership| Self {
@@ -32,20 +34,30 @@ impl Profile {
                 .asynchronous()
                 .applying_unpersisted(),
             Self {
+                compact: 600,
+                crash: 5,
+                drop: 150,
+                ..of(LATE_CALLS, Membership::Joint).asynchronous()
+            },
+            Self {
                 save: 10,
                 ..of(LOSING_COMMITS, Membership::Joint)
             },
         ]
     }
 
-    /// Returns each of these profiles in turn, except for the last one, whose disks are faulty.
+    /// Returns each of these profiles in turn, except for the last two.
     pub(super) fn hurried_of(round: u64) -> Self {
         let all = Self::hurried();
-        all[usize::try_from(round).unwrap_or(0) % (all.len() - 1)]
+        all[usize::try_from(round).unwrap_or(0) % (all.len() - 2)]
     }
 
     pub(crate) fn keeps_messages(&self) -> bool {
         self.name.starts_with(PREFIX)
+    }
+
+    pub(crate) fn has_late_calls(&self) -> bool {
+        self.name == LATE_CALLS
     }
 
     pub(crate) fn loses_commits(&self) -> bool {

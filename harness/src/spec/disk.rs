@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use almadia::{Entry, LogIndex, Membership, NodeId, Payload};
+use almadia::{
+    ConfState, Entry, LogIndex, Membership, MembershipChange, NodeId, Payload, Snapshot,
+};
 
-use super::lines::{entries, hard_state, list, snapshot};
+use super::lines::{entries, hard_state, list, members, snapshot};
 use super::{NodeTrace, Role};
 use crate::disk::Write;
 
@@ -39,7 +41,11 @@ impl NodeTrace<'_> {
         if write.must_sync {
             self.sync();
         }
-        if let Some(snapshot) = &write.snapshot {
+    }
+
+    /// Notes that the state machine gets a snapshot, if there is one.
+    pub(crate) fn restore(&mut self, snapshot: Option<&Snapshot>) {
+        if let Some(snapshot) = snapshot {
             let index = snapshot.last_included.index;
             self.known.applied = self.known.applied.min(index);
             self.act(&format!("restore {index}"));
@@ -63,7 +69,7 @@ impl NodeTrace<'_> {
         let changes = committed
             .clone()
             .filter(|it| matches!(it.payload, Payload::Change(_)));
-        self.known.changes.extend(changes.map(Entry::index));
+        self.known.changes.extend(changes.cloned());
         self.known.handed_out = last.index();
         self.act(&format!(
             "handOut {} {} {}",
@@ -73,10 +79,11 @@ impl NodeTrace<'_> {
         ));
     }
 
-    /// Notes a call of `apply_conf_change`.
-    pub(crate) fn apply_change(&mut self) {
-        if let Some(&index) = self.known.changes.front() {
-            self.apply(index);
+    /// Notes a call of `apply_conf_change`. Only the call for the next change may have an effect.
+    pub(crate) fn apply_change(&mut self, called: &MembershipChange) {
+        let is_called = |it: &&Entry| matches!(&it.payload, Payload::Change(it) if **it == *called);
+        if let Some(entry) = self.known.changes.front().filter(is_called) {
+            self.apply(entry.index());
         }
     }
 
@@ -85,10 +92,15 @@ impl NodeTrace<'_> {
         let is_superseded = self.known.handed_out < index && index < self.known.installed;
         if index > self.known.applied && !is_superseded {
             self.known.applied = index;
-            self.known.changes.retain(|&it| it > index);
+            self.known.changes.retain(|it| it.index() > index);
             self.act(&format!("apply {index}"));
             self.confirm_reads();
         }
+    }
+
+    /// Adds the membership that `drive` has passed to the state machine.
+    pub(crate) fn show_members(&mut self, state: &ConfState) {
+        self.insert(None, &format!("has {}", members(state)));
     }
 
     /// Names the commit of a leader in `drive` before it applies entries. No callback shows this commit until

@@ -50,7 +50,8 @@ impl NodeTrace<'_> {
     /// Notes a read that the node has accepted.
     pub(crate) fn begin_read(&mut self, context: Bytes, is_from_lease: bool) {
         let reads = &mut self.known.reads;
-        let token = (!is_from_lease).then_some(reads.last_token + 1);
+        let token =
+            (!is_from_lease || self.known.role != Role::Leader).then_some(reads.last_token + 1);
         reads.open.insert(context, token);
         if let Some(token) = token {
             reads.last_token = token;

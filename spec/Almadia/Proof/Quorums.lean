@@ -78,6 +78,19 @@ theorem replay_near (newer earlier : List Entry) (few : changeCount newer ≤ 1)
     simp only [List.cons_append, Group.replay]
     cases h : entry.payload <;> simp [h, Payload.isChange] at count <;> grind
 
+theorem replay_joined {founder term before} (after : List Entry) (alone : group.initial = { incoming := [founder] })
+    (first : changeCount before = 0) (accepted : group.rejects (⟨term, .change (.single (.addVoter founder))⟩ :: before) = false) :
+    group.withoutMembers.replay (after ++ ⟨term, .change (.single (.addVoter founder))⟩ :: before) =
+      group.replay (after ++ ⟨term, .change (.single (.addVoter founder))⟩ :: before) := by
+  induction after with
+  | nil =>
+    have initial (it : Group) : it.replay before = it.initial := by
+      simpa [first, Group.replay] using replay_near (group := it) before [] (by omega)
+    simp [Group.replay, initial, Group.withoutMembers, alone, accepted, Membership.changed, Membership.changeMember, Membership.without]
+  | cons _ _ ih =>
+    simp only [List.cons_append, Group.replay, ih]
+    rfl
+
 theorem membership_near (h : A <+: B) (few : changeCount B ≤ changeCount A + 1) :
     group.membershipAfter B = group.membershipAfter A ∨
       (changeCount A < changeCount B ∧ ∃ change, group.membershipAfter B = (group.membershipAfter A).changed change) := by

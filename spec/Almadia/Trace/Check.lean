@@ -25,6 +25,7 @@ def compareState : Parser Unit := do
   same "the hard state" (← hardState) (hardStateOf node.memory)
   same "the end of the log" (← position) (lastId node.log)
   same "the membership" (← members) (sorted (node.knownMembership group))
+  if role ≠ "follower" && !(node.knownMembership group).hasVotersOf (node.membership group) then throw "the node lacks voters"
 
 /-- The entries as the node really stores them. -/
 def stored (log : Log) : Log := if id ∈ group.witnesses then log.map withoutPayload else log
@@ -43,6 +44,7 @@ def compareWrite (node : Node) : Parser Unit := do
     return node.memory.committed.take last.index
   let before := stored group id (snapshots.headD previous.log)
   let (first, written) := (← number, ← entries)
+  unless written = [] ∨ 0 < first ∧ first ≤ before.length + 1 do throw "the write leaves a gap"
   same "the written log" (if written = [] then before else before.take (first - 1) ++ written) (stored group id node.log)
 
 /-- The content of a message from the leader of the node's term. The trace lacks it for a snapshot, and for removed payloads. -/

@@ -25,6 +25,10 @@ def Progress.next (it : Progress) : String → Parser Progress
   | "state" => do
     compareState it.group it.cluster (← number)
     return { it with comparisons := it.comparisons + 1 }
+  | "has" => do
+    let node := it.cluster.node (← number)
+    same "the membership" (← members) (sorted (node.knownMembership it.group))
+    return it
   | "forwards" => do
     unless (it.cluster.node (← number)).begunReads.contains (← number) do throw "no read has this token"
     return it
