@@ -24,7 +24,7 @@ enum Command {
     Model(cli::model::Arguments),
     Play(cli::play::Arguments),
     Sim(cli::sim::Arguments),
-    Spec(cli::spec::Arguments),
+    Spec(Box<cli::spec::Arguments>),
     Timeline(cli::timeline::Arguments),
     Storage(cli::storage::Arguments),
     #[cfg(unix)]

@@ -34,8 +34,6 @@ fn check(database: &Database, route: &str) -> Result<(), String> {
                 false => Err("this node has not opened all regions yet; try again".to_owned()),
             };
         }
-        // At other times, restored regions could overlap those of the cluster.
-        "restore" | "abandonRestore" if database.is_restoring() => return Ok(()),
         "backUp" => "cli backup",
         "restore" | "restoreGroup" => "restore",
         "planRecovery" | "applyRecovery" | "recoverGroup" => "cli recover",

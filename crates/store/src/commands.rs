@@ -137,7 +137,7 @@ async fn run(command: Command) -> Result<(), Failure> {
             cluster.stop_all().await;
         }
         Command::Restore(options) if !options.members.is_empty() => {
-            restore::on_cluster(&options.node, &options.file, &options.members)?;
+            restore::on_cluster(&options.node, &options.file, &options.members).await?;
             println!("the data is restored; start this node with `serve`");
         }
         Command::Restore(options) => {

@@ -18,7 +18,7 @@ use crate::state::FOLDER;
 /// `almadia-store-1`. Format 2 differs only in the file format of the database.
 pub(crate) const FORMAT: u32 = 3;
 /// A directory gets this format when placement is turned on. It adds the files of placed regions.
-const PLACED_FORMAT: u32 = 4;
+pub(crate) const PLACED_FORMAT: u32 = 4;
 
 /// The beginning of the name of the folder to which [`set_aside`] moves the old files of a node.
 const KEPT: &str = "replaced-";

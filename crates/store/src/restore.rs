@@ -7,16 +7,18 @@ use std::fs;
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
+use std::time::Duration;
 
 use almadia_host::log::sync_name;
-use almadia_host::{BackupFile, BackupProgress, FirstMember, OnDisk};
+use almadia_host::{BackupFile, BackupProgress, FirstMember, OnDisk, Problem, Replicated, Status};
 use almadia_store_front::http::raise_file_limit;
 use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::timeout;
 
 use crate::Failure;
 use crate::cli::open_backup;
 use crate::database::with_regions;
-use crate::directory::{NodeDirectory, set_aside};
+use crate::directory::{NodeDirectory, PLACED_FORMAT, set_aside};
 use crate::options::Options;
 use crate::region::{RegionId, gaps};
 use crate::server::DATA;
@@ -29,6 +31,11 @@ const MAX_ID: u64 = 1 << 53;
 const RESTORING: &str = "restoring";
 /// The most lines that show the progress.
 const REPORTS: usize = 50;
+/// The time in which a starting node learns of an unfinished restore.
+const OPENING: Duration = Duration::from_secs(10);
+const COMPLETE: &str = "the directory already contains data, and its node knows of no unfinished restore; use a new directory";
+
+type Host = Replicated<OnDisk<RegionMachine>>;
 
 /// Empties and marks a directory that belongs to no node.
 fn clear(options: &Options, directory: &NodeDirectory) -> Result<(), Failure> {
@@ -97,8 +104,13 @@ pub(crate) fn on_one_node(options: &Options, backup: &Path) -> Result<(), Failur
     Ok(())
 }
 
-/// Restores the placed regions of a backup on this node and on the running nodes `members`. A repetition continues the restore.
-pub(crate) fn on_cluster(options: &Options, path: &Path, members: &[u64]) -> Result<(), Failure> {
+/// Restores the placed regions of a backup on this node and on the running nodes `members`. A repetition continues the restore,
+/// also on one of these nodes.
+pub(crate) async fn on_cluster(
+    options: &Options,
+    path: &Path,
+    members: &[u64],
+) -> Result<(), Failure> {
     let backup = BackupFile::open(path)?;
     let summary = backup.summary();
     let mut further = summary
@@ -110,7 +122,13 @@ pub(crate) fn on_cluster(options: &Options, path: &Path, members: &[u64]) -> Res
     }
     let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
     let (mark, id) = (directory.path(RESTORING), summary.id.to_string());
-    if !fs::read_to_string(&mark).is_ok_and(|it| it == id) {
+    let has_begun = fs::read_to_string(&mark).is_ok_and(|it| it == id);
+    let has_joined = !has_begun
+        && directory
+            .identity
+            .as_ref()
+            .is_some_and(|it| it.version == PLACED_FORMAT);
+    if !has_begun && !has_joined {
         clear(options, &directory)?;
         fs::write(&mark, id)?;
         fs::File::open(&mark)?.sync_all()?;
@@ -123,6 +141,9 @@ pub(crate) fn on_cluster(options: &Options, path: &Path, members: &[u64]) -> Res
     let files = RegionFiles::new(directory.path(FOLDER), unbounded_channel().0);
     let builder = with_regions(options.host(&directory, Some(listener))?, &files);
     let first = RegionMachine::new(State::open(&directory.path("state.redb"))?, RegionId::FIRST);
+    if has_joined {
+        return take_over(&builder.open(OnDisk(first))?, &backup).await;
+    }
     let members = Vec::from_iter(
         members
             .iter()
@@ -138,14 +159,59 @@ pub(crate) fn on_cluster(options: &Options, path: &Path, members: &[u64]) -> Res
         // The other nodes can now complete the restore, and can need this one. So it may start from here on.
         stored
             .get_or_insert_with(|| identify(options, &mut directory).map_err(|it| it.to_string()));
-        if it.groups_done.is_multiple_of(it.groups.div_ceil(REPORTS)) {
-            eprintln!("{} of {} groups restored", it.groups_done, it.groups);
-        }
+        show_progress(it);
     };
     let restore = builder.cluster_restore(&backup).members(members);
-    drop(restore.on_progress(report).open(OnDisk(first))?);
+    name_absent(&restore.on_progress(report).open(OnDisk(first))?);
     stored.transpose()?;
     Ok(fs::remove_file(mark)?)
+}
+
+/// Continues the restore that another node has begun. The regions of any other backup would overlap those of the cluster.
+async fn take_over(host: &Host, backup: &BackupFile) -> Result<(), Failure> {
+    let unfinished = |status: &Status| {
+        status.problems.iter().find_map(|it| {
+            let Problem::RestoreUnfinished {
+                backup_unix_millis, ..
+            } = it
+            else {
+                return None;
+            };
+            Some((*backup_unix_millis, it.to_string()))
+        })
+    };
+    drop(timeout(OPENING, host.wait_for_status(|it| unfinished(it).is_some())).await);
+    let (time, problem) = unfinished(&host.status()).ok_or(COMPLETE)?;
+    if time != backup.summary().unix_millis {
+        return Err(format!("{problem}; it needs that backup").into());
+    }
+    eprintln!("this node continues the restore; it needs a majority of the nodes");
+    host.admin()
+        .restore(backup)
+        .on_progress(show_progress)
+        .run()
+        .await?;
+    name_absent(host);
+    Ok(())
+}
+
+fn show_progress(it: BackupProgress) {
+    if it.groups_done.is_multiple_of(it.groups.div_ceil(REPORTS)) {
+        eprintln!("{} of {} groups restored", it.groups_done, it.groups);
+    }
+}
+
+fn name_absent(host: &Host) {
+    let status = host.status();
+    for node in status
+        .wanted_members
+        .iter()
+        .filter(|it| !status.members.contains_key(*it))
+    {
+        eprintln!(
+            "warning: node {node} has not joined, so regions can lack replicas; start it with `serve --join`, or run `cli member remove {node}`"
+        );
+    }
 }
 
 fn identify(options: &Options, directory: &mut NodeDirectory) -> Result<(), Failure> {

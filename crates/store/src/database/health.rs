@@ -19,6 +19,8 @@ const MAX_AGE: Duration = Duration::from_secs(2);
 const PROBE: Duration = Duration::from_secs(3);
 
 const GAP: &str = "this node has not received all regions yet";
+const CONTINUATION: &str =
+    "if it no longer runs, repeat `almadia-store restore`, on its node or on another stopped one";
 const REPLACEMENT: &str = "the cluster replaces this replica after `--repair-after`, if a majority works; otherwise use `cli recover`";
 
 /// The result of `cluster.health`.
@@ -83,13 +85,6 @@ impl Database {
                 .filter_map(|it| self.translate(it)),
         );
         problems
-    }
-
-    pub(crate) fn is_restoring(&self) -> bool {
-        let problems = self.admin.status().problems;
-        problems
-            .iter()
-            .any(|it| matches!(it, Problem::RestoreUnfinished { .. }))
     }
 
     /// Returns why clients should ask another node.
@@ -247,8 +242,8 @@ impl Database {
             Problem::Isolated => {
                 "this node hears no majority of the nodes; check the network, and use `cli recover` only if they are lost".to_owned()
             }
-            Problem::RestoreUnfinished { .. } => format!("{problem}; if it no longer runs, repeat `almadia-store restore`, or run `almadiactl restore`"),
-Problem::ReplicasMissing { count, names, .. } => lacking_replicas(*count, names),
+            Problem::RestoreUnfinished { .. } => format!("{problem}; {CONTINUATION}"),
+            Problem::ReplicasMissing { count, names, .. } => lacking_replicas(*count, names),
             Problem::MajorityLost { name, .. } => format!(
                 "region {name} has lost the majority of its replicas; start or repair its nodes, or use `cli recover` if they are lost"
             ),

@@ -219,7 +219,7 @@ impl Database {
                 let leaderless: BTreeSet<String> = report
                     .groups
                     .iter()
-                    .filter(|it| it.leader.is_none())
+                    .filter(|it| it.leader.is_none() && !report.restoring.contains(&it.name))
                     .filter(|it| !it.is_splitting || it.missing > 0)
                     .map(|it| it.name.clone())
                     .collect();
