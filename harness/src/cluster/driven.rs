@@ -157,7 +157,14 @@ impl<S: Store> Duties<Unreliable<S>> for Record {
 impl Record {
     /// Reports the callbacks in their order. `before` is the node before the call, and `commit` its commit index
     /// afterwards.
-    fn translate(&self, trace: &mut NodeTrace<'_>, before: Status, commit: LogIndex) {
+    fn translate(
+        &self,
+        trace: &mut NodeTrace<'_>,
+        before: Status,
+        commit: LogIndex,
+        has_stopped: bool,
+    ) {
+        let has_restored = self.steps.iter().any(|it| matches!(it, Step::Restore(_)));
         let matches = before
             .progress
             .iter()
@@ -194,8 +201,13 @@ impl Record {
                 Some(Output::Written(write)) => {
                     trace.begin_write(write);
                     trace.complete_write(write);
-                    // After a power failure in this write, the machine restores the snapshot at its start.
-                    trace.restore(write.snapshot.as_ref().filter(|_| self.has_failed));
+                    // If the node stops before it has restored this snapshot, the machine does so at its start.
+                    trace.restore(
+                        write
+                            .snapshot
+                            .as_ref()
+                            .filter(|_| has_stopped && !has_restored),
+                    );
                 }
                 Some(Output::Lost(write)) => trace.begin_write(write),
                 None => {}
@@ -277,7 +289,9 @@ impl<E: Embedder> Cluster<E> {
         }
         self.trace(&state);
         if let Some(before) = before {
-            self.translate(at, |it, _| record.translate(it, before, state.3));
+            self.translate(at, |it, _| {
+                record.translate(it, before, state.3, result.is_err())
+            });
         }
         self.process(at, record, membership, result);
     }
