@@ -382,7 +382,8 @@ impl TlsError {
 }
 
 /// Returns whether a text looks like a private key: in the PEM format, without its markers, or encoded in base64 again.
-fn is_key(text: &str) -> bool {
+#[must_use]
+pub fn is_key(text: &str) -> bool {
     let is_encoded = |it: char| it.is_ascii_alphanumeric() || "+/=\\ \r\n".contains(it);
     let begins_like_one = text.starts_with('M') || text.starts_with("LS0t");
     text.contains("PRIVATE KEY-")

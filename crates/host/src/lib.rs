@@ -72,6 +72,7 @@ pub use placement::report::{GroupReport, HostReport, MoveReport, PlacementReport
 pub use placement::{GroupInfo, MoveReason, Placeable, PlacementError, Policy};
 pub use recovery::offline::RecoveredGroup;
 pub use recovery::plan::{GroupRecovery, RecoveryOutcome, RecoveryPlan};
+pub use runtime::tls::pem;
 pub use service::{Context, EffectId, Effects, Served, Service, Work};
 pub use settings::Divergence;
 pub use status::notice::{LostValue, Notice};

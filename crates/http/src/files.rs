@@ -1,18 +1,22 @@
 //! Reads text, tokens and PEM files as editors and shells save them.
 
-use std::borrow::Cow;
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
+#[cfg(any(feature = "server", feature = "cli"))]
+use std::{borrow::Cow, fs::File, io::Read};
 
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use almadia_host::pem;
+pub(crate) use almadia_host::pem::is_key;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+#[cfg(feature = "server")]
+use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
 use crate::error::Error;
 
+#[cfg(any(feature = "server", feature = "cli"))]
 const MAX_FILE_BYTES: u64 = 4 << 20;
-pub(crate) const PRIVATE_KEY: &str = "private key";
 
 /// Decodes UTF-8 or UTF-16, with or without a byte-order mark.
+#[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) fn text_of(bytes: &[u8]) -> Option<Cow<'_, str>> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|it| it.try_into().ok().map(unit));
@@ -26,14 +30,6 @@ pub(crate) fn text_of(bytes: &[u8]) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Returns whether a text looks like a private key: in the PEM format, without its markers, or encoded in base64 again.
-pub(crate) fn is_key(text: &str) -> bool {
-    let is_encoded = |it: char| it.is_ascii_alphanumeric() || "+/=\\ \r\n".contains(it);
-    let begins_like_one = text.starts_with('M') || text.starts_with("LS0t");
-    text.contains("PRIVATE KEY-")
-        || begins_like_one && text.len() >= 64 && text.chars().all(is_encoded)
-}
-
 pub(crate) fn failure(path: &Path, reason: impl std::fmt::Display) -> Error {
     let path = match path.to_string_lossy() {
         text if is_key(&text) => "(a key in place of the path of its file)".into(),
@@ -42,6 +38,7 @@ pub(crate) fn failure(path: &Path, reason: impl std::fmt::Display) -> Error {
     Error::invalid(format_args!("{path}: {reason}"))
 }
 
+#[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|it| it.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
@@ -52,12 +49,15 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
     text.map(Cow::into_owned)
 }
 
-/// Returns at least one token. A line that begins with `#` is a comment.
+/// Returns at least one token. A comment begins with `#`, at the start of a line or after a space.
 #[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) fn read_tokens(path: &Path) -> Result<Vec<String>, Error> {
     let text = read_text(path)?;
-    let tokens = lines(&text).filter(|it| !it.starts_with('#'));
-    let tokens = Vec::from_iter(tokens.map(str::to_owned));
+    let lines = text.split(['\r', '\n', '\u{feff}']).map(|line| {
+        let words = line.split_whitespace();
+        Vec::from_iter(words.take_while(|it| !it.starts_with('#'))).join(" ")
+    });
+    let tokens = Vec::from_iter(lines.filter(|it| !it.is_empty()));
     match tokens.iter().position(|it| !is_token(it)) {
         Some(at) => Err(failure(
             path,
@@ -79,28 +79,21 @@ pub(crate) fn is_token(text: &str) -> bool {
     text.len() >= 16 && text.bytes().all(|it| it.is_ascii_graphic())
 }
 
-/// Returns the lines that are not blank.
-fn lines(text: &str) -> impl Iterator<Item = &str> {
-    let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim);
-    lines.filter(|it| !it.is_empty())
+/// Returns at least one certificate.
+pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    pem::read_certificates(path).map_err(Error::invalid)
 }
 
-/// Returns at least one object. `what` names it for an error.
-pub(crate) fn read_pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, Error> {
-    let text = read_text(path)?.replace("-----BEGIN ", "\n-----BEGIN ");
-    let tidy: String = lines(&text).flat_map(|it| [it, "\n"]).collect();
-    match T::pem_slice_iter(tidy.as_bytes()).collect::<Result<Vec<_>, _>>() {
-        Ok(all) if !all.is_empty() => Ok(all),
-        Ok(_) | Err(_) if what == PRIVATE_KEY && text.contains("ENCRYPTED") => {
-            Err("the key is encrypted. Remove its password with `openssl pkey`".to_owned())
-        }
-        Ok(_) => Err(format!("it contains no {what} in the PEM format")),
-        // The error of the parser can quote a private key.
-        Err(_) => Err(format!(
-            "the {what} is cut or damaged. Copy the file again, with its line breaks"
-        )),
-    }
-    .map_err(|it| failure(path, it))
+#[cfg(feature = "server")]
+pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    pem::read_key(path).map_err(Error::invalid)
+}
+
+/// Returns the last second in which the certificate is valid. `pem::needs_renewal` has the rule for a warning.
+#[cfg(feature = "server")]
+#[expect(dead_code, reason = "it has no caller")]
+pub(crate) fn expiry_of(certificate: &CertificateDer) -> Option<std::time::SystemTime> {
+    pem::expiry(certificate)
 }
 
 #[cfg(test)]
@@ -112,6 +105,22 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "####################\r\n\r\n0123456789abcdef\r\n").unwrap();
         assert_eq!(read_tokens(file.path()).unwrap(), ["0123456789abcdef"]);
+    }
+
+    #[test]
+    fn a_comment_can_follow_a_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |text: &str| {
+            std::fs::write(&file, text).unwrap();
+            read_tokens(file.path())
+        };
+        let text = "0123456789abcdef  # the shop\n  # old\n01234567#9abcdef\t#since May";
+        assert_eq!(
+            read(text).unwrap(),
+            ["0123456789abcdef", "01234567#9abcdef"]
+        );
+        assert!(read("0123456789abcdef the shop").is_err());
+        assert!(read("01234567 # 89abcdef").is_err());
     }
 
     #[test]

@@ -7,12 +7,12 @@
 //! `pem` reads the files, `own` checks the certificate of this host, and `socket` carries the encrypted bytes.
 
 mod own;
-mod pem;
+pub mod pem;
 mod socket;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -67,11 +67,10 @@ struct Loaded {
 
 impl Files {
     fn read(&self) -> Result<[Vec<u8>; 3], TlsError> {
-        let read = |path| std::fs::read(path).map_err(|error| error_in(path, error));
         Ok([
-            read(&self.authority)?,
-            read(&self.certificate)?,
-            read(&self.key)?,
+            pem::read(&self.authority)?,
+            pem::read(&self.certificate)?,
+            pem::read(&self.key)?,
         ])
     }
 }
@@ -122,7 +121,6 @@ impl Loaded {
             authorities: Arc::clone(&authorities),
             clients: Arc::clone(&verifier),
             provider: Arc::clone(&provider),
-            lifetime: OnceLock::new(),
         };
         if names.iter().any(|it| own.covers(it)) {
             names.retain(|it| own.covers(it));

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use almadia_host::{Host, HostBuilder, Problem, Replicated, State};
+use almadia_host::{Host, HostBuilder, Problem, Replicated, State, pem};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tempfile::TempDir;
@@ -174,6 +174,27 @@ fn a_host_reports_the_faults_of_its_own_certificate_before_any_connection() {
             said.contains(expected) && said.is_empty() == expected.is_empty(),
             "{said}"
         );
+    }
+}
+
+#[test]
+fn a_program_reads_the_expiry_of_a_certificate() {
+    let directory = TempDir::new().unwrap();
+    let files = Files::with(directory.path(), "dated", |it| {
+        // The format of a time changes in the year 2050, and RFC 5280 allows only 20 bytes for a serial number.
+        it.not_before = rcgen::date_time_ymd(2049, 6, 1);
+        it.not_after = rcgen::date_time_ymd(2050, 1, 1);
+        it.serial_number = Some(vec![1; 30].into());
+    });
+    let certificate = &pem::read_certificates(&files.certificate).unwrap()[0];
+    let last = SystemTime::UNIX_EPOCH + Duration::from_secs(2_524_608_000);
+    assert_eq!(pem::expiry(certificate), Some(last));
+    let day = Duration::from_secs(24 * 3600);
+    let times = [last - 15 * day, last - 13 * day, last + day];
+    let answers = times.map(|it| pem::needs_renewal(certificate, it));
+    assert_eq!(answers, [false, true, true]);
+    for length in 0..certificate.len() {
+        assert_eq!(pem::expiry(&certificate[..length].into()), None);
     }
 }
 

@@ -20,7 +20,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
 use crate::error::{Error, ErrorKind};
-use crate::files::{failure, read_pem};
+use crate::files::{failure, read_certificates};
 
 /// No host sends a larger result or event.
 pub(super) const MAX_RESULT_BYTES: usize = 256 << 20;
@@ -94,7 +94,7 @@ fn tls(authority: Option<&Path>, is_used: bool) -> Result<ClientConfig, Error> {
     let mut roots = RootCertStore::empty();
     match authority {
         Some(path) => {
-            for certificate in read_pem(path, "certificate")? {
+            for certificate in read_certificates(path)? {
                 roots.add(certificate).map_err(|it| failure(path, it))?;
             }
         }

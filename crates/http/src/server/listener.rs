@@ -26,7 +26,7 @@ use super::access::Access;
 use super::config::{Limits, ServerConfig};
 use super::routes::unknown;
 use crate::error::{Error, ErrorKind};
-use crate::files::{PRIVATE_KEY, failure, read_pem, read_tokens};
+use crate::files::{failure, read_certificates, read_key, read_tokens};
 
 const MAX_HEAD_BYTES: usize = 64 << 10;
 /// The time for the last responses after the end of the host.
@@ -46,16 +46,10 @@ fn acceptor(config: &ServerConfig) -> Result<Option<TlsAcceptor>, Error> {
             return Err(Error::invalid("set both `tls_certificate` and `tls_key`"));
         }
     };
-    let (chain, mut keys) = (
-        read_pem(certificate, "certificate")?,
-        read_pem(key, PRIVATE_KEY)?,
-    );
+    let (chain, secret) = (read_certificates(certificate)?, read_key(key)?);
     let builder = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
-    let tls = builder.and_then(|it| {
-        it.with_no_client_auth()
-            .with_single_cert(chain, keys.swap_remove(0))
-    });
+    let tls = builder.and_then(|it| it.with_no_client_auth().with_single_cert(chain, secret));
     Ok(Some(Arc::new(tls.map_err(|it| failure(key, it))?).into()))
 }
 

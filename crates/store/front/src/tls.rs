@@ -7,13 +7,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use almadia_host::pem;
+pub use almadia_host::pem::is_key;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, ClientConfig, DEFAULT_VERSIONS, RootCertStore, ServerConfig};
@@ -68,6 +69,7 @@ pub enum TlsError {
         reason: String,
     },
     /// A file contains no certificate.
+    #[deprecated = "`File` reports this case"]
     #[error("{}: the file contains no certificate in the PEM format", .0.display())]
     NoCertificate(PathBuf),
     /// A certificate is invalid, or the private key does not belong to it.
@@ -92,29 +94,11 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Returns whether a text looks like a private key: in the PEM format, without its markers, or encoded in base64 again.
-#[must_use]
-pub fn is_key(text: &str) -> bool {
-    let is_encoded = |it: char| it.is_ascii_alphanumeric() || "+/=\\ \r\n".contains(it);
-    let begins_like_one = text.starts_with('M') || text.starts_with("LS0t");
-    text.contains("PRIVATE KEY-")
-        || begins_like_one && text.len() >= 64 && text.chars().all(is_encoded)
-}
-
-/// The errors of the parser can quote a private key, so only those of the system keep their text.
-fn unreadable(path: &Path, error: &pem::Error) -> TlsError {
-    let reason = if let pem::Error::Io(error) = error {
-        error.to_string()
-    } else if matches!(error, pem::Error::NoItemsFound) {
-        "the file contains no private key in the PEM format, or the key has a password".to_owned()
-    } else {
-        "the file is cut or damaged. Copy the file again, with its line breaks".to_owned()
-    };
-    let path = match is_key(&path.to_string_lossy()) {
-        true => "(a key in place of the path of its file)".into(),
-        false => path.to_owned(),
-    };
-    TlsError::File { path, reason }
+fn unreadable(error: almadia_host::TlsError) -> TlsError {
+    TlsError::File {
+        path: error.path,
+        reason: error.reason,
+    }
 }
 
 /// Reads the certificates in a file.
@@ -123,12 +107,7 @@ fn unreadable(path: &Path, error: &pem::Error) -> TlsError {
 ///
 /// If the file contains no certificate.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let found: Vec<_> = found.map_err(|error| unreadable(path, &error))?;
-    match found.is_empty() {
-        true => Err(TlsError::NoCertificate(path.to_owned())),
-        false => Ok(found),
-    }
+    pem::read_certificates(path).map_err(unreadable)
 }
 
 /// Reads the private key in a file.
@@ -137,7 +116,7 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
 ///
 /// If the file contains no key.
 pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| unreadable(path, &error))
+    pem::read_key(path).map_err(unreadable)
 }
 
 /// Reads the certificates of the authorities in a file.

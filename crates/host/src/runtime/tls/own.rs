@@ -1,6 +1,6 @@
 //! Checks the certificate of this host as another host would. Otherwise open connections would hide a wrong one until the next restart.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio_rustls::rustls::Error;
@@ -11,19 +11,13 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 
-/// A host warns when less than this time and less than this part of the lifetime remain. Tools usually renew at a third.
-const WARNING_SECONDS: u64 = 14 * 24 * 3600;
-const WARNING_PART: u64 = 6;
-/// The end of the year 9999, which is the last time in a certificate.
-const LAST_SECOND: u64 = 253_402_300_799;
+use super::pem;
 
 pub(super) struct OwnCertificate {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) authorities: Arc<RootCertStore>,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
     pub(super) provider: Arc<CryptoProvider>,
-    /// The first and the last second in which the whole chain is valid.
-    pub(super) lifetime: OnceLock<(u64, u64)>,
 }
 
 impl OwnCertificate {
@@ -62,25 +56,16 @@ impl OwnCertificate {
         }
     }
 
-    /// Returns the valid second that is closest to `limit`. rustls shows no dates, so this searches for it.
-    fn last_valid(&self, mut valid: u64, mut limit: u64) -> u64 {
-        while valid.abs_diff(limit) > 1 {
-            let middle = valid.midpoint(limit);
-            *(if self.verify_as_client(middle).is_ok() {
-                &mut valid
-            } else {
-                &mut limit
-            }) = middle;
-        }
-        valid
-    }
-
     /// Returns the time of the expiry if it is near. The certificate must be valid now.
     pub(super) fn near_expiry(&self, now: UnixTime) -> Option<humantime::Rfc3339Timestamp> {
-        let now = now.as_secs();
-        let search = || (self.last_valid(now, 0), self.last_valid(now, LAST_SECOND));
-        let &(first, last) = self.lifetime.get_or_init(search);
-        let is_near = last.saturating_sub(now) < WARNING_SECONDS.min((last - first) / WARNING_PART);
-        is_near.then(|| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(last)))
+        let now = UNIX_EPOCH + Duration::from_secs(now.as_secs());
+        let near = self.chain.iter().filter(|it| pem::needs_renewal(it, now));
+        let expiries = near.filter_map(pem::expiry).filter(|it| *it >= now);
+        // The file can contain certificates that the verification does not need.
+        let last = expiries.filter(|it| {
+            let second = it.duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs());
+            self.verify_as_client(second).is_ok() && self.verify_as_client(second + 1).is_err()
+        });
+        last.min().map(humantime::format_rfc3339_seconds)
     }
 }

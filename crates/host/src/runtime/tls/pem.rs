@@ -1,7 +1,79 @@
-//! Reads PEM files as editors, templates and `cat` leave them.
+//! Reads certificates and keys from PEM files, as editors, templates and `cat` leave them.
+//!
+//! The host reads its own TLS files with these functions. Use them for other listeners of your program. A file can have UTF-8 or
+//! UTF-16, byte-order marks, any line breaks, indentation and comments. No error quotes a file, or a key in place of a path.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio_rustls::rustls::pki_types::pem::{Error, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode;
+
+use crate::error::TlsError;
+pub use crate::error::is_key;
+
+const MAX_FILE_BYTES: u64 = 4 << 20;
+/// An expiry is near when less than this time and less than this part of the lifetime remain. Tools usually renew at a third.
+const WARNING_TIME: Duration = Duration::from_secs(14 * 24 * 3600);
+const WARNING_PART: u32 = 6;
+
+/// Returns the certificates in a file, of which there is at least one.
+///
+/// # Errors
+///
+/// If the file cannot be read, has more than 4 MiB, is damaged, or contains no certificate.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    certificates(&read(path)?).map_err(|it| TlsError::new(path, it))
+}
+
+/// Returns the first private key in a file.
+///
+/// # Errors
+///
+/// If the file cannot be read, has more than 4 MiB, is damaged, or contains no key without a password.
+pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    key(&read(path)?).map_err(|it| TlsError::new(path, it))
+}
+
+/// Returns the last second in which a certificate is valid, or `None` if it is no X.509 certificate.
+#[must_use]
+pub fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+    lifetime(certificate).map(|(_, last)| UNIX_EPOCH + last)
+}
+
+/// Returns whether a certificate has expired, or has less than 14 days and less than a sixth of its lifetime left.
+#[must_use]
+pub fn needs_renewal(certificate: &CertificateDer<'_>, now: SystemTime) -> bool {
+    lifetime(certificate).is_some_and(|(first, last)| {
+        let warning = WARNING_TIME.min(last.saturating_sub(first) / WARNING_PART);
+        now + warning > UNIX_EPOCH + last
+    })
+}
+
+/// Returns the first and the last valid second, since the Unix epoch.
+fn lifetime(certificate: &[u8]) -> Option<(Duration, Duration)> {
+    let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
+    let validity = certificate.tbs_certificate().validity();
+    Some((
+        validity.not_before.to_unix_duration(),
+        validity.not_after.to_unix_duration(),
+    ))
+}
+
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|it| it.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
+    match read {
+        Ok(size) if size as u64 <= MAX_FILE_BYTES => Ok(bytes),
+        Ok(_) => Err("the file has more than 4 MiB. Check the path".to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+    .map_err(|it| TlsError::new(path, it))
+}
 
 fn text_of(bytes: &[u8]) -> String {
     let wide = |unit: fn([u8; 2]) -> u16| {
@@ -91,6 +163,12 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn a_file_without_an_end_is_refused() {
+        let error = read_key(Path::new("/dev/zero")).unwrap_err();
+        assert!(error.reason.contains("more than 4 MiB"), "{error}");
     }
 
     #[test]
