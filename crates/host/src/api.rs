@@ -7,7 +7,7 @@
 //!
 //! [`Admin`] has the work of an operator. `health`, `readiness` and `checkup` judge a running host, and `inspection` a stopped one.
 //! `members`, `recovery`, `cluster_backup`, `restore` and `cluster_restore` run the procedures, with the files in `backup` and `backup_file`.
-//! `shortcuts` offers some of these calls on the handle of a group.
+//! `shortcuts` offers some of these calls on the handle of a group. `counters` registers the metrics.
 
 mod admin;
 mod backup;
@@ -18,6 +18,7 @@ mod client;
 mod cluster_backup;
 mod cluster_restore;
 mod config;
+mod counters;
 pub(crate) mod effects;
 mod founding;
 mod groups;
@@ -52,6 +53,7 @@ pub use self::builder::HostBuilder;
 pub use self::cluster_backup::ClusterBackup;
 pub use self::cluster_restore::ClusterRestore;
 pub use self::config::Config;
+pub use self::counters::register_counters;
 pub use self::effects::EffectRunner;
 pub use self::founding::FirstMember;
 pub use self::health::{Finding, Health};

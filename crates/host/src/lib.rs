@@ -53,7 +53,7 @@ pub use api::{
     Admin, BackupFile, ClusterBackup, ClusterRestore, Config, DirectorySummary, EffectRunner,
     Finding, FirstMember, Health, Host, HostBuilder, LocalReplica, NewBackup, Placed, Placement,
     Replicated, Restore, Restored, ServiceHandle, StoredGroup, Watch, check_backup,
-    inspect_directory,
+    inspect_directory, register_counters,
 };
 pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;

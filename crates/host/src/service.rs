@@ -22,6 +22,7 @@ pub(crate) mod format;
 mod keys;
 pub(crate) mod reading;
 mod served;
+pub(crate) mod sets;
 mod snapshot;
 mod structure;
 mod value;

@@ -41,6 +41,12 @@ impl Admin {
         published.complete(first)
     }
 
+    /// Returns the setting [`keep_keys`](crate::HostBuilder::keep_keys) of this host.
+    #[must_use]
+    pub fn key_lifetime(&self) -> Duration {
+        self.0.host.published.key_limits.0
+    }
+
     /// Does not return if the host stops.
     pub(super) async fn sleep(&self, ticks: u64) {
         for _ in 0..ticks {

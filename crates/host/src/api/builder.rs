@@ -429,6 +429,7 @@ impl HostBuilder {
         self,
         begin: impl FnOnce(Settings, AnyFiles, &mut Blocking) -> Result<Started<M>, E>,
     ) -> Result<Replicated<M>, E> {
+        super::register_counters();
         let (settings, files, mut environment, lock) = self.prepare()?;
         let mut started = begin(settings, files, &mut environment)?;
         started.0.set_kinds(self.kinds);

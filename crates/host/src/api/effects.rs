@@ -27,6 +27,9 @@ use crate::placement::{Inbox, PlacementError, PlacementRequest, Source};
 use crate::service::effects::schedule::{Limits, MAX_WINDOW, Schedule};
 use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_call};
 
+/// The length to which a log message cuts the error of a handler.
+const MAX_LOGGED_CHARS: usize = 500;
+
 /// Carries out the [effects](Effects) of the groups that this host leads. Run one on each host that can have a replica.
 ///
 /// [`Placement::effects`] and [`Replicated::effects`] return it.
@@ -320,8 +323,12 @@ impl<M: Machine> EffectRunner<M> {
             Some(Ok(())) => counter!("almadia_effects", "outcome" => "ok").increment(1),
             Some(Err(error)) => {
                 counter!("almadia_effects", "outcome" => "failed").increment(1);
+                // The error can quote a command, so a caller could fill the log of the program.
+                let error = String::from_iter(error.chars().take(MAX_LOGGED_CHARS));
                 let name = source.name.as_deref();
-                tracing::warn!(group, name, %id, attempt, error, "an effect has failed, and will be tried again");
+                if attempt.is_power_of_two() {
+                    tracing::warn!(group, name, %id, attempt, error, "an effect has failed, and will be tried again");
+                }
             }
         }
         Event::Ended(group, id, None)

@@ -26,7 +26,7 @@ use crate::placement::{
     decode_verification, encode_limited,
 };
 use crate::runtime::block_on;
-use crate::service::{Served, Service, decode_reply, encode_call};
+use crate::service::{Key, Served, Service, decode_reply, encode_call};
 use crate::status::Verification;
 
 /// The handle of a placed group. It works on every host, with or without a replica, and follows the group when it moves.
@@ -112,6 +112,14 @@ impl<M: Machine + Placeable> Placed<M> {
         }
     }
 
+    /// Returns a handle whose writes fail with [`WriteError::NoSuchGroup`] if the group was deleted before they were sent. You can then
+    /// send the command to a new group with the same name. After [`WriteError::GroupDeleted`], the old group may have applied it.
+    #[must_use]
+    pub fn distinguish_unsent(mut self) -> Self {
+        self.writes.if_unsent = WriteError::NoSuchGroup;
+        self
+    }
+
     /// Applies a command on all replicas, and returns its result.
     ///
     /// The call waits while the group has no leader, or while too many writes of this handle and its clones are unfinished. The command
@@ -182,8 +190,9 @@ impl<M: Machine + Placeable> Placed<M> {
         question: M::Question,
     ) -> Outcome<M::Answer> {
         let stopwatch = Stopwatch::start(histogram!("almadia_read_seconds"));
-        let question = encode_limited(&question).map_err(PlacementError::Machine)?;
-        let answer = self.ask(kind(question)).await;
+        let encoded = encode_limited(&question).map_err(PlacementError::Machine)?;
+        drop(question);
+        let answer = self.ask(kind(encoded)).await;
         let outcome = if answer.is_ok() { "ok" } else { "failed" };
         stopwatch.stop(counter!("almadia_reads", "outcome" => outcome));
         decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
@@ -324,8 +333,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
     ///
     /// [`CallError::may_be_applied`] returns whether the command may have had an effect.
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, CallError> {
-        let command = encode_call::<S>(&command, None)?;
-        decode_reply::<S>(&self.write_bytes(command).await?)
+        self.call_with_key(command, None).await
     }
 
     /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
@@ -347,7 +355,8 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(key.as_ref(), false, command).await
+        let key = self.client.host.key(key.as_ref(), false);
+        self.call_with_key(command, Some(key)).await
     }
 
     /// Like [`Replicated::call_again`](crate::Replicated::call_again). It waits while the leader runs a release without this call.
@@ -387,17 +396,19 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: impl AsRef<[u8]>,
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
-        self.call_with_key(key.as_ref(), true, command).await
+        let key = self.client.host.key(key.as_ref(), true);
+        self.call_with_key(command, Some(key)).await
     }
 
     async fn call_with_key(
         &self,
-        key: &[u8],
-        is_strict: bool,
         command: S::Command,
+        key: Option<Key>,
     ) -> Result<S::Reply, CallError> {
-        let command = encode_call::<S>(&command, Some(&self.client.host.key(key, is_strict)))?;
-        decode_reply::<S>(&self.write_bytes(command).await?)
+        let encoded = encode_call::<S>(&command, key.as_ref())?;
+        // A command can need far more memory than its encoding.
+        drop(command);
+        decode_reply::<S>(&self.write_bytes(encoded).await?)
     }
 
     /// Like [`split`](Self::split), with typed commands.

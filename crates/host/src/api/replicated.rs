@@ -78,7 +78,11 @@ impl<M: Machine> Replicated<M> {
         Self {
             host,
             target,
-            writes: WritePath { to, room },
+            writes: WritePath {
+                to,
+                room,
+                if_unsent: WriteError::NoSuchGroup,
+            },
             status,
             replica,
             timeout: None,

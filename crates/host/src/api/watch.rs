@@ -64,7 +64,8 @@ impl<M: Machine + Placeable> Watch<M> {
         }
     }
 
-    /// Returns the answer as soon as its encoding differs from that of the last one. The first call does not wait for a change.
+    /// Returns the answer as soon as its encoding differs from that of the last one. The first call does not wait for a change. The order
+    /// of maps and of hash sets does not count.
     ///
     /// The state contains every command whose write had returned on any host before this call, and is never older than that of the last
     /// answer. Only a recovery can take it back. The watch follows its group across moves and failovers.

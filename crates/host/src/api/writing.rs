@@ -58,6 +58,8 @@ pub(super) struct WritePath {
     pub(super) to: Destination,
     /// The memory that is left for unfinished writes, in bytes.
     pub(super) room: Arc<Semaphore>,
+    /// The error for a write whose group was deleted before it was sent.
+    pub(super) if_unsent: WriteError,
 }
 
 impl WritePath {
@@ -65,6 +67,7 @@ impl WritePath {
         Self {
             to: Destination::Placed(id),
             room: Arc::new(Semaphore::new(QUEUE_BYTES)),
+            if_unsent: WriteError::GroupDeleted,
         }
     }
 
@@ -104,6 +107,10 @@ impl WritePath {
             let written = ready!(Pin::new(&mut write).poll(context));
             let output = |it: Option<Bytes>| it.as_ref().and_then(M::Output::from_bytes);
             let result = written
+                .map_err(|it| match it == WriteError::NoSuchGroup {
+                    true => self.if_unsent,
+                    false => it,
+                })
                 .inspect(&note)
                 .and_then(|it| output(it.accept()).ok_or(WriteError::ResultLost));
             // Constant labels need no allocation.

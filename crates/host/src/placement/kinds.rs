@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{GroupInfo, Placeable, PlacementError, Remove};
 use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{AnyReplica, Create, Machine, Replaced, SharedReplica, guarded};
-use crate::service::{format, reading};
+use crate::service::{format, reading, sets};
 
 /// A replica without a state machine, and the work that opens one for it.
 type Instance = (Arc<dyn AnyReplica>, Create);
@@ -50,6 +50,10 @@ impl fmt::Debug for Kinds {
 pub fn encode_limited(value: &impl serde::Serialize) -> Result<Bytes, String> {
     let mut bytes = Vec::new();
     format::encode(value, &mut bytes)?;
+    limited(bytes)
+}
+
+fn limited(bytes: Vec<u8>) -> Result<Bytes, String> {
     match bytes.len() {
         0..=MAX_WRITE_BYTES => Ok(bytes.into()),
         size => Err(format!(
@@ -64,7 +68,8 @@ pub fn encode_limited(value: &impl serde::Serialize) -> Result<Bytes, String> {
 ///
 /// If the program does not know the whole question, or cannot encode the answer.
 pub fn answer_of<M: Placeable>(machine: &M, question: &[u8]) -> Result<Bytes, String> {
-    encode_limited(&machine.answer(reading::question(question)?))
+    let answer = machine.answer(reading::question(question)?);
+    limited(sets::encode_sorted(&answer)?)
 }
 
 /// Decodes an answer.

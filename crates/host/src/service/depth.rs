@@ -1,6 +1,7 @@
 //! A serializer without output. It refuses values that the real one would encode wrongly, or with a stack overflow. It also sees what
 //! the encoding does not show.
 
+use std::any::type_name;
 use std::cell::RefCell;
 use std::fmt::Display;
 
@@ -40,6 +41,18 @@ pub(super) struct Survey {
     pub(super) skipped: Vec<&'static str>,
     /// Whether a `u128` has the bits of a negative `i64`.
     pub(super) has_huge_number: bool,
+    /// The number of the lists in the encoding.
+    pub(super) lists: usize,
+    /// The positions of the hash sets among these lists, in ascending order.
+    pub(super) hash_sets: Vec<usize>,
+}
+
+/// Does the work of [`check`] and of [`survey`] in one pass.
+pub(super) fn checked_survey(value: &impl Serialize) -> Result<Survey, String> {
+    let survey = RefCell::default();
+    let checked = value.serialize(Level(0, &(&Steps::default(), Some(&survey))));
+    checked.map_err(|it| it.to_string())?;
+    Ok(survey.into_inner())
 }
 
 pub(super) fn survey(value: &impl Serialize, steps: &Steps) -> Survey {
@@ -64,6 +77,13 @@ impl Level<'_> {
         {
             survey.skipped.push(name);
         }
+    }
+
+    fn begin_list(self) -> Self {
+        if let Some(survey) = self.1.1 {
+            survey.borrow_mut().lists += 1;
+        }
+        self
     }
 
     fn enter<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
@@ -100,13 +120,34 @@ impl Serializer for Level<'_> {
         serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
         serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
         serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64)
-        serialize_f32(f32) serialize_f64(f64) serialize_unit_struct(Name) serialize_unit_variant(Name, u32, Name)
+        serialize_f32(f32) serialize_f64(f64) serialize_unit_variant(Name, u32, Name)
     }
     methods! { bool = |_| true; serialize_none() serialize_unit() }
     methods! { Self = std::convert::identity;
-        serialize_seq(Option<usize>) serialize_map(Option<usize>) serialize_tuple(usize)
+        serialize_map(Option<usize>) serialize_struct(Name, usize) serialize_struct_variant(Name, u32, Name, usize)
+    }
+    methods! { Self = Self::begin_list;
+        serialize_seq(Option<usize>) serialize_tuple(usize)
         serialize_tuple_struct(Name, usize) serialize_tuple_variant(Name, u32, Name, usize)
-        serialize_struct(Name, usize) serialize_struct_variant(Name, u32, Name, usize)
+    }
+
+    /// It is encoded as an empty list.
+    fn serialize_unit_struct(self, _: Name) -> IsNil {
+        ser::SerializeSeq::end(self.begin_list())
+    }
+
+    /// Serde has no call for sets. But each set passes itself to this method, so its type shows here.
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> IsNil {
+        let outer = || type_name::<I>().split('<').next().unwrap_or_default();
+        if let Some(survey) = self.1.1.filter(|_| outer().ends_with("HashSet")) {
+            let survey = &mut *survey.borrow_mut();
+            survey.hash_sets.push(survey.lists);
+        }
+        self.begin_list();
+        for element in elements {
+            self.enter(&element)?;
+        }
+        Ok(false)
     }
 
     fn serialize_u128(self, number: u128) -> IsNil {

@@ -62,6 +62,7 @@ impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
         let Survey {
             skipped,
             has_huge_number,
+            ..
         } = match differences.iter().any(needs_survey) {
             true => survey(&value, steps),
             false => Survey::default(),

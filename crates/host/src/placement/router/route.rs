@@ -32,6 +32,8 @@ pub(super) struct Route {
     pub(super) writes: Writes<(Bytes, Caller)>,
     /// The size of the writes that are on their way.
     sent_bytes: u64,
+    /// Whether any write has left this route.
+    has_sent: bool,
     questions: BTreeMap<u64, (Question, Asker)>,
     unasked: u64,
     /// The questions that the leader holds, and the tick since which it has had the oldest one.
@@ -63,6 +65,7 @@ impl Route {
             pause: 0,
             writes,
             sent_bytes: 0,
+            has_sent: false,
             questions: BTreeMap::new(),
             unasked: 0,
             held: BTreeMap::new(),
@@ -198,7 +201,10 @@ impl Route {
     }
 
     pub(super) fn deleted(mut self) {
-        self.fail_writes(WriteError::GroupDeleted);
+        self.fail_writes(match self.has_sent {
+            true => WriteError::GroupDeleted,
+            false => WriteError::NoSuchGroup,
+        });
         let questions = self.questions.into_values().chain(self.held.into_values());
         questions.for_each(|it| reply(it.1, None));
     }
@@ -300,6 +306,7 @@ impl Route {
             questions.push((self.ticket(number), question.clone()));
             self.unasked = number + 1;
         }
+        self.has_sent |= !commands.is_empty();
         *room = room.saturating_sub(bytes);
         (commands.len() + questions.len() > 0).then_some(Relay::Calls(leader, commands, questions))
     }
