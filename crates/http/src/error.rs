@@ -93,10 +93,13 @@ impl fmt::Display for Error {
     }
 }
 
-/// A `main` that returns an error prints this.
+/// A `main` that returns an error prints this, so it is the same sentence. `{:#?}` adds the kind.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({:?})", self.detail, self.kind)
+        match f.alternate() {
+            true => write!(f, "{} ({:?})", self.detail, self.kind),
+            false => f.write_str(&self.detail),
+        }
     }
 }
 

@@ -49,9 +49,16 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
     text.map(Cow::into_owned)
 }
 
-/// Returns at least one token. A comment begins with `#`, at the start of a line or after a space.
+/// Returns at least one token.
 #[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) fn read_tokens(path: &Path) -> Result<Vec<String>, Error> {
+    let tokens = Some(read_any_tokens(path)?).filter(|it| !it.is_empty());
+    tokens.ok_or_else(|| failure(path, "it contains no token. Write one into each line"))
+}
+
+/// A comment begins with `#`, at the start of a line or after a space.
+#[cfg(any(feature = "server", feature = "cli"))]
+pub(crate) fn read_any_tokens(path: &Path) -> Result<Vec<String>, Error> {
     let text = read_text(path)?;
     let lines = text.split(['\r', '\n', '\u{feff}']).map(|line| {
         let words = line.split_whitespace();
@@ -62,10 +69,6 @@ pub(crate) fn read_tokens(path: &Path) -> Result<Vec<String>, Error> {
         Some(at) => Err(failure(
             path,
             format!("token {} is not usable: {TOKEN_RULE}", at + 1),
-        )),
-        None if tokens.is_empty() => Err(failure(
-            path,
-            "it contains no token. Write one into each line",
         )),
         None => Ok(tokens),
     }
@@ -87,13 +90,6 @@ pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
 #[cfg(feature = "server")]
 pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     pem::read_key(path).map_err(Error::invalid)
-}
-
-/// Returns the last second in which the certificate is valid. `pem::needs_renewal` has the rule for a warning.
-#[cfg(feature = "server")]
-#[expect(dead_code, reason = "it has no caller")]
-pub(crate) fn expiry_of(certificate: &CertificateDer) -> Option<std::time::SystemTime> {
-    pem::expiry(certificate)
 }
 
 #[cfg(test)]

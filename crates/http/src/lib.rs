@@ -22,6 +22,11 @@ mod protocol;
 #[cfg(feature = "server")]
 mod server;
 
+/// The version of axum that [`Api::routes`] takes.
+#[cfg(feature = "server")]
+#[doc(no_inline)]
+pub use axum;
+
 #[cfg(feature = "client")]
 pub use self::client::{Client, ClientBuilder, RemoteGroup, RemoteWatch};
 #[cfg(any(feature = "server", feature = "client"))]
@@ -29,7 +34,7 @@ pub use self::error::{Error, ErrorKind};
 #[cfg(feature = "metrics")]
 pub use self::metrics::Metrics;
 #[cfg(feature = "server")]
-pub use self::server::{Access, Api, Limits, ServerConfig, Settings};
+pub use self::server::{Access, Api, Attempt, Limits, Operation, ServerConfig, Settings};
 
 /// The script that draws the groups on their hosts, for the page of the example database. This is not part of the API.
 #[doc(hidden)]

@@ -38,7 +38,11 @@ impl Metrics {
         let install = || {
             let metrics = Self::default();
             let installed = metrics::set_global_recorder(metrics.clone());
-            installed.ok().map(|()| metrics)
+            installed.ok()?;
+            // A host may have started before.
+            #[cfg(feature = "web")]
+            almadia_host::register_counters();
+            Some(metrics)
         };
         GLOBAL.get_or_init(install).as_ref()
     }

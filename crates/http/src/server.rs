@@ -2,39 +2,75 @@
 //!
 //! The way of a request:
 //!
-//! 1. `listener` accepts its connection, within the limits of `config`.
-//! 2. `access` checks its origin and its token, for the role that `routes` names. That table is also the OpenAPI document.
-//! 3. `calls` or `admin` reads the body with `format`, and `depth` limits its levels. `services` finds the group, and hides its type.
-//! 4. `failure` turns an error of the host into a response.
+//! 1. `listener` accepts its connection, within the `budget`. `connection` serves it over a `socket`, for the times that its `seat` allows.
+//! 2. `gate` checks its origin and its token with `access`, for the role that `routes` names. That table also becomes the `openapi` document.
+//!    For a group, it asks the function of the user (`tenants`).
+//! 3. `calls`, `watches` or `admin` receives the `body`. `format` decodes it, with the checks in `depth` and `unchanged`.
+//! 4. `services` finds the group, and hides its type. Questions wait for their `turns`.
+//! 5. `failure` turns an error of the host into a response, and `refusal` counts those of the server.
 //!
-//! `monitoring` has the routes for probes and for people, and `settings` reads the file of a process.
+//! `monitoring` has the routes for probes and for people, and `own` guards those of the user. `settings` and `config` describe a process,
+//! `credentials` renews its tokens and its certificate, and `stopping` ends it.
 
 mod access;
 mod admin;
+mod body;
+mod budget;
 mod calls;
 mod config;
+mod connection;
+mod credentials;
 mod depth;
 mod failure;
 mod format;
+mod gate;
 mod listener;
 mod monitoring;
+mod openapi;
+mod own;
+mod refusal;
 mod routes;
+mod seat;
 mod services;
 mod settings;
+mod socket;
+mod stopping;
+mod tenants;
+mod turns;
+mod unchanged;
+mod watches;
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use almadia_host::{Machine, Placeable, Replicated, Service, ServiceHandle};
+use almadia_host::{Machine, Placeable, Policy, Replicated, Service, ServiceHandle};
 use axum::Router;
+use futures_util::FutureExt;
+use futures_util::future::{Either, select};
 
 pub use self::access::Access;
+use self::access::Role;
+use self::budget::Process;
 pub use self::config::{Limits, ServerConfig};
+use self::credentials::Credentials;
+use self::gate::Gate;
+use self::listener::Listener;
+use self::openapi::Schemas;
 use self::routes::Guard;
 use self::services::Services;
 pub use self::settings::Settings;
+use self::stopping::Signals;
+use self::tenants::Authorize;
+pub use self::tenants::{Attempt, Operation};
 use crate::error::Error;
 use crate::metrics::Metrics;
+
+/// The default of [`ServerConfig::stop_delay`].
+const STOP_DELAY: Duration = Duration::from_secs(5);
+
+type Wrapper = Box<dyn FnOnce(Router) -> Router + Send + Sync>;
 
 /// The routes of one host. Only the services that you name are reachable.
 #[must_use = "nothing is served before `serve` or `router`"]
@@ -42,6 +78,10 @@ pub struct Api<M> {
     host: Replicated<M>,
     services: Services,
     admin: Option<Guard>,
+    authorize: Option<Authorize>,
+    own: Vec<(Router, Role)>,
+    wrappers: Vec<Wrapper>,
+    schemas: Schemas,
 }
 
 impl<M> fmt::Debug for Api<M> {
@@ -59,6 +99,10 @@ impl<M: Machine> Api<M> {
             host: host.clone(),
             services: Services::new(host.placement()),
             admin: None,
+            authorize: None,
+            own: Vec::new(),
+            wrappers: Vec::new(),
+            schemas: Schemas::default(),
         }
     }
 
@@ -106,6 +150,66 @@ impl<M: Machine> Api<M> {
         self
     }
 
+    /// Adds the commands, replies, questions and answers of a service to the OpenAPI document. Call this for each service of the API.
+    ///
+    /// This needs the feature `schemars`. Hide the commands that callers may not send with `#[schemars(skip)]`.
+    #[cfg(feature = "schemars")]
+    pub fn describe<S>(mut self) -> Self
+    where
+        S: Service<Command: schemars::JsonSchema, Reply: schemars::JsonSchema>
+            + Placeable<Question: schemars::JsonSchema, Answer: schemars::JsonSchema>,
+    {
+        self.schemas.add::<S>();
+        self
+    }
+
+    /// Lets `decide` choose which requests reach a group. By default, each token of a caller opens all groups, and no other token does.
+    ///
+    /// The function sees each call, query, watch and creation before its body, and a watch again before each further answer. It never sees
+    /// the token of an operator or of a monitor. After `false`, the status is 401 without a token, and 403 with one. An error becomes the
+    /// response, so `?` turns a failed query of another group into 503.
+    ///
+    /// ```no_run
+    /// # fn with(api: almadia_http::Api<()>) -> almadia_http::Api<()> {
+    /// // Each tenant reaches the group whose name is the digest of its token.
+    /// api.authorize(async |it| Ok(it.token_digest().as_ref() == Some(&it.group)))
+    /// # }
+    /// ```
+    pub fn authorize<F>(mut self, decide: impl Fn(Attempt) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<bool, Error>> + Send + 'static,
+    {
+        self.authorize = Some(Arc::new(move |attempt| decide(attempt).boxed()));
+        self
+    }
+
+    /// Lets callers create groups of a [kind](Self::kind) with `PUT /groups/{name}`. Use [`authorize`](Self::authorize) to choose which ones.
+    pub fn creatable(mut self, kind: impl Into<String>, policy: Policy) -> Self {
+        self.services.creatable.push((kind.into(), policy));
+        self
+    }
+
+    /// Adds your own routes, which need the token of a caller. They have the TLS and the limits of the server, and a stop waits for them.
+    ///
+    /// A handler can return an [`Error`], and can extract `ConnectInfo<SocketAddr>`. The fallback of your router is not used. As in axum,
+    /// serving panics if two routes have the same path and method.
+    pub fn routes(mut self, routes: Router) -> Self {
+        self.own.push((routes, Role::Caller));
+        self
+    }
+
+    /// Like [`routes`](Self::routes), but the routes need no token. Use this for a sign-up, or for routes that check their own credentials.
+    pub fn open_routes(mut self, routes: Router) -> Self {
+        self.own.push((routes, Role::Open));
+        self
+    }
+
+    /// Lets `change` add layers around all routes, as in `wrap(|it| it.layer(layer))`. They run before the checks of tokens and of bodies.
+    pub fn wrap(mut self, change: impl FnOnce(Router) -> Router + Send + Sync + 'static) -> Self {
+        self.wrappers.push(Box::new(change));
+        self
+    }
+
     /// Adds the routes for operators, their page, and the metrics. Installs the [recorder](Metrics::global) if the process has none.
     pub fn admin(self) -> Self {
         self.admin_with(|_| Ok(()))
@@ -124,25 +228,54 @@ impl<M: Machine> Api<M> {
 
     /// Returns the routes for your own server. That server has to provide TLS, and to limit its connections.
     pub fn router(self, access: Access, limits: Limits) -> Router {
-        let mut all = calls::routes(&self.host, Arc::new(self.services.clone()), &limits);
-        all.extend(monitoring::probes(&self.host));
-        if let Some(guard) = self.admin {
-            let mut own = monitoring::pages();
-            own.extend(admin::routes(self.host, self.services, &limits));
-            all.extend(own.into_iter().map(|it| it.guarded(Arc::clone(&guard))));
-        }
-        routes::router(all, access)
+        let limits = Limits {
+            watches: limits.watches,
+            ..Process::own().fit(limits)
+        };
+        let gate = Gate::new((access, self.authorize.clone()), limits, Duration::ZERO);
+        self.assemble(&gate, |it| it)
     }
 
-    /// Serves the routes until the host stops. At SIGTERM or SIGINT, the host hands over its groups, and stops.
+    /// `complete` sees the router before the layers of the user.
+    fn assemble(self, gate: &Arc<Gate>, complete: fn(Router) -> Router) -> Router {
+        refusal::register_counter();
+        let (host, services) = (self.host.admin(), Arc::new(self.services));
+        let mut all = calls::routes(&host, gate, Arc::clone(&services), &self.schemas);
+        all.extend(monitoring::probes(&host, Arc::clone(gate)));
+        if let Some(guard) = self.admin {
+            let mut own = monitoring::pages();
+            own.extend(admin::routes(self.host, services, Arc::clone(gate)));
+            all.extend(own.into_iter().map(|it| it.guarded(Arc::clone(&guard))));
+        }
+        let own = self
+            .own
+            .into_iter()
+            .map(|(routes, role)| own::guarded(routes, role, gate));
+        let router = complete(own.fold(routes::router(all, self.schemas, gate), Router::merge));
+        self.wrappers
+            .into_iter()
+            .fold(router, |router, wrap| wrap(router))
+    }
+
+    /// Serves the routes until the host stops.
+    ///
+    /// At SIGTERM, the host stops being ready, and serves for [`stop_delay`](ServerConfig::stop_delay). Then it finishes its calls, hands over
+    /// its groups, and stops. With the default settings, this takes at most 27 seconds. SIGINT omits the delay.
     ///
     /// # Errors
     ///
     /// If a setting or a file cannot be used, or if the host has failed. Also if other machines can reach the address, and TLS or tokens are
     /// missing without [`insecure`](ServerConfig::insecure).
     pub async fn serve(self, config: ServerConfig) -> Result<(), Error> {
-        let end = listener::end_of(self.host.clone())?;
-        self.serve_until(config, end).await?
+        let (signals, host) = (Signals::new()?, self.host.clone());
+        let end = |gate: Arc<Gate>| async move {
+            let states = monitoring::log_states(host.admin());
+            match select(pin!(signals.end_of(&host, &gate.stop)), pin!(states)).await {
+                Either::Left((result, _)) => result,
+                Either::Right((never, _)) => match never {},
+            }
+        };
+        self.run(config, end).await?
     }
 
     /// Serves the routes until `end` completes, and returns its result. This handles no signals, and does not stop the host.
@@ -155,9 +288,34 @@ impl<M: Machine> Api<M> {
         config: ServerConfig,
         end: impl Future<Output = T>,
     ) -> Result<T, Error> {
-        let (listener, access) = listener::Listener::open(&config).await?;
+        self.run(config, |_| end).await
+    }
+
+    async fn run<F: Future>(
+        self,
+        config: ServerConfig,
+        end: impl FnOnce(Arc<Gate>) -> F,
+    ) -> Result<F::Output, Error> {
+        let listener = Listener::open(&config).await?;
+        let (address, limits) = (listener.address, Process::own().fit(config.limits));
+        let credentials = Credentials::read(&config, address, self.authorize.is_some())?;
         self.services.check()?;
-        let router = self.router(access, config.limits);
-        Ok(listener.serve(router, end).await)
+        let usual_delay = STOP_DELAY * u32::from(!address.ip().is_loopback());
+        let access = (credentials.access.clone(), self.authorize.clone());
+        let gate = Gate::new(access, limits, config.stop_delay.unwrap_or(usual_delay));
+        let router = self.assemble(&gate, |it| it.fallback(routes::unknown));
+        let Limits {
+            connections,
+            watches,
+            memory_bytes,
+            ..
+        } = limits;
+        let (tls, memory) = (
+            config.tls_key.is_some(),
+            bytesize::ByteSize(memory_bytes as u64).to_string(),
+        );
+        tracing::info!(%address, tls, connections, watches, memory, "the HTTP server is listening");
+        let end = end(Arc::clone(&gate));
+        Ok(listener.serve((router, gate), &credentials, end).await)
     }
 }

@@ -8,11 +8,11 @@ use tempfile::TempDir;
 use crate::single::{JSON, Single};
 use crate::wallet::{Command, Reply, Wallet};
 
-const CALLER: &str = "the-token-of-a-caller";
-const OPERATOR: &str = "the-token-of-an-operator";
+pub(crate) const CALLER: &str = "the-token-of-a-caller";
+pub(crate) const OPERATOR: &str = "the-token-of-an-operator";
 
 /// One file is saved as Windows does it.
-fn with_tokens(config: &mut ServerConfig, folder: &TempDir) {
+pub(crate) fn with_tokens(config: &mut ServerConfig, folder: &TempDir) {
     let [callers, operators] = ["callers", "operators"].map(|it| folder.path().join(it));
     let wide = format!("\u{feff}\r\nanother-token-of-a-caller\r\n{CALLER} \r\n");
     fs::write(

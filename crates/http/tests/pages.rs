@@ -20,10 +20,10 @@ fn the_program_knows_the_commands_of_the_pages() {
 fn the_tutorial_shows_the_code_of_the_wallet() {
     let main = read("examples/wallet/main.rs");
     assert!(main.lines().count() <= 40);
-    let code = main + &read("examples/wallet/wallet.rs");
+    let code = main + &read("examples/wallet/wallet.rs") + &read("examples/wallet/tenants.rs");
     let tutorial = read("../../docs/tutorial-wallet.md");
     let blocks = Vec::from_iter(tutorial.split("```rust\n").skip(1));
-    assert_eq!(blocks.len(), 5);
+    assert_eq!(blocks.len(), 6);
     for block in blocks.iter().map(|it| it.split("```").next().unwrap()) {
         assert!(code.contains(block), "the example lacks this:\n{block}");
     }

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use almadia_host::{Host, Policy, Replicated, Served};
+use almadia_host::{Host, Machine, Policy, Replicated, Served};
 use almadia_http::{Api, ServerConfig};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -27,8 +27,21 @@ pub(crate) fn free_address() -> String {
 /// A host with the group "acme" of the kind "wallet", and the group "secret" of a kind that the API does not name.
 pub(crate) struct Single {
     pub(crate) host: Replicated<Served<Wallet>>,
-    pub(crate) address: String,
+    at: Address,
     pub(crate) folder: TempDir,
+}
+
+/// A server to which a test sends requests.
+pub(crate) struct Address {
+    pub(crate) address: String,
+}
+
+impl std::ops::Deref for Single {
+    type Target = Address;
+
+    fn deref(&self) -> &Address {
+        &self.at
+    }
 }
 
 pub(crate) struct Response {
@@ -67,7 +80,7 @@ impl Single {
         let address = free_address();
         Self {
             host,
-            address,
+            at: Address { address },
             folder,
         }
     }
@@ -78,15 +91,29 @@ impl Single {
     }
 
     pub(crate) async fn start(adjust: impl FnOnce(&mut ServerConfig, &TempDir)) -> Self {
+        Self::start_with(|it| it, adjust).await
+    }
+
+    pub(crate) async fn start_with(
+        extend: impl FnOnce(Api<Served<Wallet>>) -> Api<Served<Wallet>>,
+        adjust: impl FnOnce(&mut ServerConfig, &TempDir),
+    ) -> Self {
         let single = Self::open().await;
         let mut config = ServerConfig::new(&single.address);
         adjust(&mut config, &single.folder);
-        let server = tokio::spawn(single.api().serve(config));
-        while TcpStream::connect(&single.address).await.is_err() {
+        single.serve(extend(single.api()), config).await;
+        single
+    }
+}
+
+impl Address {
+    /// Returns when the server listens.
+    pub(crate) async fn serve(&self, api: Api<impl Machine>, config: ServerConfig) {
+        let server = tokio::spawn(api.serve(config));
+        while TcpStream::connect(&self.address).await.is_err() {
             assert!(!server.is_finished(), "{:?}", server.await);
             sleep(Duration::from_millis(10)).await;
         }
-        single
     }
 
     /// Sends a request. `line` has its method and its path.
@@ -134,6 +161,16 @@ impl Single {
     pub(crate) async fn post(&self, path: &str, body: &str) -> Response {
         self.send(&format!("POST {path}"), &[JSON], body).await
     }
+}
+
+/// Waits until a condition holds, for at most a minute.
+pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !condition().await {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), wait).await.expect(what);
 }
 
 /// Reads until this text has arrived, or until the connection ends.

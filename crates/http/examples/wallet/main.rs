@@ -1,5 +1,8 @@
 //! Wallets for many tenants, each in a placed group. `--local` starts three hosts on this machine.
 
+#![allow(unexpected_cfgs, reason = "a copy can lack the feature `schemars`")]
+
+mod tenants;
 mod wallet;
 
 use almadia_host::Served;
@@ -19,5 +22,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tokio::spawn(transfers.run(move |work| deliver(placement.clone(), work)));
 
     let api = Api::new(&host).kind_with::<Wallet>("wallet", Command::is_public);
-    Ok(api.admin().serve(settings.http).await?)
+    #[cfg(feature = "schemars")]
+    let api = api.describe::<Wallet>();
+    Ok(tenants::add(api).admin().serve(settings.http).await?)
 }

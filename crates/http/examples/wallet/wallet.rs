@@ -25,12 +25,14 @@ pub(crate) struct Wallet {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub(crate) struct Transfer {
     pub(crate) to: String,
     pub(crate) amount: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 pub(crate) struct Change {
     pub(crate) number: u64,
     pub(crate) cause: String,
@@ -38,6 +40,7 @@ pub(crate) struct Change {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Command {
     Deposit(u64),
@@ -51,8 +54,11 @@ pub(crate) enum Command {
     Capture(String),
     /// Sends money to another tenant. It stays on its way until that one exists.
     Transfer(Transfer),
+    #[cfg_attr(feature = "schemars", schemars(skip))]
     Expire,
+    #[cfg_attr(feature = "schemars", schemars(skip))]
     Receive(EffectId, u64),
+    #[cfg_attr(feature = "schemars", schemars(skip))]
     Delivered(EffectId),
 }
 
@@ -64,6 +70,7 @@ impl Command {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Reply {
     /// The free money after the command.
@@ -185,6 +192,7 @@ pub(crate) async fn deliver(
 }
 
 #[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
     Balance,
@@ -195,6 +203,7 @@ pub(crate) enum Question {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemars", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Answer {
     Balance {

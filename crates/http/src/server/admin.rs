@@ -9,10 +9,12 @@ mod hosts;
 mod restores;
 
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use almadia_host::{Machine, Placement, Replicated, WriteError};
 use axum::body::Body;
+use axum::extract::ConnectInfo;
 use axum::http::Method;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::request::Parts;
@@ -23,9 +25,12 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::access::Role;
+use super::body;
 use super::config::Limits;
+use super::failure::shortened;
 use super::format::{Encoded, Format};
-use super::routes::{Outcome, Route, group_name};
+use super::gate::Gate;
+use super::routes::{Outcome, Route, changes_nothing, group_name};
 use super::services::Services;
 use crate::error::Error;
 use crate::protocol::{FAILED, JSON};
@@ -38,8 +43,8 @@ struct Admin {
     /// Lets the member with this name lead the first group.
     transfer: Box<dyn Fn(String) -> BoxFuture<'static, Result<(), WriteError>> + Send + Sync>,
     placement: Placement,
-    services: Services,
-    limits: Limits,
+    services: Arc<Services>,
+    gate: Arc<Gate>,
 }
 
 /// The result of a call, for programs and for people.
@@ -161,15 +166,60 @@ fn object_schema(fields: &[(&str, bool, Value)]) -> Value {
     schema
 }
 
+/// Logs a change before it begins, because it can continue after its connection has broken. Then logs its result.
+async fn logged(
+    (operation, group, input): (&str, &str, Option<String>),
+    request: &Parts,
+    change: impl Future<Output = Replied>,
+) -> Replied {
+    let group = Some(group).filter(|it| !it.is_empty()).map(shortened);
+    let input = input
+        .or(request.uri.query().map(str::to_owned))
+        .map(shortened);
+    let from = request.extensions.get::<ConnectInfo<SocketAddr>>();
+    let from = from.map(|it| tracing::field::display(it.0));
+    tracing::info!(
+        operation,
+        group,
+        input,
+        from,
+        "an operator has requested a change"
+    );
+    let replied = change.await;
+    match &replied {
+        Ok(reply) => tracing::info!(
+            operation,
+            group,
+            result = shortened(&reply.text),
+            "the change has ended"
+        ),
+        Err(error) => tracing::warn!(
+            operation,
+            group,
+            error = error.to_string(),
+            "the change has failed"
+        ),
+    }
+    replied
+}
+
 impl Admin {
     /// `work` gets the name of the group in the path, if there is one, and the body.
     fn route<I: Input, F: Future<Output = Replied> + Send + 'static>(
         self: &Arc<Self>,
         (method, path): (Method, &'static str),
-        about: (&str, &str),
+        about: (&'static str, &str),
         work: fn(Arc<Self>, String, I) -> F,
     ) -> Route {
-        let admin = Arc::clone(self);
+        let (admin, is_change) = (Arc::clone(self), !changes_nothing(&method, about.0));
+        let (role, id) = (
+            if method == Method::GET {
+                Role::Monitor
+            } else {
+                Role::Operator
+            },
+            about.0,
+        );
         let handler = move |mut request: Parts, body: Body| {
             let admin = Arc::clone(&admin);
             async move {
@@ -179,32 +229,49 @@ impl Admin {
                 };
                 let limits = Limits {
                     body_bytes: MAX_BODY_BYTES,
-                    ..admin.limits
+                    ..admin.gate.limits
                 };
                 let input = match I::schema() {
-                    Some(_) => Encoded::read(&request.headers, body, &limits).await?,
-                    None => Encoded(Format::Json, "null".into()),
+                    Some(_) => {
+                        Encoded::read(Format::of(&request.headers)?, body, &limits, None).await?
+                    }
+                    None => body::receive_nothing(body, &limits)
+                        .await
+                        .map(|()| Encoded::nothing())?,
                 };
-                work(admin, name, input.decode()?).await?.respond(&request)
+                let input: I = input.decode().await?;
+                let text = (is_change && I::schema().is_some()).then(|| json!(input).to_string());
+                let work = work(admin, name.clone(), input);
+                match is_change {
+                    true => logged((id, &name, text), &request, work).await,
+                    false => work.await,
+                }?
+                .respond(&request)
             }
         };
-        let route = Route::new((method, path, Role::Operator), about, handler);
+        let route = Route::new((method, path, role), about, handler);
         match I::schema() {
             Some(schema) => route.takes(JSON, schema),
             None => route,
         }
     }
 
+    /// A stop continues if its connection breaks, because the host is no longer ready.
+    async fn stop(self: Arc<Self>) -> Result<(), Error> {
+        let stop = tokio::spawn(async move { self.gate.stop.run(&self.host, true).await });
+        stop.await.map_err(disasters::failed)?
+    }
+
     /// Returns the handle for calls that only look, and so must not wait for long.
     fn hasty(&self) -> almadia_host::Admin {
-        self.host.with_timeout(self.limits.timeout)
+        self.host.with_timeout(self.gate.limits.timeout)
     }
 }
 
 pub(super) fn routes<M: Machine>(
     host: Replicated<M>,
-    services: Services,
-    limits: &Limits,
+    services: Arc<Services>,
+    gate: Arc<Gate>,
 ) -> Vec<Route> {
     let admin = Arc::new(Admin {
         placement: host.placement(),
@@ -214,7 +281,7 @@ pub(super) fn routes<M: Machine>(
             Box::pin(async move { first.transfer_leader(name).await })
         }),
         services,
-        limits: *limits,
+        gate,
     });
     let parts = [
         hosts::checks,

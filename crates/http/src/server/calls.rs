@@ -1,90 +1,67 @@
-//! The routes for callers: commands, questions and watches.
+//! The routes for callers: commands, questions, watches and new groups.
 
-use std::convert::Infallible;
 use std::future::ready;
-use std::pin::pin;
-use std::sync::{Arc, Once, Weak};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use almadia_host::{Admin, Machine, Replicated};
+use almadia_host::Admin;
 use axum::body::Body;
-use axum::extract::Query;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method};
-use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, Response};
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use axum::response::IntoResponse;
 use bytes::Bytes;
-use futures_util::future::{Either, select};
-use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 use super::access::Role;
-use super::config::Limits;
+use super::body;
 use super::format::{Encoded, Format};
-use super::routes::{Outcome, Route, group_name};
-use super::services::{Answers, Group, Key, Services};
-use crate::error::Error;
-use crate::protocol::{AGE, HOST_ID, JSON, KEEP_ALIVE_SECONDS, KEY, LEADER};
+use super::gate::Gate;
+use super::openapi::{Part, Schemas};
+use super::routes::{Outcome, Route, query};
+use super::services::{Key, Services};
+use super::tenants::Operation;
+use super::watches::{EVENTS, Watches};
+use crate::error::{Error, ErrorKind};
+use crate::protocol::{AGE, HOST_ID, JSON, KEY, LEADER};
 
-const EVENTS: &str = "text/event-stream";
+/// A call with a key may wait this long, even if keys are kept for a shorter time.
+const MIN_KEY_TIME: Duration = Duration::from_secs(1);
 
 struct Calls {
     host_id: u64,
+    gate: Arc<Gate>,
     services: Arc<Services>,
-    limits: Limits,
-    watches: Arc<Semaphore>,
-    admin: Admin,
-    /// Asks all watches to check their groups. The first watch starts the task that does this.
-    doubts: Notify,
-    doubter: Once,
+    /// A call with a key gives up after this time. Otherwise it could be applied when the group has forgotten its repetition.
+    key_time: Duration,
 }
 
-/// A host that is cut off or sick learns of no change. Its watches have to end, so that their callers go to another host.
-async fn doubt_while_behind(calls: Weak<Calls>, period: Duration) {
-    loop {
-        tokio::time::sleep(period).await;
-        let Some(calls) = calls.upgrade() else {
-            return;
-        };
-        // The permit of each watch shares the semaphore.
-        let has_watches = Arc::strong_count(&calls.watches) > 1;
-        if has_watches
-            && (calls.admin.status().leader.is_none() || calls.admin.can_serve().await.is_err())
-        {
-            calls.doubts.notify_waiters();
-        }
-    }
-}
-
-pub(super) fn routes<M: Machine>(
-    host: &Replicated<M>,
+pub(super) fn routes(
+    host: &Admin,
+    gate: &Arc<Gate>,
     services: Arc<Services>,
-    limits: &Limits,
+    schemas: &Schemas,
 ) -> Vec<Route> {
-    let host_id = host.status().replica;
+    let (host_id, watch) = (host.status().replica, Watches::new(gate, &services, host));
     let calls = Arc::new(Calls {
         host_id,
+        gate: Arc::clone(gate),
         services,
-        limits: *limits,
-        watches: Arc::new(Semaphore::new(limits.watches.min(Semaphore::MAX_PERMITS))),
-        admin: host.admin().with_timeout(limits.timeout),
-        doubts: Notify::new(),
-        doubter: Once::new(),
+        key_time: (host.key_lifetime() / 2)
+            .clamp(MIN_KEY_TIME, (2 * gate.limits.timeout).max(MIN_KEY_TIME)),
     });
-    let post = |path| (Method::POST, path, Role::Caller);
-    let any = |text| json!({ "description": text, "nullable": true });
-    let [call, query, watch, listen] = [(); 4].map(|()| Arc::clone(&calls));
-    vec![
+    let post = |path| (Method::POST, path, Role::Tenant);
+    let ([call, query], listen) = ([(); 2].map(|()| Arc::clone(&calls)), Arc::clone(&watch));
+    let mut routes = vec![
         Route::new(
             post("/groups/{name}/call"),
             ("call", "Applies a command, and returns its reply"),
             move |request, body| Arc::clone(&call).call(request, body),
         )
-        .takes(JSON, any("The command"))
+        .takes(JSON, schemas.of(Part::Command))
+        .returns_json(schemas.of(Part::Reply))
         .parameter(
             ("header", KEY, false),
             "string",
@@ -100,7 +77,8 @@ pub(super) fn routes<M: Machine>(
             ("query", "Returns the answer to a question"),
             move |request, body| Arc::clone(&query).query(request, body),
         )
-        .takes(JSON, any("The question")),
+        .takes(JSON, schemas.of(Part::Question))
+        .returns_json(schemas.of(Part::Answer)),
         Route::new(
             post("/groups/{name}/watch"),
             (
@@ -109,10 +87,10 @@ pub(super) fn routes<M: Machine>(
             ),
             move |request, body| Arc::clone(&watch).watch(request, Some(body)),
         )
-        .takes(JSON, any("The question"))
+        .takes(JSON, schemas.of(Part::Question))
         .returns(EVENTS),
         Route::new(
-            (Method::GET, "/groups/{name}/watch", Role::Caller),
+            (Method::GET, "/groups/{name}/watch", Role::Tenant),
             ("listen", "Like `watch`, for an EventSource"),
             move |request, _| Arc::clone(&listen).watch(request, None),
         )
@@ -131,13 +109,29 @@ pub(super) fn routes<M: Machine>(
             move |_, _| ready(Ok(host_id.to_string().into_response())),
         )
         .returns("text/plain"),
-    ]
+    ];
+    routes.extend((!calls.services.creatable.is_empty()).then(|| creation(calls)));
+    routes
+}
+
+fn creation(calls: Arc<Calls>) -> Route {
+    Route::new(
+        (Method::PUT, "/groups/{name}", Role::Tenant),
+        ("create", "Creates a group"),
+        move |request, body| Arc::clone(&calls).create(request, body),
+    )
+    .parameter(
+        ("query", "kind", false),
+        "string",
+        "The kind of the group. Default: the first one that callers can create",
+    )
 }
 
 fn key_in(headers: &HeaderMap) -> Result<Option<Key>, Error> {
     let first = headers.get(AGE).map(|age| {
         let age = age.to_str().ok().and_then(|it| it.parse().ok());
-        let first = age.and_then(|it| Instant::now().checked_sub(Duration::from_millis(it)));
+        let first =
+            age.and_then(|it| std::time::Instant::now().checked_sub(Duration::from_millis(it)));
         first.ok_or_else(|| Error::invalid(format!("`{AGE}` must be a number of milliseconds")))
     });
     match (headers.get(KEY), first.transpose()?) {
@@ -147,60 +141,60 @@ fn key_in(headers: &HeaderMap) -> Result<Option<Key>, Error> {
     }
 }
 
-fn question_in(request: &Parts) -> Result<Encoded, Error> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Given {
-        question: Option<String>,
-    }
-    let given = Query::<Given>::try_from_uri(&request.uri);
-    let given = given.map_err(|it| Error::invalid(it.body_text()))?.0;
-    Ok(Encoded(
-        Format::Json,
-        given.question.map_or("null".into(), Bytes::from),
-    ))
-}
-
-fn response(format: Format, body: Vec<u8>) -> Response {
-    (
-        [(
-            CONTENT_TYPE,
-            HeaderValue::from_static(format.content_type()),
-        )],
-        Body::from(body),
-    )
-        .into_response()
-}
-
-fn event(format: Format, answer: Result<Vec<u8>, Error>) -> Event {
-    match (answer, format) {
-        (Ok(answer), Format::Json) => Event::default().data(String::from_utf8_lossy(&answer)),
-        (Ok(answer), Format::MessagePack) => Event::default().data(BASE64_STANDARD.encode(answer)),
-        (Err(error), _) => Event::default()
-            .event("problem")
-            .data(error.unapplied().to_json()),
-    }
+pub(super) async fn until<T>(
+    deadline: Instant,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let late = |_| {
+        let text =
+            "the group has not answered in time. Try another host, or check `almadiactl health`";
+        Error::unavailable(text).maybe_applied(true)
+    };
+    timeout_at(deadline, work).await.map_err(late)?
 }
 
 impl Calls {
-    async fn in_time<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let late = |_| {
-            let text = "the group has not answered in time. Try another host, or check `almadiactl health`";
-            Error::unavailable(text).maybe_applied(true)
-        };
-        tokio::time::timeout(self.limits.timeout, work)
-            .await
-            .map_err(late)?
+    /// Returns the name of the group, and the body.
+    async fn receive(
+        &self,
+        request: &mut Parts,
+        body: Body,
+        operation: Operation,
+    ) -> Result<(String, Encoded), Error> {
+        let gate = &*self.gate;
+        let attempt = gate.attempt(request, operation).await?;
+        gate.permit(&attempt).await?;
+        let format = Format::of(&request.headers)?;
+        let body = Encoded::read(format, body, &gate.limits, Some(&gate.memory));
+        Ok((attempt.group, body.await?))
+    }
+
+    fn respond(&self, format: Format, result: Vec<u8>) -> Outcome {
+        let content_type = HeaderValue::from_static(format.content_type());
+        let body = Body::from(self.gate.memory.for_result(result)?);
+        Ok(([(CONTENT_TYPE, content_type)], body).into_response())
     }
 
     async fn call(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
-        let (name, key) = (group_name(&mut request).await?, &key_in(&request.headers)?);
-        let command = &Encoded::read(&request.headers, body, &self.limits).await?;
-        let call = self.services.with_group(&name, |it| async move {
+        let (arrival, key) = (Instant::now(), &key_in(&request.headers)?);
+        let (name, command) = &self.receive(&mut request, body, Operation::Call).await?;
+        let now = Instant::now();
+        let deadline = match key {
+            Some(_) => (now + self.gate.limits.timeout).min(arrival + self.key_time),
+            None => now + self.gate.limits.timeout,
+        };
+        if deadline <= now {
+            return Err(Error::new(
+                ErrorKind::TooSlow,
+                "the request has taken too long for its key",
+            ));
+        }
+        let call = self.services.with_group(name, |it| async move {
             Ok((it.call(command, key.as_ref()).await?, it.last_leader()))
         });
-        let (reply, leader) = self.in_time(call).await?;
-        let mut response = response(command.0, reply);
+        let (reply, leader) = until(deadline, call).await?;
+        let response = self.respond(command.format, reply);
+        let mut response = response.map_err(|it| it.maybe_applied(true))?;
         if let Some(leader) = leader.filter(|&it| it != self.host_id) {
             response.headers_mut().insert(LEADER, leader.into());
         }
@@ -208,69 +202,36 @@ impl Calls {
     }
 
     async fn query(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
-        let name = group_name(&mut request).await?;
-        let question = &Encoded::read(&request.headers, body, &self.limits).await?;
-        let query = self
-            .services
-            .with_group(&name, |it| async move { it.query(question).await });
-        let answer = self.in_time(query).await.map_err(Error::unapplied)?;
-        Ok(response(question.0, answer))
+        let (name, question) = &self.receive(&mut request, body, Operation::Query).await?;
+        let query = (self.services).with_group(name, |it| async move {
+            it.turns().take(it.query(question)).await
+        });
+        let answer = until(Instant::now() + self.gate.limits.timeout, query).await;
+        self.respond(question.format, answer.map_err(Error::unapplied)?)
     }
 
-    async fn next_answer(
-        &self,
-        answers: &mut Answers,
-        group: &dyn Group,
-        question: &Encoded,
-    ) -> Option<Result<Vec<u8>, Error>> {
-        // A placed group can work while the first one has no leader.
-        let failure = async {
-            loop {
-                self.doubts.notified().await;
-                if let Err(error) = self.in_time(group.query(question)).await {
-                    return error;
-                }
-            }
-        };
-        match select(answers.next(), pin!(failure)).await {
-            Either::Left((answer, _)) => answer,
-            Either::Right((error, _)) => Some(Err(error)),
+    async fn create(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
+        #[derive(Deserialize)]
+        struct Given {
+            kind: Option<String>,
         }
-    }
-
-    /// The response begins only with the first answer, so that an early error has its status. A later one is the last event.
-    async fn watch(self: Arc<Self>, mut request: Parts, body: Option<Body>) -> Outcome {
-        let full = |_| {
-            Error::unavailable(
-                "this host has too many watches. Use another host, or raise `limits.watches`",
+        let (gate, all) = (&*self.gate, &self.services.creatable);
+        let mut attempt = gate.attempt(&mut request, Operation::Create).await?;
+        let kind = query::<Given>(&request)?.kind;
+        let kind = kind.unwrap_or_else(|| all[0].0.clone());
+        attempt.kind = Some(kind.clone());
+        gate.permit(&attempt).await?;
+        body::receive_nothing(body, &gate.limits).await?;
+        let refused = || {
+            Error::new(
+                ErrorKind::Forbidden,
+                "callers cannot create groups of this kind",
             )
         };
-        let permit = Arc::clone(&self.watches)
-            .try_acquire_owned()
-            .map_err(full)?;
-        let name = group_name(&mut request).await?;
-        let question = match body {
-            Some(body) => Encoded::read(&request.headers, body, &self.limits).await?,
-            None => question_in(&request)?,
-        };
-        let begin = self.services.with_group(&name, |group| async {
-            let mut answers = group.watch(&question)?;
-            Ok((answers.next().await.transpose()?, answers, group))
-        });
-        let (first, later, group) = self.in_time(begin).await.map_err(Error::unapplied)?;
-        let doubter = || doubt_while_behind(Arc::downgrade(&self), self.limits.timeout);
-        self.doubter.call_once(|| drop(tokio::spawn(doubter())));
-        // The body can share a large buffer of its connection.
-        let question = Encoded(question.0, Bytes::copy_from_slice(&question.1));
-        let (format, answers) = (question.0, stream::iter(first.map(Ok)).chain(later).boxed());
-        let running = Some((answers, (self, group, question, permit)));
-        let events = stream::unfold(running, move |running| async move {
-            let (mut answers, own) = running?;
-            let answer = own.0.next_answer(&mut answers, &*own.1, &own.2).await?;
-            let rest = answer.is_ok().then_some((answers, own));
-            Some((Ok::<_, Infallible>(event(format, answer)), rest))
-        });
-        let keep_alive = KeepAlive::new().interval(Duration::from_secs(KEEP_ALIVE_SECONDS));
-        Ok(Sse::new(events).keep_alive(keep_alive).into_response())
+        let (_, policy) = all.iter().find(|it| it.0 == kind).ok_or_else(refused)?;
+        let done = json!({ "done": format!("{:?} is created", attempt.group) });
+        let creation = (self.services).create((&kind, attempt.group), policy.clone(), None);
+        until(Instant::now() + gate.limits.timeout, creation).await?;
+        self.respond(Format::Json, Format::Json.encode(&done)?)
     }
 }

@@ -7,6 +7,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 /// The settings of [`Api::serve`](crate::Api::serve), for any format of serde. An unknown field is an error.
+///
+/// The server uses changes of its files within three seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -17,17 +19,23 @@ pub struct ServerConfig {
     pub tls_certificate: Option<PathBuf>,
     /// The PEM file with the private key of this certificate.
     pub tls_key: Option<PathBuf>,
-    /// The file with the [tokens](crate::Access::tokens) of callers, one in each line. With only one of the two files, the other role has
+    /// The file with the [tokens](crate::Access::tokens) of callers, one in each line. If only some roles have a file, the others have
     /// no access.
     pub caller_tokens: Option<PathBuf>,
     /// The file with the tokens of operators.
     pub operator_tokens: Option<PathBuf>,
+    /// The file with the tokens for [monitoring](crate::Access::monitors), which can change nothing.
+    pub monitor_tokens: Option<PathBuf>,
     /// See [`Access::open_probes`](crate::Access::open_probes).
     #[serde(default)]
     pub open_probes: bool,
     /// Allows an address that other machines can reach, even without TLS or without tokens. Use this only in a network that you trust.
     #[serde(default)]
     pub insecure: bool,
+    /// The time for which a host still serves after SIGTERM, so that load balancers notice that it is not ready. Default: 5 seconds, or
+    /// none at a loopback address.
+    #[serde(default, deserialize_with = "delay")]
+    pub stop_delay: Option<Duration>,
     /// The limits.
     #[serde(default)]
     pub limits: Limits,
@@ -44,36 +52,64 @@ impl ServerConfig {
 }
 
 /// The limits of a server. Values can also have at most 128 levels, and the head of a request at most 64 KiB.
+///
+/// The server lowers the limits to what the open files and the memory of the process allow. Sizes can be texts such as `2 MiB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Limits {
     /// The size of a command or a question, in bytes. Default: 1 MiB.
+    #[serde(deserialize_with = "size")]
     pub body_bytes: usize,
-    /// The number of connections. Each watch has its own. Default: 16,384.
+    /// The memory for the bodies and the results of all callers, in bytes. Those of up to 8 KiB do not count. Default: 256 MiB.
+    #[serde(deserialize_with = "size")]
+    pub memory_bytes: usize,
+    /// The number of the connections of callers. Each watch has its own. Default: 16,384.
     pub connections: usize,
     /// The number of watches. Default: 12,288.
     pub watches: usize,
     /// The time for the arrival of a request, and then that for its result. The procedures of operators have none. Default: 10 seconds.
     #[serde(deserialize_with = "duration")]
     pub timeout: Duration,
+    /// The time after which an unused connection is closed. Keep it above that of your load balancer, or a call can cross the closing.
+    /// At the limit of connections, `timeout` applies. Default: 620 seconds.
+    #[serde(deserialize_with = "duration")]
+    pub idle_timeout: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
             body_bytes: 1 << 20,
+            memory_bytes: 256 << 20,
             connections: 16_384,
             watches: 12_288,
             timeout: Duration::from_secs(10),
+            idle_timeout: Duration::from_secs(620),
         }
     }
 }
 
-fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Duration, D::Error> {
-    let text = String::deserialize(from)?;
+/// The longest time that a setting can have.
+pub(super) const MAX_TIME: Duration = Duration::from_secs(24 * 3600);
+
+fn size<'a, D: Deserializer<'a>>(from: D) -> Result<usize, D::Error> {
+    let wrong = |_| D::Error::custom("write a number of bytes, or a size such as \"2 MiB\"");
+    let bytes = bytesize::ByteSize::deserialize(from).map_err(wrong)?.0;
+    Ok(bytes.try_into().unwrap_or(usize::MAX))
+}
+
+fn delay<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Error> {
+    let text = String::deserialize(from).unwrap_or_default();
     let parsed = humantime::parse_duration(text.trim()).ok();
-    let is_usable = |it: &Duration| !it.is_zero() && it.as_secs() <= 24 * 3600;
-    let wrong = || D::Error::custom("write a duration above 0 and up to a day, such as \"10s\"");
-    parsed.filter(is_usable).ok_or_else(wrong)
+    let wrong = || D::Error::custom("write a duration of up to a day, such as \"10s\"");
+    parsed
+        .filter(|&it| it <= MAX_TIME)
+        .ok_or_else(wrong)
+        .map(Some)
+}
+
+fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Duration, D::Error> {
+    let wrong = || D::Error::custom("write a duration above 0, such as \"10s\"");
+    delay(from)?.filter(|it| !it.is_zero()).ok_or_else(wrong)
 }

@@ -2,7 +2,9 @@
 //!
 //! The limit of rmp-serde does not count enums. A check of the bytes is not enough either: there, a variant with fields looks like two
 //! levels. So this module wraps each object that serde passes between the format and the type. It depends on neither of them.
+//! It also notes what the type asks for, so that `unchanged` runs only where serde can lose input.
 
+use std::cell::Cell;
 use std::fmt;
 
 use serde::de::{
@@ -12,22 +14,33 @@ use serde::de::{
 /// The JSON parser and the host have the same limit.
 const MAX_DEPTH: usize = 128;
 
-/// An object of serde, and the number of the lists, maps and variants around its value.
-pub(super) struct Shallow<T>(T, usize);
+/// The input that a type can lose without an error.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Risk {
+    #[default]
+    None,
+    /// A repeated key of a map, or a number beyond `f32`.
+    Values,
+    /// Also unknown fields, because serde copies the input before the type sees it.
+    Fields,
+}
 
-impl<T> Shallow<T> {
-    pub(super) const fn new(deserializer: T) -> Self {
-        Self(deserializer, 0)
+/// An object of serde, the number of the lists, maps and variants around its value, and the highest risk until now.
+pub(super) struct Shallow<'a, T>(T, usize, &'a Cell<Risk>);
+
+impl<'a, T> Shallow<'a, T> {
+    pub(super) const fn new(deserializer: T, risk: &'a Cell<Risk>) -> Self {
+        Self(deserializer, 0, risk)
     }
 }
 
 /// Each part of a list, a map or a variant is decoded with a seed, so the levels are counted here.
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Shallow<S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Shallow<'_, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<S::Value, D::Error> {
         match self.1 < MAX_DEPTH {
-            true => self.0.deserialize(Shallow(from, self.1 + 1)),
+            true => self.0.deserialize(Shallow(from, self.1 + 1, self.2)),
             false => Err(Error::custom(format_args!(
                 "the value has more than {MAX_DEPTH} levels"
             ))),
@@ -39,24 +52,26 @@ type Name = &'static str;
 type Names = &'static [Name];
 
 macro_rules! with_visitor {
-    ($($method:ident($($argument:ident: $kind:ty),*))*) => {$(
+    ($($method:ident($($argument:ident: $kind:ty),*) $(=> $risk:ident)?)*) => {$(
         fn $method<V: Visitor<'de>>(self, $($argument: $kind,)* visitor: V) -> Result<V::Value, Self::Error> {
-            self.0.$method($($argument,)* Shallow(visitor, self.1))
+            $(self.2.set(self.2.get().max(Risk::$risk));)?
+            self.0.$method($($argument,)* Shallow(visitor, self.1, self.2))
         }
     )*};
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Shallow<D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Shallow<'_, D> {
     type Error = D::Error;
 
     with_visitor! {
-        deserialize_any() deserialize_ignored_any() deserialize_identifier() deserialize_bool() deserialize_f32() deserialize_f64()
+        deserialize_any() => Fields deserialize_map() => Values deserialize_f32() => Values
+        deserialize_ignored_any() deserialize_identifier() deserialize_bool() deserialize_f64()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_char() deserialize_str() deserialize_string() deserialize_bytes() deserialize_byte_buf()
         deserialize_option() deserialize_unit() deserialize_unit_struct(name: Name) deserialize_newtype_struct(name: Name)
         deserialize_seq() deserialize_tuple(length: usize) deserialize_tuple_struct(name: Name, length: usize)
-        deserialize_map() deserialize_struct(name: Name, fields: Names) deserialize_enum(name: Name, variants: Names)
+        deserialize_struct(name: Name, fields: Names) deserialize_enum(name: Name, variants: Names)
     }
 
     fn is_human_readable(&self) -> bool {
@@ -75,12 +90,12 @@ macro_rules! simple_values {
 macro_rules! containers {
     ($($method:ident($access:ident))*) => {$(
         fn $method<A: $access<'de>>(self, access: A) -> Result<Self::Value, A::Error> {
-            self.0.$method(Shallow(access, self.1))
+            self.0.$method(Shallow(access, self.1, self.2))
         }
     )*};
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Shallow<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for Shallow<'_, V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -99,14 +114,14 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Shallow<V> {
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Shallow<A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Shallow<'_, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_element_seed(Shallow(seed, self.1))
+        self.0.next_element_seed(Shallow(seed, self.1, self.2))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -114,18 +129,18 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Shallow<A> {
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Shallow<A> {
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Shallow<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        self.0.next_key_seed(Shallow(seed, self.1))
+        self.0.next_key_seed(Shallow(seed, self.1, self.2))
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.next_value_seed(Shallow(seed, self.1))
+        self.0.next_value_seed(Shallow(seed, self.1, self.2))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -133,9 +148,9 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Shallow<A> {
     }
 }
 
-impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Shallow<A> {
+impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Shallow<'a, A> {
     type Error = A::Error;
-    type Variant = Shallow<A::Variant>;
+    type Variant = Shallow<'a, A::Variant>;
 
     /// The name of a variant is no level of its own.
     fn variant_seed<S: DeserializeSeed<'de>>(
@@ -143,11 +158,11 @@ impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Shallow<A> {
         seed: S,
     ) -> Result<(S::Value, Self::Variant), A::Error> {
         let (name, content) = self.0.variant_seed(seed)?;
-        Ok((name, Shallow(content, self.1)))
+        Ok((name, Shallow(content, self.1, self.2)))
     }
 }
 
-impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Shallow<A> {
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Shallow<'_, A> {
     type Error = A::Error;
 
     fn unit_variant(self) -> Result<(), A::Error> {
@@ -155,7 +170,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Shallow<A> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.newtype_variant_seed(Shallow(seed, self.1))
+        self.0.newtype_variant_seed(Shallow(seed, self.1, self.2))
     }
 
     with_visitor! { tuple_variant(length: usize) struct_variant(fields: Names) }

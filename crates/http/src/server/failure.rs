@@ -56,18 +56,20 @@ impl Error {
     }
 
     pub(super) fn to_json(&self) -> String {
+        self.to_json_with(self.status())
+    }
+
+    fn to_json_with(&self, status: StatusCode) -> String {
         let problem = Problem {
-            title: self.status().canonical_reason(),
-            status: self.status().as_u16(),
+            title: status.canonical_reason(),
+            status: status.as_u16(),
             error: self,
         };
         serde_json::to_string(&problem).unwrap_or_default()
     }
-}
 
-impl IntoResponse for Error {
-    fn into_response(self) -> Response {
-        let further: &[_] = match self.status() {
+    pub(super) fn respond_with(&self, status: StatusCode) -> Response {
+        let further: &[_] = match status {
             StatusCode::UNAUTHORIZED => &[
                 (WWW_AUTHENTICATE, "Bearer"),
                 (WWW_AUTHENTICATE, "Basic realm=\"almadia\""),
@@ -76,7 +78,13 @@ impl IntoResponse for Error {
             _ => &[],
         };
         let headers = ([(CONTENT_TYPE, PROBLEM)], AppendHeaders(further.to_vec()));
-        (self.status(), headers, self.to_json() + "\n").into_response()
+        (status, headers, self.to_json_with(status) + "\n").into_response()
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        self.respond_with(self.status())
     }
 }
 
@@ -114,7 +122,7 @@ impl From<CallError> for Error {
             CallError::KeyForgotten => ErrorKind::KeyForgotten,
             _ => ErrorKind::Failed,
         };
-        Self::new(kind, &error).maybe_applied(error.may_be_applied())
+        Self::new(kind, shortened(&error)).maybe_applied(error.may_be_applied())
     }
 }
 
@@ -146,7 +154,11 @@ impl From<PlacementError> for Error {
             PlacementError::Superseded => (ErrorKind::Conflict, true),
             _ => (ErrorKind::Conflict, false),
         };
-        Self::new(kind, with_commands(&error)).maybe_applied(may_be_applied)
+        let text = match kind {
+            ErrorKind::Failed => shortened(&error),
+            _ => with_commands(&error),
+        };
+        Self::new(kind, text).maybe_applied(may_be_applied)
     }
 }
 
@@ -168,7 +180,19 @@ impl From<BackupError> for Error {
     }
 }
 
+/// Cuts a text that can quote the input of a caller. Its end often has the place of the mistake.
+pub(super) fn shortened(text: impl ToString) -> String {
+    const KEPT_CHARS: usize = 400;
+    let text = text.to_string();
+    let mut starts = text.char_indices().map(|it| it.0);
+    match (starts.nth(KEPT_CHARS), starts.nth_back(KEPT_CHARS)) {
+        (Some(end), Some(start)) => format!("{}...{}", &text[..end], &text[start..]),
+        _ => text,
+    }
+}
+
 pub(super) fn no_group(name: &str) -> Error {
+    let name = shortened(name);
     let text = format!(
         "there is no group {name:?}. An operator can create it with `almadiactl group create`"
     );

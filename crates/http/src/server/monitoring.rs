@@ -1,15 +1,21 @@
-//! The routes for probes, for Prometheus, and for a browser.
+//! The routes for probes, for Prometheus, and for a browser, and the log messages about the state.
 
+use std::convert::Infallible;
 use std::future::ready;
+use std::mem::discriminant;
+use std::sync::Arc;
 use std::time::Duration;
 
-use almadia_host::{Machine, Replicated};
+use almadia_host::Admin;
 use axum::http::Method;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::response::IntoResponse;
 
 use super::access::Role;
+use super::failure::with_commands;
+use super::gate::Gate;
 use super::routes::{Outcome, Route};
+use super::stopping::Phase;
 use crate::MAP_SCRIPT;
 use crate::error::{Error, ErrorKind};
 use crate::metrics::Metrics;
@@ -31,8 +37,8 @@ fn verdict(is_good: bool) -> Outcome {
     }
 }
 
-pub(super) fn probes<M: Machine>(host: &Replicated<M>) -> Vec<Route> {
-    let (live, host) = (host.admin(), host.admin().with_timeout(READY_TIME));
+pub(super) fn probes(host: &Admin, gate: Arc<Gate>) -> Vec<Route> {
+    let (live, host) = (host.clone(), host.with_timeout(READY_TIME));
     vec![
         Route::new(
             (Method::GET, "/live", Role::Probe),
@@ -44,12 +50,24 @@ pub(super) fn probes<M: Machine>(host: &Replicated<M>) -> Vec<Route> {
             (Method::GET, "/ready", Role::Probe),
             ("ready", "Fails unless calls through this host succeed"),
             move |_, _| {
-                let host = host.clone();
-                async move { verdict(host.can_serve().await.is_ok()) }
+                let (host, is_leaving) = (host.clone(), gate.stop.has_reached(Phase::Leaving));
+                async move { verdict(!is_leaving && host.can_serve().await.is_ok()) }
             },
         )
         .returns(TEXT),
     ]
+}
+
+/// Logs each new state of the host.
+pub(super) async fn log_states(host: Admin) -> Infallible {
+    let mut last = None;
+    loop {
+        let state = host.status().state;
+        if last.replace(discriminant(&state)) != Some(discriminant(&state)) {
+            tracing::info!("this host is {}", with_commands(state));
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 fn metrics() -> Outcome {
@@ -76,7 +94,7 @@ fn page() -> Outcome {
 }
 
 pub(super) fn pages() -> Vec<Route> {
-    let get = |path| (Method::GET, path, Role::Operator);
+    let get = |path| (Method::GET, path, Role::Monitor);
     vec![
         Route::new(
             get("/"),

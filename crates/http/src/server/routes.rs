@@ -1,10 +1,11 @@
 //! The table of the routes. It becomes the router, and the OpenAPI document.
 
 use std::future::ready;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{FromRequestParts, Path, Request};
+use axum::extract::{FromRequestParts, Path, Query, Request};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method};
@@ -12,12 +13,30 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::access::{Access, Role};
+use super::access::Role;
 use super::failure::PROBLEM;
+use super::gate::Gate;
+use super::openapi::{Schemas, document};
+use super::{refusal, watches};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::JSON;
+
+/// The routes that change nothing, although their method is POST.
+const READERS: [&str; 6] = [
+    "query",
+    "watch",
+    "canStop",
+    "verifyAll",
+    "verifyGroup",
+    "planRecovery",
+];
+
+pub(super) fn changes_nothing(method: &Method, id: &str) -> bool {
+    method == Method::GET || READERS.contains(&id)
+}
 
 pub(super) type Outcome = Result<Response, Error>;
 type Handler = Arc<dyn Fn(Parts, axum::body::Body) -> BoxFuture<'static, Outcome> + Send + Sync>;
@@ -26,11 +45,12 @@ type Handler = Arc<dyn Fn(Parts, axum::body::Body) -> BoxFuture<'static, Outcome
 pub(super) type Guard = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
 pub(super) struct Route {
-    method: Method,
-    path: &'static str,
+    pub(super) method: Method,
+    pub(super) path: &'static str,
     role: Role,
+    id: &'static str,
     /// The operation in the OpenAPI document.
-    operation: Value,
+    pub(super) operation: Value,
     handler: Handler,
 }
 
@@ -38,14 +58,14 @@ impl Route {
     /// `id` becomes the name of a method in generated clients.
     pub(super) fn new<F: Future<Output = Outcome> + Send + 'static>(
         (method, path, role): (Method, &'static str, Role),
-        (id, summary): (&str, &str),
+        (id, summary): (&'static str, &str),
         handler: impl Fn(Parts, axum::body::Body) -> F + Send + Sync + 'static,
     ) -> Self {
         let failure = json!({ "schema": { "$ref": "#/components/schemas/Problem" } });
         let operation = json!({
             "operationId": id,
             "summary": summary,
-            "tags": [if role == Role::Operator { "operators" } else { "callers" }],
+            "tags": [if matches!(role, Role::Operator | Role::Monitor) { "operators" } else { "callers" }],
             "parameters": [],
             "responses": { "default": { "description": "An error", "content": { PROBLEM: failure } } },
         });
@@ -53,6 +73,7 @@ impl Route {
             method,
             path,
             role,
+            id,
             operation,
             handler: Arc::new(move |request, body| handler(request, body).boxed()),
         };
@@ -64,14 +85,11 @@ impl Route {
     }
 
     pub(super) fn guarded(mut self, guard: Guard) -> Self {
-        let (handler, id) = (self.handler, self.operation["operationId"].clone());
-        self.handler =
-            Arc::new(
-                move |request, body| match guard(id.as_str().unwrap_or_default()) {
-                    Ok(()) => handler(request, body),
-                    Err(reason) => ready(Err(Error::new(ErrorKind::Forbidden, reason))).boxed(),
-                },
-            );
+        let (handler, id) = (self.handler, self.id);
+        self.handler = Arc::new(move |request, body| match guard(id) {
+            Ok(()) => handler(request, body),
+            Err(reason) => ready(Err(Error::new(ErrorKind::Forbidden, reason))).boxed(),
+        });
         self
     }
 
@@ -100,6 +118,68 @@ impl Route {
             json!({ "description": "Success", "content": { content_type: { "schema": {} } } });
         self
     }
+
+    pub(super) fn returns_json(mut self, schema: Value) -> Self {
+        self.operation["responses"]["200"]["content"][JSON]["schema"] = schema;
+        self
+    }
+
+    /// A parameter such as `dry_run` must not be ignored. Tools add their own parameters to a GET.
+    fn check_parameters(&self, request: &Parts) -> Result<(), Error> {
+        if request.uri.query().is_none() || self.method == Method::GET {
+            return Ok(());
+        }
+        let known = self.operation["parameters"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let is_known = |name: &str| {
+            known
+                .clone()
+                .any(|it| it["in"] == "query" && it["name"] == name)
+        };
+        let given: Vec<(String, String)> = query(request)?;
+        match given.iter().find(|it| !is_known(&it.0)) {
+            Some((name, _)) => Err(Error::invalid(format!("unknown parameter {name:?}"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn serve(&self, gate: &Gate, request: Request) -> Response {
+        let (request, body) = request.into_parts();
+        let wants_events = self.id == "listen" && watches::is_event_source(&request);
+        let work = async {
+            let _call = gate.enter(self.role, &request)?;
+            self.check_parameters(&request)?;
+            (self.handler)(request, body).await
+        };
+        finish(match caught(work).await {
+            Ok(response) => response,
+            Err(error) if wants_events && error.kind() == ErrorKind::Unavailable => {
+                watches::respond(watches::problem(error).into())
+            }
+            Err(error) if changes_nothing(&self.method, self.id) => failed(error.unapplied()),
+            Err(error) => failed(error),
+        })
+    }
+}
+
+/// Turns a panic in the code of the user into an error. Otherwise the connection would break.
+pub(super) async fn caught<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    AssertUnwindSafe(work)
+        .catch_unwind()
+        .await
+        .unwrap_or_else(|_| {
+            let text = "the program has panicked. Its messages show where";
+            Err(Error::new(ErrorKind::Failed, text).maybe_applied(true))
+        })
+}
+
+pub(super) fn query<T: DeserializeOwned>(request: &Parts) -> Result<T, Error> {
+    let given = Query::try_from_uri(&request.uri);
+    given
+        .map(|it| it.0)
+        .map_err(|it| Error::invalid(it.body_text()))
 }
 
 /// Returns the name of the group in the path.
@@ -113,83 +193,45 @@ pub(super) async fn group_name(request: &mut Parts) -> Result<String, Error> {
         .map_err(|it| Error::invalid(it.body_text()))
 }
 
-fn document(routes: &[Route]) -> Value {
-    let mut paths = json!({});
-    for route in routes {
-        paths[route.path][route.method.as_str().to_lowercase()] = route.operation.clone();
-    }
-    let of = |kind, text| json!({ "type": kind, "description": text });
-    let problem = json!({
-        "type": "object",
-        "required": ["title", "status", "kind", "detail", "may_be_applied"],
-        "properties": {
-            "title": of("string", "The text of the status"),
-            "status": of("integer", "The status of the response"),
-            "kind": of("string", "The sort of the error. After `unavailable`, try another host."),
-            "detail": of("string", "The cause, and what to do"),
-            "may_be_applied": of("boolean", "Whether the command may have been applied. Then repeat it only with the same key."),
-        },
-    });
-    json!({
-        "openapi": "3.0.3",
-        "info": { "title": "almadia-http", "version": env!("CARGO_PKG_VERSION") },
-        "paths": paths,
-        "security": [{ "token": [] }],
-        "components": {
-            "schemas": { "Problem": problem },
-            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
-        },
-    })
+pub(super) fn failed(error: Error) -> Response {
+    refusal::count(&error);
+    error.into_response()
 }
 
-fn finish(outcome: Outcome) -> Response {
-    let mut response = outcome.unwrap_or_else(IntoResponse::into_response);
+fn finish(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-pub(super) fn router(mut routes: Vec<Route>, access: Access) -> Router {
-    let text = bytes::Bytes::from(format!("{:#}\n", document(&routes)));
+pub(super) fn router(mut routes: Vec<Route>, schemas: Schemas, gate: &Arc<Gate>) -> Router {
+    let text = bytes::Bytes::from(format!("{:#}\n", document(&routes, schemas)));
     let describe = move |_, _| ready(Ok(([(CONTENT_TYPE, JSON)], text.clone()).into_response()));
     routes.push(Route::new(
-        (Method::GET, "/openapi.json", Role::Either),
+        (Method::GET, "/openapi.json", Role::Any),
         ("", ""),
         describe,
     ));
-    let (mut router, access) = (Router::new(), Arc::new(access));
-    for Route {
-        method,
-        path,
-        role,
-        handler,
-        ..
-    } in routes
-    {
-        let access = Arc::clone(&access);
-        let handle = move |request: Request| {
-            let (request, body) = request.into_parts();
-            let work = access
-                .check(role, &request)
-                .map(|()| handler(request, body));
-            async { finish(async { work?.await }.await) }
-        };
-        let filter = MethodFilter::try_from(method).expect("the table has only usual methods");
-        router = router.route(path, on(filter, handle));
+    let mut router = Router::new();
+    for route in routes {
+        let filter = MethodFilter::try_from(route.method.clone());
+        let filter = filter.expect("the table has only usual methods");
+        let (path, own) = (route.path, Arc::new((route, Arc::clone(gate))));
+        router = router.route(
+            path,
+            on(filter, move |request| async move {
+                own.0.serve(&own.1, request).await
+            }),
+        );
     }
-    let wrong = || {
-        Error::new(
-            ErrorKind::WrongMethod,
-            "this route has no such method. `/openapi.json` lists all",
-        )
-    };
-    router.method_not_allowed_fallback(async move || finish(Err(wrong())))
+    let text = "this route has no such method. `/openapi.json` lists all";
+    router.method_not_allowed_fallback(async move || {
+        finish(failed(Error::new(ErrorKind::WrongMethod, text)))
+    })
 }
 
 pub(super) async fn unknown() -> Response {
-    finish(Err(Error::new(
-        ErrorKind::NotFound,
-        "there is no such route. `/openapi.json` lists all",
-    )))
+    let text = "there is no such route. `/openapi.json` lists all";
+    finish(failed(Error::new(ErrorKind::NotFound, text)))
 }

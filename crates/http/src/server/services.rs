@@ -17,6 +17,7 @@ use parking_lot::RwLock;
 
 use super::failure::no_group;
 use super::format::{Encoded, Format};
+use super::turns::Turns;
 use crate::error::{Error, ErrorKind};
 
 /// The number of handles of placed groups that a server keeps. Finding a handle asks the catalog.
@@ -31,7 +32,8 @@ pub(super) struct Key(pub(super) Bytes, pub(super) Option<Instant>);
 pub(super) trait Group: Send + Sync {
     fn call<'a>(&'a self, command: &'a Encoded, key: Option<&'a Key>) -> Pending<'a, Vec<u8>>;
     fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>>;
-    fn watch(&self, question: &Encoded) -> Result<Answers, Error>;
+    fn watch<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Answers>;
+    fn turns(&self) -> &Turns;
     fn verify(&self) -> Pending<'_, Verification>;
     fn last_leader(&self) -> Option<u64>;
 }
@@ -39,6 +41,18 @@ pub(super) trait Group: Send + Sync {
 struct Exposed<H, S: Service> {
     handle: H,
     is_public: fn(&S::Command) -> bool,
+    turns: Turns,
+}
+
+impl<H, S: Service> Exposed<H, S> {
+    fn new(handle: H, is_public: fn(&S::Command) -> bool) -> Arc<Self> {
+        let turns = Turns::new();
+        Arc::new(Self {
+            handle,
+            is_public,
+            turns,
+        })
+    }
 }
 
 fn answers<S>(watch: Watch<Served<S>>, format: Format) -> Answers
@@ -65,7 +79,7 @@ macro_rules! group {
                 key: Option<&'a Key>,
             ) -> Pending<'a, Vec<u8>> {
                 Box::pin(async move {
-                    let (handle, command) = (&self.handle, encoded.decode()?);
+                    let (handle, command) = (&self.handle, encoded.decode().await?);
                     if !(self.is_public)(&command) {
                         return Err(Error::new(
                             ErrorKind::Forbidden,
@@ -80,7 +94,7 @@ macro_rules! group {
                         None => handle.call(command).await,
                     };
                     encoded
-                        .0
+                        .format
                         .encode(&reply?)
                         .map_err(|it| it.maybe_applied(true))
                 })
@@ -88,14 +102,20 @@ macro_rules! group {
 
             fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>> {
                 Box::pin(async {
-                    question
-                        .0
-                        .encode(&self.handle.query(question.decode()?).await?)
+                    let decoded = question.decode().await?;
+                    question.format.encode(&self.handle.query(decoded).await?)
                 })
             }
 
-            fn watch(&self, question: &Encoded) -> Result<Answers, Error> {
-                Ok(answers(self.handle.watch(question.decode()?), question.0))
+            fn watch<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Answers> {
+                Box::pin(async {
+                    let watch = self.handle.watch(question.decode().await?);
+                    Ok(answers(watch, question.format))
+                })
+            }
+
+            fn turns(&self) -> &Turns {
+                &self.turns
             }
 
             fn verify(&self) -> Pending<'_, Verification> {
@@ -122,12 +142,13 @@ enum Task {
 type Found = Result<Arc<dyn Group>, PlacementError>;
 type Kind = Arc<dyn Fn(Task, String) -> BoxFuture<'static, Found> + Send + Sync>;
 
-#[derive(Clone)]
 pub(super) struct Services {
     placement: Placement,
     kinds: Vec<(String, Kind)>,
     unplaced: HashMap<String, Arc<dyn Group>>,
-    kept: Arc<RwLock<HashMap<String, Arc<dyn Group>>>>,
+    kept: RwLock<HashMap<String, Arc<dyn Group>>>,
+    /// The kinds of which callers can create groups.
+    pub(super) creatable: Vec<(String, Policy)>,
 }
 
 impl Services {
@@ -136,7 +157,8 @@ impl Services {
             placement,
             kinds: Vec::new(),
             unplaced: HashMap::new(),
-            kept: Arc::default(),
+            kept: RwLock::default(),
+            creatable: Vec::new(),
         }
     }
 
@@ -148,8 +170,8 @@ impl Services {
     ) where
         S: Service + Placeable<Question: Send, Answer: Send>,
     {
-        let group = Exposed::<_, S> { handle, is_public };
-        self.unplaced.insert(name, Arc::new(group));
+        self.unplaced
+            .insert(name, Exposed::<_, S>::new(handle, is_public));
     }
 
     pub(super) fn add_kind<S>(&mut self, name: String, is_public: fn(&S::Command) -> bool)
@@ -168,7 +190,7 @@ impl Services {
                         placement.restore(kind, &name, policy, file).await
                     }
                 }?;
-                Ok(Arc::new(Exposed::<_, S> { handle, is_public }) as _)
+                Ok(Exposed::<_, S>::new(handle.distinguish_unsent(), is_public) as _)
             }
             .boxed()
         };
@@ -178,6 +200,9 @@ impl Services {
 
     /// Returns an error if the host lacks a kind, or has it with another type. A search reports this before it waits for anything.
     pub(super) fn check(&self) -> Result<(), Error> {
+        self.creatable
+            .iter()
+            .try_for_each(|it| self.kind(&it.0).map(drop))?;
         let is_wrong = |it: &_| {
             matches!(
                 it,
@@ -209,7 +234,8 @@ impl Services {
         Err(no_group(name))
     }
 
-    /// Calls `work` with a group. If a kept handle belongs to a deleted group, calls it again with the current group of this name.
+    /// Calls `work` with a group. If a kept handle belongs to a deleted group, calls it again with the current group of this name,
+    /// unless the deleted one may have applied the command.
     pub(super) async fn with_group<T, F: Future<Output = Result<T, Error>>>(
         &self,
         name: &str,
@@ -218,11 +244,29 @@ impl Services {
         let known = self.unplaced.get(name).cloned();
         if let Some(group) = known.or_else(|| self.kept.read().get(name).cloned()) {
             match work(group).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => self.kept.write().remove(name),
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    self.kept.write().remove(name);
+                    if error.may_be_applied() {
+                        let text =
+                            "the group was deleted during the call, and a new one has its name";
+                        let failure = self.find(name).await.err();
+                        return Err(failure
+                            .unwrap_or_else(|| Error::unavailable(text))
+                            .maybe_applied(true));
+                    }
+                }
                 result => return result,
-            };
+            }
         }
         work(self.find(name).await?).await
+    }
+
+    fn kind(&self, name: &str) -> Result<&Kind, Error> {
+        let found = self.kinds.iter().find(|it| it.0 == name);
+        found.map(|it| &it.1).ok_or_else(|| {
+            let known = Vec::from_iter(self.kinds.iter().map(|it| &it.0));
+            Error::invalid(format!("the API has no kind {name:?}, but only {known:?}"))
+        })
     }
 
     /// Creates a group, or restores it from a file. The first group enables placement.
@@ -232,13 +276,15 @@ impl Services {
         policy: Policy,
         backup: Option<PathBuf>,
     ) -> Result<(), Error> {
-        let Some((_, kind)) = self.kinds.iter().find(|it| it.0 == kind) else {
-            let known = Vec::from_iter(self.kinds.iter().map(|it| &it.0));
-            return Err(Error::invalid(format!(
-                "the API has no kind {kind:?}, but only {known:?}"
-            )));
-        };
-        check_name(&name)?;
+        let kind = self.kind(kind)?;
+        if self.unplaced.contains_key(&name) && backup.is_none() {
+            return Err(Error::new(
+                ErrorKind::Conflict,
+                "a service has this name. Choose another one",
+            ));
+        }
+        // The backup can be that of a group with a name from an earlier release.
+        check_name(&name, backup.is_some())?;
         self.placement.enable().await?;
         let task = match backup {
             Some(file) => Task::Restore(policy, file),
@@ -248,10 +294,16 @@ impl Services {
     }
 }
 
-pub(super) fn check_name(name: &str) -> Result<(), Error> {
+/// A proxy can decode a path, and then resolve its dots. So a call for `x/../acme` would reach `acme`.
+pub(super) fn check_name(name: &str, is_old: bool) -> Result<(), Error> {
     if name == "." || name == ".." {
         return Err(Error::invalid(
             "clients remove this name from a path. Choose another one",
+        ));
+    }
+    if name.contains(['/', '\\']) && !is_old {
+        return Err(Error::invalid(
+            "proxies change a path whose name contains `/` or `\\`. Choose another name",
         ));
     }
     Ok(())

@@ -1,15 +1,16 @@
-//! The settings and the arguments of one process, and a cluster on one machine.
+//! The settings and the arguments of one process. `environment` adds its variables, and `local` starts a cluster on one machine.
 
+mod environment;
+mod local;
+
+use std::env;
 use std::ffi::OsString;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::Duration;
-use std::{env, fs, io, thread};
 
 use almadia_host::{BackupFile, BackupProgress, Config, Host, HostBuilder, Machine, Replicated};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Deserialize;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::timeout;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -19,12 +20,15 @@ use super::failure::with_commands;
 use crate::error::{Error, ErrorKind};
 use crate::files::{failure, is_key, read_text};
 
-const USAGE: &str = "pass one of these:
-  FILE                              run a host with these settings
-  --local                           run three hosts on this machine
+const USAGE: &str = "Pass one of these:
+  FILE                              run a host with the settings in this TOML file
+  --local                           run three hosts on this machine, and write their files into `data`
   FILE --restore BACKUP [NAME...]   start a new cluster from a backup, with these further members
   FILE --recover NAME... --yes      let this stopped host continue without these lost ones, and exclude all others
-";
+  --help                            show this text
+
+Variables such as ALMADIA_HOST_NAME, ALMADIA_HTTP_LISTEN and ALMADIA_HTTP_LIMITS_TIMEOUT replace single settings.
+RUST_LOG=warn shows fewer messages, and RUST_LOG=info also those about each group.";
 
 /// The settings of one process: a TOML file with the tables `host` (a [`Config`]) and `http`.
 ///
@@ -38,6 +42,9 @@ const USAGE: &str = "pass one of these:
 /// [http]
 /// listen = "127.0.0.1:8001"
 /// ```
+///
+/// Variables of the environment replace single settings. Their names are those of the table and the field in capital letters:
+/// `ALMADIA_HOST_NAME`, `ALMADIA_HTTP_LISTEN`, `ALMADIA_HTTP_LIMITS_TIMEOUT`. Commas separate the parts of a list.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -85,15 +92,22 @@ impl Start {
 }
 
 impl Settings {
-    /// Reads a file in UTF-8 or UTF-16. Its paths are relative to the current directory.
+    /// Reads a file in UTF-8 or UTF-16, and the variables of the environment. Paths are relative to the current directory.
     ///
     /// # Errors
     ///
-    /// If the file cannot be read, or has a wrong or an unknown setting.
+    /// If the file cannot be read, or if a setting or a variable is wrong or unknown.
     pub fn read(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref();
         let text = read_text(path)?;
-        toml::from_str(&text).map_err(|it| failure(path, describe(&it, &text)))
+        let wrong = |it| failure(path, describe(&it, &text));
+        let mut table = text.parse().map_err(wrong)?;
+        match environment::apply(&mut table, env::vars_os())? {
+            true => Self::deserialize(table),
+            // Then an error shows its line.
+            false => toml::from_str(&text),
+        }
+        .map_err(wrong)
     }
 
     /// Reads the file that the first argument of the program names. Further arguments change what [`open`](Self::open) does:
@@ -101,34 +115,38 @@ impl Settings {
     /// | arguments | effect |
     /// |---|---|
     /// | `--restore BACKUP NAME...` | [Starts a new cluster](HostBuilder::cluster_restore) from a backup, with these further members. |
+    /// | `--help` | Shows the arguments, and **ends the process**. This needs no file. |
     /// | `--recover NAME... --yes` | [Recovers](HostBuilder::recover) this stopped host without these lost ones, and **ends the process**. |
     ///
     /// With the argument `--local`, this starts three hosts on this machine, waits for them, and **ends the process**. It runs the program
     /// with `data/a.toml`, `data/b.toml` and `data/c.toml`, and creates the files that are missing. The hosts listen on the ports 7001 to
     /// 7003, and serve HTTP on 8001 to 8003. The variable `PORT` replaces 7000.
     ///
-    /// Unless the program has installed a subscriber of `tracing`, warnings go to the standard error output. `RUST_LOG=info` shows more.
+    /// Unless the program has installed a subscriber of `tracing`, messages go to the standard error output. They show the start, the state,
+    /// problems, and each change by an operator. `RUST_LOG` sets other levels. The call also raises the limit of open files to its maximum.
     ///
     /// # Errors
     ///
     /// The same errors as [`read`](Self::read). Also if the arguments are wrong, or a process cannot be started.
     pub fn from_arguments() -> Result<Self, Error> {
-        let levels = env::var("RUST_LOG").ok().and_then(|it| it.parse().ok());
-        let levels: Targets = levels.unwrap_or_else(|| Targets::new().with_default(Level::WARN));
-        let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-        drop(
-            tracing_subscriber::registry()
-                .with(log)
-                .with(levels)
-                .try_init(),
-        );
-        match &Vec::from_iter(env::args_os().skip(1))[..] {
-            [argument] if argument == "--local" => std::process::exit(run_three()?),
+        let arguments = Vec::from_iter(env::args_os().skip(1));
+        if arguments.iter().any(|it| it == "--help" || it == "-h") {
+            let shown = writeln!(
+                io::stdout(),
+                "Runs one host of a replicated service.\n\n{USAGE}"
+            );
+            std::process::exit(shown.is_err().into());
+        }
+        begin_logging();
+        raise_file_limit();
+        let wrong = || Error::invalid(format!("the arguments are missing or wrong. {USAGE}"));
+        match &arguments[..] {
+            [argument] if argument == "--local" => std::process::exit(local::run_three()?),
             [path, rest @ ..] if !path.as_encoded_bytes().starts_with(b"-") => Ok(Self {
-                start: Start::parse(rest).ok_or_else(|| Error::invalid(USAGE))?,
+                start: Start::parse(rest).ok_or_else(wrong)?,
                 ..Self::read(path)?
             }),
-            _ => Err(Error::invalid(USAGE)),
+            _ => Err(wrong()),
         }
     }
 
@@ -142,6 +160,8 @@ impl Settings {
         machine: M,
         adjust: impl FnOnce(HostBuilder) -> HostBuilder,
     ) -> Result<Replicated<M>, Error> {
+        let (name, directory) = (self.host.name.as_deref(), self.host.directory.display());
+        tracing::info!(name, %directory, almadia = env!("CARGO_PKG_VERSION"), "this host is starting");
         let builder = adjust(Host::from_config(self.host.clone()));
         match &self.start {
             Start::Usual => builder.open(machine).map_err(failed),
@@ -164,15 +184,49 @@ impl Settings {
     }
 }
 
+fn begin_logging() {
+    // These parts write a line for each group, and a host can have thousands.
+    let quiet = ["almadia_host::group", "almadia_host::placement"].map(|it| (it, Level::WARN));
+    let usual = || Targets::new().with_default(Level::INFO).with_targets(quiet);
+    let levels = env::var("RUST_LOG").ok().filter(|it| !it.is_empty());
+    let levels = levels.and_then(|it| it.parse().ok()).unwrap_or_else(usual);
+    let log = tracing_subscriber::fmt::layer().with_writer(io::stderr);
+    drop(
+        tracing_subscriber::registry()
+            .with(log)
+            .with(levels)
+            .try_init(),
+    );
+}
+
+/// Systems set a low limit only for old programs that use `select`.
+fn raise_file_limit() {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    // macOS reports no maximum, but refuses more than this.
+    let raised = Some(maximum.unwrap_or(10_240));
+    if current.is_some() && current < raised {
+        _ = setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: raised,
+                maximum,
+            },
+        );
+    }
+}
+
 /// The parser quotes the wrong line, and its values. So a file with a private key gets only the number of that line.
 fn describe(error: &toml::de::Error, text: &str) -> String {
     if !is_key(text) && !text.split(['"', '\'', '=', ' ', '\n']).any(is_key) {
-        return error.to_string();
+        return error.to_string().trim_end().to_owned();
     }
-    let before = text.bytes().take(error.span().map_or(0, |it| it.start));
-    let line = before.filter(|&it| it == b'\n').count() + 1;
+    let breaks = |end| text.bytes().take(end).filter(|&it| it == b'\n').count();
+    let line = error
+        .span()
+        .map(|it| format!("line {}", breaks(it.start) + 1));
+    let line = line.as_deref().unwrap_or("a setting");
     format!(
-        "line {line} is wrong, and the file seems to contain a private key. Save the key in a file of its own, and set `tls_key` to its path"
+        "{line} is wrong, and the file seems to contain a private key. Save the key in a file of its own, and set `tls_key` to its path"
     )
 }
 
@@ -185,62 +239,4 @@ fn show(progress: BackupProgress) {
     if done == all || done % all.div_ceil(20).max(1) == 0 {
         eprintln!("{done} of {all} groups restored");
     }
-}
-
-/// Returns when the processes have ended. Unlike Ctrl-C, SIGTERM reaches only their parent.
-fn kill_at_signal(processes: &mut [Child]) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(async {
-        let mut terminate = signal(SignalKind::terminate())?;
-        let runs = |it: &mut Child| matches!(it.try_wait(), Ok(None));
-        while processes.iter_mut().any(runs) {
-            let signal = timeout(Duration::from_millis(200), terminate.recv());
-            if signal.await.is_ok() {
-                return processes.iter_mut().try_for_each(Child::kill);
-            }
-        }
-        Ok(())
-    })
-}
-
-/// Returns the exit code.
-fn run_three() -> Result<i32, Error> {
-    let port = env::var("PORT").map_or(Some(7000), |it| it.trim().parse::<u16>().ok());
-    let port = port.filter(|&it| it <= 64_000);
-    let port = port.ok_or_else(|| Error::invalid("PORT must be a number up to 64000"))?;
-    let cluster = [1, 2, 3].map(|it| format!("127.0.0.1:{}", port + it));
-    let mut processes = Vec::new();
-    for ((name, listen), http) in ["a", "b", "c"].into_iter().zip(&cluster).zip(port + 1001..) {
-        let path = Path::new("data").join(format!("{name}.toml"));
-        let text = format!(
-            "[host]\nname = \"{name}\"\ndirectory = \"data/{name}\"\nlisten = \"{listen}\"\ncluster = {cluster:?}\n\n\
-             [http]\nlisten = \"127.0.0.1:{http}\"\n"
-        );
-        if !path.exists() {
-            let written = fs::create_dir_all("data").and_then(|()| fs::write(&path, text));
-            written.map_err(|it| failure(&path, it))?;
-        }
-        let address = Settings::read(&path)?.http.listen;
-        let process = env::current_exe().and_then(|it| Command::new(it).arg(&path).spawn());
-        let process = process.map_err(|it| failure(&path, it))?;
-        println!(
-            "{}: process {}, http://{address}",
-            path.display(),
-            process.id()
-        );
-        processes.push(process);
-    }
-    // The caller can be inside a runtime.
-    let waited = thread::scope(|it| it.spawn(|| kill_at_signal(&mut processes)).join());
-    waited
-        .unwrap_or_else(|it| std::panic::resume_unwind(it))
-        .map_err(failed)?;
-    let has_failed = |it: &mut Child| !it.wait().is_ok_and(|it| it.success());
-    Ok(processes
-        .iter_mut()
-        .map(has_failed)
-        .max()
-        .map_or(0, i32::from))
 }

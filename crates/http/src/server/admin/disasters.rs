@@ -4,21 +4,19 @@ use std::sync::Arc;
 
 use almadia_host::RecoveryPlan;
 use axum::body::Body;
-use axum::extract::Query;
 use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{Admin, Reply, inputs};
 use crate::error::{Error, ErrorKind};
 use crate::pieces;
 use crate::server::access::Role;
-use crate::server::routes::{Outcome, Route};
+use crate::server::routes::{Outcome, Route, query};
 
 pub(super) const BYTES: &str = "application/octet-stream";
 
@@ -97,13 +95,6 @@ pub(super) fn recoveries(admin: &Arc<Admin>) -> Vec<Route> {
 
 pub(super) fn failed(error: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Failed, error)
-}
-
-pub(super) fn query<T: DeserializeOwned>(request: &Parts) -> Result<T, Error> {
-    let given = Query::try_from_uri(&request.uri);
-    given
-        .map(|it| it.0)
-        .map_err(|it| Error::invalid(it.body_text()))
 }
 
 async fn back_up(admin: Arc<Admin>, request: Parts) -> Outcome {

@@ -184,7 +184,7 @@ pub(super) fn upkeep(admin: &Arc<Admin>) -> Vec<Route> {
             (Method::POST, "/admin/stop"),
             ("stop", "Lets this host hand over its groups, and stop"),
             |it, _, ()| async move {
-                it.host.shutdown().await;
+                it.stop().await?;
                 Reply::done("this host has stopped")
             },
         ),

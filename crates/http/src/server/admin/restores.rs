@@ -13,12 +13,12 @@ use tempfile::{NamedTempFile, TempPath};
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use super::disasters::{BYTES, failed, query};
+use super::disasters::{BYTES, failed};
 use super::groups::policy;
-use super::{Admin, Reply};
+use super::{Admin, Replied, Reply, logged};
 use crate::error::{Error, ErrorKind};
 use crate::server::access::Role;
-use crate::server::routes::{Outcome, Route, group_name};
+use crate::server::routes::{Outcome, Route, group_name, query};
 use crate::server::services::check_name;
 
 pub(super) fn routes(admin: &Arc<Admin>) -> Vec<Route> {
@@ -109,7 +109,7 @@ async fn store(admin: &Admin, body: Body) -> Result<TempPath, Error> {
     let (file, path) = NamedTempFile::new().map_err(unwritable)?.into_parts();
     let (mut file, mut pieces) = (tokio::fs::File::from_std(file), body.into_data_stream());
     let late = |_| Error::new(ErrorKind::TooSlow, "the backup has stopped arriving");
-    while let Some(piece) = timeout(admin.limits.timeout, pieces.next())
+    while let Some(piece) = timeout(admin.gate.limits.timeout, pieces.next())
         .await
         .map_err(late)?
     {
@@ -121,23 +121,31 @@ async fn store(admin: &Admin, body: Body) -> Result<TempPath, Error> {
     Ok(path)
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Choice {
+    group: Option<String>,
+    r#as: Option<String>,
+    replicas: Option<usize>,
+    skip_existing: bool,
+    inert: bool,
+}
+
 async fn restore(admin: Arc<Admin>, request: Parts, body: Body) -> Outcome {
-    #[derive(Default, Deserialize)]
-    #[serde(default, deny_unknown_fields)]
-    struct Given {
-        group: Option<String>,
-        r#as: Option<String>,
-        replicas: Option<usize>,
-        skip_existing: bool,
-        inert: bool,
-    }
-    let given: Given = query(&request)?;
+    let given: Choice = query(&request)?;
     match (&given.group, &given.r#as) {
         (None, Some(_)) => {
             return Err(Error::invalid("`as` renames one group. Name it in `group`"));
         }
-        (_, name) => name.iter().try_for_each(|it| check_name(it))?,
+        (old, new) => new.iter().try_for_each(|it| check_name(it, old == new))?,
     }
+    let change = restore_all(admin, given, body);
+    logged(("restore", "", None), &request, change)
+        .await?
+        .respond(&request)
+}
+
+async fn restore_all(admin: Arc<Admin>, given: Choice, body: Body) -> Replied {
     let path = store(&admin, body).await?;
     let backup = tokio::task::spawn_blocking(|| BackupFile::open(path)).await;
     let backup = backup.map_err(failed)?.map_err(Error::invalid)?;
@@ -168,7 +176,7 @@ async fn restore(admin: Arc<Admin>, request: Parts, body: Body) -> Outcome {
         "skipped_groups": done.skipped,
         "missing": done.missing,
     });
-    Reply::check(done.missing.is_empty(), &result, &done)?.respond(&request)
+    Reply::check(done.missing.is_empty(), &result, &done)
 }
 
 async fn restore_group(admin: Arc<Admin>, mut request: Parts, body: Body) -> Outcome {
@@ -180,15 +188,19 @@ async fn restore_group(admin: Arc<Admin>, mut request: Parts, body: Body) -> Out
         leader_zone: Option<String>,
     }
     let (name, given): (_, Given) = (group_name(&mut request).await?, query(&request)?);
-    let path = store(&admin, body).await?;
-    let policy = policy(given.replicas, given.leader_zone);
-    admin
-        .services
-        .create(
-            (&given.kind, name.clone()),
-            policy,
-            Some(path.to_path_buf()),
-        )
+    let change = async {
+        let path = store(&admin, body).await?;
+        let (policy, file) = (
+            policy(given.replicas, given.leader_zone),
+            path.to_path_buf(),
+        );
+        (admin
+            .services
+            .create((&given.kind, name.clone()), policy, Some(file)))
         .await?;
-    Reply::done(format!("{name:?} is restored"))?.respond(&request)
+        Reply::done(format!("{name:?} is restored"))
+    };
+    logged(("restoreGroup", &name, None), &request, change)
+        .await?
+        .respond(&request)
 }

@@ -1,0 +1,217 @@
+//! The files and the memory that all callers share. Both follow from the limits of the process, so that the host keeps what it needs.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use super::config::{Limits, MAX_TIME};
+use super::refusal::Refusal;
+use crate::error::Error;
+
+/// The most that a connection needs: for its head, for TLS, and for a small body and result.
+const CONNECTION_BYTES: u64 = 160 << 10;
+/// A body or a result of this size is part of the memory of its connection. So large ones cannot keep out small ones.
+pub(super) const SMALL_BYTES: usize = 8 << 10;
+/// A body is copied into a command, and then into the log.
+const COPIES: usize = 3;
+/// A body waits this long for memory before it is refused.
+const MEMORY_TIME: Duration = Duration::from_secs(1);
+/// Decoding can need a hundred times the size of a body. So one large body is decoded at a time for each amount of this size.
+const DECODER_BYTES: usize = 128 << 20;
+const MAX_SPARE_CONNECTIONS: u64 = 64;
+
+/// The limits of a process.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Process {
+    files: u64,
+    memory_bytes: u64,
+}
+
+/// Returns the limits of the control groups that contain this process.
+fn container_bytes() -> Vec<u64> {
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let files =
+        groups
+            .lines()
+            .filter_map(|line| match line.split_once(':')?.1.split_once(':')? {
+                ("", path) => Some(("/sys/fs/cgroup", path, "memory.max")),
+                ("memory", path) => Some(("/sys/fs/cgroup/memory", path, "memory.limit_in_bytes")),
+                _ => None,
+            });
+    let files = files.flat_map(|(root, path, name)| {
+        let folders = Path::new(path.trim_start_matches('/')).ancestors();
+        folders.map(move |it| Path::new(root).join(it).join(name))
+    });
+    let read = |file| fs::read_to_string(file).ok()?.trim().parse().ok();
+    files.filter_map(read).collect()
+}
+
+fn machine_bytes() -> Option<u64> {
+    let text = fs::read_to_string("/proc/meminfo").ok()?;
+    let number = text.strip_prefix("MemTotal:")?.split_whitespace().next()?;
+    number.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+impl Process {
+    pub(super) fn own() -> Self {
+        let limit = |resource| getrlimit(resource).current;
+        let all = [limit(Resource::Data), limit(Resource::As), machine_bytes()];
+        let all = all.into_iter().flatten().chain(container_bytes());
+        Self {
+            files: limit(Resource::Nofile).unwrap_or(u64::MAX),
+            memory_bytes: all.min().unwrap_or(u64::MAX),
+        }
+    }
+
+    /// Returns the number of the files that the log, the snapshots and the other hosts do not need.
+    fn files_for_http(self) -> u64 {
+        self.files - (384 + self.files / 8).min(self.files / 2)
+    }
+
+    /// Returns the number of the further connections for probes, for operators and for refusals.
+    pub(super) fn spare_connections(self) -> usize {
+        (self.files_for_http() / 8).clamp(2, MAX_SPARE_CONNECTIONS) as usize
+    }
+
+    /// Lowers the limits, so that connections take at most a quarter of the memory, and bodies and results another quarter.
+    pub(super) fn fit(self, limits: Limits) -> Limits {
+        let lowered = |limit: usize, max: u64| (limit as u64).min(max.max(1)) as usize;
+        let spare = self.spare_connections() as u64;
+        let room = (self.files_for_http()).min(self.memory_bytes / 4 / CONNECTION_BYTES);
+        let connections = lowered(limits.connections, room.saturating_sub(spare));
+        let watches = match connections < limits.connections {
+            true => lowered(limits.watches, connections as u64 * 3 / 4),
+            false => limits.watches,
+        };
+        Limits {
+            connections,
+            watches,
+            memory_bytes: lowered(limits.memory_bytes, self.memory_bytes / 4),
+            timeout: limits.timeout.min(MAX_TIME),
+            ..limits
+        }
+    }
+}
+
+/// Memory, in KiB.
+struct Pool {
+    free: Arc<Semaphore>,
+    total: u32,
+}
+
+impl Pool {
+    fn new(bytes: usize) -> Self {
+        let total = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).max(1);
+        let free = Arc::new(Semaphore::new(total as usize));
+        Self { free, total }
+    }
+
+    /// A value that is larger than the pool takes all of it.
+    fn units(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes.div_ceil(1 << 10)).map_or(self.total, |it| it.min(self.total))
+    }
+}
+
+/// The memory for large bodies and results. Each has its own half, so that slow senders cannot take the memory for a reply.
+pub(super) struct Memory {
+    bodies: Pool,
+    results: Pool,
+    decoders: Arc<Semaphore>,
+}
+
+/// The memory of one large body.
+pub(super) struct Share {
+    _memory: OwnedSemaphorePermit,
+    pub(super) decoders: Arc<Semaphore>,
+}
+
+/// A result that keeps its memory until it is sent.
+struct Counted {
+    bytes: Vec<u8>,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Memory {
+    pub(super) fn new(bytes: usize) -> Self {
+        Self {
+            bodies: Pool::new(bytes / 2),
+            results: Pool::new(bytes / 2),
+            decoders: Arc::new(Semaphore::new((bytes / DECODER_BYTES).max(1))),
+        }
+    }
+
+    /// Reserves the memory for a body of this size, unless it is small.
+    pub(super) async fn for_body(&self, bytes: usize) -> Result<Option<Share>, Error> {
+        if bytes <= SMALL_BYTES {
+            return Ok(None);
+        }
+        let units = self.bodies.units(bytes.saturating_mul(COPIES));
+        let reserved = Arc::clone(&self.bodies.free).acquire_many_owned(units);
+        match timeout(MEMORY_TIME, reserved).await {
+            Ok(Ok(_memory)) => Ok(Some(Share {
+                _memory,
+                decoders: Arc::clone(&self.decoders),
+            })),
+            Ok(Err(_)) | Err(_) => Err(Refusal::Memory.error()),
+        }
+    }
+
+    /// Counts a result until its last byte is sent. It already exists, so waiting would not save its memory.
+    pub(super) fn for_result(&self, mut bytes: Vec<u8>) -> Result<Bytes, Error> {
+        if bytes.len() <= SMALL_BYTES {
+            return Ok(bytes.into());
+        }
+        let units = self.results.units(bytes.len());
+        let reserved = Arc::clone(&self.results.free).try_acquire_many_owned(units);
+        let _memory = reserved.map_err(|_| Refusal::Memory.error())?;
+        bytes.shrink_to_fit();
+        Ok(Bytes::from_owner(Counted { bytes, _memory }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fitted(files: u64, memory_bytes: u64) -> (usize, usize, usize, usize) {
+        let process = Process {
+            files,
+            memory_bytes,
+        };
+        let limits = process.fit(Limits::default());
+        let spare = process.spare_connections();
+        let mebibytes = limits.memory_bytes >> 20;
+        (limits.connections, limits.watches, spare, mebibytes)
+    }
+
+    #[test]
+    fn the_limits_follow_from_those_of_the_process() {
+        assert_eq!(fitted(1024, 512 << 20), (448, 336, 64, 128));
+        assert_eq!(fitted(1 << 20, 512 << 20), (755, 566, 64, 128));
+        assert_eq!(fitted(256, 16 << 30), (112, 84, 16, 256));
+        assert_eq!(fitted(u64::MAX, u64::MAX), (16_384, 12_288, 64, 256));
+        assert_eq!(fitted(0, 0).0, 1);
+    }
+
+    #[test]
+    fn a_result_counts_until_its_last_piece_is_dropped() {
+        let memory = Memory::new(2 << 20);
+        let piece = memory.for_result(vec![0; 5 << 20]).unwrap().slice(..1);
+        assert!(memory.for_result(vec![0; SMALL_BYTES + 1]).is_err());
+        assert!(memory.for_result(vec![0; SMALL_BYTES]).is_ok());
+        drop(piece);
+        assert!(memory.for_result(vec![0; 1 << 20]).is_ok());
+    }
+}

@@ -1,0 +1,180 @@
+//! The files with the tokens and the certificate of a server. It reads them again while it runs.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use almadia_host::pem;
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::{self, crypto::ring};
+
+use super::access::{Access, Tokens};
+use super::config::ServerConfig;
+use crate::error::Error;
+use crate::files::{failure, read_any_tokens, read_certificates, read_key, read_tokens};
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// A warning that still applies is repeated after this number of periods.
+const REMINDER: u32 = 3600;
+
+#[derive(Clone)]
+struct Tls {
+    chain: Vec<CertificateDer<'static>>,
+    acceptor: TlsAcceptor,
+}
+
+pub(super) struct Credentials {
+    config: Arc<ServerConfig>,
+    pub(super) access: Access,
+    tls: Mutex<Option<Tls>>,
+}
+
+fn token_files(config: &ServerConfig) -> [Option<&PathBuf>; 3] {
+    let files = [
+        &config.caller_tokens,
+        &config.operator_tokens,
+        &config.monitor_tokens,
+    ];
+    files.map(Option::as_ref)
+}
+
+/// Keeps the `current` state while the certificates stay the same, because it has the sessions of the clients.
+fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, Error> {
+    let (certificate, key) = match (&config.tls_certificate, &config.tls_key) {
+        (Some(certificate), Some(key)) => (certificate, key),
+        (None, None) => return Ok(None),
+        (Some(_), None) | (None, Some(_)) => {
+            return Err(Error::invalid("set both `tls_certificate` and `tls_key`"));
+        }
+    };
+    let chain = read_certificates(certificate)?;
+    if current.as_ref().is_some_and(|it| it.chain == chain) {
+        return Ok(current);
+    }
+    let secret = read_key(key)?;
+    let builder = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions();
+    let tls = builder.and_then(|it| {
+        it.with_no_client_auth()
+            .with_single_cert(chain.clone(), secret)
+    });
+    let unfit = |it| {
+        failure(
+            key,
+            format!("{it}. Check that this is the key of the first certificate"),
+        )
+    };
+    let acceptor = Arc::new(tls.map_err(unfit)?).into();
+    Ok(Some(Tls { chain, acceptor }))
+}
+
+/// Records the earliest expiry in the chain, and returns a warning if it is near.
+fn check_expiry(chain: &[CertificateDer<'_>], now: SystemTime) -> Option<String> {
+    let first = chain.iter().filter_map(pem::expiry).min()?;
+    let seconds = first.duration_since(UNIX_EPOCH).unwrap_or_default();
+    metrics::gauge!("almadia_http_certificate_expiry_seconds").set(seconds.as_secs_f64());
+    let verb = if first < now {
+        "has expired"
+    } else {
+        "expires"
+    };
+    let time = humantime::format_rfc3339_seconds(first);
+    (chain.iter().any(|it| pem::needs_renewal(it, now))).then(|| {
+        format!("a certificate in `tls_certificate` of the HTTP server {verb} at {time}. Replace its files; this needs no restart")
+    })
+}
+
+impl Credentials {
+    /// `has_tenants` says whether a function of the user checks further tokens.
+    pub(super) fn read(
+        config: &ServerConfig,
+        address: SocketAddr,
+        has_tenants: bool,
+    ) -> Result<Self, Error> {
+        let [callers, operators, monitors] =
+            token_files(config).map(|it| it.map_or(Ok(Vec::new()), |it| read_tokens(it)));
+        let (tokens, tls) = ([callers?, operators?, monitors?], read_tls(config, None)?);
+        let is_local = address.ip().is_loopback();
+        let is_guarded = !is_local && !config.insecure;
+        let has_tokens = tokens.iter().any(|it| !it.is_empty()) || has_tenants && is_guarded;
+        if is_guarded && !(tls.is_some() && has_tokens) {
+            return Err(Error::invalid(format!(
+                "other machines can reach {address}. Set `tls_certificate`, `tls_key`, `caller_tokens` and `operator_tokens`, \
+                 or set `insecure` if you trust the network"
+            )));
+        }
+        let access = match has_tokens {
+            true if config.open_probes => Access::of_tokens(tokens)?.open_probes(),
+            true => Access::of_tokens(tokens)?,
+            false if is_local => Access::local(),
+            false => Access::open(),
+        };
+        Ok(Self {
+            config: Arc::new(config.clone()),
+            access,
+            tls: Mutex::new(tls),
+        })
+    }
+
+    pub(super) fn tls(&self) -> Option<TlsAcceptor> {
+        self.tls.lock().as_ref().map(|it| it.acceptor.clone())
+    }
+
+    /// Uses each change of the files, and logs what an operator has to correct. Never returns.
+    pub(super) async fn renew(&self) {
+        let (mut last, mut warned) = (Tokens::default(), Vec::new());
+        for round in 0.. {
+            let warnings = self.reload(&mut last).await;
+            let is_due = |it: &&String| round % REMINDER == 0 || !warned.contains(*it);
+            for warning in warnings.iter().filter(is_due) {
+                tracing::warn!("{warning}");
+            }
+            warned = warnings;
+            sleep(PERIOD).await;
+        }
+    }
+
+    /// Returns the warnings. `last` contains the tokens of the last reading.
+    async fn reload(&self, last: &mut Tokens) -> Vec<String> {
+        let (config, current) = (Arc::clone(&self.config), self.tls.lock().clone());
+        let read = move || {
+            let tokens = token_files(&config).map(|it| it.map(|it| read_any_tokens(it)));
+            (tokens, read_tls(&config, current))
+        };
+        let Ok((files, tls)) = spawn_blocking(read).await else {
+            return Vec::new();
+        };
+        let (mut tokens, mut errors) = (self.access.current_tokens(), Vec::new());
+        for ((file, own), last) in files.into_iter().zip(&mut tokens).zip(last) {
+            match file {
+                // An editor may be writing the file, so a change counts only when it is read for the second time.
+                Some(Ok(new)) if new == *last => *own = new,
+                Some(Ok(new)) => *last = new,
+                Some(Err(error)) => errors.push(error),
+                None => {}
+            }
+        }
+        match self.access.replace_tokens(tokens) {
+            Ok(true) => tracing::info!("the HTTP server uses the changed tokens"),
+            Ok(false) => {}
+            Err(error) => errors.push(error),
+        }
+        let mut own = self.tls.lock();
+        match tls {
+            Ok(new) if new.as_ref().map(|it| &it.chain) != own.as_ref().map(|it| &it.chain) => {
+                tracing::info!("new connections to the HTTP server use the changed certificate");
+                *own = new;
+            }
+            Ok(_) => {}
+            Err(error) => errors.push(error),
+        }
+        let kept = |it| format!("the HTTP server keeps its earlier credentials: {it}");
+        let expiry = (own.as_ref()).and_then(|it| check_expiry(&it.chain, SystemTime::now()));
+        errors.into_iter().map(kept).chain(expiry).collect()
+    }
+}

@@ -1,0 +1,117 @@
+//! The checks that each request passes, and the state that all routes share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::HeaderMap;
+use axum::http::request::Parts;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::access::{Access, Role, token_in};
+use super::budget::Memory;
+use super::config::Limits;
+use super::refusal::Refusal;
+use super::routes::group_name;
+use super::seat::Seat;
+use super::stopping::Stop;
+use super::tenants::{Attempt, Authorize, Operation};
+use crate::error::{Error, ErrorKind};
+
+pub(super) struct Gate {
+    access: Access,
+    authorize: Option<Authorize>,
+    pub(super) limits: Limits,
+    pub(super) memory: Memory,
+    pub(super) stop: Stop,
+}
+
+impl Gate {
+    pub(super) fn new(
+        (access, authorize): (Access, Option<Authorize>),
+        limits: Limits,
+        stop_delay: Duration,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            access,
+            authorize,
+            limits,
+            memory: Memory::new(limits.memory_bytes),
+            stop: Stop::new(stop_delay, limits.timeout),
+        })
+    }
+
+    /// Checks the credentials and the connection of a request. Keep the result until its response exists.
+    pub(super) fn enter(
+        &self,
+        role: Role,
+        request: &Parts,
+    ) -> Result<Option<watch::Receiver<()>>, Error> {
+        let checked = match role {
+            Role::Tenant if self.authorize.is_none() => Role::Caller,
+            _ => role,
+        };
+        self.access.check(checked, request)?;
+        // The own server of a user has no seats.
+        let seat = request.extensions.get::<Arc<Seat>>();
+        match role {
+            Role::Operator | Role::Monitor | Role::Probe => {
+                seat.inspect(|it| it.favor());
+                Ok(None)
+            }
+            _ if seat.is_some_and(|it| it.is_spare) => Err(Refusal::Connections.error()),
+            Role::Tenant | Role::Caller | Role::Any | Role::Open => {
+                self.stop.begin_call().map(Some)
+            }
+        }
+    }
+
+    /// Describes a request of the role [`Role::Tenant`].
+    pub(super) async fn attempt(
+        &self,
+        request: &mut Parts,
+        operation: Operation,
+    ) -> Result<Attempt, Error> {
+        Ok(Attempt {
+            group: group_name(request).await?,
+            operation,
+            kind: None,
+            token: token_in(&request.headers),
+            is_caller: false,
+            headers: match self.authorize {
+                Some(_) => request.headers.clone(),
+                None => HeaderMap::new(),
+            },
+        })
+    }
+
+    /// Decides with the current tokens, and with the function of the user.
+    pub(super) async fn permit(&self, attempt: &Attempt) -> Result<(), Error> {
+        let is_caller = self.access.is_caller(attempt.token.as_deref());
+        let is_allowed = match &self.authorize {
+            None => is_caller,
+            Some(decide) => {
+                let decision = decide(Attempt {
+                    is_caller,
+                    ..attempt.clone()
+                });
+                let late =
+                    |_| Error::unavailable("the check of the credentials has not ended in time");
+                let decision = timeout(self.limits.timeout, decision).await;
+                decision.map_err(late)?.map_err(Error::unapplied)?
+            }
+        };
+        let (kind, text) = match &attempt.token {
+            _ if is_allowed => return Ok(()),
+            None => (
+                ErrorKind::Unauthorized,
+                "send a token for this group, as `Authorization: Bearer TOKEN`",
+            ),
+            Some(_) => (
+                ErrorKind::Forbidden,
+                "this token does not allow this operation on this group",
+            ),
+        };
+        Err(Error::new(kind, text))
+    }
+}

@@ -1,0 +1,38 @@
+//! Gives the routes of the user the checks and the limits of ours.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::middleware::{Next, from_fn};
+use tokio::time::timeout;
+
+use super::access::Role;
+use super::body;
+use super::gate::Gate;
+use super::routes::{Outcome, caught, failed};
+use crate::error::Error;
+
+async fn serve(gate: &Gate, role: Role, request: Request, route: Next) -> Outcome {
+    let (request, body) = request.into_parts();
+    let _call = gate.enter(role, &request)?;
+    let (bytes, _share) = body::receive(body, &gate.limits, Some(&gate.memory)).await?;
+    let response = route.run(Request::from_parts(request, bytes.into()));
+    let late = |_| Error::unavailable("the route has not answered in time").maybe_applied(true);
+    timeout(gate.limits.timeout, response).await.map_err(late)
+}
+
+pub(super) fn guarded(routes: Router, role: Role, gate: &Arc<Gate>) -> Router {
+    let routes = routes.reset_fallback();
+    if !routes.has_routes() {
+        return routes;
+    }
+    let gate = Arc::clone(gate);
+    routes.route_layer(from_fn(move |request, route| {
+        let gate = Arc::clone(&gate);
+        async move {
+            let outcome = caught(serve(&gate, role, request, route)).await;
+            outcome.unwrap_or_else(failed)
+        }
+    }))
+}

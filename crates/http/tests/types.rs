@@ -1,0 +1,209 @@
+//! A service with types that the wallet lacks, and input that must not be ignored.
+
+use std::collections::HashSet;
+use std::sync::Barrier;
+use std::time::Duration;
+
+use almadia_host::{Context, Host, Placeable, Policy, Served, Service};
+use almadia_http::{Api, ServerConfig};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+use crate::single::{Address, JSON, Single, free_address, read_until};
+use crate::wallet::Wallet;
+
+/// A command waits here twice: until the test has seen it, and until the test lets it continue.
+static PAUSE: Barrier = Barrier::new(2);
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Notes(Vec<u8>);
+
+/// The wallet has a type with the same name.
+#[derive(Serialize, Deserialize, JsonSchema)]
+enum Command {
+    Set(Vec<u8>),
+    Pause,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct Problem(Vec<u8>, HashSet<u8>);
+
+impl Service for Notes {
+    type Command = Command;
+    type Reply = ();
+
+    fn apply(&mut self, command: Command, _: &Context) {
+        match command {
+            Command::Set(all) => self.0 = all,
+            Command::Pause => (0..2).for_each(|_| _ = PAUSE.wait()),
+        }
+    }
+}
+
+impl Placeable for Notes {
+    type Question = usize;
+    type Answer = Problem;
+
+    fn answer(&self, from: usize) -> Problem {
+        Problem(self.0[from..].to_vec(), (0..20).collect())
+    }
+}
+
+/// Serves the placed group "notes" and the service "first".
+async fn start(keep_keys: Duration) -> (Address, TempDir) {
+    let (server, folder) = (
+        Address {
+            address: free_address(),
+        },
+        TempDir::new().unwrap(),
+    );
+    let builder = Host::builder(folder.path())
+        .min_free_bytes(0)
+        .max_log_bytes(0)
+        .keep_keys(keep_keys);
+    let host = builder
+        .kind("notes", |_| Served::new(Notes::default()))
+        .serve(Notes::default())
+        .unwrap();
+    let placement = host.placement();
+    placement.enable().await.unwrap();
+    let created = placement.create::<Served<Notes>>("notes", "notes", Policy::replicas(1));
+    created.await.unwrap();
+    let api = Api::new(&host)
+        .kind::<Notes>("notes")
+        .service("first", &host);
+    let mut config = ServerConfig::new(&server.address);
+    config.limits.timeout = Duration::from_secs(3600);
+    server
+        .serve(api.describe::<Wallet>().describe::<Notes>().admin(), config)
+        .await;
+    (server, folder)
+}
+
+#[tokio::test]
+async fn a_watch_sees_the_order_of_a_vector_and_not_that_of_a_set() {
+    let (server, _folder) = start(Duration::from_secs(600)).await;
+    for group in ["notes", "first"] {
+        let mut watch = server
+            .begin(&format!("POST /groups/{group}/watch"), &[JSON], b"0")
+            .await;
+        read_until(&mut watch, "]]").await;
+        for list in ["[1,2]", "[2,1]"] {
+            for _ in 0..3 {
+                server
+                    .post(
+                        &format!("/groups/{group}/call"),
+                        &format!(r#"{{"Set": {list}}}"#),
+                    )
+                    .await;
+            }
+            let events = read_until(&mut watch, "]]").await;
+            assert!(
+                events.contains(&format!("data: [{list},")) && events.matches("data:").count() == 1,
+                "{events}"
+            );
+        }
+        assert!(
+            timeout(Duration::from_millis(500), read_until(&mut watch, "data:"))
+                .await
+                .is_err()
+        );
+
+        let panicked = server.post(&format!("/groups/{group}/query"), "3").await;
+        assert_eq!(
+            (panicked.status, &panicked.json()["may_be_applied"]),
+            (500, &json!(false))
+        );
+    }
+}
+
+/// One test has both cases, because they share the barrier.
+#[tokio::test]
+async fn a_waiting_call_outlasts_neither_its_key_nor_its_group() {
+    let (server, _folder) = start(Duration::from_secs(6)).await;
+    let meet = async || tokio::task::spawn_blocking(|| PAUSE.wait()).await.unwrap();
+    let (call, pause) = ("POST /groups/notes/call", r#""Pause""#);
+    let keyed = [JSON, "idempotency-key: 1"];
+    let (late, _) = tokio::join!(server.send(call, &keyed, pause), meet());
+    meet().await;
+    assert_eq!(
+        (late.status, &late.json()["may_be_applied"]),
+        (503, &json!(true))
+    );
+
+    let deletion = async {
+        meet().await;
+        server.begin("DELETE /admin/groups/notes", &[], b"").await
+    };
+    let (lost, _deletion) = tokio::join!(server.send(call, &[JSON], pause), deletion);
+    meet().await;
+    assert_eq!(
+        (lost.status, &lost.json()["may_be_applied"]),
+        (404, &json!(true))
+    );
+}
+
+#[tokio::test]
+async fn a_route_refuses_input_that_it_does_not_know() {
+    let single = Single::start(|_, _| {}).await;
+    for (line, body, status) in [
+        ("DELETE /admin/groups/acme", r#"{"dry_run": true}"#, 400),
+        ("DELETE /admin/groups/acme?dry_run=true", "", 400),
+        (
+            "POST /groups/acme/call?idempotency-key=1",
+            r#"{"deposit": 5}"#,
+            400,
+        ),
+        ("GET /admin/groups/acme?_=17", "", 200),
+        ("DELETE /admin/groups/acme", "{ }\n", 200),
+    ] {
+        assert_eq!(
+            single.send(line, &[JSON], body).await.status,
+            status,
+            "{line}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_document_has_the_types_of_each_service() {
+    let (server, _folder) = start(Duration::from_secs(600)).await;
+    let response = server.send("GET /openapi.json", &[], "").await;
+    let document = response.json();
+    let resolve = |reference: &str| {
+        document
+            .pointer(&reference[1..])
+            .expect(reference)
+            .to_string()
+    };
+    for rest in response.body.split(r#""$ref": ""#).skip(1) {
+        resolve(rest.split('"').next().unwrap());
+    }
+    let types = |route: &str, place: &str| {
+        let content = document["paths"][format!("/groups/{{name}}/{route}")]["post"]
+            .pointer(place)
+            .unwrap();
+        let each = content["content"]["application/json"]["schema"]["anyOf"]
+            .as_array()
+            .unwrap();
+        let text = |it: &Value| it["$ref"].as_str().map_or_else(|| it.to_string(), resolve);
+        Vec::from_iter(each.iter().map(text))
+    };
+    for (route, place, words) in [
+        ("call", "/requestBody", ["deposit", "Pause"]),
+        ("call", "/responses/200", ["refused", "null"]),
+        ("query", "/requestBody", ["balance", "integer"]),
+        ("query", "/responses/200", ["on_its_way", "uniqueItems"]),
+    ] {
+        let types = types(route, place);
+        assert!(
+            types.iter().zip(words).all(|(it, word)| it.contains(word)),
+            "{types:?}"
+        );
+    }
+    assert!(!types("call", "/requestBody")[0].contains("expire"));
+    assert!(resolve("#/components/schemas/Problem").contains("may_be_applied"));
+}
