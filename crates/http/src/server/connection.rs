@@ -110,7 +110,8 @@ impl Shared {
     ) {
         let seat = Arc::clone(&socket.seat);
         if seat.is_spare && tls.is_none() {
-            let first = timeout(SPARE_TIME, socket.stream.readable()).map(|it| it.is_ok());
+            let mut byte = [0];
+            let first = timeout(SPARE_TIME, socket.stream.peek(&mut byte)).map(|it| it.is_ok());
             let evicted = seat.eviction.notified();
             let has_time = match select(pin!(first), pin!(evicted)).await {
                 Either::Left((has_begun, _)) => (!has_begun).then_some(true),
