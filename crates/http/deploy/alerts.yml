@@ -1,0 +1,46 @@
+groups:
+  - name: almadia
+    rules:
+      - alert: HostIsDown
+        expr: up{job="wallet"} == 0
+        for: 2m
+        annotations:
+          summary: "{{ $labels.instance }} does not answer. Stop no further host."
+      - alert: HostHasProblems
+        expr: almadia_problems > 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} has problems. `almadiactl health` shows their remedies."
+      - alert: WritesAreInDoubt
+        expr: rate(almadia_writes_total{outcome="unknown"}[5m]) > 0
+        for: 10m
+        annotations:
+          summary: "Writes through {{ $labels.instance }} end without a result. Check `almadiactl health`."
+      - alert: LeadersKeepChanging
+        expr: increase(almadia_leader_changes_total[10m]) > 2 * almadia_groups + 5
+        for: 15m
+        annotations:
+          summary: "{{ $labels.instance }} sees many elections. Check the network and the disks, or raise `election_timeout`."
+      - alert: ApplyingFallsBehind
+        expr: almadia_apply_lag_entries > 10000
+        for: 10m
+        annotations:
+          summary: "The services on {{ $labels.instance }} are slower than their writes."
+      - alert: EffectsFail
+        expr: rate(almadia_effects_total{outcome="failed"}[10m]) > 0
+        for: 30m
+        annotations:
+          summary: "Effects keep failing on {{ $labels.instance }}. Its log has their errors."
+      - alert: FileWasDamaged
+        expr: increase(almadia_damaged_files_total[1h]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged file. Check its disk."
+      - alert: CallersAreRefused
+        expr: rate(almadia_http_refusals_total{reason=~"connections|watches|memory"}[5m]) > 0
+        for: 10m
+        annotations:
+          summary: "{{ $labels.instance }} is at its limit of {{ $labels.reason }}. Raise it, or add a host."
+      - alert: CertificateExpires
+        expr: almadia_http_certificate_expiry_seconds - time() < 7 * 24 * 3600
+        annotations:
+          summary: "The HTTP certificate of {{ $labels.instance }} expires within a week. Replace its files."

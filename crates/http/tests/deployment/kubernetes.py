@@ -1,0 +1,112 @@
+"""Starts hosts as Kubernetes would: with the commands, variables, volumes, probes, names and order in `deploy/kubernetes.yaml`."""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import yaml
+from machines import DEPLOY, TOKENS, Machine, Site, ask, publish, run, until
+
+OBJECTS = {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
+SET = OBJECTS["StatefulSet", "wallet"]["spec"]
+POD = SET["template"]["spec"]
+JOB = OBJECTS["CronJob", "backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+DOMAIN = f"{SET['serviceName']}.wallet.svc"
+
+
+class StatefulSet(Site):
+    def setUp(self) -> None:
+        super().setUp()
+        self.pods: dict[str, Machine] = {}
+        self.secrets = {"host-tls": self.certificate(f"*.{DOMAIN}"), "http-tls": self.certificate(f"*.{DOMAIN}"), "tokens": TOKENS}
+
+    def volume(self, name: str, pod: str, spec: dict[str, Any]) -> Path:
+        source = next((it for it in spec["volumes"] if it["name"] == name), {})
+        files = {}
+        if "configMap" in source:
+            files = OBJECTS["ConfigMap", source["configMap"]["name"]]["data"]
+        elif "secret" in source:
+            files = self.secrets[source["secret"]["secretName"]]
+            files = {it["path"]: files[it["key"]] for it in source["secret"].get("items", [])} or files
+        elif not source:
+            self.assertIn(name, [it["metadata"]["name"] for it in SET["volumeClaimTemplates"]])
+        folder = self.folder / pod / name
+        folder.mkdir(parents=True, exist_ok=True)
+        for file, text in files.items():
+            (folder / file).write_text(text)
+        return folder
+
+    def run_pod(self, name: str, spec: dict[str, Any], *command: str) -> Machine:
+        container = spec["containers"][0]
+        variables: dict[str, str] = {}
+        for it in container["env"]:
+            text = it.get("value") or {"metadata.name": name}[it["valueFrom"]["fieldRef"]["fieldPath"]]
+            variables[it["name"]] = re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
+        mounts = {it["mountPath"]: self.volume(it["name"], name, spec) for it in container["volumeMounts"]}
+        return self.start(command or container["command"], variables, mounts)
+
+    def probe(self, pod: str, name: str) -> bool:
+        probe = POD["containers"][0][name]
+        target = probe["httpGet"]
+        self.assertEqual(target["scheme"], "HTTPS")
+        return ask(self.pods[pod].address, target["port"], target["path"], role="", seconds=probe.get("timeoutSeconds", 1))[0] == 200
+
+    def update(self) -> set[str]:
+        """Publishes the names that the service allows, and returns the ready pods."""
+        ready = {it for it in self.pods if self.probe(it, "readinessProbe")}
+        shows_all = OBJECTS["Service", SET["serviceName"]]["spec"].get("publishNotReadyAddresses")
+        publish({f"{name}.{DOMAIN}": pod.address for name, pod in self.pods.items() if shows_all or name in ready})
+        return ready
+
+    def create(self, *numbers: int) -> None:
+        for name in [f"wallet-{it}" for it in numbers]:
+            self.pods[name] = self.run_pod(name, POD)
+            if SET.get("podManagementPolicy") != "Parallel":
+                until(f"{name} is ready", lambda: name in self.update())
+        for name in [f"wallet-{it}" for it in numbers]:
+            # A name appears some time after its pod.
+            until(f"{name} has started", lambda: self.probe(name, "startupProbe"))
+
+    def settle(self) -> None:
+        until("all pods are ready", lambda: self.update() == set(self.pods))
+        for name in self.pods:
+            until(f"{name} is alive", lambda: self.probe(name, "livenessProbe"))
+
+    def operate(self, line: str) -> None:
+        self.succeeds(self.run_pod("backup", JOB, "almadiactl", *line.split()))
+
+    def check_money(self, expected: int) -> None:
+        for pod in self.pods.values():
+            until("an answer", lambda: ask(pod.address, 8001, "/groups/acme/query", "balance")[0] == 200)
+            self.assertEqual(json.loads(ask(pod.address, 8001, "/groups/acme/query", "balance")[1])["balance"]["free"], expected)
+
+    def test_the_cluster_forms_restarts_grows_and_is_saved(self) -> None:
+        founders = range(SET["replicas"])
+        self.create(*founders)
+        self.settle()
+        self.operate("group create wallet acme")
+        for deposits, number in enumerate(reversed(founders), start=1):
+            old = self.pods.pop(f"wallet-{number}")
+            self.assertEqual(ask(old.address, 8001, "/groups/acme/call", {"deposit": 1})[0], 200)
+            old.process.terminate()
+            until("the pod is not ready", lambda: ask(old.address, 8001, "/ready")[0] == 503)
+            self.succeeds(old, POD["terminationGracePeriodSeconds"])
+            self.update()
+            self.create(number)
+            self.settle()
+            self.check_money(deposits)
+
+        for pod in self.pods.values():
+            pod.kill()
+        self.create(*founders)
+        self.settle()
+        self.create(len(founders))
+        self.update()
+        self.operate(f"member add wallet-{len(founders)}")
+        self.settle()
+        self.check_money(len(founders))
+
+        self.succeeds(self.run_pod("backup", JOB))
+        (backup,) = (self.folder / "backup/backups").iterdir()
+        self.assertIn("acme", run("almadiactl", "inspect", backup))

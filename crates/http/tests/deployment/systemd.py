@@ -1,0 +1,133 @@
+"""Starts three hosts with the commands and variables of the units in `deploy/`, behind nginx and beside Prometheus."""
+
+import json
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import threading
+import urllib.request
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from browser import Browser
+from machines import DEPLOY, TOKENS, Machine, Site, ask, publish, run, until
+
+ETC = Path("/etc/wallet")
+PUBLIC = "wallet.example.com"
+WATCH = """
+    window.source = new EventSource(location.origin + '/groups/acme/watch?question=%22balance%22');
+    window.seen = {opened: 0, free: []};
+    source.onopen = () => seen.opened++;
+    source.onmessage = event => seen.free.push(JSON.parse(event.data).balance.free);
+"""
+
+
+def values(unit: str, key: str, machine: str = "") -> list[str]:
+    lines = re.findall(rf"^{key}=(.*)", (DEPLOY / unit).read_text(), re.MULTILINE)
+    return [it.replace("%l", machine).replace("%%", "%").replace("$$", "$") for it in lines]
+
+
+def prometheus(path: str) -> Any:
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:9090/api/v1/{path}", timeout=30) as response:
+            return json.load(response)["data"]
+    except OSError:
+        return {}
+
+
+class Units(Site):
+    def setUp(self) -> None:
+        super().setUp()
+        ETC.mkdir(exist_ok=True)
+        shutil.copy(DEPLOY / "wallet.toml", ETC)
+        for role, token in TOKENS.items():
+            (ETC / f"{role}.txt").write_text(token + "\n")
+        for name in ["host", "http", "public"]:
+            files = self.certificate("*.example.com")
+            for file, part in {f"{name}.pem": "tls.crt", f"{name}-key.pem": "tls.key", "ca.pem": "ca.crt"}.items():
+                (ETC / file).write_text(files[part])
+        self.hosts = {it: self.run_unit("wallet.service", it) for it in "abc"}
+        publish({PUBLIC: "127.0.0.1", **{f"{name}.example.com": it.address for name, it in self.hosts.items()}})
+        self.wait_until_ready()
+        self.succeeds(self.run_unit("wallet-backup.service", "backups", "almadiactl group create wallet acme"))
+
+    def run_unit(self, unit: str, machine: str, command: str = "", address: str = "") -> Machine:
+        variables = dict(it.split("=", 1) for it in values(unit, "Environment", machine))
+        mounts = {f"/var/lib/{it}": self.folder / machine for it in values(unit, "StateDirectory")}
+        return self.start(shlex.split(command or values(unit, "ExecStart")[0]), variables, mounts, address)
+
+    def wait_until_ready(self) -> None:
+        for name, host in self.hosts.items():
+            until(f"{name} is ready", lambda: ask(host.address, 8001, "/ready")[0] == 200)
+
+    def spawn(self, command: Sequence[str]) -> None:
+        with self.log.open("a") as messages:
+            process = self.enterContext(subprocess.Popen(command, stderr=messages))
+        self.addCleanup(process.send_signal, signal.SIGTERM)
+
+    def start_nginx(self) -> None:
+        for it in ["/var/lib/nginx", "/var/log/nginx"]:
+            Path(it).mkdir(exist_ok=True)
+        main = f"daemon off; pid {self.folder}/nginx.pid; error_log stderr; events {{}} http {{ access_log off; include {DEPLOY}/nginx.conf; }}"
+        (self.folder / "nginx.conf").write_text(main)
+        self.spawn(["nginx", "-c", f"{self.folder}/nginx.conf"])
+        until("nginx answers", lambda: ask(PUBLIC, 443, "/ready")[0] == 200)
+
+    def test_a_rolling_restart_leaves_no_call_in_doubt_and_the_watch_of_a_browser_continues(self) -> None:
+        self.start_nginx()
+        self.assertEqual(ask(PUBLIC, 443, "/admin/status", role="operators")[0], 404)
+        browser = Browser(f"https://user:{TOKENS['callers']}@{PUBLIC}/id", self.folder / "browser")
+        self.addCleanup(browser.close)
+        until("the page", lambda: browser.evaluate("location.pathname == '/id' && document.readyState == 'complete'"))
+        browser.evaluate(WATCH)
+        until("the first answer", lambda: browser.evaluate("seen.free.length"))
+
+        results: list[tuple[int, str]] = []
+        end = threading.Event()
+        self.addCleanup(end.set)
+
+        def deposit() -> None:
+            while not end.wait(0.02) and len(results) < 100_000:
+                results.append(ask(PUBLIC, 443, "/groups/acme/call", {"deposit": 1}))
+
+        callers = [threading.Thread(target=deposit) for _ in range(8)]
+        for it in callers:
+            it.start()
+        for name, old in list(self.hosts.items()):
+            before = len(results)
+            until("calls", lambda: len(results) > before + 100)
+            old.process.terminate()
+            self.succeeds(old, int(values("wallet.service", "TimeoutStopSec")[0]))
+            self.hosts[name] = self.run_unit("wallet.service", name, address=old.address)
+            self.wait_until_ready()
+        end.set()
+        for it in callers:
+            it.join()
+
+        failures = [it for it in results if it[0] != 200]
+        self.assertEqual([it for it in failures if '"may_be_applied":false' not in it[1]], [])
+        money = len(results) - len(failures)
+        self.assertEqual(json.loads(ask(PUBLIC, 443, "/groups/acme/query", "balance")[1])["balance"]["free"], money)
+        until("the last answer in the browser", lambda: browser.evaluate("seen.free.at(-1)") == money)
+        seen = browser.evaluate("seen")
+        self.assertEqual(seen["free"], sorted(seen["free"]))
+        self.assertGreater(seen["opened"], 1)
+        print(f"{money} calls, {len(failures)} refused, {seen['opened']} connections of the watch ... ", end="", flush=True)
+
+    def test_the_backup_is_complete_and_prometheus_has_each_metric_of_the_alerts(self) -> None:
+        self.succeeds(self.run_unit("wallet-backup.service", "backups"))
+        (backup,) = (self.folder / "backups").iterdir()
+        self.assertIn("acme", run("almadiactl", "inspect", backup))
+
+        shutil.copy(DEPLOY / "alerts.yml", self.folder)
+        (self.folder / "prometheus.yml").write_text("global: {scrape_interval: 2s, evaluation_interval: 2s}\n" + (DEPLOY / "prometheus.yml").read_text())
+        self.spawn(["prometheus", f"--config.file={self.folder}/prometheus.yml", f"--storage.tsdb.path={self.folder}/series", "--web.listen-address=127.0.0.1:9090"])
+        for name in sorted(set(re.findall(r"almadia_\w+", (DEPLOY / "alerts.yml").read_text()))):
+            until(f"{name} of each host", lambda: len(prometheus(f"query?query=sum({name})by(instance)").get("result", [])) == 3)
+        self.hosts["c"].kill()
+        expected = {"HostIsDown", "HostHasProblems"}
+        until(f"{expected}", lambda: expected <= {it["labels"]["alertname"] for it in prometheus("alerts").get("alerts", [])})
+        self.assertEqual({it["health"] for it in prometheus("rules")["groups"][0]["rules"]}, {"ok"})
