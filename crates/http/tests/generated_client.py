@@ -18,15 +18,17 @@ with tempfile.TemporaryDirectory() as folder:
     from generated import Client
     from generated.api.callers import call, query
     from generated.api.operators import create_group, delete_group
-    from generated.models import CreateGroupBody
+    from generated.models import AnswerBalance, CommandDeposit, CommandTransfer, CreateGroupBody, QuestionBalance, ReplyFree, Transfer
 
     client, name = Client(url), f"python {uuid.uuid4()}"
     create_group.sync(name, client=client, body=CreateGroupBody(kind="wallet", replicas=1))
     for _ in range(2):
-        assert call.sync(name, client=client, body={"deposit": 5}, idempotency_key="17") == {"free": 5}
-    assert query.sync(name, client=client, body="balance")["balance"]["free"] == 5
-    problem = call.sync(name, client=client, body="expire")
-    assert (problem.kind, problem.may_be_applied) == ("forbidden", False)
+        assert call.sync(name, client=client, body=CommandDeposit(5), idempotency_key="17") == ReplyFree(5)
+    assert call.sync(name, client=client, body=CommandTransfer(Transfer(to="missing", amount=2))) == ReplyFree(3)
+    answer = query.sync(name, client=client, body=QuestionBalance.BALANCE)
+    assert isinstance(answer, AnswerBalance) and (answer.balance.free, answer.balance.on_its_way) == (3, 2)
+    problem = call.sync(name, client=client, body=CommandDeposit(-1))
+    assert (problem.kind, problem.may_be_applied) == ("invalid", False)
     delete_group.sync(name, client=client)
-    assert query.sync(name, client=client, body="balance").status == 404
+    assert query.sync(name, client=client, body=QuestionBalance.BALANCE).status == 404
 print("the generated client works")

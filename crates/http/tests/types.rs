@@ -193,10 +193,10 @@ async fn the_document_has_the_types_of_each_service() {
         Vec::from_iter(each.iter().map(text))
     };
     for (route, place, words) in [
-        ("call", "/requestBody", ["deposit", "Pause"]),
-        ("call", "/responses/200", ["refused", "null"]),
-        ("query", "/requestBody", ["balance", "integer"]),
-        ("query", "/responses/200", ["on_its_way", "uniqueItems"]),
+        ("call", "/requestBody", ["CommandDeposit", "CommandPause"]),
+        ("call", "/responses/200", ["ReplyRefused", "null"]),
+        ("query", "/requestBody", ["QuestionBalance", "integer"]),
+        ("query", "/responses/200", ["AnswerFeed", "uniqueItems"]),
     ] {
         let types = types(route, place);
         assert!(
@@ -204,6 +204,7 @@ async fn the_document_has_the_types_of_each_service() {
             "{types:?}"
         );
     }
-    assert!(!types("call", "/requestBody")[0].contains("expire"));
+    assert!(resolve("#/components/schemas/CommandHold").contains("seconds"));
+    assert!(!response.body.contains("expire") && !response.body.contains(r#""enum": []"#));
     assert!(resolve("#/components/schemas/Problem").contains("may_be_applied"));
 }

@@ -22,7 +22,7 @@ class StatefulSet(Site):
         self.secrets = {"host-tls": self.certificate(f"*.{DOMAIN}"), "http-tls": self.certificate(f"*.{DOMAIN}"), "tokens": TOKENS}
 
     def volume(self, name: str, pod: str, spec: dict[str, Any]) -> Path:
-        source = next((it for it in spec["volumes"] if it["name"] == name), {})
+        source: dict[str, Any] = next((it for it in spec["volumes"] if it["name"] == name), {})
         files = {}
         if "configMap" in source:
             files = OBJECTS["ConfigMap", source["configMap"]["name"]]["data"]
