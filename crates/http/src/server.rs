@@ -165,7 +165,7 @@ impl<M: Machine> Api<M> {
 
     /// Lets `decide` choose which requests reach a group. By default, each token of a caller opens all groups, and no other token does.
     ///
-    /// The function sees each call, query, watch and creation before its body, and a watch again before each further answer. It never sees
+    /// The function sees each [`Operation`] before its body, and a watch again before each further answer. It never sees
     /// the token of an operator or of a monitor. After `false`, the status is 401 without a token, and 403 with one. An error becomes the
     /// response, so `?` turns a failed query of another group into 503.
     ///
@@ -189,12 +189,14 @@ impl<M: Machine> Api<M> {
         self
     }
 
-    /// Adds your own routes, which need the token of a caller. They have the TLS and the limits of the server, and a stop waits for them.
+    /// Adds your own routes, which have the TLS and the limits of the server. A stop waits for them.
+    ///
+    /// They need the token of a caller, unless [`authorize`](Self::authorize) decides. It takes the parameter `{name}` as the group.
     ///
     /// A handler can return an [`Error`], and can extract `ConnectInfo<SocketAddr>`. The fallback of your router is not used. As in axum,
     /// serving panics if two routes have the same path and method.
     pub fn routes(mut self, routes: Router) -> Self {
-        self.own.push((routes, Role::Caller));
+        self.own.push((routes, Role::Tenant));
         self
     }
 

@@ -6,7 +6,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-use crate::access::{CALLER, OPERATOR};
+use crate::access::{CALLER, OPERATOR, with_tokens};
 use crate::program::Program;
 use crate::single::{JSON, Single, read_until, until};
 use crate::tenants::bearer;
@@ -38,8 +38,8 @@ async fn callers_leave_room_with_1024_files_and_512_mib() {
         },
     )
     .unwrap();
-    // Each thread counts with its stack.
-    let shell = "ulimit -n 1024; ulimit -d 524288; export ALMADIA_HTTP_LIMITS_TIMEOUT=1h TOKIO_WORKER_THREADS=2";
+    // Linux does not enforce the second limit, so the test measures the memory.
+    let shell = "ulimit -n 1024; ulimit -m 524288; export ALMADIA_HTTP_LIMITS_TIMEOUT=1h TOKIO_WORKER_THREADS=2";
     let (program, token) = (Program::start(shell).await, bearer(CALLER));
     assert!(
         program
@@ -151,4 +151,49 @@ async fn callers_that_do_nothing_lose_their_connections_at_the_limit() {
         })
         .await;
     }
+}
+
+#[tokio::test]
+async fn a_stranger_keeps_no_connection() {
+    let single = Single::start(|config, folder| {
+        with_tokens(config, folder);
+        config.limits.timeout = Duration::from_secs(3600);
+    })
+    .await;
+    for path in ["/id", "/nothing"] {
+        let mut stream = TcpStream::connect(&single.address).await.unwrap();
+        stream
+            .write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes())
+            .await
+            .unwrap();
+        assert!(
+            read_until(&mut stream, "\0")
+                .await
+                .starts_with("HTTP/1.1 40")
+        );
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_slow_reader_gets_its_whole_response() {
+    use almadia_http::axum::{Router, routing::get};
+    use tokio::io::AsyncReadExt;
+    const BYTES: usize = 6 << 20;
+    let large = Router::new().route("/large", get(async || vec![b'x'; BYTES]));
+    let single = Single::start_with(
+        |it| it.routes(large),
+        |config, _| config.limits.timeout = Duration::from_secs(3),
+    )
+    .await;
+    let (mut stream, mut piece, mut rest) = (
+        single.begin("GET /large", &[], b"").await,
+        vec![0; 32 << 10],
+        Vec::new(),
+    );
+    for _ in 0..40 {
+        stream.read_exact(&mut piece).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(120)).await;
+    }
+    assert!(stream.read_to_end(&mut rest).await.unwrap() + 40 * piece.len() > BYTES);
 }

@@ -39,6 +39,7 @@ async fn a_name_that_a_proxy_would_change_is_refused() {
     for (name, status) in [
         ("x%2F..%2Facme", 400),
         ("a%5Cb", 400),
+        ("a%00b", 400),
         ("%2E%2E", 400),
         ("a..b", 200),
     ] {

@@ -42,7 +42,8 @@ async fn a_function_decides_on_each_operation() {
     };
     let single = Single::start_with(
         |it| {
-            it.creatable("wallet", Policy::replicas(1))
+            it.routes(Router::new().route("/own/{name}/{more}", routing::get(async || "own")))
+                .creatable("wallet", Policy::replicas(1))
                 .authorize(decide)
         },
         with_tokens,
@@ -61,6 +62,8 @@ async fn a_function_decides_on_each_operation() {
         ("ada", call, DEPOSIT, 200),
         ("ada", "POST /groups/acme/call", DEPOSIT, 403),
         ("ada", "GET /groups/acme/watch", "", 403),
+        ("ada", "GET /own/ada/1", "", 200),
+        ("ada", "GET /own/bob/ada", "", 403),
         ("ada", "DELETE /admin/groups/ada", "", 401),
         ("", call, DEPOSIT, 401),
         (OPERATOR, call, DEPOSIT, 401),

@@ -223,10 +223,7 @@ impl Admin {
         let handler = move |mut request: Parts, body: Body| {
             let admin = Arc::clone(&admin);
             async move {
-                let name = match path.contains("{name}") {
-                    true => group_name(&mut request).await?,
-                    false => String::new(),
-                };
+                let name = group_name(&mut request).await?;
                 let limits = Limits {
                     body_bytes: MAX_BODY_BYTES,
                     ..admin.gate.limits
@@ -239,7 +236,7 @@ impl Admin {
                         .await
                         .map(|()| Encoded::nothing())?,
                 };
-                let input: I = input.decode().await?;
+                let input: I = input.decode().await?.0;
                 let text = (is_change && I::schema().is_some()).then(|| json!(input).to_string());
                 let work = work(admin, name.clone(), input);
                 match is_change {

@@ -20,9 +20,9 @@ const CONNECTION_BYTES: u64 = 160 << 10;
 pub(super) const SMALL_BYTES: usize = 8 << 10;
 /// A body is copied into a command, and then into the log.
 const COPIES: usize = 3;
-/// A body waits this long for memory before it is refused.
+/// A body or its value waits this long for memory before it is refused.
 const MEMORY_TIME: Duration = Duration::from_secs(1);
-/// Decoding can need a hundred times the size of a body. So one large body is decoded at a time for each amount of this size.
+/// A value counts only after it is decoded. So one large body is decoded at a time for each amount of this size.
 const DECODER_BYTES: usize = 128 << 20;
 const MAX_SPARE_CONNECTIONS: u64 = 64;
 
@@ -52,16 +52,27 @@ fn container_bytes() -> Vec<u64> {
     files.filter_map(read).collect()
 }
 
-fn machine_bytes() -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let number = text.strip_prefix("MemTotal:")?.split_whitespace().next()?;
+/// Returns a size from a table in `/proc`.
+fn size_in(file: &str, name: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    let number = text.split_once(name)?.1.split_whitespace().next()?;
     number.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 impl Process {
     pub(super) fn own() -> Self {
         let limit = |resource| getrlimit(resource).current;
-        let all = [limit(Resource::Data), limit(Resource::As), machine_bytes()];
+        // These limits also count the large stacks of the host, which are mostly unused.
+        let left = |resource, name| {
+            Some(limit(resource)?.saturating_sub(size_in("/proc/self/status", name).unwrap_or(0)))
+        };
+        let all = [
+            left(Resource::Data, "VmData:"),
+            left(Resource::As, "VmSize:"),
+            #[cfg(target_os = "linux")]
+            limit(Resource::Rss),
+            size_in("/proc/meminfo", "MemTotal:"),
+        ];
         let all = all.into_iter().flatten().chain(container_bytes());
         Self {
             files: limit(Resource::Nofile).unwrap_or(u64::MAX),
@@ -84,8 +95,9 @@ impl Process {
         let lowered = |limit: usize, max: u64| (limit as u64).min(max.max(1)) as usize;
         let spare = self.spare_connections() as u64;
         let room = (self.files_for_http()).min(self.memory_bytes / 4 / CONNECTION_BYTES);
-        let connections = lowered(limits.connections, room.saturating_sub(spare));
-        let watches = match connections < limits.connections {
+        let connections = lowered(limits.connections, room - spare.min(room / 2));
+        // Otherwise watches could keep out all calls.
+        let watches = match limits.watches > connections {
             true => lowered(limits.watches, connections as u64 * 3 / 4),
             false => limits.watches,
         };
@@ -100,7 +112,7 @@ impl Process {
 }
 
 /// Memory, in KiB.
-struct Pool {
+pub(super) struct Pool {
     free: Arc<Semaphore>,
     total: u32,
 }
@@ -116,19 +128,35 @@ impl Pool {
     fn units(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.div_ceil(1 << 10)).map_or(self.total, |it| it.min(self.total))
     }
+
+    pub(super) const fn bytes(&self) -> usize {
+        (self.total as usize).saturating_mul(1 << 10)
+    }
+
+    pub(super) async fn wait_for(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
+        let reserved = Arc::clone(&self.free).acquire_many_owned(self.units(bytes));
+        let reserved = timeout(MEMORY_TIME, reserved).await;
+        (reserved.ok().and_then(Result::ok)).ok_or_else(|| Refusal::Memory.error())
+    }
 }
 
-/// The memory for large bodies and results. Each has its own half, so that slow senders cannot take the memory for a reply.
+/// The memory for large requests. Each stage has its own part, so that slow senders cannot take the memory for a reply.
 pub(super) struct Memory {
     bodies: Pool,
+    values: Arc<Values>,
     results: Pool,
-    decoders: Arc<Semaphore>,
+}
+
+/// The memory for decoded bodies. A value can need a hundred times the size of its body.
+pub(super) struct Values {
+    pub(super) pool: Pool,
+    pub(super) turns: Semaphore,
 }
 
 /// The memory of one large body.
 pub(super) struct Share {
     _memory: OwnedSemaphorePermit,
-    pub(super) decoders: Arc<Semaphore>,
+    pub(super) values: Arc<Values>,
 }
 
 /// A result that keeps its memory until it is sent.
@@ -146,9 +174,12 @@ impl AsRef<[u8]> for Counted {
 impl Memory {
     pub(super) fn new(bytes: usize) -> Self {
         Self {
-            bodies: Pool::new(bytes / 2),
-            results: Pool::new(bytes / 2),
-            decoders: Arc::new(Semaphore::new((bytes / DECODER_BYTES).max(1))),
+            bodies: Pool::new(bytes / 4),
+            values: Arc::new(Values {
+                pool: Pool::new(bytes / 2),
+                turns: Semaphore::new((bytes / DECODER_BYTES).max(1)),
+            }),
+            results: Pool::new(bytes / 4),
         }
     }
 
@@ -157,15 +188,10 @@ impl Memory {
         if bytes <= SMALL_BYTES {
             return Ok(None);
         }
-        let units = self.bodies.units(bytes.saturating_mul(COPIES));
-        let reserved = Arc::clone(&self.bodies.free).acquire_many_owned(units);
-        match timeout(MEMORY_TIME, reserved).await {
-            Ok(Ok(_memory)) => Ok(Some(Share {
-                _memory,
-                decoders: Arc::clone(&self.decoders),
-            })),
-            Ok(Err(_)) | Err(_) => Err(Refusal::Memory.error()),
-        }
+        Ok(Some(Share {
+            _memory: self.bodies.wait_for(bytes.saturating_mul(COPIES)).await?,
+            values: Arc::clone(&self.values),
+        }))
     }
 
     /// Counts a result until its last byte is sent. It already exists, so waiting would not save its memory.

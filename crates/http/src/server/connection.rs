@@ -178,7 +178,9 @@ impl Shared {
             None => self.router.clone().call(request).await?,
         };
         seat.begin_response(has_body && !response.status().is_success());
-        if seat.is_spare || self.gate.stop.has_reached(Phase::Leaving) {
+        // Otherwise a stranger could keep its place by repeating a wrong request.
+        let is_stranger = (401..=405).contains(&response.status().as_u16());
+        if is_stranger || seat.is_spare || self.gate.stop.has_reached(Phase::Leaving) {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }

@@ -1,4 +1,4 @@
-//! Limits the levels of a value while it is decoded, so that no request overflows the stack.
+//! Limits the levels and the memory of a value while it is decoded, so that no request overflows the stack or the heap.
 //!
 //! The limit of rmp-serde does not count enums. A check of the bytes is not enough either: there, a variant with fields looks like two
 //! levels. So this module wraps each object that serde passes between the format and the type. It depends on neither of them.
@@ -13,6 +13,8 @@ use serde::de::{
 
 /// The JSON parser and the host have the same limit.
 const MAX_DEPTH: usize = 128;
+/// The first node of a map of JSON values has this size.
+const MAP_BYTES: usize = 640;
 
 /// The input that a type can lose without an error.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,12 +27,43 @@ pub(super) enum Risk {
     Fields,
 }
 
-/// An object of serde, the number of the lists, maps and variants around its value, and the highest risk until now.
-pub(super) struct Shallow<'a, T>(T, usize, &'a Cell<Risk>);
+/// What one decoding has shown until now.
+pub(super) struct Notes {
+    pub(super) risk: Cell<Risk>,
+    pub(super) values: Cell<usize>,
+    /// An estimate of the memory of the value, without the content of its texts.
+    pub(super) bytes: Cell<usize>,
+    max_bytes: usize,
+    /// Whether the type has last asked for a struct. Its fields need no memory of their own.
+    is_struct: Cell<bool>,
+}
+
+impl Notes {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self {
+            risk: Cell::default(),
+            values: Cell::default(),
+            bytes: Cell::default(),
+            max_bytes,
+            is_struct: Cell::default(),
+        }
+    }
+
+    pub(super) fn is_too_large(&self) -> bool {
+        self.bytes.get() > self.max_bytes
+    }
+
+    fn add(&self, bytes: usize) {
+        self.bytes.set(self.bytes.get().saturating_add(bytes));
+    }
+}
+
+/// An object of serde, and the number of the lists, maps and variants around its value.
+pub(super) struct Shallow<'a, T>(T, usize, &'a Notes);
 
 impl<'a, T> Shallow<'a, T> {
-    pub(super) const fn new(deserializer: T, risk: &'a Cell<Risk>) -> Self {
-        Self(deserializer, 0, risk)
+    pub(super) const fn new(deserializer: T, notes: &'a Notes) -> Self {
+        Self(deserializer, 0, notes)
     }
 }
 
@@ -39,7 +72,10 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Shallow<'_, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<S::Value, D::Error> {
+        self.2.values.set(self.2.values.get() + 1);
+        self.2.add(size_of::<S::Value>());
         match self.1 < MAX_DEPTH {
+            true if self.2.is_too_large() => Err(Error::custom("the value is too large")),
             true => self.0.deserialize(Shallow(from, self.1 + 1, self.2)),
             false => Err(Error::custom(format_args!(
                 "the value has more than {MAX_DEPTH} levels"
@@ -54,7 +90,8 @@ type Names = &'static [Name];
 macro_rules! with_visitor {
     ($($method:ident($($argument:ident: $kind:ty),*) $(=> $risk:ident)?)*) => {$(
         fn $method<V: Visitor<'de>>(self, $($argument: $kind,)* visitor: V) -> Result<V::Value, Self::Error> {
-            $(self.2.set(self.2.get().max(Risk::$risk));)?
+            $(self.2.risk.set(self.2.risk.get().max(Risk::$risk));)?
+            self.2.is_struct.set(const { matches!(stringify!($method).as_bytes(), b"deserialize_struct" | b"struct_variant") });
             self.0.$method($($argument,)* Shallow(visitor, self.1, self.2))
         }
     )*};
@@ -110,7 +147,13 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Shallow<'_, V> {
         visit_bytes(it: &[u8]) visit_borrowed_bytes(it: &'de [u8]) visit_byte_buf(it: Vec<u8>)
     }
     containers! {
-        visit_some(Deserializer) visit_newtype_struct(Deserializer) visit_seq(SeqAccess) visit_map(MapAccess) visit_enum(EnumAccess)
+        visit_some(Deserializer) visit_newtype_struct(Deserializer) visit_seq(SeqAccess) visit_enum(EnumAccess)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Self::Value, A::Error> {
+        self.2
+            .add(if self.2.is_struct.get() { 0 } else { MAP_BYTES });
+        self.0.visit_map(Shallow(access, self.1, self.2))
     }
 }
 

@@ -1,7 +1,5 @@
 //! The bodies of requests and of responses.
 
-use std::cell::Cell;
-
 use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
@@ -9,15 +7,21 @@ use bytes::Bytes;
 use rmpv::Value;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::budget::{Memory, Share};
 use super::config::Limits;
-use super::depth::{Risk, Shallow};
+use super::depth::{Notes, Risk, Shallow};
 use super::failure::shortened;
 use super::{body, unchanged};
 use crate::error::{Error, ErrorKind};
 use crate::files::text_of;
 use crate::protocol::{JSON, MESSAGE_PACK, to_message_pack};
+
+/// The host decodes a value again, to check it and to apply it.
+const VALUE_COPIES: usize = 4;
+/// The memory that `unchanged` needs for each part of a value.
+const CHECK_BYTES: usize = 3 * size_of::<Value>();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
@@ -69,7 +73,7 @@ impl Format {
     }
 
     /// Decodes a value, and refuses the unknown fields that serde reports.
-    fn parse<T: DeserializeOwned>(self, bytes: &[u8], risk: &Cell<Risk>) -> Result<T, String> {
+    fn parse<T: DeserializeOwned>(self, bytes: &[u8], notes: &Notes) -> Result<T, String> {
         let mut unknown = None;
         let note =
             |path: serde_ignored::Path<'_>| _ = unknown.get_or_insert_with(|| path.to_string());
@@ -77,19 +81,21 @@ impl Format {
             Self::Json => {
                 let text = text_of(bytes).ok_or("the body is no UTF-8")?;
                 let mut from = serde_json::Deserializer::from_str(&text);
-                let value = serde_ignored::deserialize(Shallow::new(&mut from, risk), note);
+                let value = serde_ignored::deserialize(Shallow::new(&mut from, notes), note);
                 let value = value.and_then(|it| from.end().map(|()| it));
                 value.map_err(|it| explain(&it, &text))?
             }
             Self::MessagePack => {
                 let mut rest = bytes;
                 let mut from = rmp_serde::Deserializer::new(&mut rest);
-                let value = serde_ignored::deserialize(Shallow::new(&mut from, risk), note);
+                let value = serde_ignored::deserialize(Shallow::new(&mut from, notes), note);
                 let value = value.map_err(|it| it.to_string())?;
                 (rest.is_empty().then_some(value)).ok_or("further bytes follow the value")?
             }
         };
-        unknown.map_or(Ok(value), |field| Err(format!("unknown field `{field}`")))
+        unknown.map_or(Ok(value), |field| {
+            Err(format!("unknown field `{}`", field.replace("?.", "")))
+        })
     }
 
     /// Returns a body without its type. Call this only for a body whose depth is known to be within the limit.
@@ -101,17 +107,26 @@ impl Format {
         }
     }
 
-    /// Returns a value only if it contains all of the input.
-    fn decode<T: Serialize + DeserializeOwned>(self, bytes: &[u8]) -> Result<T, String> {
-        let risk = Cell::default();
-        let value = self.parse(bytes, &risk)?;
-        if risk.get() == Risk::None {
-            return Ok(value);
+    /// Checks that a parsed value contains all of its input.
+    fn check<T: Serialize + DeserializeOwned>(
+        self,
+        bytes: &[u8],
+        value: &T,
+        risk: Risk,
+    ) -> Result<(), String> {
+        if risk == Risk::None {
+            return Ok(());
         }
         let back = |value: &T| self.tree(&self.encode(value).ok()?).ok();
-        let convert = |body: &Value| back(&self.parse(&self.encode(body).ok()?, &risk).ok()?);
-        let convert = (risk.get() == Risk::Fields).then_some(&convert as _);
-        unchanged::check(self.tree(bytes)?, back(&value), convert).map(|()| value)
+        let convert = |body: &Value| {
+            back(
+                &self
+                    .parse(&self.encode(body).ok()?, &Notes::new(usize::MAX))
+                    .ok()?,
+            )
+        };
+        let convert = (risk == Risk::Fields).then_some(&convert as _);
+        unchanged::check(self.tree(bytes)?, back(value), convert)
     }
 }
 
@@ -152,13 +167,42 @@ impl Encoded {
         }
     }
 
-    /// Refuses input that the value would not contain, such as unknown fields.
-    pub(super) async fn decode<T: Serialize + DeserializeOwned>(&self) -> Result<T, Error> {
-        let _turn = match &self.share {
-            Some(share) => share.decoders.acquire().await.ok(),
+    /// Refuses input that the value would not contain, such as unknown fields. Keep the permit while the host works on the value.
+    pub(super) async fn decode<T: Serialize + DeserializeOwned>(
+        &self,
+    ) -> Result<(T, Option<OwnedSemaphorePermit>), Error> {
+        let (values, invalid) = (self.share.as_ref().map(|it| &*it.values), |it| {
+            Error::invalid(shortened(it))
+        });
+        let _turn = match values {
+            Some(values) => values.turns.acquire().await.ok(),
             None => None,
         };
-        (self.format.decode(&self.bytes)).map_err(|it| Error::invalid(shortened(it)))
+        let notes = Notes::new(values.map_or(usize::MAX, |it| it.pool.bytes() / VALUE_COPIES));
+        let value =
+            self.format
+                .parse(&self.bytes, &notes)
+                .map_err(|it| match notes.is_too_large() {
+                    true => Error::new(
+                        ErrorKind::TooLarge,
+                        "the body has too many parts. Send less, or raise `limits.memory_bytes`",
+                    ),
+                    false => invalid(it),
+                })?;
+        let (risk, copies) = (
+            notes.risk.get(),
+            notes.bytes.get().saturating_mul(VALUE_COPIES),
+        );
+        let check =
+            notes.values.get().saturating_mul(CHECK_BYTES) * usize::from(risk != Risk::None);
+        let permit = match values {
+            Some(values) => Some(values.pool.wait_for(copies.max(check)).await?),
+            None => None,
+        };
+        self.format
+            .check(&self.bytes, &value, risk)
+            .map_err(invalid)?;
+        Ok((value, permit))
     }
 }
 

@@ -11,11 +11,16 @@ use super::access::Role;
 use super::body;
 use super::gate::Gate;
 use super::routes::{Outcome, caught, failed};
+use super::tenants::Operation;
 use crate::error::Error;
 
 async fn serve(gate: &Gate, role: Role, request: Request, route: Next) -> Outcome {
-    let (request, body) = request.into_parts();
+    let (mut request, body) = request.into_parts();
     let _call = gate.enter(role, &request)?;
+    if role == Role::Tenant {
+        gate.permit(&gate.attempt(&mut request, Operation::Route).await?)
+            .await?;
+    }
     let (bytes, _share) = body::receive(body, &gate.limits, Some(&gate.memory)).await?;
     let response = route.run(Request::from_parts(request, bytes.into()));
     let late = |_| Error::unavailable("the route has not answered in time").maybe_applied(true);

@@ -182,10 +182,11 @@ pub(super) fn query<T: DeserializeOwned>(request: &Parts) -> Result<T, Error> {
         .map_err(|it| Error::invalid(it.body_text()))
 }
 
-/// Returns the name of the group in the path.
+/// Returns the name of the group in the path, or an empty text if the route has none.
 pub(super) async fn group_name(request: &mut Parts) -> Result<String, Error> {
     #[derive(serde::Deserialize)]
     struct Named {
+        #[serde(default)]
         name: String,
     }
     let path = Path::<Named>::from_request_parts(request, &()).await;

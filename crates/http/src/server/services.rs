@@ -79,7 +79,7 @@ macro_rules! group {
                 key: Option<&'a Key>,
             ) -> Pending<'a, Vec<u8>> {
                 Box::pin(async move {
-                    let (handle, command) = (&self.handle, encoded.decode().await?);
+                    let (handle, (command, _memory)) = (&self.handle, encoded.decode().await?);
                     if !(self.is_public)(&command) {
                         return Err(Error::new(
                             ErrorKind::Forbidden,
@@ -102,14 +102,14 @@ macro_rules! group {
 
             fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>> {
                 Box::pin(async {
-                    let decoded = question.decode().await?;
+                    let (decoded, _memory) = question.decode().await?;
                     question.format.encode(&self.handle.query(decoded).await?)
                 })
             }
 
             fn watch<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Answers> {
                 Box::pin(async {
-                    let watch = self.handle.watch(question.decode().await?);
+                    let watch = self.handle.watch(question.decode().await?.0);
                     Ok(answers(watch, question.format))
                 })
             }
@@ -301,9 +301,9 @@ pub(super) fn check_name(name: &str, is_old: bool) -> Result<(), Error> {
             "clients remove this name from a path. Choose another one",
         ));
     }
-    if name.contains(['/', '\\']) && !is_old {
+    if name.contains(|it: char| it == '/' || it == '\\' || it.is_control()) && !is_old {
         return Err(Error::invalid(
-            "proxies change a path whose name contains `/` or `\\`. Choose another name",
+            "proxies change or refuse a name with `/`, `\\` or a control character. Choose another name",
         ));
     }
     Ok(())

@@ -30,6 +30,9 @@ pub(super) struct Socket {
 impl Socket {
     pub(super) fn new(stream: TcpStream, seat: Arc<Seat>, permit: OwnedSemaphorePermit) -> Self {
         drop(stream.set_nodelay(true));
+        // Otherwise the system takes megabytes, and reports no progress of a slow reader until it has sent a third of them.
+        #[cfg(target_os = "linux")]
+        drop(socket2::SockRef::from(&stream).set_tcp_notsent_lowat(64 << 10));
         metrics::gauge!("almadia_http_connections").increment(1);
         Self {
             stream,

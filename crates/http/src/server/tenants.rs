@@ -24,13 +24,15 @@ pub enum Operation {
     Watch,
     /// Create the group. See [`Api::creatable`](crate::Api::creatable).
     Create,
+    /// Use one of your own [routes](crate::Api::routes).
+    Route,
 }
 
 /// A request for a group, on which [`Api::authorize`](crate::Api::authorize) decides.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Attempt {
-    /// The name of the group. It may not exist.
+    /// The name of the group. It may not exist. For your own route, this is its parameter `{name}`, or empty.
     pub group: String,
     /// What the caller wants to do.
     pub operation: Operation,

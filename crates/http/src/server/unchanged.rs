@@ -61,12 +61,18 @@ impl Comparison {
             self.compare(part, known.and_then(|it| it.get(at)))?;
             self.path.pop();
         }
-        let is_large = |it: &f64| it.is_finite() && it.abs() > f32::MAX.into();
-        // JSON has `null` for infinity.
-        let is_lost =
-            back.is_some_and(|it| it.is_nil() || it.as_f64().is_some_and(f64::is_infinite));
-        match given.as_f64().filter(|it| is_lost && is_large(it)) {
-            Some(number) => Err(format!("the number {number:e} is too large for its field")),
+        // JSON has `null` in place of infinity and NaN.
+        let is_lost = |number: &f64| match number.is_finite() && number.abs() <= f32::MAX.into() {
+            true => false,
+            false => back.is_some_and(|it| {
+                it.is_nil()
+                    || it
+                        .as_f64()
+                        .is_some_and(|it| it.is_finite() != number.is_finite())
+            }),
+        };
+        match given.as_f64().filter(is_lost) {
+            Some(number) => Err(format!("the number {number:e} does not fit its field")),
             None => Ok(()),
         }
     }

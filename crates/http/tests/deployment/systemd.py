@@ -78,7 +78,8 @@ class Units(Site):
 
     def test_a_rolling_restart_leaves_no_call_in_doubt_and_the_watch_of_a_browser_continues(self) -> None:
         self.start_nginx()
-        self.assertEqual(ask(PUBLIC, 443, "/admin/status", role="operators")[0], 404)
+        for path in ["/", "/admin/status", "/admin/groups/..%2F..%2Fx"]:
+            self.assertEqual(ask(PUBLIC, 443, path, role="")[0], 404)
         browser = Browser(f"https://user:{TOKENS['callers']}@{PUBLIC}/id", self.folder / "browser")
         self.addCleanup(browser.close)
         until("the page", lambda: browser.evaluate("location.pathname == '/id' && document.readyState == 'complete'"))

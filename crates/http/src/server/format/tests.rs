@@ -21,6 +21,15 @@ enum Tagged {
     },
 }
 
+impl Format {
+    /// Has the steps of [`Encoded::decode`], without its waiting.
+    fn decode<T: Serialize + DeserializeOwned>(self, bytes: &[u8]) -> Result<T, String> {
+        let notes = Notes::new(usize::MAX);
+        let value = self.parse(bytes, &notes)?;
+        self.check(bytes, &value, notes.risk.get()).map(|()| value)
+    }
+}
+
 fn decode<T: Serialize + DeserializeOwned>(text: &str) -> Result<T, String> {
     Format::Json.decode(text.as_bytes())
 }
@@ -288,6 +297,12 @@ fn a_value_that_would_be_lost_is_refused() {
             );
         }
     }
+    let nan = Format::MessagePack.encode(&[f64::NAN]).unwrap();
+    assert!(
+        Format::MessagePack
+            .decode::<serde_json::Value>(&nan)
+            .is_err()
+    );
     let beside = decode::<Node>(r#"{"Number": 5, "note": "rent"}"#).unwrap_err();
     assert!(beside.contains("the only field"), "{beside}");
 }
@@ -304,4 +319,32 @@ fn many_known_suspects_neither_hide_an_unknown_field_nor_are_refused() {
         Vec::from_iter((0..500).map(|it| format!(r#""::A:{it}": {{"type": "Pay", "sum": 5}}"#)));
     let map = decode::<BTreeMap<IpAddr, Tagged>>(&format!("{{{}}}", entries.join(",")));
     assert_eq!(map.unwrap().len(), 500);
+}
+
+#[tokio::test]
+async fn the_memory_of_a_value_counts_and_not_only_its_bytes() {
+    #[derive(Serialize, Deserialize)]
+    struct Small {
+        a: u8,
+    }
+    let (limits, memory) = (Limits::default(), Memory::new(256 << 20));
+    let body = async |count| {
+        let text = serde_json::to_string(&vec![serde_json::json!({ "a": 0 }); count]).unwrap();
+        Encoded::read(Format::Json, text.into(), &limits, Some(&memory))
+            .await
+            .unwrap()
+    };
+    let (large, medium) = (body(120_000).await, body(30_000).await);
+    let failure = async |body: &Encoded| {
+        body.decode::<serde_json::Value>()
+            .await
+            .err()
+            .map(|it| it.kind())
+    };
+    assert_eq!(failure(&large).await, Some(ErrorKind::TooLarge));
+    assert!(large.decode::<Vec<Small>>().await.is_ok());
+    let first = medium.decode::<serde_json::Value>().await.unwrap();
+    assert_eq!(failure(&medium).await, Some(ErrorKind::Unavailable));
+    drop(first);
+    assert_eq!(failure(&medium).await, None);
 }
