@@ -86,7 +86,14 @@ async fn callers_leave_room_with_1024_files_and_512_mib() {
     );
     assert_eq!(program.status(CALLER, CALL, r#"{"deposit": 1}"#).await, 503);
 
-    crowd.clear();
+    drop(crowd);
+    fill_the_memory(&program, &mut early).await;
+    check_the_figures(&program).await;
+}
+
+#[cfg(target_os = "linux")]
+async fn fill_the_memory(program: &Program, early: &mut TcpStream) {
+    let token = bearer(CALLER);
     until("room for callers", async || {
         program.status(CALLER, "GET /id", "").await == 200
     })
@@ -97,13 +104,16 @@ async fn callers_leave_room_with_1024_files_and_512_mib() {
     );
     let unfinished = (0..400).map(|_| program.at.begin(CALL, &headers, &body));
     let _crowd = futures_util::future::join_all(unfinished).await;
-    assert!(capture(&mut early, 1).await.contains("200 OK"));
+    assert!(capture(early, 1).await.contains("200 OK"));
     assert!(
-        capture(&mut early, 500_000)
+        capture(early, 500_000)
             .await
             .contains("limits.memory_bytes")
     );
+}
 
+#[cfg(target_os = "linux")]
+async fn check_the_figures(program: &Program) {
     let metrics = program
         .at
         .send("GET /metrics", &[&bearer(OPERATOR)], "")

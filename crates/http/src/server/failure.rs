@@ -154,9 +154,9 @@ impl From<PlacementError> for Error {
             PlacementError::Superseded => (ErrorKind::Conflict, true),
             _ => (ErrorKind::Conflict, false),
         };
-        let text = match kind {
-            ErrorKind::Failed => shortened(&error),
-            _ => with_commands(&error),
+        let text = match kind == ErrorKind::Failed {
+            true => shortened(&error),
+            false => with_commands(&error),
         };
         Self::new(kind, text).maybe_applied(may_be_applied)
     }

@@ -47,10 +47,8 @@ impl Gate {
         role: Role,
         request: &Parts,
     ) -> Result<Option<watch::Receiver<()>>, Error> {
-        let checked = match role {
-            Role::Tenant if self.authorize.is_none() => Role::Caller,
-            _ => role,
-        };
+        let is_plain = role == Role::Tenant && self.authorize.is_none();
+        let checked = if is_plain { Role::Caller } else { role };
         self.access.check(checked, request)?;
         // The own server of a user has no seats.
         let seat = request.extensions.get::<Arc<Seat>>();

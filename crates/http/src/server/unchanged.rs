@@ -16,6 +16,9 @@ const MAX_CHANGED_FIELDS: usize = 8;
 /// The positions that lead from a value to one of its parts.
 type Path = Vec<usize>;
 
+/// Decodes a body, and encodes it again.
+type Convert<'a> = &'a dyn Fn(&Value) -> Option<Value>;
+
 #[derive(Default)]
 struct Comparison {
     hasher: RandomState,
@@ -130,11 +133,11 @@ fn exchange(value: &mut Value, path: &[usize], other: &mut Value) -> String {
 
 /// Returns why the decoded value is not the `given` one. `back` is its second encoding.
 ///
-/// `convert` decodes and encodes a body. It is needed only if the type can hide unknown fields.
+/// `convert` is needed only if the type can hide unknown fields.
 pub(super) fn check(
     mut given: Value,
     back: Option<Value>,
-    convert: Option<&dyn Fn(&Value) -> Option<Value>>,
+    convert: Option<Convert<'_>>,
 ) -> Result<(), String> {
     let mut comparison = Comparison::default();
     comparison.compare(&given, back.as_ref())?;
