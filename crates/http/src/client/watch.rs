@@ -15,8 +15,9 @@ use super::{FIRST_PAUSE, RemoteGroup, decode};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::KEEP_ALIVE_SECONDS;
 
-/// A connection without any bytes for this time is dead.
-const SILENCE: Duration = Duration::from_secs(KEEP_ALIVE_SECONDS + 15);
+/// A connection without any bytes for this time is dead. Hosts of every release send a comment at least once in a minute.
+const SILENCE: Duration = Duration::from_secs(75);
+const _: () = assert!(KEEP_ALIVE_SECONDS <= 60);
 
 /// Delivers the answer to a question whenever it changes. [`RemoteGroup::watch`] returns it.
 ///
@@ -48,6 +49,16 @@ struct Events {
 }
 
 impl Events {
+    fn new(host: usize, body: Incoming) -> Self {
+        Self {
+            host,
+            body,
+            buffer: BytesMut::new(),
+            searched: 0,
+            deadline: Instant::now() + SILENCE,
+        }
+    }
+
     async fn next_line(&mut self) -> Result<BytesMut, Error> {
         loop {
             if let Some(end) = self.buffer[self.searched..]
@@ -105,17 +116,19 @@ impl<S: Placeable> RemoteWatch<S> {
     /// The same errors as [`RemoteGroup::query`]. The time limit applies only while the watch has no host.
     pub async fn next(&mut self) -> Result<S::Answer, Error> {
         loop {
-            let events = match &mut self.events {
-                Some(events) => events,
-                None => self
-                    .events
-                    .insert(Self::connect(&self.group, &self.question.clone()?).await?),
+            let answer = match &mut self.events {
+                Some(events) => events.next().await.map_err(|it| (events.host, it)),
+                None => {
+                    let (events, first) =
+                        Self::connect(&self.group, &self.question.clone()?).await?;
+                    self.events = Some(events);
+                    Ok(first)
+                }
             };
-            match events.next().await {
+            match answer {
                 Ok(answer) if self.last.as_ref() == Some(&answer) => {}
                 Ok(answer) => return decode(self.last.insert(answer)),
-                Err(error) => {
-                    let host = events.host;
+                Err((host, error)) => {
                     self.events = None;
                     if error.kind() != ErrorKind::Unavailable {
                         return Err(error);
@@ -127,20 +140,14 @@ impl<S: Placeable> RemoteWatch<S> {
         }
     }
 
-    async fn connect(group: &RemoteGroup<S>, question: &Bytes) -> Result<Events, Error> {
+    /// A host can refuse a watch with an event in place of a status. So an attempt succeeds only with the first answer.
+    async fn connect(group: &RemoteGroup<S>, question: &Bytes) -> Result<(Events, Vec<u8>), Error> {
         let connected = group.client.persist(&group.path, |host, _| async move {
-            let response = group
-                .client
-                .0
-                .connector
-                .send(host, group.request("watch", question));
-            Ok(Events {
-                host,
-                body: response.await?.into_body(),
-                buffer: BytesMut::new(),
-                searched: 0,
-                deadline: Instant::now() + SILENCE,
-            })
+            let request = group.request("watch", question);
+            let response = group.client.0.connector.send(host, request).await?;
+            let mut events = Events::new(host, response.into_body());
+            let first = events.next().await?;
+            Ok((events, first))
         });
         connected.await.map_err(Error::unapplied)
     }
@@ -148,6 +155,8 @@ impl<S: Placeable> RemoteWatch<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering::Relaxed;
+
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio::time::timeout;
@@ -164,18 +173,50 @@ mod tests {
         fn answer(&self, (): ()) {}
     }
 
+    /// The answer `()`, between comments and other fields.
+    const ANSWER: &str = ": hello\r\n\r\nretry: 1000\n\ndata: wA==\n\n:\n\n";
+    const PROBLEM: &str = ":\n\nevent: problem\ndata: {\"kind\":\"unavailable\",\"detail\":\"busy\",\"may_be_applied\":false}\n\n";
+
+    /// Returns the URL of a host that sends these events on each connection, and then nothing.
+    async fn host(events: &'static str) -> String {
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", socket.local_addr().unwrap());
+        tokio::spawn(async move {
+            let mut streams = Vec::new();
+            while let Ok((mut stream, _)) = socket.accept().await {
+                let response = format!("HTTP/1.1 200 OK\r\n\r\n{events}");
+                if stream.read_u8().await.is_ok() {
+                    drop(stream.write_all(response.as_bytes()).await);
+                }
+                streams.push(stream);
+            }
+        });
+        url
+    }
+
+    #[tokio::test]
+    async fn a_watch_leaves_hosts_that_send_no_answer() {
+        let urls = [host(PROBLEM).await, host(":\n\n").await, host(ANSWER).await];
+        let client = Client::builder(urls).attempt_timeout(Duration::from_millis(300));
+        let client = client.build().unwrap();
+        client.0.current.store(0, Relaxed);
+        assert_eq!(client.group::<Silent>("a").watch(()).next().await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn problems_in_events_do_not_extend_the_time_limit() {
+        let client = Client::builder([host(PROBLEM).await]).timeout(Duration::from_millis(500));
+        let mut watch = client.build().unwrap().group::<Silent>("a").watch(());
+        let result = timeout(Duration::from_secs(30), watch.next()).await;
+        assert_eq!(result.unwrap().unwrap_err().kind(), ErrorKind::Unavailable);
+    }
+
     #[tokio::test]
     async fn short_waits_add_up_to_the_silence() {
-        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = Client::new([format!("http://{}", socket.local_addr().unwrap())]).unwrap();
-        let _host = tokio::spawn(async move {
-            let (mut stream, _) = socket.accept().await.unwrap();
-            stream.read_u8().await.unwrap();
-            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-            stream
-        });
-        let group = client.group::<Silent>("a");
-        let mut events = RemoteWatch::connect(&group, &Bytes::new()).await.unwrap();
+        let group = Client::new([host(ANSWER).await])
+            .unwrap()
+            .group::<Silent>("a");
+        let (mut events, _) = RemoteWatch::connect(&group, &Bytes::new()).await.unwrap();
         let (wait, mut count) = (Duration::from_millis(10), 0);
         events.deadline = Instant::now() + 5 * wait;
         while timeout(wait, events.next()).await.is_err() {
