@@ -34,10 +34,15 @@ pub async fn run() -> ExitCode {
         }
     };
     match carry_out(&session, command).await {
-        Ok(reply) => {
-            terminal::print(&reply.body, is_json);
-            ExitCode::from(u8::from(reply.has_failed))
-        }
+        Ok(reply) => match terminal::print(&reply.body, is_json) {
+            Ok(()) => ExitCode::from(u8::from(reply.has_failed)),
+            Err(error) => {
+                terminal::remark(&format!(
+                    "error: the command has run, but its result cannot be written: {error}"
+                ));
+                ExitCode::from(3)
+            }
+        },
         Err(error) => {
             terminal::report(&error, is_json);
             ExitCode::from(if error.kind() == ErrorKind::Unavailable {
@@ -191,14 +196,24 @@ async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error>
             ))?;
             Call::new(Method::DELETE, &path(&name, ""), None).once()
         }
-        GroupCommand::Policy {
-            name,
-            replicas,
-            leader_zone,
-        } => post(
-            &path(&name, "/policy"),
-            json!({ "replicas": replicas, "leader_zone": leader_zone }),
-        ),
+        GroupCommand::Policy { name, change } => {
+            // The route replaces the whole policy.
+            let mut policy =
+                json!({ "replicas": change.replicas, "leader_zone": change.leader_zone });
+            let keeps_zone = change.leader_zone.is_none() && !change.no_leader_zone;
+            if keeps_zone || change.replicas.is_none() {
+                let old = &session.value(&get(&path(&name, ""))).await?["policy"];
+                for (field, stays) in [
+                    ("replicas", change.replicas.is_none()),
+                    ("leader_zone", keeps_zone),
+                ] {
+                    if stays {
+                        policy[field] = old[field].clone();
+                    }
+                }
+            }
+            post(&path(&name, "/policy"), policy)
+        }
         GroupCommand::Move { name, from, to } => {
             post(&path(&name, "/move"), json!({ "from": from, "to": to })).once()
         }
@@ -217,6 +232,7 @@ async fn recover(
         "Writes that only the lost hosts have stored will be missing.",
         json!({ "lost": lost }),
     );
+    let post = |path: &str, body| post(path, body).for_recovery();
     if let Some(name) = group {
         session.confirm(&format!(
             "The group {name:?} continues with its best remaining copy. {warning}\n\

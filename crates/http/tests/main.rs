@@ -11,5 +11,6 @@ mod pages;
 mod processes;
 mod released;
 mod single;
+mod tool;
 #[path = "../examples/wallet/wallet.rs"]
 mod wallet;

@@ -187,7 +187,12 @@ impl Cluster {
             !founders.contains(&peers),
             url.trim_start_matches("http://"),
         );
-        fs::write(&path, text).unwrap();
+        fs::write(path, text).unwrap();
+        self.start_with_its_file(name, is_new);
+    }
+
+    pub(crate) fn start_with_its_file(&mut self, name: char, is_new: bool) {
+        let path = self.path(&format!("{name}.toml"));
         let mut command = process::Command::new(env::current_exe().unwrap());
         command
             .args(["processes::host", "--exact", "--ignored", "--nocapture"])

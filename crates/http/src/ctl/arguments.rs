@@ -31,7 +31,7 @@ pub(super) struct Options {
         default_value = "http://127.0.0.1:8001"
     )]
     pub(super) url: Vec<String>,
-    /// The file whose first line is the token of an operator
+    /// The file whose first token is that of an operator
     #[arg(long, global = true, env = "ALMADIA_TOKEN_FILE")]
     pub(super) token_file: Option<PathBuf>,
     /// The PEM file with the authority that has signed the certificates of the hosts
@@ -152,6 +152,20 @@ pub(super) struct Policy {
     pub(super) leader_zone: Option<String>,
 }
 
+#[derive(Args)]
+#[group(required = true)]
+pub(super) struct PolicyChange {
+    /// The number of replicas
+    #[arg(long)]
+    pub(super) replicas: Option<usize>,
+    /// The zone in which the leader should be
+    #[arg(long)]
+    pub(super) leader_zone: Option<String>,
+    /// Lets the leader be in any zone
+    #[arg(long, conflicts_with = "leader_zone")]
+    pub(super) no_leader_zone: bool,
+}
+
 #[derive(Subcommand)]
 pub(super) enum GroupCommand {
     /// Shows where a group lives
@@ -175,15 +189,11 @@ pub(super) enum GroupCommand {
     },
     /// Deletes a group with its data
     Delete { name: String },
-    /// Replaces the policy of a group
+    /// Changes the policy of a group. The parts that you do not name stay
     Policy {
         name: String,
-        /// The number of replicas
-        #[arg(long)]
-        replicas: usize,
-        /// The zone in which the leader should be
-        #[arg(long)]
-        leader_zone: Option<String>,
+        #[command(flatten)]
+        change: PolicyChange,
     },
     /// Moves a replica, and waits until the move is complete
     Move {

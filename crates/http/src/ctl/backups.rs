@@ -14,6 +14,8 @@ use almadia_host::{
 use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::spawn_blocking;
 
 use super::arguments::{Policy, Restore};
 use super::session::{Call, Reply, Session};
@@ -117,6 +119,31 @@ pub(super) async fn save(
         }
         return Ok(describe(session, "", &summary));
     }
+    until_signal(replace(session, path, is_partial, overwrites)).await
+}
+
+/// Ends the process at SIGINT or SIGTERM, but drops `work` first, which removes its temporary file.
+async fn until_signal(work: impl Future<Output = Result<Reply, Error>>) -> Result<Reply, Error> {
+    let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
+    let failed = |it| Error::new(ErrorKind::Failed, format!("cannot wait for signals: {it}"));
+    let mut interrupted = signal(interrupt).map_err(failed)?;
+    let mut terminated = signal(terminate).map_err(failed)?;
+    let received = tokio::select! {
+        result = work => return result,
+        _ = interrupted.recv() => interrupt,
+        _ = terminated.recv() => terminate,
+    };
+    remark("error: a signal has ended the backup. No file was changed");
+    // The runtime would wait for the answer to a question.
+    std::process::exit(128 + received.as_raw_value())
+}
+
+async fn replace(
+    session: &Session,
+    path: &Path,
+    is_partial: bool,
+    overwrites: bool,
+) -> Result<Reply, Error> {
     let mut new = NewBackup::create(path).map_err(Error::invalid)?;
     check_target(path, is_partial).map_err(|it| failure(path, it))?;
     if !path.exists() {
@@ -127,16 +154,16 @@ pub(super) async fn save(
     match (!overwrites).then(|| summary.may_replace(path)) {
         Some(Err(BackupError::Protected(reason))) => {
             remark(&format!("{reason}. The new backup has {summary}."));
-            ask().map_err(|_| {
-                Error::new(
+            if !matches!(spawn_blocking(ask).await, Ok(Ok(()))) {
+                return Err(Error::new(
                     ErrorKind::Conflict,
                     format!("{reason}, and stays. Name another file, or pass --overwrite"),
-                )
-            })?;
+                ));
+            }
         }
         checked => drop(checked.transpose().map_err(Error::invalid)?),
     }
-    new.complete().map_err(unwritable)?;
+    new.complete().map_err(|it| failure(path, it))?;
     Ok(describe(session, "", &summary))
 }
 
@@ -230,7 +257,7 @@ pub(super) async fn restore(session: &Session, given: Restore) -> Result<Reply, 
     path.extend(given.replicas.map(|it| format!("&replicas={it}")));
     let call = Call::new(Method::POST, &path, None).once();
     let restored = session
-        .upload(&call, move |out| {
+        .upload(&call, &given.file, move |out| {
             backup.copy_to(only, out).map_err(io::Error::other)
         })
         .await;
@@ -275,11 +302,13 @@ pub(super) async fn upload(
             .map(|it| format!("&leader_zone={}", escape(it))),
     );
     let call = Call::new(Method::POST, &path, None).once();
-    file.metadata().map_err(|it| failure(file, it))?;
-    let file = file.to_owned();
+    if file.metadata().map_err(|it| failure(file, it))?.is_dir() {
+        return Err(failure(file, "it is a folder. Name the file of a backup"));
+    }
+    let source = file.to_owned();
     session
-        .upload(&call, move |out| {
-            io::copy(&mut File::open(file)?, out).map(drop)
+        .upload(&call, file, move |out| {
+            io::copy(&mut File::open(source)?, out).map(drop)
         })
         .await
 }

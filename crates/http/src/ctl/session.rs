@@ -1,11 +1,14 @@
 //! The requests of one command: which hosts get them, and what the operator sees meanwhile.
 
 use std::io::{self, Write};
+use std::path::Path;
 use std::pin::pin;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use futures_util::TryStreamExt;
 use futures_util::future::{Either, select};
+use futures_util::stream::FuturesOrdered;
+use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::{Method, Response};
@@ -17,13 +20,26 @@ use super::arguments::Options;
 use super::terminal;
 use crate::client::connection::{Connector, Request, read_all};
 use crate::error::{Error, ErrorKind};
-use crate::files::read_tokens;
+use crate::files::{failure, read_tokens};
 use crate::pieces;
 use crate::protocol::{FAILED, JSON};
 
 const PROGRESS_TIME: Duration = Duration::from_secs(2);
 /// A host that does not even return its status within this time counts as unavailable.
 const STATUS_TIME: Duration = Duration::from_secs(10);
+/// A host answers a probe within 2 seconds.
+const PROBE_TIME: Duration = Duration::from_secs(3);
+
+/// How well a host can carry out a command for its cluster. The best condition comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Condition {
+    Ready,
+    /// It belongs to its cluster, but can be cut off. After the loss of a majority, no host is better.
+    Member,
+    /// It waits to join, was removed, or refuses the question.
+    Outside,
+    Silent,
+}
 
 /// A request to a route below `/admin`.
 pub(super) struct Call {
@@ -32,6 +48,7 @@ pub(super) struct Call {
     body: Option<Value>,
     /// Whether the next host may get the call, if one host may have carried it out.
     can_repeat: bool,
+    prefers_ready: bool,
 }
 
 impl Call {
@@ -41,11 +58,18 @@ impl Call {
             path: format!("/admin/{path}"),
             body,
             can_repeat: true,
+            prefers_ready: true,
         }
     }
 
     pub(super) const fn once(mut self) -> Self {
         self.can_repeat = false;
+        self
+    }
+
+    /// Lets the first member get the call, ready or not. The hosts that a recovery excludes may be the ready ones.
+    pub(super) const fn for_recovery(mut self) -> Self {
+        self.prefers_ready = false;
         self
     }
 
@@ -124,18 +148,61 @@ impl Session {
         }
     }
 
+    async fn ask(&self, at: usize, path: &str) -> Result<Value, Error> {
+        let request = Call::new(Method::GET, path, None).request(true);
+        let response = self.connector.send(at, request).await?;
+        Reply::read(response).await?.value()
+    }
+
+    async fn condition(&self, at: usize, call: &Call) -> Condition {
+        let mut condition = match timeout(PROBE_TIME, self.ask(at, "status")).await {
+            Ok(Ok(status)) => match status["state"]["kind"].as_str() {
+                Some("running" | "paused") => Condition::Member,
+                Some(_) | None => Condition::Outside,
+            },
+            Ok(Err(error)) if error.kind() != ErrorKind::Unavailable => Condition::Outside,
+            Ok(Err(_)) | Err(_) => Condition::Silent,
+        };
+        if condition == Condition::Member && call.prefers_ready {
+            let probe = self.connector.send(at, Request::new(Method::GET, "/ready"));
+            if let Ok(Ok(_)) = timeout(PROBE_TIME, probe).await {
+                condition = Condition::Ready;
+            }
+        }
+        condition
+    }
+
+    /// Removes and returns the first of the best hosts. One that is cut off would wait for ever, or answer with outdated data.
+    async fn take_best(&self, hosts: &mut Vec<usize>, call: &Call) -> usize {
+        let mut found = Vec::new();
+        if hosts.len() > 1 {
+            let probes = hosts.iter().map(|&at| self.condition(at, call));
+            let mut probes = FuturesOrdered::from_iter(probes);
+            while let Some(condition) = probes.next().await {
+                found.push(condition);
+                if condition == Condition::Ready {
+                    break;
+                }
+            }
+        }
+        let best = (0..found.len()).min_by_key(|&it| found[it]).unwrap_or(0);
+        for (&at, &condition) in hosts.iter().zip(&found).take(best) {
+            let fault = match condition {
+                Condition::Silent => "does not answer",
+                Condition::Ready | Condition::Member | Condition::Outside => "is not ready",
+            };
+            let url = &self.connector.urls[at];
+            terminal::remark(&format!("{url} {fault}. Trying the next host"));
+        }
+        hosts.remove(best)
+    }
+
     /// Shows what a host waits for, until it no longer answers.
     async fn show_progress(&self, at: usize) -> Error {
         let (start, url) = (Instant::now(), &self.connector.urls[at]);
         loop {
             sleep(PROGRESS_TIME).await;
-            let request = Call::new(Method::GET, "health", None).request(true);
-            let health = async {
-                Reply::read(self.connector.send(at, request).await?)
-                    .await?
-                    .value()
-            };
-            let Ok(health) = timeout(STATUS_TIME, health).await else {
+            let Ok(health) = timeout(STATUS_TIME, self.ask(at, "health")).await else {
                 return Error::unavailable(format!("{url} does not answer")).maybe_applied(true);
             };
             let first = health.ok().map(|it| it["problems"][0].clone());
@@ -163,27 +230,37 @@ impl Session {
         }
     }
 
-    /// Sends a request to one host after the other, until one is available.
+    /// Sends a request to one host after the other, until one is available. If none is, returns the error of the best one.
     pub(super) async fn first_response(
         &self,
         call: &Call,
         request: impl Fn() -> Result<Request, Error>,
     ) -> Result<Response<Incoming>, Error> {
-        let mut may_be_applied = false;
-        for at in 0.. {
+        let (mut hosts, mut first) = (Vec::from_iter(0..self.hosts()), None::<Error>);
+        loop {
+            let at = self.take_best(&mut hosts, call).await;
             let error = match self.send(at, request()?).await {
                 Ok(response) => return Ok(response),
                 Err(error) if call.method == Method::GET => error.unapplied(),
-                Err(error) => error.maybe_applied(may_be_applied),
+                Err(error) => {
+                    error.maybe_applied(first.as_ref().is_some_and(Error::may_be_applied))
+                }
             };
-            may_be_applied = error.may_be_applied();
-            let can_continue = at + 1 < self.hosts() && (call.can_repeat || !may_be_applied);
-            if error.kind() != ErrorKind::Unavailable || !can_continue {
+            if error.kind() != ErrorKind::Unavailable || error.may_be_applied() && !call.can_repeat
+            {
                 return Err(error);
             }
+            let best = first.unwrap_or_else(|| error.clone());
+            let best = best.maybe_applied(error.may_be_applied());
+            if hosts.is_empty() {
+                if best != error {
+                    terminal::remark(&error.to_string());
+                }
+                return Err(best);
+            }
             terminal::remark(&format!("{error}. Trying the next host"));
+            first = Some(best);
         }
-        unreachable!("the last host ends the loop")
     }
 
     pub(super) async fn on_any(&self, call: &Call) -> Result<Reply, Error> {
@@ -194,19 +271,32 @@ impl Session {
         .await
     }
 
-    /// Like [`on_any`](Self::on_any), with a large body. `write` can run once for each host.
+    /// Like [`on_any`](Self::on_any), with a large body from the file `source`. `write` can run once for each host.
     pub(super) async fn upload(
         &self,
         call: &Call,
+        source: &Path,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Clone + Send + 'static,
     ) -> Result<Reply, Error> {
+        // An error of the file breaks the connection, which would look like a fault of the host.
+        let unreadable = Arc::new(OnceLock::new());
+        let check = || {
+            unreadable
+                .get()
+                .map_or(Ok(()), |it| Err(failure(source, it)))
+        };
         let request = || {
+            check()?;
+            let unreadable = Arc::clone(&unreadable);
+            let pieces = pieces::of(write.clone())
+                .inspect_err(move |error| drop(unreadable.set(error.to_string())));
             let mut request = call.request(self.options.json);
-            request.body =
-                StreamBody::new(pieces::of(write.clone()).map_ok(Frame::data)).boxed_unsync();
+            request.body = StreamBody::new(pieces.map_ok(Frame::data)).boxed_unsync();
             Ok(request)
         };
-        Reply::read(self.first_response(call, request).await?).await
+        let response = self.first_response(call, request).await;
+        check()?;
+        Reply::read(response?).await
     }
 
     pub(super) async fn value(&self, call: &Call) -> Result<Value, Error> {
@@ -240,7 +330,11 @@ impl Session {
             });
         }
         if errors.len() == self.hosts() {
-            return Err(errors.swap_remove(0));
+            // A refusal names its cause, which probably applies to all hosts.
+            let refusal = errors
+                .iter()
+                .position(|it| it.kind() != ErrorKind::Unavailable);
+            return Err(errors.swap_remove(refusal.unwrap_or(0)));
         }
         Ok(Reply {
             has_failed: has_failed || !errors.is_empty(),

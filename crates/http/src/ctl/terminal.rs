@@ -28,12 +28,16 @@ pub(super) fn reserve_output() {
 }
 
 /// A closed pipe is no error of the command.
-pub(super) fn print(result: &str, is_json: bool) {
+pub(super) fn print(result: &str, is_json: bool) -> io::Result<()> {
     let text = harmless(result, is_json);
-    drop(match IS_OUTPUT_RESERVED.load(Ordering::Relaxed) {
+    let written = match IS_OUTPUT_RESERVED.load(Ordering::Relaxed) {
         true => writeln!(io::stderr(), "{text}"),
-        false => writeln!(io::stdout(), "{text}"),
-    });
+        false => writeln!(io::stdout(), "{text}").and_then(|()| io::stdout().flush()),
+    };
+    match written {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
+    }
 }
 
 pub(super) fn remark(text: &str) {
@@ -41,12 +45,12 @@ pub(super) fn remark(text: &str) {
 }
 
 pub(super) fn report(error: &Error, is_json: bool) {
-    match (is_json, error.may_be_applied()) {
-        (true, _) => print(&serde_json::json!({ "error": error }).to_string(), true),
-        (false, true) => remark(&format!(
-            "error: {error}\nThe command may still take effect."
-        )),
-        (false, false) => remark(&format!("error: {error}")),
+    if is_json && print(&serde_json::json!({ "error": error }).to_string(), true).is_ok() {
+        return;
+    }
+    remark(&format!("error: {error}"));
+    if error.may_be_applied() {
+        remark("The command may still take effect.");
     }
 }
 

@@ -6,6 +6,7 @@ use almadia_host::{GroupReport, PlacementError, Policy};
 use axum::http::Method;
 
 use super::{Admin, Replied, Reply, inputs};
+use crate::error::Error;
 use crate::server::failure::no_group;
 use crate::server::routes::Route;
 
@@ -21,6 +22,17 @@ pub(super) fn policy(replicas: usize, leader_zone: Option<String>) -> Policy {
     let mut policy = Policy::replicas(replicas);
     policy.leader_zone = leader_zone;
     policy
+}
+
+fn in_words(policy: &Policy) -> String {
+    let replicas = match policy.replicas {
+        1 => "1 replica".to_owned(),
+        count => format!("{count} replicas"),
+    };
+    match &policy.leader_zone {
+        Some(zone) => format!("{replicas}, with the leader in the zone {zone:?}"),
+        None => format!("{replicas}, with the leader in any zone"),
+    }
 }
 
 pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
@@ -98,13 +110,13 @@ pub(super) fn changes(admin: &Arc<Admin>) -> Vec<Route> {
             (Method::POST, "/admin/groups/{name}/policy"),
             (
                 "setPolicy",
-                "Changes the number of replicas, and the zone of the leader",
+                "Replaces the whole policy. Without `leader_zone`, the leader can be in any zone",
             ),
             |it, name, new: NewPolicy| async move {
-                it.placement
-                    .set_policy(&name, policy(new.replicas, new.leader_zone))
-                    .await?;
-                Reply::done(format!("{name:?} has the new policy"))
+                let policy = policy(new.replicas, new.leader_zone);
+                let text = format!("{name:?} has the new policy: {}", in_words(&policy));
+                it.placement.set_policy(&name, policy).await?;
+                Reply::done(text)
             },
         ),
         admin.route(
@@ -135,7 +147,12 @@ async fn describe(admin: Arc<Admin>, name: String) -> Replied {
         return Err(PlacementError::Restoring(name).into());
     }
     let group = report.groups.into_iter().find(|it| it.name == name);
-    let group = group.ok_or_else(|| no_group(&name))?;
+    let group = group.ok_or_else(|| match report.is_current {
+        true => no_group(&name),
+        false => Error::unavailable(format!(
+            "this host knows no group {name:?}, but its list of groups can be outdated. Check `almadiactl health`"
+        )),
+    })?;
     let GroupReport {
         kind,
         replicas,
@@ -148,6 +165,9 @@ async fn describe(admin: Arc<Admin>, name: String) -> Replied {
         .map_or("no host".to_owned(), |it| format!("{it:?}"));
     let mut text =
         format!("{name:?} of the kind {kind:?} is on {replicas:?}, and {leader} leads it");
+    if group.policy.leader_zone.is_some() {
+        text += &format!("\nits policy is {}", in_words(&group.policy));
+    }
     text.extend(
         (*missing > 0)
             .then(|| format!("\nit lacks {missing} of {} replicas", group.policy.replicas)),
