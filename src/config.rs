@@ -211,6 +211,16 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns whether only one election timeout is possible. The embedder has then chosen the order of the campaigns.
+    pub(crate) const fn has_fixed_timeout(&self) -> bool {
+        self.max_election_timeout_ticks - self.election_timeout_ticks == 1
+    }
+
+    /// Returns whether nodes raise the term at random moments, which neither pre-votes nor the embedder control.
+    pub(crate) const fn campaigns_at_random(&self) -> bool {
+        !self.pre_vote && !self.has_fixed_timeout()
+    }
+
     /// Returns a builder that starts with the defaults.
     pub const fn builder(id: NodeId) -> ConfigBuilder {
         ConfigBuilder {

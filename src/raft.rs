@@ -406,7 +406,7 @@ impl<S: Storage> Raft<S> {
                 Ok(())
             }
             Next::StepDown => {
-                self.become_follower(self.core.current_term, None);
+                self.keeping_retry(|it| it.become_follower(it.core.current_term, None));
                 Ok(())
             }
             Next::Campaign => match self.campaign_after_timeout() {

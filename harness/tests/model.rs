@@ -34,19 +34,19 @@ fn small_explorations_run_to_their_ends() {
     let losing = with(|it| (it.crashes, it.in_flight) = (1, 2), until(3, 1));
     let twice = with(|it| (it.changes, it.crashes) = (2, 1), until(1, 0));
     let explorations = [
-        ("elections", crashing, 1077),
+        ("elections", crashing, 993),
         ("pre-votes", until(1, 1), 63),
         (
             "replication",
             with(|it| it.proposals = 2, until(1, 0)),
             11414,
         ),
-        ("slow-followers", writing, 215),
+        ("slow-followers", writing, 206),
         ("heartbeats", with(|it| it.pings = 1, until(3, 1)), 27522),
         ("unpersisted", writing, 91),
         ("figure-8", until(3, 1), 549),
         ("overwrites", until(2, 1), 759),
-        ("lost-overwrites", losing, 12535),
+        ("lost-overwrites", losing, 12467),
         ("membership", changing, 514),
         ("membership-later", changing, 615),
         ("reads", with(|it| it.reads = 1, until(2, 1)), 62470),
@@ -58,9 +58,9 @@ fn small_explorations_run_to_their_ends() {
         ),
         ("leases", ticking, 336),
         ("leases-restarts", with(|it| it.crashes = 1, ticking), 3876),
-        ("witness", writing, 119),
-        ("witness-changes", with(|it| it.crashes = 1, changing), 112),
-        ("two-changes", twice, 729),
+        ("witness", writing, 117),
+        ("witness-changes", with(|it| it.crashes = 1, changing), 110),
+        ("two-changes", twice, 691),
         ("two-changes-unpersisted", twice, 670),
         ("single-voter", until(1, 1), 6),
     ];

@@ -1,12 +1,12 @@
 //! The candidate roles: first the pre-vote (Thesis 9.6), then the election (Raft 5.2).
 //!
-//! Owns the count of pre-votes and votes, and returns the result as a [`Next`]. Does not know how a
-//! node follows or leads.
+//! Owns the count of pre-votes and votes, and the order of rivals after a split vote. Returns the result as a
+//! [`Next`]. Does not know how a node follows or leads.
 
 use super::Next;
 use super::core::Core;
 use crate::error::{ProposeError, ReadError, StepError, TransferError};
-use crate::message::{Body, VoteResponse};
+use crate::message::{Body, RequestVote, VoteResponse};
 use crate::quorum::{Tally, VoteResult};
 use crate::storage::{Storage, StorageError};
 use crate::types::NodeId;
@@ -21,6 +21,18 @@ pub(crate) struct PreCandidate {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Candidate {
     tally: Tally,
+    tie: Tie,
+}
+
+/// Whether a candidate repeats its election early, because another node campaigns in the same term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Tie {
+    /// The node knows no rival.
+    Open,
+    /// The node outranks all its rivals, and campaigns again when its clock has this value.
+    RetryAt(u32),
+    /// The node waits for its election timeout.
+    Closed,
 }
 
 impl PreCandidate {
@@ -90,13 +102,40 @@ impl Candidate {
         leadership_transfer: bool,
     ) -> Result<Self, StorageError> {
         core.broadcast_request_vote(leadership_transfer)?;
+        let breaks_ties = core.config.campaigns_at_random();
         Ok(Self {
             tally: own_vote(core),
+            tie: if breaks_ties { Tie::Open } else { Tie::Closed },
         })
     }
 
+    /// Notes the request of another candidate of this term (Deviation D16). All rivals compute the same order.
+    /// It begins with the log, so that they can vote for the first one.
+    fn note_rival<S: Storage>(&mut self, core: &Core<S>, from: NodeId, request: &RequestVote) {
+        let own = (core.log.last(), core.config.priority, core.id());
+        if own < (request.last_log, request.priority, from) {
+            self.tie = Tie::Closed;
+        } else if self.tie == Tie::Open {
+            let wait = core.patience.wait_for_rival(&core.config);
+            self.tie = Tie::RetryAt(core.election_elapsed.saturating_add(wait));
+        }
+    }
+
+    /// Lets the election last for its whole timeout.
+    pub(super) const fn cancel_retry(&mut self) {
+        self.tie = Tie::Closed;
+    }
+
+    /// Returns the value of the clock at which this node repeats its election early.
+    pub(super) const fn retry_at(&self) -> Option<u32> {
+        match self.tie {
+            Tie::RetryAt(time) => Some(time),
+            Tie::Open | Tie::Closed => None,
+        }
+    }
+
     pub(super) fn tick<S: Storage>(&self, core: &mut Core<S>) -> Next {
-        if !core.election_is_due() {
+        if core.ticks_until_election(self.retry_at()) > 0 {
             return Next::Stay;
         }
         core.patience.time_out(core.current_term, &core.config);
@@ -127,6 +166,9 @@ impl Candidate {
             core.forget_lost_leader(|leader| leader == from);
             self.tally.record(from, response == VoteResponse::Granted);
             return Ok(self.outcome(core));
+        }
+        if let Body::RequestVote(request) = body {
+            self.note_rival(core, from, request);
         }
         step(core, from, body)
     }

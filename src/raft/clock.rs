@@ -56,11 +56,35 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn ticks_until_action(&self) -> u32 {
         let of_role = match &self.role {
             Role::Follower(_) | Role::Candidate(_) if self.clock_is_held() => u32::MAX,
-            Role::Follower(_) | Role::Candidate(_) => self.core.ticks_until_election(),
+            Role::Follower(_) | Role::Candidate(_) => self.ticks_until_election(),
             Role::PreCandidate(_) => self.core.ticks_until_pre_vote(),
             Role::Leader(leader) => leader.ticks_until_action(&self.core),
         };
         of_role.min(self.core.ticks_until_action())
+    }
+
+    pub(super) fn ticks_until_election(&self) -> u32 {
+        self.core.ticks_until_election(self.retry_at())
+    }
+
+    /// Returns the value of the clock at which this node campaigns early after a split vote (Deviation D16).
+    const fn retry_at(&self) -> Option<u32> {
+        match &self.role {
+            Role::Follower(follower) => follower.retry_at,
+            Role::Candidate(candidate) => candidate.retry_at(),
+            Role::PreCandidate(_) | Role::Leader(_) => None,
+        }
+    }
+
+    /// Keeps the time of an early campaign, although `step_down` restarts the clock. The rivals of a candidate
+    /// that has lost may have lost too.
+    pub(super) fn keeping_retry(&mut self, step_down: fn(&mut Self)) {
+        let elapsed = self.core.election_elapsed;
+        let ticks_left = self.retry_at().map(|it| it.saturating_sub(elapsed));
+        step_down(self);
+        if let Role::Follower(follower) = &mut self.role {
+            follower.retry_at = ticks_left;
+        }
     }
 
     /// Returns `true` if a tick on an idle node does nothing except advance the clock. Returns `false`, for
@@ -87,13 +111,18 @@ impl<S: Storage> Raft<S> {
         self.clock_is_held() && self.core.patience.is_write_slow(&self.core.config)
     }
 
-    /// Sets the clock and the election timeout. Returns false if the node depends on the true time: a leader
-    /// for its quorum check, and any node for leases.
+    /// Sets the clock and the election timeout, which then also holds after a split vote. Returns false if the
+    /// node depends on the true time: a leader for its quorum check, and any node for leases.
     pub(crate) const fn set_election_clock(&mut self, elapsed: u32, timeout: u32) -> bool {
         let is_free = !self.core.config.lease_reads && !matches!(self.role, Role::Leader(_));
         if is_free {
             self.core.election_elapsed = elapsed;
             self.core.randomized_election_timeout = timeout;
+            match &mut self.role {
+                Role::Follower(follower) => follower.retry_at = None,
+                Role::Candidate(candidate) => candidate.cancel_retry(),
+                Role::PreCandidate(_) | Role::Leader(_) => {}
+            }
         }
         is_free
     }
@@ -247,17 +276,15 @@ impl<S: Storage> Core<S> {
         self.randomized_election_timeout.saturating_add(extension)
     }
 
-    pub(crate) fn election_is_due(&self) -> bool {
-        self.ticks_until_election() == 0
-    }
-
-    pub(crate) fn ticks_until_election(&self) -> u32 {
+    /// `retry_at` can end the timeout early after a split vote, unless the disks are slow (Deviation D16).
+    pub(super) fn ticks_until_election(&self, retry_at: Option<u32>) -> u32 {
         if self.retry == Retry::AtNextTick && self.vote_is_durable() {
             return 0;
         }
-        let timeout = match self.patience.has_evidence() {
-            true => self.extended_timeout(),
-            false => self.randomized_election_timeout,
+        let timeout = match (self.patience.has_evidence(), retry_at) {
+            (true, _) => self.extended_timeout(),
+            (false, Some(time)) => self.randomized_election_timeout.min(time),
+            (false, None) => self.randomized_election_timeout,
         };
         timeout.saturating_sub(self.election_elapsed)
     }

@@ -31,7 +31,6 @@ impl<S: Storage> Raft<S> {
             Role::Follower(_) | Role::Leader(_) => match self.plan_campaign() {
                 Ok(_) => NoLeader::WaitsForTimeout {
                     ticks: self
-                        .core
                         .ticks_until_election()
                         .max(self.core.lease_ticks_left()),
                 },

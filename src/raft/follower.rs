@@ -17,6 +17,9 @@ pub(crate) struct Follower {
     /// The end of the log when the leader chose this node as its successor, if the node cannot campaign yet.
     /// The node must first apply a membership change or restore a snapshot. Then it campaigns at once.
     pub(super) chosen_at: Option<LogIndex>,
+    /// The value of the clock at which this node campaigns early, because it has lost a split vote in which it
+    /// outranked its rivals (Deviation D16).
+    pub(super) retry_at: Option<u32>,
 }
 
 impl Follower {
@@ -24,6 +27,7 @@ impl Follower {
         Self {
             leader,
             chosen_at: None,
+            retry_at: None,
         }
     }
 
@@ -34,7 +38,7 @@ impl Follower {
     }
 
     pub(super) fn tick<S: Storage>(&self, core: &mut Core<S>) -> Next {
-        if !core.election_is_due() {
+        if core.ticks_until_election(self.retry_at) > 0 {
             return Next::Stay;
         }
         core.patience.time_out(core.current_term, &core.config);
@@ -119,6 +123,7 @@ impl Follower {
             }
             None => {
                 self.leader = Some(from);
+                self.retry_at = None;
                 core.heard_from_leader();
                 core.leader_found(from);
                 Ok(())

@@ -22,6 +22,9 @@ const MAX_OF_WRITE: u32 = 8;
 /// The longest estimate, in election timeouts.
 const MAX: u32 = 128;
 
+/// The most votes that leave the evidence as it is. With each of them, a candidate that cannot win delays an election.
+const MAX_FREE_VOTES: u32 = 16;
+
 /// What a node has learned about slow disks since its group last worked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Patience {
@@ -34,6 +37,8 @@ pub(crate) struct Patience {
     previous_ticks: u32,
     /// The number of timeouts for which the estimate still applies.
     timeouts_left: u8,
+    /// The number of further votes for other nodes that do not count like timeouts.
+    free_votes: u8,
     /// The term of the last timeout. Answers up to this term are late. Zero after the first of them, so that
     /// a burst of delayed messages counts once.
     timed_out_in: Term,
@@ -58,7 +63,10 @@ impl Patience {
     /// Notes a vote for another node. It counts like a timeout. Otherwise a candidate that cannot win, and has
     /// shorter timeouts, could restart the clock of this node for ever.
     pub(super) const fn grant_vote(&mut self) {
-        self.timeouts_left = self.timeouts_left.saturating_sub(1);
+        match self.free_votes.checked_sub(1) {
+            Some(left) => self.free_votes = left,
+            None => self.timeouts_left = self.timeouts_left.saturating_sub(1),
+        }
         self.begin_wait();
     }
 
@@ -116,6 +124,16 @@ impl Patience {
         self.has_rival = self.timed_out_in.0 > 0 || self.write_ticks > 0;
     }
 
+    /// Returns the time in which a rival can still win, and reach this node with its first append. This takes three
+    /// steps: two messages, and a write of its voters, whose disks are probably like that of this node (Deviation D16).
+    pub(super) fn wait_for_rival(&self, config: &Config) -> u32 {
+        let step = (config.election_timeout_ticks / 10).max(1);
+        // The first tick can come at once, which costs a fourth step.
+        (4 * step)
+            .saturating_add(self.waited_ticks)
+            .saturating_add(config.campaign_delay_ticks)
+    }
+
     /// Notes an answer of this term that has waited for the disk of a peer.
     pub(super) fn note_answer(&mut self, term: Term, config: &Config) {
         if term <= self.timed_out_in {
@@ -134,6 +152,12 @@ impl Patience {
         let doubled = self.write_ticks.saturating_mul(2);
         self.write_ticks = doubled.clamp(timeout, timeout.saturating_mul(MAX));
         self.timeouts_left = TIMEOUTS;
+        // Another fast node campaigns at each timeout, until it gets a late answer too. This evidence has to last
+        // so long. Otherwise the two nodes take turns at disturbing each other.
+        if config.campaigns_at_random() {
+            let votes = (self.write_ticks / timeout).min(MAX_FREE_VOTES);
+            self.free_votes = u8::try_from(votes).unwrap_or(u8::MAX);
+        }
     }
 
     /// Notes the result of a quorum check, and returns whether the leader continues. A peer that waits for
@@ -155,8 +179,7 @@ impl Patience {
     /// Returns the additional time of an election: one to three writes. Without a random part of this size, all
     /// voters would campaign before the first vote request can leave.
     pub(super) fn extension(&self, draw: u64, config: &Config) -> u32 {
-        // With a single possible timeout, the embedder has chosen the order of the campaigns.
-        if config.max_election_timeout_ticks - config.election_timeout_ticks == 1 {
+        if config.has_fixed_timeout() {
             return self.write_ticks;
         }
         let write = u64::from(self.write_ticks);

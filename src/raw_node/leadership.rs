@@ -104,7 +104,8 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Replaces the elapsed time and the random election timeout in [`timers`](Self::timers). The timeout
-    /// lasts until the node chooses the next one, for example in an election.
+    /// lasts until the node chooses the next one, for example in an election. This also cancels
+    /// the early election that the node has planned after a split vote.
     ///
     /// Returns `false` and changes nothing on a leader, and with
     /// [`Config::lease_reads`](crate::Config::lease_reads).

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use almadia::{Body, Config, ElectionKind, Message, Ready, RoleKind, Term};
+use almadia::{Body, Config, ConfigBuilder, ElectionKind, Message, Ready, RoleKind, Term};
 
 use crate::common::nodes::*;
 
@@ -109,11 +109,11 @@ impl Group {
     }
 
     fn ticks_until_commit(&mut self, limit: u32) -> Option<u32> {
+        let highest = |group: &Self| group.machines.iter().map(|it| it.node.commit_index()).max();
+        let before = highest(self);
         (0..limit).find(|_| {
             self.tick();
-            self.machines
-                .iter()
-                .any(|it| it.node.commit_index() > index(0))
+            highest(self) > before
         })
     }
 }
@@ -169,6 +169,21 @@ fn after_stall(ticks: u32, pre_vote: bool, max_timeout: u32, seed: u64) -> u32 {
     group.ticks_until_commit(10_000).unwrap()
 }
 
+/// Returns the time from the failure of a leader to the next commit.
+fn failover(voters: usize, sync_ticks: u32, pre_vote: bool, max_timeout: u32, seed: u64) -> u32 {
+    let disks = vec![0; voters];
+    let mut group = Group::new(&disks, Loop::Continues, pre_vote, max_timeout, seed);
+    let leader = &mut group.machines[0].node;
+    leader.campaign_as(ElectionKind::Vote).unwrap();
+    (0..8).for_each(|_| group.tick());
+    for machine in &mut group.machines {
+        assert_eq!(machine.node.commit_index(), index(1));
+        machine.sync_ticks = sync_ticks;
+    }
+    group.sides[0] = 1;
+    group.ticks_until_commit(10_000).unwrap()
+}
+
 #[test]
 fn groups_with_slow_disks_commit() {
     let groups: [&[u32]; 10] = [
@@ -194,6 +209,14 @@ fn groups_with_slow_disks_commit() {
         }
     }
     assert_eq!(failures, []);
+}
+
+#[test]
+fn two_fast_nodes_do_not_take_turns_at_disturbing_slow_voters() {
+    for seed in 0..60 {
+        let mut group = Group::new(&[0, 0, 60, 60, 60], Loop::Continues, false, 20, seed);
+        assert!(group.ticks_until_commit(30 * 60).is_some(), "seed {seed}");
+    }
 }
 
 /// Checks the mean and the longest time of 300 seeds against those of commit 39292e2f, whose timeouts never grow.
@@ -235,6 +258,85 @@ fn neither_one_stall_nor_split_votes_delay_a_failover() {
             });
         }
     }
+}
+
+/// The times are those of commit 39292e2f, whose vote requests wait for no write: the sum and the longest of 300 seeds.
+#[test]
+fn a_failover_takes_at_most_one_write_longer() {
+    for (voters, sync_ticks, pre_vote, max_timeout, sum, longest) in [
+        (3, 0, false, 20, 6580, 57),
+        (3, 0, true, 20, 7436, 65),
+        (3, 1, false, 20, 7180, 59),
+        (3, 1, true, 20, 8036, 67),
+        (5, 0, false, 20, 5434, 64),
+        (5, 0, true, 20, 5693, 53),
+        (5, 1, false, 20, 6073, 66),
+        (3, 1, false, 12, 27758, 363),
+        (3, 1, true, 12, 32766, 431),
+    ] {
+        let run = |seed| failover(voters, sync_ticks, pre_vote, max_timeout, seed);
+        let times: Vec<u32> = (0..300).map(run).collect();
+        let case = format!("{voters} voters, {sync_ticks}, {pre_vote}, {max_timeout}: {times:?}");
+        assert!(
+            times.iter().sum::<u32>() <= sum + 300 * sync_ticks,
+            "{case}"
+        );
+        assert!(times.iter().all(|&it| it <= longest + sync_ticks), "{case}");
+    }
+}
+
+/// Returns node 2 of five voters, as a candidate of term 1 that has received the requests of these rivals.
+fn candidate_with_rivals(config: ConfigBuilder, rivals: &[(u64, (u64, u64))]) -> Node {
+    let mut node = open(config, disk(5, &[]));
+    node.campaign_as(ElectionKind::Vote).unwrap();
+    settle(&mut node);
+    for &(rival, last_log) in rivals {
+        tell(&mut node, rival, 1, request_vote(last_log));
+    }
+    node
+}
+
+#[test]
+fn only_the_first_of_the_rivals_repeats_a_split_vote_early() {
+    let config = || Config::builder(id(2)).pre_vote(false);
+    let ticks = |config, rivals: &[_]| candidate_with_rivals(config, rivals).ticks_until_action();
+    let (lower, higher, longer) = ((1, (0, 0)), (3, (0, 0)), (1, (1, 1)));
+    let usual = ticks(config(), &[]);
+    assert_eq!(ticks(config(), &[lower]), 4);
+    assert_eq!(ticks(config().pre_vote(true), &[lower]), usual);
+    assert_eq!(ticks(config().priority(1), &[lower, higher]), 4);
+    assert_eq!(ticks(config().campaign_delay_ticks(3), &[lower]), 7);
+    let slow = config()
+        .election_timeout_ticks(50)
+        .max_election_timeout_ticks(100);
+    assert_eq!(ticks(slow, &[lower]), 20);
+    assert_eq!(ticks(config(), &[lower, higher]), usual);
+    assert_eq!(ticks(config(), &[higher, lower]), usual);
+    assert_eq!(ticks(config().priority(1), &[longer]), usual);
+    assert_eq!(ticks(config().max_election_timeout_ticks(11), &[lower]), 10);
+}
+
+#[test]
+fn a_candidate_that_has_lost_retries_early_unless_it_hears_a_leader() {
+    let lost = || {
+        let mut node =
+            candidate_with_rivals(Config::builder(id(2)).pre_vote(false), &[(1, (0, 0))]);
+        node.tick().unwrap();
+        for voter in [1, 3, 4] {
+            tell(&mut node, voter, 1, refused());
+        }
+        assert_eq!(node.role(), RoleKind::Follower);
+        node
+    };
+    assert_eq!(ticks_until_campaign(&mut lost()), 3);
+
+    let mut node = lost();
+    tell(&mut node, 1, 1, heartbeat(0));
+    assert!(ticks_until_campaign(&mut node) >= 10);
+
+    let mut node = lost();
+    assert!(node.set_election_clock(0, 12));
+    assert_eq!(ticks_until_campaign(&mut node), 12);
 }
 
 #[test]

@@ -1,14 +1,15 @@
 //! Replays the formats 1 to 5, whose nodes followed earlier rules.
 //!
-//! Owns the translation of two differences. Those nodes sent vote requests before their vote was durable
+//! Owns the translation of three differences. Those nodes sent vote requests before their vote was durable
 //! (Deviation D1). They also returned committed entries without waiting for a write (Deviations D12 and D13).
+//! And they waited for their whole timeout after a split vote (Deviation D16).
 //! A translated result must still have the recorded hash. All other differences remain divergences. Must use
 //! only the public API of a node.
 
 use std::fmt;
 use std::mem::{swap, take};
 
-use almadia::{Body, Halted, HardState, LogWrite, Message, RawNode, Ready, Storage};
+use almadia::{Body, Halted, HardState, LogWrite, Message, RawNode, Ready, RoleKind, Storage};
 
 use super::call::{Input, Visitor};
 use super::drive::{Duty, Tally};
@@ -33,6 +34,10 @@ impl EarlierRules {
         node: &mut RawNode<S>,
         visitor: V,
     ) -> V::Seen {
+        if node.role() == RoleKind::Candidate {
+            let timers = node.timers();
+            node.set_election_clock(timers.election_elapsed_ticks, timers.election_timeout_ticks);
+        }
         if let (Input::TakeReady(_), Some(Outcome::Ready(expected))) = (&input, expected) {
             let result = self.ready(node, expected);
             let shift = self.split.len() as u64;

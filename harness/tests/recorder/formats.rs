@@ -1,6 +1,8 @@
 //! Recordings of released versions, which are still read.
 
-use super::{End, Recording, replay};
+use almadia::{Config, Term};
+
+use super::{End, Memory, Recorded, Recording, outputs_only, persist, replay, storage};
 
 /// A node of version 0.1.0 of which every call was made.
 const FORMAT_1: &[u8] = include_bytes!("format-1.recording");
@@ -66,4 +68,28 @@ fn the_earlier_rules_are_translated_only_for_earlier_formats() {
     recording[8..12].copy_from_slice(&6_u32.to_le_bytes());
     let outcome = replay(recording).expect("a known format");
     assert_eq!(outcome.divergence.expect("the rules differ").call, "Drive");
+}
+
+#[test]
+fn a_node_of_an_earlier_format_waits_after_a_split_vote() {
+    let (memory, id) = (Memory::default(), super::id);
+    let config = Config::builder(id(2)).pre_vote(false).build().unwrap();
+    let mut node = Recorded::new(config, storage(), memory.tape(outputs_only())).unwrap();
+    node.campaign().unwrap();
+    let ready = node.ready().unwrap().unwrap();
+    persist(node.storage_mut(), &ready);
+    let mut rival = ready.messages_after_persist[0].clone();
+    node.advance(ready).unwrap();
+    (rival.from, rival.to) = (id(1), id(2));
+    node.step(rival).unwrap();
+    node.tick_many(9).unwrap();
+    drop(node);
+
+    let mut recording = memory.bytes();
+    for (format, term) in [(6_u32, 2), (5, 1)] {
+        recording[8..12].copy_from_slice(&format.to_le_bytes());
+        let outcome = replay(recording.clone()).expect("a known format");
+        assert_eq!(outcome.divergence, None);
+        assert_eq!(outcome.node.unwrap().current_term(), Term(term));
+    }
 }

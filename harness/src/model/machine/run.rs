@@ -497,6 +497,12 @@ impl Run<'_> {
             builder = builder.incarnation(*incarnation);
             *incarnation += 1;
         }
+        if self.preset.bounds.ticks == 0 {
+            // A node can campaign at any moment here. Its plan for an early campaign (Deviation D16) would only multiply the states.
+            let config = self.expect("start", builder.clone().build())?;
+            let timeout = config.election_timeout_ticks();
+            builder = builder.max_election_timeout_ticks(timeout.saturating_add(1));
+        }
         let config = self.expect("start", builder.build())?;
         let mut node = self.expect("start", RawNode::new(config, disk))?;
         for &(member, _) in &self.preset.machines {
