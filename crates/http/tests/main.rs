@@ -15,6 +15,7 @@ mod proxies;
 mod released;
 mod single;
 mod tenants;
+mod tool;
 mod types;
 #[path = "../examples/wallet/wallet.rs"]
 mod wallet;
