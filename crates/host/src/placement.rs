@@ -62,7 +62,7 @@ pub(crate) use self::record::{Continuation, Description, Origin, Record};
 pub(crate) use self::relay::{Outbox, Question, Relay};
 pub(crate) use self::report::PlacementReport;
 pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest};
-pub(crate) use self::restoring::{Occupant, RestoreStep};
+pub(crate) use self::restoring::{NONE_UNFINISHED, Occupant, RestoreStep};
 pub(crate) use self::router::Router;
 pub(crate) use self::server::{Answered, Server, decode_verification, send_results};
 pub(crate) use self::surveys::{SurveyDone, Surveys, local_replicas};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::backup;
 use crate::backup::archive::Archive;
-use crate::backup::format::{BackupSummary, MAGIC};
+use crate::backup::format::{BackupSummary, MAGIC, read_name};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::machine::{Backup, Machine, Replica, guarded, while_opening};
@@ -106,6 +106,15 @@ impl BackupFile {
             )
         };
         Self::scan(stored.map_err(advise)?)
+    }
+
+    /// Returns whether a file begins like the backup of a cluster, of any release. This reads only its first bytes, so it finds no damage.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read.
+    pub fn recognizes(path: impl AsRef<Path>) -> io::Result<bool> {
+        read_name(&mut File::open(path)?)
     }
 
     fn scan(file: File) -> Result<Self, BackupError> {

@@ -18,6 +18,7 @@ use crate::backup::saving::BackupProgress;
 use crate::error::WriteError;
 use crate::error::backup::BackupError;
 use crate::machine::Machine;
+use crate::node::event::Request;
 use crate::node::launch;
 use crate::placement::Purpose;
 use crate::runtime::block_on;
@@ -133,7 +134,8 @@ impl Admin {
             client.enable().await.map_err(failed)?;
             client.read().await.map_err(failed)?;
             // No host may join before the catalog has the names. A repetition must not bring back a restore that was given up.
-            if self.reach(RestoreStage::Begun).await? == RestoreStage::Begun {
+            let stage = client.host.ask(Request::RestoreStage).await;
+            if stage.map_err(|_| BackupError::Stopped)? == RestoreStage::Begun {
                 job.reserve(client, Purpose::Cluster).await?;
                 self.reach(RestoreStage::Reserved).await?;
             }
@@ -170,12 +172,9 @@ impl Admin {
             .ok_or(BackupError::Stopped)
     }
 
-    /// Stores that the restore has at least this stage, and returns its stage.
-    async fn reach(&self, stage: RestoreStage) -> Result<RestoreStage, BackupError> {
-        let stored = self.store(move |it| {
-            it.restore_stage = it.restore_stage.max(stage);
-            it.restore_stage
-        });
+    /// Stores that the restore has at least this stage.
+    async fn reach(&self, stage: RestoreStage) -> Result<(), BackupError> {
+        let stored = self.store(move |it| it.restore_stage = it.restore_stage.max(stage));
         stored.await.ok_or(BackupError::Stopped)
     }
 

@@ -42,7 +42,13 @@ impl Admin {
     /// Returns whether the configured redundancy exists, as far as this host knows. This asks no other host, so call it on each one.
     #[must_use]
     pub fn health(&self) -> Health {
-        let status = self.status();
+        self.health_with(self.status())
+    }
+
+    /// Like [`health`](Self::health), for a caller that already has the status. This is not part of the API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn health_with(&self, status: Status) -> Health {
         let own = match status.state == State::Running {
             true => self.is_stuck(&status).then_some(Finding::Stuck),
             false => Some(Finding::NotRunning(status.state)),

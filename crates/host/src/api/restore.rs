@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -22,8 +22,8 @@ use crate::backup::format::GroupBackup;
 use crate::backup::saving::BackupProgress;
 use crate::error::backup::BackupError;
 use crate::placement::{
-    Change, Description, Kinds, Occupant, Order, Origin, PlacementError, PlacementRequest, Policy,
-    Purpose, Reservation, RestoreStep,
+    Change, Description, Kinds, NONE_UNFINISHED, Occupant, Order, Origin, PlacementError,
+    PlacementRequest, Policy, Purpose, Reservation, RestoreStep,
 };
 use crate::recovery::Hosts;
 use crate::status::problem::Problem;
@@ -48,6 +48,9 @@ pub(super) struct Job<'a> {
     replicas: Option<usize>,
     skips: bool,
     is_inert: bool,
+    only_continues: bool,
+    /// The descriptions of the groups. The options above no longer change when these are needed.
+    groups: OnceLock<Arc<[Description]>>,
 }
 
 /// The result of a [`Restore`]. `Display` writes it for people.
@@ -164,6 +167,15 @@ impl<'a> Restore<'a> {
         self
     }
 
+    /// Refuses the call, unless the cluster has an unfinished restore of this backup with the same options. The [id](crate::BackupSummary::id)
+    /// identifies the backup.
+    ///
+    /// Use this if your groups depend on each other, as ranges of keys do. Otherwise a wrong backup with other names would be added to them.
+    pub const fn only_continue(mut self) -> Self {
+        self.job.only_continues = true;
+        self
+    }
+
     /// Calls `report` after each group.
     pub fn on_progress(mut self, report: impl FnMut(BackupProgress) + Send + 'a) -> Self {
         self.progress = Box::new(report);
@@ -175,8 +187,8 @@ impl<'a> Restore<'a> {
     ///
     /// # Errors
     ///
-    /// [`BackupError::Refused`] if a name is in use, if this host lacks a kind, or during an upgrade. No group has changed then. After
-    /// any other error, the restore can be unfinished.
+    /// [`BackupError::Refused`] if a name is in use, if this host lacks a kind, during an upgrade, or if there is
+    /// [nothing to continue](Self::only_continue). No group has changed then. After any other error, the restore can be unfinished.
     pub async fn run(mut self) -> Result<Restored, BackupError> {
         let timeout = self.client.timeout.take();
         let restore = async { Ok(self.job.run(&self.client, &mut self.progress).await) };
@@ -253,14 +265,21 @@ impl<'a> Job<'a> {
             replicas: None,
             skips: false,
             is_inert: false,
+            only_continues: false,
+            groups: OnceLock::new(),
+        }
+    }
+
+    /// Returns the new name of a group. Returns `None` if this job leaves it out.
+    fn name_of<'b>(&'b self, saved: &'b GroupBackup) -> Option<&'b String> {
+        match (&self.only, saved.name.as_ref()?) {
+            (Some((old, new)), name) => (old == name).then_some(new),
+            (None, name) => Some(name),
         }
     }
 
     fn describe(&self, saved: &GroupBackup) -> Option<Description> {
-        let name = match (&self.only, saved.name.as_ref()?) {
-            (Some((old, new)), name) => (old == name).then_some(new)?,
-            (None, name) => name,
-        };
+        let name = self.name_of(saved)?;
         let mut policy = saved.policy.clone().unwrap_or(Policy::replicas(1));
         policy.replicas = self.replicas.unwrap_or(policy.replicas);
         let origin = Origin {
@@ -277,12 +296,9 @@ impl<'a> Job<'a> {
     }
 
     pub(super) fn groups(&self) -> Arc<[Description]> {
-        self.backup
-            .summary()
-            .groups
-            .iter()
-            .filter_map(|it| self.describe(it))
-            .collect()
+        let saved = self.backup.summary().groups.iter();
+        let describe = || saved.filter_map(|it| self.describe(it)).collect();
+        Arc::clone(self.groups.get_or_init(describe))
     }
 
     async fn run(
@@ -300,6 +316,16 @@ impl<'a> Job<'a> {
             return Err(BackupError::Refused(format!(
                 "the backup has no placed group{name}"
             )));
+        }
+        if self.only_continues {
+            // The next steps would enable placement.
+            client
+                .read()
+                .await
+                .map_err(|error| match error == PlacementError::NotEnabled {
+                    true => BackupError::Refused(NONE_UNFINISHED.to_owned()),
+                    false => refused(error),
+                })?;
         }
         if !client
             .ask(PlacementRequest::CanReserve)
@@ -351,12 +377,10 @@ impl<'a> Job<'a> {
     }
 
     pub(super) fn check_kinds(&self, kinds: &Kinds) -> Outcome<()> {
-        match self
-            .groups()
-            .iter()
-            .find(|it| !kinds.0.contains_key(&it.kind))
-        {
-            Some(about) => Err(PlacementError::UnknownKind(about.kind.clone())),
+        let saved = self.backup.summary().groups.iter();
+        let mut needed = saved.filter_map(|it| self.name_of(it).and(it.kind.as_ref()));
+        match needed.find(|&it| !kinds.0.contains_key(it)) {
+            Some(kind) => Err(PlacementError::UnknownKind(kind.clone())),
             None => Ok(()),
         }
     }
@@ -408,18 +432,22 @@ impl<'a> Job<'a> {
         purpose: Purpose,
     ) -> Result<BTreeSet<String>, BackupError> {
         let (groups, skips, time) = (self.groups(), self.skips, self.backup.summary().unix_millis);
-        let mut explain: fn(_) -> _ = refused;
+        let (mut explain, mut only_continues): (fn(_) -> _, _) = (refused, self.only_continues);
         loop {
             client.read().await.map_err(explain)?;
             let wanted = Arc::clone(&groups);
             let found = client
                 .watch(move |it| {
-                    it.view
-                        .has_profiles()
-                        .then(|| it.view.occupants(&wanted, skips))
+                    it.view.has_profiles().then(|| {
+                        let refusal = only_continues.then(|| it.view.why_not_unfinished(&wanted));
+                        (refusal.flatten(), it.view.occupants(&wanted, skips))
+                    })
                 })
                 .await;
-            let found = found.and_then(|it| it).map_err(explain)?;
+            let found = match found.map_err(explain)? {
+                (Some(reason), _) => return Err(BackupError::Refused(reason)),
+                (None, found) => found.map_err(explain)?,
+            };
             let with = |occupant| {
                 groups
                     .iter()
@@ -446,7 +474,7 @@ impl<'a> Job<'a> {
                 if bytes <= RESERVED_BYTES {
                     return Ok(with(Occupant::Skipped).map(|it| it.name.clone()).collect());
                 }
-                explain = failed;
+                (explain, only_continues) = (failed, false);
             }
         }
     }

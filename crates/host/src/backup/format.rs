@@ -112,6 +112,13 @@ impl<W: Write> Writer<W> {
     }
 }
 
+/// Reads the first bytes of a stream. Returns whether they begin a backup of any version.
+pub(crate) fn read_name(from: &mut dyn Read) -> io::Result<bool> {
+    let mut name = Vec::new();
+    from.take(NAME.len() as u64).read_to_end(&mut name)?;
+    Ok(name == NAME)
+}
+
 fn damaged(offset: u64) -> BackupError {
     BackupError::Damaged(format!("it is damaged after byte {offset}"))
 }
@@ -228,11 +235,7 @@ impl BackupSummary {
     /// If the content cannot be read.
     #[doc(hidden)]
     pub fn protection_of(&self, mut old: impl Read) -> Result<Option<String>, BackupError> {
-        let mut name = Vec::new();
-        old.by_ref()
-            .take(NAME.len() as u64)
-            .read_to_end(&mut name)?;
-        if name != NAME {
+        if !read_name(&mut old)? {
             return Ok(None);
         }
         let is_restoring = self.missing.iter().any(|it| it.ends_with(UNRESTORED));

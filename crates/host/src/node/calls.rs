@@ -82,6 +82,7 @@ impl Engine {
                 self.take_reports();
             }
             Request::Store(change, caller) => self.store(change, caller),
+            Request::RestoreStage(caller) => reply(caller, self.storage.about.restore_stage),
             Request::HandOver(caller) => self.leave(Some(caller)),
             Request::Stop(true) => self.leave(None),
             Request::Stop(false) => self.stop(),

@@ -15,7 +15,7 @@ use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
 use crate::placement::{Answered, CoordinatorDone, PlacementRequest, SurveyDone};
 use crate::recovery::{AgentDone, RecoveryCall};
 use crate::status::Verification;
-use crate::storage::{About, LogReport};
+use crate::storage::{About, LogReport, RestoreStage};
 use crate::transport::{NetEffect, NetEvent, TransportResult};
 
 /// A state machine that the runtime or the simulator drives: the engine of a host, or a step before its start.
@@ -149,6 +149,7 @@ pub(crate) enum Request {
     Recover(Box<RecoveryCall>),
     /// Changes what the host stores about itself. Answer when this is durable.
     Store(Box<dyn FnOnce(&mut About) + Send>, Sender<()>),
+    RestoreStage(Sender<RestoreStage>),
     Open(Box<OpenRequest>),
     Close(GroupId, Waiter),
     /// Closes this run of a group, whose caller has given up before it took the handle.

@@ -26,7 +26,7 @@ pub struct PlacementReport {
     pub is_at_rest: bool,
     /// Whether the leader of the catalog has confirmed this data. If not, it is from the copy on this host.
     pub is_current: bool,
-    /// The names of the groups that a [restore](crate::Admin::restore) has not completed. `groups` lists those that have begun.
+    /// The names of the groups that a [restore](crate::Admin::restore) has not completed, in ascending order. `groups` lists those that have begun.
     pub restoring: Vec<String>,
 }
 

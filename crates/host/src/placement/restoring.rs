@@ -10,6 +10,8 @@ use crate::membership::host_of;
 use crate::status::problem::Problem;
 use crate::tuning::MAX_NAMED;
 
+pub(crate) const NONE_UNFINISHED: &str = "the cluster has no unfinished restore";
+
 /// What a restore finds under the name of one of its groups.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Occupant {
@@ -36,6 +38,20 @@ fn vanished(about: &Description) -> PlacementError {
 }
 
 impl ClusterView {
+    /// Returns whether the catalog has reserved the name of one of these groups for its backup.
+    fn awaits_any(&self, groups: &[Description]) -> bool {
+        let reserved = |name| self.catalog.reserved.get(name).map(|it| it.origin);
+        groups.iter().any(|it| reserved(&it.name) == it.origin)
+    }
+
+    /// Returns `None` if the restore of these groups has begun, and has not ended.
+    pub(crate) fn why_not_unfinished(&self, groups: &[Description]) -> Option<String> {
+        (!self.awaits_any(groups)).then(|| match self.restore_problem() {
+            Some(problem) => format!("{problem}. It needs that backup, and the same options"),
+            None => NONE_UNFINISHED.to_owned(),
+        })
+    }
+
     /// Checks all groups of a restore, before it changes anything.
     pub(crate) fn occupants(
         &self,
@@ -52,7 +68,7 @@ impl ClusterView {
             return Err(PlacementError::Group(other.name.clone(), reason));
         }
         // The groups of a restore that has ended can have any later writes.
-        let continues = groups.iter().any(|it| reserved(it) == it.origin);
+        let continues = self.awaits_any(groups);
         let occupant = |about: &Description| {
             let refuse = |reason| Err(PlacementError::Group(about.name.clone(), reason));
             match (reserved(about), self.catalog.named(&about.name)) {
@@ -225,5 +241,64 @@ impl ClusterView {
             names: reserved.keys().take(MAX_NAMED).cloned().collect(),
             absent_members: absent.cloned().collect(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::catalog::Roster;
+    use crate::placement::{Origin, Policy, Purpose, Reservation};
+
+    /// Returns a cluster with one host, which has reserved the name of a group of the backup 7. Also returns this group.
+    fn reserved() -> (ClusterView, Description) {
+        let origin = Origin {
+            backup: 7,
+            group: 1,
+            is_inert: false,
+        };
+        let about = Description {
+            name: "a".to_owned(),
+            kind: "kind".to_owned(),
+            policy: Policy::replicas(1),
+            origin: Some(origin),
+        };
+        let roster = Roster {
+            version: (1, 1),
+            names: [(1, "1".to_owned())].into(),
+            ..Roster::default()
+        };
+        let reservation = Reservation::new(origin, 1000, Purpose::Cluster);
+        let mut view = ClusterView::default();
+        view.catalog.apply(Change::Roster(roster)).unwrap();
+        let reserve = Change::Reserve(vec![(about.name.clone(), reservation)]);
+        view.catalog.apply(reserve).unwrap();
+        (view, about)
+    }
+
+    /// A recovery can bring back such a catalog after the restore has seen the complete group.
+    #[test]
+    fn a_group_whose_name_is_still_reserved_is_not_reported() {
+        let (mut view, about) = reserved();
+        let begin = Change::Restore(about.clone(), vec![1], 1, 0);
+        view.catalog.apply(begin).unwrap();
+        let (groups, skipped) = ([about], BTreeSet::new());
+        let unfinished = PlacementError::Restoring("a".to_owned());
+        assert_eq!(view.lost_since(&groups, &skipped), Err(unfinished));
+        view.catalog.set_reservation("a".to_owned(), None);
+        assert!(view.lost_since(&groups, &skipped).is_ok());
+    }
+
+    #[test]
+    fn only_the_id_of_a_backup_identifies_its_restore() {
+        let (mut view, own) = reserved();
+        let mut other = own.clone();
+        other.origin.as_mut().unwrap().backup = 8;
+        let (own, other) = ([own], [other]);
+        assert_eq!(view.why_not_unfinished(&own), None);
+        let refusal = view.why_not_unfinished(&other).unwrap();
+        assert!(refusal.contains("needs that backup"), "{refusal}");
+        view.catalog.apply(Change::Abandon).unwrap();
+        assert_eq!(view.why_not_unfinished(&own).unwrap(), NONE_UNFINISHED);
     }
 }

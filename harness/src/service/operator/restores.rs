@@ -240,7 +240,10 @@ impl Operator {
         }
         console.note(format_args!("{} continues the restore", name(at)));
         console.call(at, ("restore cluster", 0), async move {
-            let restore = admin.restore(&file);
+            let restore = match at % 2 {
+                0 => admin.restore(&file),
+                _ => admin.restore(&file).only_continue(),
+            };
             Signal::Record(
                 match if skips {
                     restore.skip_existing()

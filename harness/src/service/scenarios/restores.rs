@@ -127,6 +127,32 @@ pub(super) fn another_host_continues_a_restore(world: &mut World<'_>) {
     );
 }
 
+pub(super) fn only_its_own_backup_continues_a_restore(world: &mut World<'_>) {
+    begin(world, 4, 4);
+    let older = back_up(world);
+    let (file, names) = lose_groups(world);
+    let continue_with = |world: &mut World<'_>, file: &Rc<BackupFile>| {
+        let file = Rc::clone(file);
+        world.complete_on(1, |it| async move {
+            it.admin().restore(&file).only_continue().run().await
+        })
+    };
+    let check_refusal = |world: &mut World<'_>, file: &Rc<BackupFile>, text: &str| {
+        let result = continue_with(world, file);
+        assert!(
+            matches!(&result, Err(BackupError::Refused(it)) if it.contains(text)),
+            "{result:?}"
+        );
+    };
+    check_refusal(world, &file, "no unfinished restore");
+    interrupt(world, &file, 0);
+    check_refusal(world, &older, "needs that backup");
+    let result = continue_with(world, &file).expect("a majority runs");
+    assert_eq!(result.restored.len(), names.len());
+    check_restored(world, 1, &names);
+    check_refusal(world, &file, "no unfinished restore");
+}
+
 pub(super) fn a_restore_needs_only_a_majority(world: &mut World<'_>) {
     begin(world, 3, 3);
     let (file, names) = lose_groups(world);

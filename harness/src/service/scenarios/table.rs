@@ -15,7 +15,7 @@ scenarios! {
     checkups::a_drained_voter_is_missed_and_then_replaced: Placement, BOTH;
     checkups::an_isolated_host_calls_no_group_lost: Placement, MEMORY;
     checkups::a_fault_of_the_program_is_reported_and_moves_nothing: Placement, ALL;
-    readiness::only_an_ended_host_needs_a_restart: Placement, MEMORY;
+    readiness::only_an_ended_host_needs_a_restart: Placement, ALL;
     readiness::hosts_stay_ready_without_the_first_group: Placement, ALL;
     readiness::a_host_is_ready_while_it_reaches_a_group: Placement, ALL;
     readiness::a_host_that_opens_no_replica_or_stops_is_not_ready: Placement, ALL;
@@ -53,11 +53,12 @@ scenarios! {
     members::an_outdated_list_refuses_no_replacement: Hosts(3), BOTH;
     members::an_incomplete_replacement_is_reported: Hosts(3), BOTH;
     restores::another_host_continues_a_restore: Placement, ALL;
+    restores::only_its_own_backup_continues_a_restore: Placement, IN_MEMORY;
     restores::a_restore_needs_only_a_majority: Placement, BOTH;
     restores::a_restore_avoids_a_disk_that_has_just_filled: Placement, MEMORY;
     restores::a_restore_reports_no_group_that_was_lost_meanwhile: Placement, MEMORY;
-    restores::a_restore_reports_no_group_that_was_deleted_meanwhile: Placement, MEMORY;
-    restores::a_restore_continues_after_a_recovery: Placement, MEMORY;
+    restores::a_restore_reports_no_group_that_was_deleted_meanwhile: Placement, IN_MEMORY;
+    restores::a_restore_continues_after_a_recovery: Placement, IN_MEMORY;
     restores::giving_up_keeps_the_complete_groups: Placement, MEMORY;
     restores::an_inert_copy_runs_no_timers_and_no_effects: Placement, SERVICE;
     restores::a_new_cluster_serves_only_after_its_restore: Placement, MEMORY;
