@@ -224,14 +224,14 @@ async fn wait_for_status(client: &Client) -> Outcome<()> {
 
 /// Refuses to fill a new cluster before most of its members have joined. The groups would count as complete on too few hosts.
 async fn check_members(client: &Client) -> Outcome<()> {
-    let wanted = Admin(client.clone()).status().wanted_members;
-    let joined = client
-        .watch(|it| {
-            Some(BTreeSet::from_iter(
-                it.view.catalog.members().values().cloned(),
-            ))
-        })
-        .await?;
+    // A host that has just started can still count members that were removed.
+    client.read_first_group().await?;
+    let members = client.watch(|it| {
+        let wanted = BTreeSet::from_iter(it.wanted.staying().cloned());
+        let joined = BTreeSet::from_iter(it.view.catalog.members().values().cloned());
+        Some((wanted, joined))
+    });
+    let (wanted, joined) = members.await?;
     let mut absent = &wanted - &joined;
     match (2 * absent.len() >= wanted.len())
         .then(|| absent.pop_first())

@@ -302,6 +302,7 @@ impl CatalogCopy {
         let replica = groups.get(CATALOG);
         let outlook = Outlook {
             view: &self.view,
+            wanted: groups.wanted(),
             versions: &self.versions,
             is_enabled: self.is_enabled(),
             has_leader: replica.is_some_and(|it| it.raft.node().leader().is_some()),

@@ -16,6 +16,7 @@ use super::view::{ClusterView, Findings};
 use super::{GroupInfo, PlacementError};
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Reader};
+use crate::membership::Wanted;
 use crate::status::published::GroupStatus;
 
 /// Receives the id of the group that an order has created or changed. `None` if the order has to be given again.
@@ -35,6 +36,7 @@ pub(crate) type LocalParts = (
 /// What a [`Watcher`] sees.
 pub(crate) struct Outlook<'a> {
     pub(crate) view: &'a ClusterView,
+    pub(crate) wanted: &'a Wanted,
     /// The version of each kind of services, as far as this host knows it.
     pub(crate) versions: &'a BTreeMap<String, u32>,
     pub(crate) is_enabled: bool,
