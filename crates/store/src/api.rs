@@ -31,6 +31,7 @@ pub(crate) const METHODS: &[&str] = &[
     "cluster.verify",
     "cluster.plan_recovery",
     "cluster.recover",
+    "cluster.abandon_restore",
     "cluster.pause",
     "cluster.resume",
     "cluster.can_stop",
@@ -162,6 +163,7 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
             let Recover { lost, empty, plan } = params(text)?;
             Ok(json!(database.recover(&lost, plan, empty).await?))
         }
+        "cluster.abandon_restore" => Ok(json!({ "abandoned": database.abandon_restore().await? })),
         "cluster.can_stop" => can_stop(database, params(text)?).await,
         "cluster.pause" | "cluster.resume" => set_paused(database, method == "cluster.pause").await,
         _ => {

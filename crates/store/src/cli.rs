@@ -13,7 +13,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use thiserror::Error;
 
-pub(crate) use self::backup::open_backup;
+pub(crate) use self::backup::{Backup, open_backup};
 use self::files::Transfer;
 pub(crate) use self::salvage::Salvage;
 use self::table::{Seen, Status, printable};
@@ -37,7 +37,9 @@ const LONG: Duration = Duration::from_secs(130);
 /// The time limit for a status. It is short, because a node can return its status immediately.
 const STATUS_PATIENCE: Duration = Duration::from_secs(2);
 /// The JSON-RPC error codes after which another node may succeed: "unavailable", "outcome unknown" and "disk full".
-const ANOTHER_MAY: [i64; 3] = [-32000, -32001, -32004];
+const ANOTHER_MAY: [i64; 3] = [UNAVAILABLE, -32001, -32004];
+/// The code of a call that had no effect.
+const UNAVAILABLE: i64 = -32000;
 
 /// No node has carried out the command. The list contains the reason of each node.
 #[derive(Debug, Error)]
@@ -139,6 +141,12 @@ enum Command {
         #[arg(long)]
         empty: bool,
         /// Do not ask for confirmation that the lost nodes will stay off.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Give up an unfinished restore. Its complete regions stay, and the keys of the others count as lost.
+    AbandonRestore {
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
@@ -249,6 +257,7 @@ impl Cli {
             Command::Recover { lost, empty, yes } => {
                 regions::recover(nodes.again(LONG), &lost, empty, yes).await
             }
+            Command::AbandonRestore { yes } => regions::abandon_restore(nodes, yes).await,
             Command::Health => health(nodes).await,
             Command::Member(member) => change_members(nodes, member).await,
             Command::Backup { file, overwrite } => {
@@ -468,12 +477,22 @@ impl Nodes {
     }
 
     pub(crate) async fn call(&mut self, method: &str, params: &Value) -> Result<Value, Failure> {
+        self.call_with(method, params, &ANOTHER_MAY).await
+    }
+
+    /// Asks the next node only after the errors with these codes.
+    async fn call_with(
+        &mut self,
+        method: &str,
+        params: &Value,
+        codes: &[i64],
+    ) -> Result<Value, Failure> {
         let mut reasons = Vec::new();
         for _ in 0..self.clients.len() {
             let client = &mut self.clients[self.at];
             match client.call(method, params.clone()).await {
                 Ok(result) => return Ok(result),
-                Err(CallError::Refused { code, message }) if ANOTHER_MAY.contains(&code) => {
+                Err(CallError::Refused { code, message }) if codes.contains(&code) => {
                     reasons.push(format!("{}: {message}", client.address()));
                 }
                 Err(CallError::Refused { message, .. }) => return Err(message.into()),

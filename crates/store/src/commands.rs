@@ -141,7 +141,7 @@ async fn run(command: Command) -> Result<(), Failure> {
             println!("the data is restored; start this node with `serve`");
         }
         Command::Restore(options) => {
-            restore::on_one_node(&options.node, &options.file)?;
+            restore::on_one_node(&options.node, &options.file).await?;
             println!(
                 "the data is restored; start this node with `serve`, and add other nodes with `--join`"
             );

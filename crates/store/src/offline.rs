@@ -68,14 +68,24 @@ pub(crate) fn recover(options: &Options, lost: &[u64], is_confirmed: bool) -> Re
 /// Asks the operator whether the lost nodes will stay off. Returns an error unless the answer is yes.
 pub(crate) fn confirm(lost: &[u64]) -> io::Result<()> {
     let lost: Vec<String> = lost.iter().map(u64::to_string).collect();
-    let lost = lost.join(", ");
+    ask(&format!(
+        "nodes {} must never run again with their old data",
+        lost.join(", ")
+    ))
+}
+
+/// Asks the operator to confirm a statement, which begins with a small letter.
+pub(crate) fn ask(statement: &str) -> io::Result<()> {
     if !io::stdin().is_terminal() {
-        let text = format!(
-            "nodes {lost} must never run again with their old data; to confirm this, add `--yes`"
-        );
-        return Err(io::Error::other(text));
+        return Err(io::Error::other(format!(
+            "{statement}; to confirm this, add `--yes`"
+        )));
     }
-    print!("Nodes {lost} must never run again with their old data. To confirm this, type `yes`: ");
+    let (first, rest) = statement.split_at(1);
+    print!(
+        "{}{rest}. To confirm this, type `yes`: ",
+        first.to_uppercase()
+    );
     io::stdout().flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;

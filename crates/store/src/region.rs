@@ -68,6 +68,20 @@ impl KeyRange {
     }
 }
 
+impl fmt::Display for KeyRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the keys from {:?} to ",
+            String::from_utf8_lossy(&self.start)
+        )?;
+        match &self.end {
+            Some(end) => write!(f, "{:?}", String::from_utf8_lossy(end)),
+            None => f.write_str("the end"),
+        }
+    }
+}
+
 /// The stored description of a region. It is the same on all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Region {

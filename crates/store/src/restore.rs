@@ -1,52 +1,71 @@
 //! The command `restore`, which starts a new cluster with a backup.
 //!
-//! With further nodes, `almadia-host` restores the placed regions. Without them, the backup is converted into the file of one node. That also
-//! works for the formats of earlier releases, and leaves it to the new cluster whether it uses placement.
+//! `almadia-host` restores placed regions, and decides whether a restore can continue. This module adds what the host cannot know: the
+//! identity of the directory, and the keys that belong to no region.
+//!
+//! Regions on all nodes share one file. A backup is converted into that file if it has such regions, if it has the format of an
+//! earlier release, or if the new cluster is to run without placement.
 
 use std::fs;
-use std::io;
-use std::net::TcpListener;
+use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use almadia_host::log::sync_name;
-use almadia_host::{BackupFile, BackupProgress, FirstMember, OnDisk, Problem, Replicated, Status};
-use almadia_store_front::http::raise_file_limit;
-use tokio::sync::mpsc::unbounded_channel;
-use tokio::time::timeout;
+use almadia_host::{
+    BackupFile, BackupProgress, BackupSummary, FirstMember, OnDisk, Policy, inspect_directory,
+};
+use tokio::time::{Instant, sleep};
 
 use crate::Failure;
-use crate::cli::open_backup;
-use crate::database::with_regions;
+use crate::cli::{Backup, open_backup};
+use crate::command::Command;
+use crate::database::{REPLICAS, SharedGroup, begin_empty, explain, placed_ranges};
 use crate::directory::{NodeDirectory, PLACED_FORMAT, set_aside};
 use crate::options::Options;
-use crate::region::{RegionId, gaps};
-use crate::server::DATA;
-use crate::state::{FOLDER, RegionFiles, RegionMachine, State, UNPACKING};
+use crate::region::{KeyRange, RegionId, gaps, gaps_between};
+use crate::server::{DATA, Parts, listen};
+use crate::state::{RegionMachine, State, UNPACKING, Unpacked};
 
-/// The upper limit of the random ids that [`on_one_node`] gives to the new cluster and its first replica. JSON clients can represent
+/// The upper limit of the random ids that [`found_cluster`] gives to the new cluster and its first replica. JSON clients can represent
 /// every integer below this limit exactly.
 const MAX_ID: u64 = 1 << 53;
-/// The file that marks the data in a directory as an incomplete copy of a backup. It has the id of the backup if the restore can continue.
+/// The file that marks the data in a directory as an incomplete copy of a backup. It is empty unless other nodes take part.
 const RESTORING: &str = "restoring";
 /// The most lines that show the progress.
 const REPORTS: usize = 50;
-/// The time in which a starting node learns of an unfinished restore.
-const OPENING: Duration = Duration::from_secs(10);
-const COMPLETE: &str = "the directory already contains data, and its node knows of no unfinished restore; use a new directory";
+/// The time for which the comparison of the ranges is repeated. Other nodes can already split the restored regions.
+const COMPARISON: Duration = Duration::from_secs(30);
+const LOST_KEYS: &str = "warning: the saved cluster had lost some keys";
 
-type Host = Replicated<OnDisk<RegionMachine>>;
+/// Returns whether a restore with further nodes has created its cluster in this directory, but has not ended.
+pub(crate) fn has_begun_cluster(directory: &NodeDirectory) -> bool {
+    directory.identity.is_none()
+        && directory
+            .path(RESTORING)
+            .metadata()
+            .is_ok_and(|it| it.len() > 0)
+        && inspect_directory(directory.path("host")).is_ok_and(|it| it.cluster.is_some())
+}
+
+/// Turns such a directory into that of an ordinary node.
+pub(crate) fn make_member(options: &Options, directory: &mut NodeDirectory) -> Result<(), Failure> {
+    directory.store_identity(&options.cluster, options.id)?;
+    directory.mark_placed()?;
+    Ok(fs::remove_file(directory.path(RESTORING))?)
+}
 
 /// Empties and marks a directory that belongs to no node.
 fn clear(options: &Options, directory: &NodeDirectory) -> Result<(), Failure> {
-    if directory.identity.is_some() {
+    if directory.identity.is_some() || has_begun_cluster(directory) {
         let path = options.data.display();
         return Err(format!("{path} already contains data; use a new directory").into());
     }
     let mark = directory.path(RESTORING);
-    // Only an unfinished conversion is certain to have no later writes.
-    let is_conversion = mark.metadata().is_ok_and(|it| it.len() == 0);
-    if !is_conversion && DATA.iter().any(|name| directory.path(name).exists()) {
+    // Only an unfinished restore on one node is certain to have no later writes.
+    let is_private = mark.metadata().is_ok_and(|it| it.len() == 0);
+    if !is_private && DATA.iter().any(|name| directory.path(name).exists()) {
         // The node may only have lost its identity.
         eprintln!("the old files are now in {}", set_aside(&options.data)?);
     }
@@ -65,43 +84,93 @@ fn clear(options: &Options, directory: &NodeDirectory) -> Result<(), Failure> {
 /// Creates the directory of a node with the data of a backup. The node then forms a cluster with only itself, which other nodes
 /// can join.
 /// Fails if the directory contains data already, or the backup cannot be read.
-pub(crate) fn on_one_node(options: &Options, backup: &Path) -> Result<(), Failure> {
+pub(crate) async fn on_one_node(options: &Options, path: &Path) -> Result<(), Failure> {
     let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
-    let address = options.own_address()?;
+    options.own_address()?;
     clear(options, &directory)?;
-    let state = State::open(&directory.path("state.redb"))?;
     let folder = directory.path(UNPACKING);
-    let imported = open_backup(backup, &folder).and_then(|mut content| state.import(&mut content));
+    let restored = fill_one_node(options, &directory, path).await;
     drop(fs::remove_dir_all(folder));
-    imported.map_err(|error| {
+    let is_placed = restored?;
+    // With an identity, the node can get writes. The mark would allow their removal.
+    fs::remove_file(directory.path(RESTORING))?;
+    directory.store_identity(&options.cluster, options.id)?;
+    if is_placed {
+        directory.mark_placed()?;
+    }
+    Ok(())
+}
+
+/// Returns whether the regions are placed.
+async fn fill_one_node(
+    options: &Options,
+    directory: &NodeDirectory,
+    path: &Path,
+) -> Result<bool, Failure> {
+    let folder = directory.path(UNPACKING);
+    let failed = |error: io::Error| {
         let is_full = error.kind() == io::ErrorKind::StorageFull;
-        let path = if is_full { &options.data } else { backup };
+        let path = if is_full { &options.data } else { path };
         format!("{}: {error}", path.display())
-    })?;
+    };
+    let converted = |records: &mut dyn Read| {
+        let state = State::open(&directory.path("state.redb"))?;
+        state.import(records).map_err(failed)?;
+        found_cluster(options, directory, state).map(|()| false)
+    };
+    let backup = match open_backup(path, &folder).map_err(failed)? {
+        Backup::Records(mut records) => return converted(&mut records),
+        Backup::OfCluster(backup) => backup,
+    };
+    warn_if_partial(backup.summary());
+    let replicas = options.placing.replicas.map(usize::from);
+    let replicas = replicas.or(options.zone.as_ref().map(|_| REPLICAS));
+    let Some(replicas) = replicas.filter(|_| is_placed(backup.summary())) else {
+        let records = Unpacked::folder_in(&folder).and_then(|it| Unpacked::new(backup, it));
+        return converted(&mut records.map_err(failed)?);
+    };
+    let Parts {
+        state, host, first, ..
+    } = Parts::open(options, directory, None)?;
+    // As in a conversion, no other node takes part.
+    let restore = host.cluster([""; 0]).cluster_restore(&backup);
+    let host = restore.on_progress(show_progress).open(first)?;
+    host.write(Command::Place(replicas).encode()).await?;
+    for range in lost_keys(&host, &state).await? {
+        eprintln!("{LOST_KEYS}; {range} begin again without data");
+        begin_empty(&host.placement(), Policy::replicas(1), range).await?;
+    }
+    Ok(true)
+}
+
+/// Begins a cluster with converted regions.
+fn found_cluster(
+    options: &Options,
+    directory: &NodeDirectory,
+    state: Arc<State>,
+) -> Result<(), Failure> {
     if !gaps(&state.regions()?).is_empty() {
-        eprintln!(
-            "warning: the saved cluster had lost some keys; they begin again without data, and the node logs their ranges"
-        );
+        eprintln!("{LOST_KEYS}; they begin again without data, and the node logs their ranges");
         state.set_recovered(true)?;
     }
     let members = [FirstMember {
         replica: rand::random_range(1..MAX_ID),
         name: options.id.to_string(),
-        address,
+        address: options.own_address()?,
     }];
-    let first = RegionMachine::new(state, RegionId::FIRST);
-    let host = options.host(&directory, None)?;
-    let host = host.found(
+    let first = OnDisk(RegionMachine::new(state, RegionId::FIRST));
+    let (host, cluster) = (
+        options.host(directory, None)?,
         rand::random_range(1..MAX_ID),
-        members[0].replica,
-        &members,
-        OnDisk(first),
-    )?;
-    // The directory of the host is complete now.
-    drop(host);
-    fs::remove_file(directory.path(RESTORING))?;
-    directory.store_identity(&options.cluster, options.id)?;
+    );
+    drop(host.found(cluster, members[0].replica, &members, first)?);
     Ok(())
+}
+
+/// Returns whether a backup has the first group, and otherwise only placed ones. The first group knows which keys have placed regions.
+fn is_placed(summary: &BackupSummary) -> bool {
+    let on_all_nodes = summary.groups.iter().filter(|it| it.name.is_none());
+    summary.has_placement && on_all_nodes.map(|it| it.id).eq([RegionId::FIRST.0])
 }
 
 /// Restores the placed regions of a backup on this node and on the running nodes `members`. A repetition continues the restore,
@@ -112,87 +181,86 @@ pub(crate) async fn on_cluster(
     members: &[u64],
 ) -> Result<(), Failure> {
     let backup = BackupFile::open(path)?;
-    let summary = backup.summary();
-    let mut further = summary
-        .groups
-        .iter()
-        .filter(|it| it.id != RegionId::FIRST.0);
-    if !summary.has_placement || further.any(|it| it.name.is_none()) {
-        return Err("the backup has regions that live on all nodes; omit `--members`, and add the nodes afterwards".into());
+    if !is_placed(backup.summary()) {
+        return Err("the backup has regions that live on all nodes, or lacks the first group; omit `--members`, and add the nodes afterwards".into());
     }
     let mut directory = NodeDirectory::open(&options.data, &options.cluster, options.id)?;
-    let (mark, id) = (directory.path(RESTORING), summary.id.to_string());
-    let has_begun = fs::read_to_string(&mark).is_ok_and(|it| it == id);
-    let has_joined = !has_begun
-        && directory
-            .identity
-            .as_ref()
-            .is_some_and(|it| it.version == PLACED_FORMAT);
-    if !has_begun && !has_joined {
+    let identity = directory.identity.as_ref();
+    let is_member = identity.is_some_and(|it| it.version == PLACED_FORMAT);
+    let peers = listen(options, &options.listen_peers()?).await?;
+    if !is_member && !has_begun_cluster(&directory) {
         clear(options, &directory)?;
-        fs::write(&mark, id)?;
+        let mark = directory.path(RESTORING);
+        fs::write(&mark, "with further nodes")?;
         fs::File::open(&mark)?.sync_all()?;
         sync_name(&mark)?;
     }
-    let address = options.listen_peers()?;
-    let listener = TcpListener::bind(&address).map_err(|it| format!("{address}: {it}"))?;
-    // Each placed region has two open files.
-    let _limit = raise_file_limit();
-    let files = RegionFiles::new(directory.path(FOLDER), unbounded_channel().0);
-    let builder = with_regions(options.host(&directory, Some(listener))?, &files);
-    let first = RegionMachine::new(State::open(&directory.path("state.redb"))?, RegionId::FIRST);
-    if has_joined {
-        return take_over(&builder.open(OnDisk(first))?, &backup).await;
-    }
-    let members = Vec::from_iter(
-        members
-            .iter()
-            .filter(|&&it| it != options.id)
-            .map(u64::to_string),
-    );
-    eprintln!(
-        "the restore begins when nodes {} have joined, or soon after a majority has",
-        members.join(", ")
-    );
-    let mut stored = None;
-    let report = |it: BackupProgress| {
-        // The other nodes can now complete the restore, and can need this one. So it may start from here on.
-        stored
-            .get_or_insert_with(|| identify(options, &mut directory).map_err(|it| it.to_string()));
-        show_progress(it);
+    let Parts {
+        state, host, first, ..
+    } = Parts::open(options, &directory, Some(peers))?;
+    let host = if is_member {
+        eprintln!(
+            "the directory has data, so this node can only continue an unfinished restore; it waits for a majority of the nodes"
+        );
+        let host = host.open(first)?;
+        let restore = host.admin().restore(&backup).only_continue();
+        restore.on_progress(show_progress).run().await?;
+        host
+    } else {
+        let others = members.iter().filter(|&&it| it != options.id);
+        let others = Vec::from_iter(others.map(u64::to_string));
+        eprintln!(
+            "the restore begins when nodes {} have joined, or soon after a majority has",
+            others.join(", ")
+        );
+        let restore = host.cluster_restore(&backup).members(others);
+        let host = restore.on_progress(show_progress).open(first)?;
+        make_member(options, &mut directory)?;
+        host
     };
-    let restore = builder.cluster_restore(&backup).members(members);
-    name_absent(&restore.on_progress(report).open(OnDisk(first))?);
-    stored.transpose()?;
-    Ok(fs::remove_file(mark)?)
+    name_absent(&host);
+    warn_if_partial(backup.summary());
+    let lost = lost_keys(&host, &state).await.map_err(|error| {
+        format!("the regions are restored, but {error}; start this node with `serve`, and run `cli recover`")
+    })?;
+    for range in lost {
+        eprintln!(
+            "{LOST_KEYS}; {range} stay unavailable until `cli recover --empty` lets them begin without data"
+        );
+    }
+    Ok(())
 }
 
-/// Continues the restore that another node has begun. The regions of any other backup would overlap those of the cluster.
-async fn take_over(host: &Host, backup: &BackupFile) -> Result<(), Failure> {
-    let unfinished = |status: &Status| {
-        status.problems.iter().find_map(|it| {
-            let Problem::RestoreUnfinished {
-                backup_unix_millis, ..
-            } = it
-            else {
-                return None;
-            };
-            Some((*backup_unix_millis, it.to_string()))
-        })
-    };
-    drop(timeout(OPENING, host.wait_for_status(|it| unfinished(it).is_some())).await);
-    let (time, problem) = unfinished(&host.status()).ok_or(COMPLETE)?;
-    if time != backup.summary().unix_millis {
-        return Err(format!("{problem}; it needs that backup").into());
+fn warn_if_partial(summary: &BackupSummary) {
+    if !summary.missing.is_empty() {
+        eprintln!(
+            "warning: the backup is partial, and lacks {}",
+            summary.missing.join(", ")
+        );
     }
-    eprintln!("this node continues the restore; it needs a majority of the nodes");
-    host.admin()
-        .restore(backup)
-        .on_progress(show_progress)
-        .run()
-        .await?;
-    name_absent(host);
-    Ok(())
+}
+
+/// Returns the keys that belong to none of the restored regions.
+async fn lost_keys(host: &SharedGroup, state: &State) -> Result<Vec<KeyRange>, Failure> {
+    let (host, deadline) = (host.with_timeout(COMPARISON), Instant::now() + COMPARISON);
+    // The saved cluster was turning placement on, so its first region still has keys.
+    if !host.read_confirmed(|_| state.is_vacated()).await?? {
+        return Ok(Vec::new());
+    }
+    let placement = host.placement().with_timeout(COMPARISON);
+    loop {
+        match placed_ranges(&placement, &[]).await {
+            Ok(regions) => return Ok(gaps_between(regions.iter().map(|it| &it.0))),
+            Err(_) if Instant::now() < deadline => sleep(COMPARISON / 100).await,
+            Err(error) => {
+                return Err(format!(
+                    "it is unknown whether keys are missing: {}",
+                    explain(&error)
+                )
+                .into());
+            }
+        }
+    }
 }
 
 fn show_progress(it: BackupProgress) {
@@ -201,7 +269,7 @@ fn show_progress(it: BackupProgress) {
     }
 }
 
-fn name_absent(host: &Host) {
+fn name_absent(host: &SharedGroup) {
     let status = host.status();
     for node in status
         .wanted_members
@@ -212,11 +280,6 @@ fn name_absent(host: &Host) {
             "warning: node {node} has not joined, so regions can lack replicas; start it with `serve --join`, or run `cli member remove {node}`"
         );
     }
-}
-
-fn identify(options: &Options, directory: &mut NodeDirectory) -> Result<(), Failure> {
-    directory.store_identity(&options.cluster, options.id)?;
-    Ok(directory.mark_placed()?)
 }
 
 #[cfg(test)]
@@ -231,15 +294,16 @@ mod tests {
         options: Options,
     }
 
-    #[test]
-    fn a_restore_keeps_the_files_of_a_node_without_its_identity() {
+    #[tokio::test]
+    async fn a_restore_keeps_the_files_of_a_node_without_its_identity() {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path().to_str().unwrap();
         let Node { options } =
             Node::parse_from(["", "--id", "1", "--data", data, "--peers", "1=127.0.0.1:1"]);
         fs::write(options.data.join("state.redb"), "the only copy").unwrap();
         for _ in 0..2 {
-            on_one_node(&options, &options.data.join("no backup")).unwrap_err();
+            let path = options.data.join("no backup");
+            on_one_node(&options, &path).await.unwrap_err();
         }
         let folders = fs::read_dir(data).unwrap();
         let kept = folders.filter_map(|it| fs::read(it.unwrap().path().join("state.redb")).ok());

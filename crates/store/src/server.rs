@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use almadia_host::{OnDisk, OpenError, State, Status};
+use almadia_host::{HostBuilder, OnDisk, OpenError, State, Status};
 use almadia_store_front::api::Api;
 use almadia_store_front::disk::Disk;
 use almadia_store_front::http;
@@ -22,8 +22,8 @@ use crate::kv::{Damaged, REPAIR};
 use crate::metrics;
 use crate::options::Options;
 use crate::region::RegionId;
-use crate::state::{FOLDER, RegionFiles, RegionMachine, State as Data};
-use crate::{Failure, admin, upgrade};
+use crate::state::{FOLDER, Notice, RegionFiles, RegionMachine, State as Data};
+use crate::{Failure, admin, restore, upgrade};
 
 /// The time between two checks whether the directory is an old copy, or damaged.
 const LOOK: Duration = Duration::from_millis(500);
@@ -61,6 +61,8 @@ pub(crate) async fn serve(
         }
         Some((_, Some(plan))) => upgrade::convert(options, &mut directory, &plan)?,
         Some((_, None)) => {}
+        // The host refuses to start until other nodes can need this one.
+        None if restore::has_begun_cluster(&directory) => {}
         None => {
             if DATA.iter().any(|name| directory.path(name).exists()) {
                 let path = options.data.display();
@@ -79,7 +81,7 @@ pub(crate) async fn serve(
             directory.store_identity(&options.cluster, options.id)?;
         }
     }
-    let reason = match run(options, &directory, listeners, stop).await {
+    let reason = match run(options, &mut directory, listeners, stop).await {
         Ok(None) => return Ok(Served::Stopped),
         Ok(Some(reason)) => reason,
         Err(error) if matches!(error.downcast_ref(), Some(OpenError::Outdated(_))) => {
@@ -148,32 +150,66 @@ async fn mark_placed(database: &Database, directory: &NodeDirectory) -> std::con
     std::future::pending().await
 }
 
+/// The open files of a node, and its host before it starts.
+pub(crate) struct Parts {
+    pub(crate) state: Arc<Data>,
+    files: Arc<RegionFiles>,
+    notices: mpsc::UnboundedReceiver<Notice>,
+    pub(crate) host: HostBuilder,
+    pub(crate) first: OnDisk<RegionMachine>,
+}
+
+impl Parts {
+    /// The host accepts other nodes on the socket `peers`.
+    pub(crate) fn open(
+        options: &Options,
+        directory: &NodeDirectory,
+        peers: Option<TcpListener>,
+    ) -> Result<Self, Failure> {
+        let state = Data::open(&directory.path("state.redb"))?;
+        let host = options.host(directory, peers.map(TcpListener::into_std).transpose()?)?;
+        // Each placed region has two open files.
+        let _files = http::raise_file_limit();
+        let (sender, notices) = mpsc::unbounded_channel();
+        let files = RegionFiles::new(
+            directory.path(FOLDER),
+            state.notices.get_or_init(|| sender).clone(),
+        );
+        Ok(Self {
+            host: with_regions(host, &files),
+            first: OnDisk(RegionMachine::new(Arc::clone(&state), RegionId::FIRST)),
+            state,
+            files,
+            notices,
+        })
+    }
+}
+
 /// Runs the node until `stop` completes, or until it has to begin with an empty directory. Returns the reason in the second case.
 async fn run(
     options: &Options,
-    directory: &NodeDirectory,
+    directory: &mut NodeDirectory,
     listeners: Listeners,
     stop: impl Future<Output = ()>,
 ) -> Result<Option<String>, Failure> {
     let metrics = Arc::new(metrics::install());
-    let state = Data::open(&directory.path("state.redb"))?;
+    let Parts {
+        state,
+        files,
+        notices,
+        host,
+        first,
+    } = Parts::open(options, directory, Some(listeners.peers))?;
     let disk = Disk::open(options.id, &options.data, options.reserve_bytes)?;
-    let first = RegionMachine::new(Arc::clone(&state), RegionId::FIRST);
-    let host = options.host(directory, Some(listeners.peers.into_std()?))?;
-    // Each placed region has two open files.
-    let _files = http::raise_file_limit();
-    let (sender, notices) = mpsc::unbounded_channel();
-    let files = RegionFiles::new(
-        directory.path(FOLDER),
-        state.notices.get_or_init(|| sender).clone(),
-    );
-    let group = with_regions(host, &files).open(OnDisk(first));
-    let group = group.map_err(|error| {
+    let group = host.open(first).map_err(|error| {
         state
             .kv
             .damage()
             .map_or_else(|| Failure::from(error), Failure::from)
     })?;
+    if directory.identity.is_none() {
+        restore::make_member(options, directory)?;
+    }
     let database = Database::new(options, state, files, Arc::clone(&disk), group, &metrics);
     let api = Api {
         database: Arc::clone(&database),
@@ -224,9 +260,8 @@ impl Listeners {
     async fn open(options: &Options) -> Result<Self, Failure> {
         let tls = options.tls().as_ref().map(tls::acceptor);
         let tls = tls.transpose().map_err(|error| format!("TLS: {error}"))?;
-        let is_open = tls.is_some() || options.insecure;
-        let clients = listen(&options.listen, is_open).await?;
-        let peers = listen(&options.listen_peers()?, is_open).await?;
+        let clients = listen(options, &options.listen).await?;
+        let peers = listen(options, &options.listen_peers()?).await?;
         if tls.is_none() {
             tracing::warn!("connections are not encrypted, because there is no certificate");
         }
@@ -247,9 +282,10 @@ impl Listeners {
     }
 }
 
-/// Listens at an address. If `is_open` is false, returns an error for an address that other machines can reach. `is_open` is true
-/// if connections are encrypted, or if the operator has allowed connections without encryption.
-async fn listen(address: &str, is_open: bool) -> Result<TcpListener, Failure> {
+/// Listens at an address. Returns an error if other machines can reach it, unless connections are encrypted, or the operator has allowed
+/// connections without encryption.
+pub(crate) async fn listen(options: &Options, address: &str) -> Result<TcpListener, Failure> {
+    let is_open = options.tls().is_some() || options.insecure;
     let failed =
         |error| format!("{address}: {error}; is it in use, or not a HOST:PORT of this machine?");
     let found: Vec<SocketAddr> = lookup_host(address).await.map_err(failed)?.collect();

@@ -59,5 +59,6 @@ async fn a_node_serves_the_routes_for_operators_that_cannot_harm_its_regions() {
         assert!(send(&address, line, TOKEN, "").starts_with("HTTP/1.1 403"));
     }
     assert!(send(&address, "GET /admin/backup", TOKEN, "").contains("`almadia-store cli backup`"));
+    wait_for("POST /admin/restore/abandon", "{}", r#""abandoned":0"#);
     cluster.stop_all().await;
 }

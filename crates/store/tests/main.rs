@@ -22,5 +22,6 @@ mod pages;
 mod placement;
 mod reconnect;
 mod regions;
+mod restores;
 mod tls;
 mod upgrade;

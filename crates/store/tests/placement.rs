@@ -1,9 +1,8 @@
 //! Regions that live on a few nodes each.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use almadia_store::client::Client;
@@ -13,7 +12,7 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_almadia-store");
-const PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 pub(crate) fn nodes(directory: &Path, count: u64, options: &[&str]) -> Processes {
     let options = options
@@ -26,7 +25,7 @@ pub(crate) fn nodes(directory: &Path, count: u64, options: &[&str]) -> Processes
 }
 
 /// Repeats a call until its result meets a condition.
-async fn until(
+pub(crate) async fn until(
     client: &mut Client,
     method: &str,
     params: Value,
@@ -94,7 +93,7 @@ pub(crate) async fn fill(cluster: &Processes, prefix: &str) {
     }
 }
 
-async fn content(cluster: &Processes, at: usize) -> BTreeMap<String, String> {
+pub(crate) async fn content(cluster: &Processes, at: usize) -> BTreeMap<String, String> {
     let page = call(cluster, at, "scan", json!({ "limit": 10_000 })).await;
     let text = |it: &Value| it.as_str().unwrap().to_owned();
     page["pairs"]
@@ -225,104 +224,6 @@ async fn a_backup_shows_one_moment() {
         data.len() == 22 && (first == last || first == last + 1),
         "{first} {last}"
     );
-}
-
-/// Returns the file of a backup, its content, and the number of its regions.
-async fn backup_with(directory: &Path, prefix: &str) -> (String, BTreeMap<String, String>, usize) {
-    let mut cluster = nodes(&directory.join(prefix), 1, &["--replicas=1"]);
-    cluster.start_all().await.unwrap();
-    fill(&cluster, prefix).await;
-    let regions = at_rest(&cluster, 1).await.len();
-    let file = format!("{}/{prefix}.backup", directory.display());
-    let (is_written, said) = cli(&cluster, &["backup", &file]);
-    assert!(is_written, "{said}");
-    (file, content(&cluster, 0).await, regions)
-}
-
-/// Kills a restore that waits for these hosts.
-async fn interrupt(restore: &mut Command, hosts: &str) {
-    let mut first = restore.stderr(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(first.stderr.take().unwrap()).lines();
-    assert!(lines.any(|it| {
-        it.unwrap()
-            .contains(&format!("waits for the hosts {hosts}"))
-    }));
-    // The hosts that have joined get their votes in all groups.
-    sleep(Duration::from_secs(3)).await;
-    first.kill().unwrap();
-    first.wait().unwrap();
-}
-
-fn start_joining(cluster: &mut Processes) {
-    for at in 1..3 {
-        cluster.nodes[at].join = true;
-        cluster.start(at).unwrap();
-    }
-}
-
-#[tokio::test]
-async fn another_node_continues_a_restore_only_with_its_backup() {
-    let directory = TempDir::new().unwrap();
-    let (file, saved, _) = backup_with(directory.path(), "m").await;
-    let (other, ..) = backup_with(directory.path(), "o").await;
-    let mut new = nodes(&directory.path().join("new"), 3, &[]);
-    start_joining(&mut new);
-    interrupt(
-        &mut new.command(0, &["restore", &file, "--members=2,3,4"]),
-        r#"["4"]"#,
-    )
-    .await;
-    new.stop(1).await;
-    for (file, succeeds, text) in [
-        (other, false, "needs that backup"),
-        (file, true, "node 4 has not joined"),
-    ] {
-        let output = new
-            .command(1, &["restore", &file, "--members=2,3,4"])
-            .output()
-            .unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.success() == succeeds && said.contains(text),
-            "{said}"
-        );
-    }
-    new.start(1).unwrap();
-    assert_eq!(content(&new, 2).await, saved);
-}
-
-#[tokio::test]
-async fn an_interrupted_restore_spreads_the_regions_over_its_members() {
-    let directory = TempDir::new().unwrap();
-    let (file, saved, regions) = backup_with(directory.path(), "m").await;
-    let mut new = nodes(&directory.path().join("new"), 3, &[]);
-    let mut restore = new.command(0, &["restore", &file, "--members=2,3"]);
-    interrupt(&mut restore, r#"["2", "3"]"#).await;
-    assert!(
-        !new.command(0, &["serve"])
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
-    start_joining(&mut new);
-    let output = restore.output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    for at in 1..3 {
-        assert!(
-            new.dir(at)
-                .join("regions")
-                .read_dir()
-                .unwrap()
-                .next()
-                .is_some()
-        );
-    }
-    assert!(!restore.output().unwrap().status.success());
-    new.start(0).unwrap();
-    assert_eq!(content(&new, 1).await, saved);
-    assert_eq!(at_rest(&new, 1).await.len(), regions);
-    fill(&new, "n").await;
 }
 
 #[tokio::test]

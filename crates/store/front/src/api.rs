@@ -118,7 +118,7 @@ impl From<ServiceError> for RpcError {
         let code = match error {
             ServiceError::Invalid(_) => -32602,
             ServiceError::Unavailable(_) => -32000,
-            ServiceError::OutcomeUnknown(_) => -32001,
+            ServiceError::OutcomeUnknown(_) | ServiceError::Incomplete(_) => -32001,
             ServiceError::Full(_) => -32004,
             ServiceError::State(_) => -32603,
         };

@@ -124,6 +124,9 @@ pub enum ServiceError {
          and `sequence`, so that you can safely repeat them"
     )]
     OutcomeUnknown(String),
+    /// A procedure of an operator may have done some of its steps, which stay in effect. It can be repeated.
+    #[error("{0}; repeat the command to complete it")]
+    Incomplete(String),
     /// Nothing was done, because a disk is full.
     #[error("not done: {0}")]
     Full(String),

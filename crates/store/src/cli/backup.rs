@@ -17,13 +17,10 @@ use tempfile::NamedTempFile;
 use super::output::{self, replace};
 use super::{Nodes, decode};
 use crate::Failure;
-use crate::state::{State, Unpacked};
+use crate::state::State;
 
 /// The time limit for one part of the backup. The node waits a minute for regions without a leader.
 const PART: Duration = Duration::from_secs(120);
-
-/// The first bytes of the backup of a cluster.
-const STREAM: &[u8] = b"almadia cluster backup";
 
 /// Writes a backup of all regions into a file.
 pub(super) async fn back_up(nodes: Nodes, path: &Path, overwrites: bool) -> Result<(), Failure> {
@@ -86,9 +83,15 @@ async fn write(
     Ok((bytes, hasher.finalize()))
 }
 
-/// Opens a backup, and returns a reader for its records. If the file is damaged, this call or the reader returns an error. `folder` gets
-/// temporary files, and the copy of a pipe.
-pub(crate) fn open_backup(path: &Path, folder: &Path) -> io::Result<Box<dyn Read>> {
+/// An open backup in one of its two formats.
+pub(crate) enum Backup {
+    OfCluster(BackupFile),
+    /// The format of earlier releases. The reader returns an error if the file is damaged.
+    Records(Box<dyn Read>),
+}
+
+/// Opens a backup. `folder` gets the copy of a pipe.
+pub(crate) fn open_backup(path: &Path, folder: &Path) -> io::Result<Backup> {
     if !path.is_file() {
         std::fs::create_dir_all(folder)?;
         // The open file outlasts its name.
@@ -102,27 +105,15 @@ pub(crate) fn open_backup(path: &Path, folder: &Path) -> io::Result<Box<dyn Read
         };
         return open_backup(stored.path(), folder);
     }
-    if is_of_cluster(path)? {
-        let backup = BackupFile::open(path).map_err(io::Error::other)?;
-        return Ok(Box::new(Unpacked::new(
-            backup,
-            Unpacked::folder_in(folder)?,
-        )?));
-    }
-    Ok(Box::new(content_of(File::open(path)?)?))
-}
-
-fn is_of_cluster(path: &Path) -> io::Result<bool> {
-    let mut beginning = Vec::new();
-    File::open(path)?
-        .take(STREAM.len() as u64)
-        .read_to_end(&mut beginning)?;
-    Ok(beginning == STREAM)
+    Ok(match BackupFile::recognizes(path)? {
+        true => Backup::OfCluster(BackupFile::open(path).map_err(io::Error::other)?),
+        false => Backup::Records(Box::new(content_of(File::open(path)?)?)),
+    })
 }
 
 /// A backup with records does not name its cluster. So it and one in the current format may well be from different clusters.
 fn has_other_format(old: &Path, is_stream: bool) -> io::Result<bool> {
-    if is_of_cluster(old)? {
+    if BackupFile::recognizes(old)? {
         return Ok(!is_stream);
     }
     let file = File::open(old)?;

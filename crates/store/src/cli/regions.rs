@@ -1,4 +1,4 @@
-//! The commands that concern all regions: `verify`, `recover`, and the progress of draining a node.
+//! The commands that concern all regions: `verify`, `recover`, `abandon-restore`, and the progress of draining a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::table::{printable, size};
-use super::{BASE64, LONG, NoNode, Nodes, STATUS_PATIENCE, decode, list, print};
+use super::{
+    BASE64, LONG, NoNode, Nodes, STATUS_PATIENCE, UNAVAILABLE, decode, field, list, print,
+};
 use crate::Failure;
 
 /// The time between two looks at the progress.
@@ -163,7 +165,10 @@ pub(super) async fn recover(
             crate::offline::confirm(lost)?;
         }
     }
-    let result = nodes.call("cluster.recover", &params).await?;
+    // The answer of the next node would hide what this one has done.
+    let result = nodes
+        .call_with("cluster.recover", &params, &[UNAVAILABLE])
+        .await?;
     let ranges = list(&result, "lost")?;
     let end = |key: &Value| {
         if key.is_null() {
@@ -200,6 +205,19 @@ pub(super) async fn recover(
     }
     let advice = "`almadia-store salvage` reads their old files, and `--empty` lets them continue without data";
     Err(format!("some regions have no replica; {advice}").into())
+}
+
+pub(super) async fn abandon_restore(mut nodes: Nodes, is_confirmed: bool) -> Result<(), Failure> {
+    if !is_confirmed {
+        crate::offline::ask("the regions that are not restored yet will be missing")?;
+    }
+    let result = nodes.call("cluster.abandon_restore", &json!({})).await?;
+    print(&[match field(&result, "abandoned")? {
+        count if *count == 0 => "no restore is unfinished".to_owned(),
+        count => format!(
+            "{count} regions are given up; their keys stay unavailable until `cli recover --empty` lets them begin without data"
+        ),
+    }])
 }
 
 /// Returns a line for each node that is being drained.

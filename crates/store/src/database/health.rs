@@ -9,6 +9,7 @@ use almadia_host::{Finding, Problem, State, Status};
 use serde::Serialize;
 
 use super::Database;
+use super::placed::CONTINUATION;
 use super::requests::no_leader;
 use crate::kv::{CLOSED, REPAIR};
 
@@ -19,8 +20,6 @@ const MAX_AGE: Duration = Duration::from_secs(2);
 const PROBE: Duration = Duration::from_secs(3);
 
 const GAP: &str = "this node has not received all regions yet";
-const CONTINUATION: &str =
-    "if it no longer runs, repeat `almadia-store restore`, on its node or on another stopped one";
 const REPLACEMENT: &str = "the cluster replaces this replica after `--repair-after`, if a majority works; otherwise use `cli recover`";
 
 /// The result of `cluster.health`.
@@ -66,7 +65,12 @@ impl Database {
         let status = self.first.status();
         let mut problems = self.faults_of_host(&status);
         problems.extend(self.faults_of_files(&status));
-        problems.extend(self.has_gap().then(|| GAP.to_owned()));
+        problems.extend(self.has_gap().then(|| match self.lacks_working_region() {
+            true => GAP.to_owned(),
+            false => {
+                format!("{GAP}; if all nodes run, `cli recover` lists the keys without a region")
+            }
+        }));
         problems.extend(self.lacking_leaders(&status));
         let damaged = self.placing.files.damaged();
         problems.extend(damaged.values().map(|it| format!("{it}; {REPLACEMENT}")));

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use almadia_host::{PlacementError, Policy, State};
+use almadia_host::{Policy, State};
 use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use super::placed::{KIND, explain};
+use super::placed::{explain, group_for};
 use super::routes::PlacedGroup;
 use super::{Database, LOOK, OWN_REQUEST, Route};
 use crate::Failure;
@@ -20,7 +20,7 @@ use crate::region::{Region, RegionId, SEALED, gaps};
 use crate::state::{Export, content_bounds};
 
 /// The number of replicas if only `--zone` turns placement on.
-const REPLICAS: usize = 3;
+pub(crate) const REPLICAS: usize = 3;
 /// Smaller regions come from later splits, which run side by side.
 const MIN_PIECE_BYTES: u64 = 1 << 20;
 
@@ -119,15 +119,6 @@ impl Database {
         ))
     }
 
-    /// Returns the group of a placed region, and creates it if it is missing.
-    pub(super) async fn group_for(&self, id: RegionId) -> Result<PlacedGroup, Failure> {
-        let (host, policy) = (&self.placing.host, self.policy()?);
-        match host.create(KIND, &id.to_string(), policy).await {
-            Err(PlacementError::Exists(name)) => Ok(host.group(&name).await?),
-            group => Ok(group?),
-        }
-    }
-
     async fn migrate(&self) -> Result<(), Failure> {
         for route in self.routes().values() {
             if route.shared().is_some_and(|it| it.is_leader()) {
@@ -147,7 +138,8 @@ impl Database {
 
     async fn place(&self, route: &Route) -> Result<(), Failure> {
         // The old region keeps working until the new one can take its data.
-        let (id, group) = (route.id, self.group_for(route.id).await?);
+        let id = route.id;
+        let group = group_for(&self.placing.host, id, self.policy()?).await?;
         group.write(Command::Release(0).encode()).await?;
         let (state, bytes) = (
             Arc::clone(&self.state),

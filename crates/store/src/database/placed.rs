@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use almadia_host::{
     GroupReport, HostBuilder, LocalReplica, OnDisk, Placement, PlacementError, PlacementReport,
+    Policy,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -23,7 +24,8 @@ use crate::options::Options;
 use crate::region::{KeyRange, Region, RegionId, gaps_between};
 use crate::state::{Question, RegionFiles};
 
-pub(super) const KIND: &str = "region";
+const KIND: &str = "region";
+pub(super) const CONTINUATION: &str = "if it no longer runs, repeat `almadia-store restore` on its node or on another stopped one, or run `cli abandon-restore`";
 /// The shortest time between two reads of the list of regions.
 const SOON: Duration = Duration::from_millis(20);
 /// The time between two reports.
@@ -111,10 +113,23 @@ pub(crate) fn explain(error: &Failure) -> String {
             "{wanted} replicas are wanted, but only {usable} nodes run and have enough free space"
         ),
         Some(PlacementError::Member(node, reason)) => format!("node {node} {reason}"),
+        Some(PlacementError::Restoring(_)) => format!("a restore is unfinished; {CONTINUATION}"),
         Some(PlacementError::TimedOut) => {
             "other nodes do not answer in time; see `cli status`".to_owned()
         }
         Some(_) | None => error.to_string(),
+    }
+}
+
+/// Returns the group of a placed region, and creates it if it is missing.
+pub(super) async fn group_for(
+    host: &Placement,
+    id: RegionId,
+    policy: Policy,
+) -> Result<PlacedGroup, Failure> {
+    match host.create(KIND, &id.to_string(), policy).await {
+        Err(PlacementError::Exists(name)) => Ok(host.group(&name).await?),
+        group => Ok(group?),
     }
 }
 
@@ -219,7 +234,9 @@ impl Database {
                 let leaderless: BTreeSet<String> = report
                     .groups
                     .iter()
-                    .filter(|it| it.leader.is_none() && !report.restoring.contains(&it.name))
+                    .filter(|it| {
+                        it.leader.is_none() && report.restoring.binary_search(&it.name).is_err()
+                    })
                     .filter(|it| !it.is_splitting || it.missing > 0)
                     .map(|it| it.name.clone())
                     .collect();

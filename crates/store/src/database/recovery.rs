@@ -1,8 +1,7 @@
 //! How regions continue after they have lost a majority of their replicas.
 //!
-//! The host recovers the groups. This module tells it which replicas are damaged, and makes the ranges of the regions fit together again.
+//! The host recovers the groups. This module tells it which replicas are damaged, and `ranges` makes the regions fit together again.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +13,12 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::Database;
-use super::placed::{describe, explain};
+use super::placed::explain;
+use super::ranges::{begin_empty, end_overlaps, placed_ranges};
 use super::requests::PATIENCE;
-use super::routes::PlacedGroup;
 use crate::Failure;
-use crate::command::{Message, Outcome, PlacedCommand};
-use crate::region::{KeyRange, Region, RegionId, gaps_between};
+use crate::command::Message;
+use crate::region::gaps_between;
 
 #[derive(Default, Serialize)]
 pub(crate) struct Recovered {
@@ -35,9 +34,9 @@ pub(crate) struct Recovered {
 /// The time in which the nodes name their damaged replicas.
 const ANSWERS: Duration = Duration::from_secs(1);
 
-/// Describes an error for an operator, who knows hosts as nodes.
+/// Describes an error for an operator, who knows hosts as nodes. `interrupted` makes the error if this node has stopped waiting.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other texts fit")]
-fn refusal(error: RecoveryError) -> ServiceError {
+fn refusal(error: RecoveryError, interrupted: fn(String) -> ServiceError) -> ServiceError {
     let text = match &error {
         RecoveryError::UnknownMember(node) => {
             format!("node {node} is no other member; correct `--lost`")
@@ -49,7 +48,7 @@ fn refusal(error: RecoveryError) -> ServiceError {
             format!("node {node} does not answer; start it, or add it to `--lost` if it is lost")
         }
         RecoveryError::Stopped | RecoveryError::TimedOut => {
-            return ServiceError::Unavailable(error.to_string());
+            return interrupted(error.to_string());
         }
         _ => error.to_string(),
     };
@@ -88,7 +87,7 @@ impl Database {
             {
                 Ok(None)
             }
-            Err(error) => Err(refusal(error)),
+            Err(error) => Err(refusal(error, ServiceError::Unavailable)),
         }
     }
 
@@ -101,7 +100,7 @@ impl Database {
     ) -> Result<Recovered, ServiceError> {
         let plan = self.plan_recovery(lost).await?;
         let is_placed = self.has_placement();
-        let mut recovered = 0;
+        let (mut recovered, mut done) = (0, String::new());
         if let Some(plan) = shown.or(plan) {
             let regions = plan
                 .groups
@@ -110,7 +109,18 @@ impl Database {
             recovered = regions
                 .filter(|it| matches!(it.outcome, RecoveryOutcome::Continues { .. }))
                 .count();
-            self.admin.apply_recovery(plan).await.map_err(refusal)?;
+            if plan.is_needed() {
+                let nodes = Vec::from_iter(lost.iter().map(u64::to_string));
+                done = format!("nodes {} are excluded, but ", nodes.join(", "));
+            }
+            let applied = self.admin.apply_recovery(plan).await;
+            applied.map_err(|error| {
+                refusal(error, |reason| {
+                    ServiceError::Incomplete(format!(
+                        "nodes may be excluded, but the recovery has not ended: {reason}"
+                    ))
+                })
+            })?;
         }
         let mut result = Recovered::default();
         if is_placed {
@@ -129,13 +139,23 @@ impl Database {
                 match attempt.await.map_err(|it| explain(&it)) {
                     Ok(result) => break result,
                     Err(_) if Instant::now() < deadline => {}
-                    Err(reason) => return Err(ServiceError::Unavailable(reason)),
+                    // Each attempt can stop replicas, and recover some regions.
+                    Err(reason) => {
+                        let text = format!("{done}the recovery has not ended: {reason}");
+                        return Err(ServiceError::Incomplete(text));
+                    }
                 }
                 sleep(ANSWERS).await;
             };
         }
         result.recovered += recovered;
         Ok(result)
+    }
+
+    /// Gives up an unfinished restore, and returns the number of its missing regions. Their keys then count as lost.
+    pub(crate) async fn abandon_restore(&self) -> Result<usize, ServiceError> {
+        let abandoned = self.admin.with_timeout(PATIENCE).abandon_restore().await;
+        abandoned.map_err(|it| ServiceError::Incomplete(explain(&it.into())))
     }
 
     /// Stops all damaged replicas. They still vote, so a region with too many of them could be neither repaired nor recovered.
@@ -228,22 +248,7 @@ impl Database {
             drop(host.delete(name).await);
             self.change_routes(|it| drop(it.placed.remove(name)));
         }
-        let (names, mut regions) = (host.names().await?, Vec::new());
-        for name in names.iter().filter(|it| may_empty || !dead.contains(it)) {
-            let group = host.group(name).await?;
-            let region = describe(&group)
-                .await
-                .map_err(|_| format!("region {name} does not answer yet"))?;
-            regions.extend(
-                region
-                    .filter(|it| it.range != KeyRange::EMPTY)
-                    .map(|it| (it.range, group)),
-            );
-        }
-        let report = host.report().await?;
-        if !report.is_current || !report.groups.iter().map(|it| &it.name).eq(&names) {
-            return Err("a region was split meanwhile".into());
-        }
+        let mut regions = placed_ranges(host, if may_empty { &[] } else { &dead }).await?;
         end_overlaps(&mut regions).await?;
         // Otherwise the regions on all nodes still have these keys.
         if self.state.is_vacated()? {
@@ -262,48 +267,10 @@ impl Database {
                     range.end.as_ref().map(|it| BASE64.encode(it)),
                 ));
                 if may_empty {
-                    self.begin_empty(range).await?;
+                    begin_empty(host, self.policy()?, range).await?;
                 }
             }
         }
         Ok(result)
     }
-
-    async fn begin_empty(&self, range: KeyRange) -> Result<(), Failure> {
-        // A second attempt has to find the same group.
-        let mut hasher = DefaultHasher::new();
-        range.start.hash(&mut hasher);
-        let id = if range.start.is_empty() {
-            RegionId::FIRST
-        } else {
-            RegionId(hasher.finish() >> 11)
-        };
-        let group = self.group_for(id).await?;
-        group
-            .write(PlacedCommand::Open(Region::instead_of_lost(range)).encode())
-            .await?;
-        Ok(())
-    }
-}
-
-async fn end_overlaps(regions: &mut [(KeyRange, PlacedGroup)]) -> Result<(), Failure> {
-    regions.sort_by(|first, second| first.0.start.cmp(&second.0.start));
-    for ((range, group), (next, _)) in regions.iter().zip(regions.iter().skip(1)) {
-        // The remaining replica may have missed a split.
-        if range.contains(&next.start)
-            && group
-                .write(
-                    PlacedCommand::Cede {
-                        at: next.start.clone(),
-                    }
-                    .encode(),
-                )
-                .await?
-                .0
-                == Outcome::Held
-        {
-            return Err("a backup is starting".into());
-        }
-    }
-    Ok(())
 }

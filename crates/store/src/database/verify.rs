@@ -2,6 +2,9 @@
 //!
 //! Each replica computes a checksum of its keys and values at the same position in the log, and tells it through the first group. It also
 //! checks its files.
+//!
+//! `Admin::verify_all` cannot replace this. It compares whole snapshots, and those of equal regions differ between nodes after a split.
+//! It also returns neither the checksum of each replica nor the damage of its files, which are the result of `cluster.verify`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
