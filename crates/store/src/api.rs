@@ -145,14 +145,7 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
             let (data, checksum) = database.backup_part(backup, part).await?;
             Ok(json!({ "data": BASE64.encode(data), "checksum": checksum }))
         }
-        "cluster.verify" => {
-            let digests = database
-                .verify(RegionId(params::<Verify>(text)?.region))
-                .await?
-                .into_iter();
-            let replicas = digests.map(|(node, it)| json!({ "node": node, "checksum": it.as_ref().ok(), "error": it.err() }));
-            Ok(json!({ "replicas": replicas.collect::<Value>() }))
-        }
+        "cluster.verify" => verify(database, params(text)?).await,
         "cluster.plan_recovery" => {
             let plan = database
                 .plan_recovery(&params::<PlanRecovery>(text)?.lost)
@@ -172,6 +165,13 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
             Ok(json!({}))
         }
     }
+}
+
+async fn verify(database: &Database, Verify { region }: Verify) -> Result<Value, RpcError> {
+    let digests = database.verify(RegionId(region)).await?.into_iter();
+    let replicas = digests
+        .map(|(node, it)| json!({ "node": node, "checksum": it.as_ref().ok(), "error": it.err() }));
+    Ok(json!({ "replicas": replicas.collect::<Value>() }))
 }
 
 async fn can_stop(database: &Database, CanStop { nodes }: CanStop) -> Result<Value, RpcError> {
