@@ -5,6 +5,7 @@
 //! change. Each role handles its messages in its own file, in one `match`. Only this file assigns the role.
 
 mod acknowledge;
+mod adapter;
 mod backlog;
 mod candidate;
 mod clock;

@@ -5,6 +5,7 @@
 //! acknowledgement. Also determines whether the node is idle, so that later calls need not search for work.
 //! All other decisions are in `raft.rs` and in the folder `raft/`.
 
+mod adapter;
 mod leadership;
 mod queries;
 

@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 use super::Log;
-use crate::entry::{Entries, Entry};
+use crate::entry::{Entries, Entry, Snapshot};
 use crate::storage::{EntriesRequest, Purpose, Storage, StorageError};
 use crate::types::{LogId, LogIndex, Term};
 
@@ -51,6 +51,27 @@ impl<S: Storage> Log<S> {
     /// Returns the entries at the end of the log that are in memory.
     pub(crate) fn in_memory(&self) -> impl Iterator<Item = &Entry> {
         self.tail.iter()
+    }
+
+    /// Returns the snapshot that the embedder has not received yet, if there is one.
+    pub(crate) fn next_snapshot(&self) -> Option<&Snapshot> {
+        self.incoming.as_ref()?.waiting()
+    }
+
+    /// Returns whether the next entry to apply is committed, and only in `Storage`.
+    #[inline]
+    pub(crate) fn applies_from_storage(&self) -> bool {
+        self.applying.next() < self.tail.first() && self.applying < self.may_apply_to(LogIndex::MAX)
+    }
+
+    /// Notes that the embedder has read the committed entries up to `index` itself. Returns the last of them, if
+    /// the embedder had not received it.
+    pub(crate) fn skip_committed(&mut self, index: LogIndex) -> Option<LogIndex> {
+        let index = self.may_apply_to(index);
+        (index > self.applying).then(|| {
+            self.applying = index;
+            index
+        })
     }
 
     /// Reads the entries after `prev_log`, to send them to a peer. The result is limited to `max_bytes`, but

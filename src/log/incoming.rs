@@ -56,6 +56,11 @@ impl Incoming {
         self.handed_out
     }
 
+    /// Returns the snapshot, unless the embedder has received it.
+    pub(crate) fn waiting(&self) -> Option<&Snapshot> {
+        (!self.handed_out).then_some(&self.snapshot)
+    }
+
     /// Returns the snapshot that the embedder must persist, or `None` if an earlier call has already returned
     /// it.
     pub(crate) fn hand_out(&mut self) -> Option<Box<Snapshot>> {

@@ -52,7 +52,7 @@ pub(crate) struct Leader {
     pub(super) rounds: Rounds,
     /// The index and size of each uncommitted proposal of this term. If there are uncommitted entries from
     /// earlier terms, they are combined into one record, which comes first.
-    uncommitted: Outstanding,
+    pub(super) uncommitted: Outstanding,
 }
 
 impl Leader {

@@ -325,6 +325,12 @@ impl Rounds {
         self.waiting.len() + self.requests_asked
     }
 
+    /// Returns whether a read of a peer waits for its round.
+    #[inline]
+    pub(super) fn are_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Returns whether no read of a peer waits, and a quorum has answered every round.
     pub(super) fn are_settled(&self) -> bool {
         self.waiting.is_empty() && self.asked.is_empty()
@@ -436,8 +442,16 @@ impl Leader {
             let read_index = round.read_index;
             core.answer_reads_through(round.own_through, read_index);
             for Request { from, token } in round.requests {
-                let response = ReadIndexResponse { read_index, token };
-                core.send(from, || Body::ReadIndexResponse(response));
+                match token {
+                    // `read_index_for` has started this read.
+                    Token::Bytes(context) if from == core.id() => {
+                        core.end_read(context, Ok(read_index));
+                    }
+                    Token::None | Token::Number(_) | Token::Bytes(_) => {
+                        let response = ReadIndexResponse { read_index, token };
+                        core.send(from, || Body::ReadIndexResponse(response));
+                    }
+                }
             }
         }
         give_back(&mut self.rounds.asked);

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use almadia::{
     AppendEntries, AppendEntriesResponse, Body, ChangeForm, Entries, Heartbeat, HeartbeatResponse,
-    LogId, LogIndex, MembershipChange, NodeId, Payload, Term, Token,
+    LogId, LogIndex, MembershipChange, NodeId, Payload, ReadIndexResponse, Term, Token,
 };
 use almadia_proto::{Decode, Encode, decode_conf_change, decode_conf_change_v2};
 use bytes::Bytes;
@@ -44,7 +44,17 @@ const END: &[u8] = &[8, 0];
 /// adds [`END`] to all other changes without data.
 const END_WITHOUT_DATA: ChangeForm = ChangeForm::V1 { id: 0 };
 
+/// Begins a token that contains the entries of the request for a read.
+const ENTRIES_OF_READ: &[u8] = b"\0entries";
+
 // --- To the `almadia` node ---
+
+/// Moves the entries of the request for a read into a token. The answer with this token contains them again.
+pub(crate) fn token_of_request(request: &mut Message) -> Result<Bytes> {
+    let mut entries = Message::default();
+    entries.set_entries(request.take_entries());
+    Ok([ENTRIES_OF_READ, &to_bytes(&entries)?].concat().into())
+}
 
 /// Returns the term that the `almadia` node uses for the entry at this index. Some applications create their first snapshot or their
 /// first entries with the term 0, which no entry can have.
@@ -389,6 +399,15 @@ fn fill(message: &mut Message, from: almadia::Message) {
         Body::InstallSnapshot(content) => {
             message.set_snapshot(snapshot(*content));
             MessageType::MsgSnapshot
+        }
+        Body::ReadIndexResponse(ReadIndexResponse {
+            read_index,
+            token: Token::Bytes(token),
+        }) if token.starts_with(ENTRIES_OF_READ) => {
+            let request = from_bytes::<Message>(&token[ENTRIES_OF_READ.len()..]);
+            message.entries = request.unwrap_or_default().entries;
+            message.index = read_index.0;
+            MessageType::MsgReadIndexResp
         }
         body @ (Body::RequestVote(_)
         | Body::RequestVoteResponse(_)

@@ -83,7 +83,8 @@ impl Output {
             || raft.held.ready.is_some()
             || self.hard_states.is_due
             || !self.committed.is_empty() && self.limit(raft).is_none()
-            || !raft.outgoing.outbox.read_states.is_empty()
+            || !raft.read_states.is_empty()
+            || raft.is_commit_raised() && raft.accepts_raised_commit()
             || !raft.outgoing.outbox.msgs.is_empty()
             || self.soft_state != raft.soft_state()
     }
@@ -95,6 +96,9 @@ impl Output {
     }
 
     pub(crate) fn ready<T: Storage>(&mut self, raft: &mut Raft<T>) -> Ready {
+        if self.number.own == 0 {
+            self.drop_compacted(raft);
+        }
         self.number.own += 1;
         let soft_state = raft.soft_state();
         let ss = (soft_state != self.soft_state).then_some(soft_state);
@@ -119,7 +123,7 @@ impl Output {
                 must_sync,
                 light,
                 persisted_messages,
-                read_states: take(&mut raft.outgoing.outbox.read_states),
+                read_states: take(&mut raft.read_states),
                 ..Ready::default()
             };
         };
@@ -150,12 +154,22 @@ impl Output {
             number: self.number,
             ss,
             hs,
-            read_states: take(&mut raft.outgoing.outbox.read_states),
+            read_states: take(&mut raft.read_states),
             entries,
             snapshot,
             persisted_messages,
             light,
             must_sync,
+        }
+    }
+
+    /// Drops the [skipped entry](crate::start::Start::skipped), if the application has removed it before its first `Ready`.
+    #[cold]
+    fn drop_compacted<T: Storage>(&mut self, raft: &mut Raft<T>) {
+        let skipped = self.committed.front().and_then(Entries::last_id);
+        if skipped.is_some_and(|it| it.index.0 < raft.raft_log.first_index()) {
+            self.committed.clear();
+            raft.skipped_change = None;
         }
     }
 
@@ -326,6 +340,7 @@ impl Output {
             }
             note_applied(node, applied.max(restored));
         });
+        raft.skip_compacted();
         if has_returned_all && !raft.raft_log.node.has_ready() {
             return LightReady::default();
         }

@@ -8,8 +8,8 @@
 //! * `proposals` limits, forwards and queues proposals.
 //! * `changes` applies and rejects membership changes.
 //! * `transfers` starts, redirects and cancels transfers of the leadership.
-//! * `reads` forwards reads, and keeps them waiting.
-//! * `outbox` shows the messages and reads of the next `Ready` as fields.
+//! * `reads` forwards and confirms reads.
+//! * `outbox` shows the messages and the snapshot of the next `Ready`.
 //! * `writes` tracks the writes in the background, and replaces missing reports.
 //! * `fields` carries out changes of the public fields.
 //! * `settings` and `queries` contain the remaining methods.
@@ -29,6 +29,7 @@ mod writes;
 use std::sync::OnceLock;
 
 use almadia::{NodeId, RoleKind};
+use slog::Logger;
 
 use self::changes::Change;
 use self::elections::Elections;
@@ -47,6 +48,7 @@ use crate::config::Config;
 use crate::disk::Place;
 use crate::held::{self, Held};
 use crate::raft_log::RaftLog;
+use crate::read_only::ReadState;
 use crate::storage::Storage;
 use crate::tracker::{Activity, Groups, ProgressTracker};
 
@@ -80,7 +82,7 @@ pub struct SoftState {
 
 /// The state of a node. The public fields are copies, so changing one of them has no effect, unless its description says so.
 ///
-/// The fields of [`Outbox`], such as `msgs`, are also available as fields of this type.
+/// The field `msgs` of [`Outbox`] is also available as a field of this type.
 pub struct Raft<T: Storage> {
     /// The id of the node.
     pub id: u64,
@@ -113,6 +115,11 @@ pub struct Raft<T: Storage> {
     pub max_inflight: usize,
     /// The value of [`Config::max_size_per_msg`]. You can lower this field.
     pub max_msg_size: u64,
+    /// The results of reads that the next `Ready` contains. You can add and remove results.
+    pub read_states: Vec<ReadState>,
+    /// The index that the [requested snapshot](Raft::request_snapshot) must contain, or 0 if this node waits for none.
+    pub pending_request_snapshot: u64,
+    logger: Logger,
     shown: Shown,
     lead: Lead,
     slow_disks: SlowDisks,
@@ -139,7 +146,7 @@ pub struct Raft<T: Storage> {
 }
 
 impl<T: Storage> Raft<T> {
-    pub(crate) fn new(node: almadia::RawNode<Place<T>>, config: &Config) -> Self {
+    pub(crate) fn new(node: almadia::RawNode<Place<T>>, config: &Config, logger: &Logger) -> Self {
         let mut raft = Self {
             id: node.id().get(),
             term: 0,
@@ -155,6 +162,9 @@ impl<T: Storage> Raft<T> {
             priority: config.priority,
             max_inflight: config.max_inflight_msgs,
             max_msg_size: config.max_size_per_msg,
+            read_states: Vec::new(),
+            pending_request_snapshot: INVALID_INDEX,
+            logger: logger.clone(),
             shown: Shown::default(),
             lead: Lead::default(),
             slow_disks: SlowDisks::default(),
@@ -162,7 +172,7 @@ impl<T: Storage> Raft<T> {
             now: 0,
             outgoing: Outgoing::default(),
             activity: Activity::default(),
-            reads: Reads::default(),
+            reads: Reads::new(config.id),
             skips_commit: config.skip_bcast_commit,
             held: Held::default(),
             max_committed_size: config.max_committed_size_per_ready,
@@ -226,9 +236,29 @@ impl<T: Storage> Raft<T> {
         }
     }
 
+    /// Counts the committed entries that the storage has removed as applied. Some applications apply entries directly from their
+    /// storage after a start, and compact it before the first `Ready`. raft 0.7 then continues with the first remaining entry.
+    #[inline(always)]
+    pub(crate) fn skip_compacted(&mut self) {
+        if self.raft_log.node.applies_from_storage() {
+            self.skip_to_first_entry();
+        }
+    }
+
+    #[cold]
+    fn skip_to_first_entry(&mut self) {
+        let removed = almadia::LogIndex(self.raft_log.first_index().saturating_sub(1));
+        if let Some(index) = self.peek(|node| node.skip_committed(removed)) {
+            // The node counts this index as returned, so it does not refuse it.
+            drop(self.call(|node| node.applied(index)));
+        }
+    }
+
     /// Takes the output of the `almadia` node now, and keeps it for the next `Ready`.
     pub(crate) fn hold_output(&mut self) {
-        if let Some(next) = self.peek(held::next) {
+        self.skip_compacted();
+        if let Some(mut next) = self.peek(held::next) {
+            self.end_reads(&mut next.read_states);
             self.held.add(next);
         }
     }
@@ -239,8 +269,12 @@ impl<T: Storage> Raft<T> {
         if self.shown.transferee.is_some() {
             self.show_transfer();
         }
+        if self.raft_log.node.may_complete_reads() {
+            self.collect_reads();
+        }
         let log = &mut self.raft_log;
         let node = &log.node;
+        self.pending_request_snapshot = node.requested_snapshot().map_or(INVALID_INDEX, |it| it.0);
         self.term = node.current_term().0;
         self.vote = node.hard_state().voted_for.map_or(INVALID_ID, NodeId::get);
         self.leader_id = node.leader().map_or(INVALID_ID, NodeId::get);

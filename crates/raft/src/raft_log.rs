@@ -16,6 +16,9 @@ pub struct RaftLog<T: Storage> {
     /// The storage of the application. You can use this field like a value of type `T`.
     pub store: Place<T>,
     /// The index of the last entry that is known to be committed.
+    ///
+    /// If you raise it on a leader, the leader commits its durable entries up to this index, and logs a warning. Unless a majority
+    /// has them, another leader can commit other entries. So use this only if the other voters are lost forever.
     pub committed: u64,
     /// The index of the last entry that the application has reported as applied. Raising it counts as such a report.
     pub applied: u64,

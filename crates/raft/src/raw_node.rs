@@ -66,7 +66,7 @@ impl<T: Storage> RawNode<T> {
         } = Start::of(config, &store)?;
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
-        let mut raft = Raft::new(node.map_err(Error::other)?, config);
+        let mut raft = Raft::new(node.map_err(Error::other)?, config, logger);
         let change = skipped
             .iter()
             .flatten()
@@ -211,8 +211,11 @@ impl<T: Storage> RawNode<T> {
     /// Starts a linearizable read.
     ///
     /// A later [`Ready::read_states`] contains `rctx` and an index. Answer the read when the state machine has applied the entry
-    /// at this index. The request can be lost, for example if the leader changes. So repeat it if you receive no index for some
-    /// time.
+    /// at this index. The request can be lost, for example if the leader changes, or has not committed an entry of its term yet.
+    /// So repeat it if you receive no index for some time.
+    ///
+    /// Reads can share a context: the n-th answer with this context is recent enough for the n-th read. But if the leader runs
+    /// raft-rs, each context must be unique in the cluster.
     pub fn read_index(&mut self, rctx: Vec<u8>) {
         self.raft.read_index(rctx.into());
     }
@@ -263,7 +266,9 @@ impl<T: Storage> RawNode<T> {
 
     /// Returns the work that the application has to do now. Call this method only if [`has_ready`](Self::has_ready) returns true.
     pub fn ready(&mut self) -> Ready {
+        self.raft.adopt_fields();
         self.adopt_applied();
+        self.raft.skip_compacted();
         self.output.ready(&mut self.raft)
     }
 

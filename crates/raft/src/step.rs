@@ -4,11 +4,6 @@
 //! something. For example, `MsgHup` starts an election. For such a message, this module calls the method of the node that does
 //! the same.
 
-#![allow(
-    clippy::useless_conversion,
-    reason = "the fields of the messages depend on the features"
-)]
-
 use almadia::{MessageKind, NodeId, SnapshotStatus, StepError};
 
 use crate::convert;
@@ -69,10 +64,8 @@ impl<T: Storage> Raft<T> {
             self.note_answer(message);
         }
         let (from, term, index) = (message.from, message.term, message.index);
-        let message = convert::message_to_native(message, self.raft_log.node.id())?;
-        // The error is large, so even a success would be slow to move.
-        if let Some(error) = self.call(|node| node.step(message).err().map(Box::new)) {
-            return self.refuse(*error);
+        if !self.step_native(message)? {
+            return Ok(());
         }
         if is_answer && term == self.term && self.state == StateRole::Leader {
             self.activity.note(term, from);
@@ -83,6 +76,17 @@ impl<T: Storage> Raft<T> {
             self.ask_for_entry();
         }
         Ok(())
+    }
+
+    /// Passes a message to the `almadia` node. Returns false if the node drops it for a reason that raft 0.7 does not report.
+    #[inline(always)]
+    pub(crate) fn step_native(&mut self, message: &mut Message) -> Result<bool> {
+        let message = convert::message_to_native(message, self.raft_log.node.id())?;
+        // The error is large, so even a success would be slow to move.
+        match self.call(|node| node.step(message).err().map(Box::new)) {
+            Some(error) => self.refuse(*error).map(|()| false),
+            None => Ok(true),
+        }
     }
 
     /// Processes a message that the `almadia` node would treat differently from raft 0.7. Returns false if that node has to
@@ -104,12 +108,14 @@ impl<T: Storage> Raft<T> {
             }
             return Ok(true);
         }
+        if kind == MsgReadIndex {
+            return self.step_read(message).map(|()| true);
+        }
+        if kind == MessageType::MsgReadIndexResp {
+            return self.step_read_answer(message).map(|()| true);
+        }
         if [INVALID_ID, self.id].contains(&message.from) {
             return self.step_own(message);
-        }
-        if kind == MsgReadIndex {
-            message.term = 0;
-            return Ok(self.step_foreign_read(message));
         }
         self.adopt_settings();
         // The `almadia` node would campaign after the change, when the leader may have given up the transfer.
@@ -147,11 +153,7 @@ impl<T: Storage> Raft<T> {
     #[cold]
     fn step_own(&mut self, message: &mut Message) -> Result<bool> {
         let kind = message.get_msg_type();
-        if kind == MessageType::MsgReadIndex {
-            for mut entry in message.take_entries() {
-                self.read_index(entry.take_data().into());
-            }
-        } else if kind == MessageType::MsgTimeoutNow {
+        if kind == MessageType::MsgTimeoutNow {
             if !self.is_outdated(message) {
                 self.take_over();
             }

@@ -305,7 +305,6 @@ impl<T: Storage> Raft<T> {
         elections
             .named
             .take_if(|it| has_leader || now != (it.0, RoleKind::Follower));
-        self.release_reads();
         self.release_queue();
         self.refresh();
         self.show_election();
@@ -327,7 +326,6 @@ impl<T: Storage> Raft<T> {
             || elections.has_claim
             || elections.named.is_some()
             || elections.deferred.is_some()
-            || !self.reads.parked.is_empty()
             || !self.proposals.queue.is_empty();
         self.note_shown();
     }

@@ -2,7 +2,7 @@
 //!
 //! The fields are copies of values of the `almadia` node. So this module detects a change before the next call, and passes it on.
 
-use almadia::NodeId;
+use almadia::{LogIndex, NodeId, RoleKind};
 
 use super::{INVALID_ID, Raft, StateRole};
 use crate::config::ticks;
@@ -29,12 +29,13 @@ impl<T: Storage> Raft<T> {
 
     /// Carries out the changes of the fields that the next call overwrites.
     #[inline(always)]
-    pub(super) fn adopt_fields(&mut self) {
+    pub(crate) fn adopt_fields(&mut self) {
         let shown = &self.shown;
         if shown.election_elapsed != self.election_elapsed
             || shown.leader_id != self.leader_id
             || shown.pending_conf_index != self.pending_conf_index
             || shown.transferee != self.lead_transferee
+            || self.is_commit_raised()
         {
             self.adopt_changed_fields();
         }
@@ -66,7 +67,38 @@ impl<T: Storage> Raft<T> {
             });
             self.show_transfer();
         }
+        if self.is_commit_raised() {
+            self.adopt_commit();
+        }
         self.note_shown();
+    }
+
+    /// Returns whether the application has raised `raft_log.committed` since the last call.
+    #[inline(always)]
+    pub(crate) fn is_commit_raised(&self) -> bool {
+        self.raft_log.committed > self.raft_log.node.commit_index().0
+    }
+
+    /// Returns whether the raised `raft_log.committed` commits any entry.
+    pub(crate) fn accepts_raised_commit(&self) -> bool {
+        let node = &self.raft_log.node;
+        node.role() == RoleKind::Leader && node.persisted_index() > node.commit_index()
+    }
+
+    /// Lets a leader commit its durable entries without a majority. Applications recover from the loss of a majority in this way.
+    fn adopt_commit(&mut self) {
+        let (requested, is_accepted) = (self.raft_log.committed, self.accepts_raised_commit());
+        self.peek(|node| node.commit_without_quorum(LogIndex(requested)));
+        let committed = self.raft_log.node.commit_index().0;
+        self.raft_log.committed = committed;
+        let outcome = match is_accepted {
+            true => "the leader commits entries that a majority may lack",
+            false => "this has no effect, because only a leader can commit its durable entries",
+        };
+        slog::warn!(
+            self.logger, "the application has raised raft_log.committed: {}", outcome;
+            "id" => self.id, "requested" => requested, "committed" => committed,
+        );
     }
 
     /// Carries out the changes of the fields with settings. They matter only in ticks, campaigns and votes.

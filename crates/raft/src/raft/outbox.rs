@@ -1,21 +1,20 @@
-//! The messages and the results of reads that the next `Ready` contains, as fields of [`Raft`].
+//! The messages and the snapshot that the next `Ready` contains.
 //!
 //! A leader of raft 0.7 creates its messages in each call. The `almadia` node creates them only for a `Ready`, which saves most of
-//! them. So the fields are computed when the application uses them. To read them, this module asks for a preview of the next
-//! `Ready`. To change them, it takes the output of the `almadia` node early.
+//! them. So the field `msgs` is computed when the application uses it. To read it, this module asks for a preview of the next
+//! `Ready`. To change it, it takes the output of the `almadia` node early.
 
-use std::mem::take;
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
 
-use super::{INVALID_ID, INVALID_INDEX, Raft, StateRole};
+use super::{INVALID_ID, Raft, StateRole};
 use crate::convert;
 use crate::disk::Borrowed;
 use crate::eraftpb::{Message, Snapshot};
 use crate::read_only::ReadState;
 use crate::storage::Storage;
 
-/// The fields of [`Raft`] that are computed when you use them. This takes about as long as [`RawNode::ready`](crate::RawNode::ready).
+/// The field `msgs` of [`Raft`], which is computed when you use it. This takes about as long as [`RawNode::ready`](crate::RawNode::ready).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Outbox {
@@ -24,10 +23,9 @@ pub struct Outbox {
     ///
     /// A message with a snapshot appears only when you change the list, because the storage may return each snapshot only once.
     pub msgs: Vec<Message>,
-    /// The results of reads that the next `Ready` contains. You can add and remove results.
+    /// A copy of [`Raft::read_states`], only behind a shared reference. `raft.read_states` names the original.
     pub read_states: Vec<ReadState>,
-    /// The index that the [requested snapshot](Raft::request_snapshot) must contain, or 0 if this node waits for none. A change of
-    /// this field has no effect.
+    /// A copy of [`Raft::pending_request_snapshot`].
     pub pending_request_snapshot: u64,
 }
 
@@ -39,8 +37,14 @@ pub(crate) struct Outgoing {
     pub(crate) waits: bool,
     /// The snapshot in the last `Ready`, until the application has stored it.
     pub(crate) snapshot: Option<Box<almadia::Snapshot>>,
-    /// All output, and the snapshot that is not stored yet, until the next call.
-    pub(super) view: OnceLock<Box<(Outbox, Option<Snapshot>)>>,
+    pub(super) view: OnceLock<Box<View>>,
+}
+
+/// What the application has looked at since the last call.
+#[derive(Default)]
+pub(super) struct View {
+    outbox: OnceLock<Outbox>,
+    snapshot: OnceLock<Snapshot>,
 }
 
 impl<T: Storage> Raft<T> {
@@ -61,36 +65,32 @@ impl<T: Storage> Raft<T> {
     /// Returns the received snapshot that the application has not stored yet, if there is one.
     #[must_use]
     pub fn snap(&self) -> Option<&Snapshot> {
-        self.view().1.as_ref()
+        let held = self.held.ready.as_ref();
+        let snapshot = (self.raft_log.node.next_snapshot())
+            .or(held.and_then(|it| it.snapshot.as_deref()))
+            .or(self.outgoing.snapshot.as_deref())?;
+        let converted = || convert::snapshot(snapshot.clone());
+        Some(self.view().snapshot.get_or_init(converted))
     }
 
-    fn requested_snapshot(&self) -> u64 {
-        let index = self.raft_log.node.requested_snapshot();
-        index.map_or(INVALID_INDEX, |it| it.0)
+    fn view(&self) -> &View {
+        self.outgoing.view.get_or_init(Box::default)
     }
 
-    fn view(&self) -> &(Outbox, Option<Snapshot>) {
-        self.outgoing.view.get_or_init(|| {
-            let (node, mut outbox) = (&self.raft_log.node, self.outgoing.outbox.clone());
-            outbox.pending_request_snapshot = self.requested_snapshot();
-            // If the storage fails, the next `Ready` panics.
-            let preview = || node.preview(Borrowed::of(self.store())).ok().flatten();
-            let next = node.has_ready().then(preview).flatten();
-            let mut snapshot = self.outgoing.snapshot.as_deref();
-            for ready in self.held.ready.iter().chain(&next) {
-                let messages = ready.messages.iter().chain(&ready.messages_after_persist);
-                outbox.msgs.extend(messages.cloned().map(convert::message));
-                let reads = ready.read_states.iter();
-                outbox
-                    .msgs
-                    .extend(reads.clone().filter_map(|it| self.answer_to_stranger(it)));
-                outbox
-                    .read_states
-                    .extend(reads.filter_map(|it| self.reads.result(it)));
-                snapshot = ready.snapshot.as_deref().or(snapshot);
-            }
-            Box::new((outbox, snapshot.cloned().map(convert::snapshot)))
-        })
+    fn preview(&self) -> Outbox {
+        let (node, mut msgs) = (&self.raft_log.node, self.outgoing.outbox.msgs.clone());
+        // If the storage fails, the next `Ready` panics.
+        let preview = || node.preview(Borrowed::of(self.store())).ok().flatten();
+        let next = node.has_ready().then(preview).flatten();
+        for ready in self.held.ready.iter().chain(&next) {
+            let messages = ready.messages.iter().chain(&ready.messages_after_persist);
+            msgs.extend(messages.cloned().map(convert::message));
+        }
+        Outbox {
+            msgs,
+            read_states: self.read_states.clone(),
+            pending_request_snapshot: self.pending_request_snapshot,
+        }
     }
 }
 
@@ -98,7 +98,7 @@ impl<T: Storage> Deref for Raft<T> {
     type Target = Outbox;
 
     fn deref(&self) -> &Outbox {
-        &self.view().0
+        self.view().outbox.get_or_init(|| self.preview())
     }
 }
 
@@ -113,15 +113,13 @@ impl<T: Storage> DerefMut for Raft<T> {
                 .outbox
                 .msgs
                 .extend(convert::messages(&mut ready.messages));
-            let mut reads = take(&mut ready.read_states);
             // A program that takes all messages itself may never ask for a `Ready` without work.
             let is_done = |it: &mut Box<almadia::Ready>| {
                 !crate::output::has_writes(it) && it.committed_entries.is_empty()
             };
             self.held.ready.take_if(is_done);
-            self.end_reads(&mut reads);
         }
-        self.outgoing.outbox.pending_request_snapshot = self.requested_snapshot();
+        self.outgoing.outbox.pending_request_snapshot = self.pending_request_snapshot;
         &mut self.outgoing.outbox
     }
 }

@@ -98,17 +98,13 @@ impl<T: Storage> Raft<T> {
         node.membership().is_voter(node.id())
     }
 
-    /// Returns the number of reads that still wait for their index.
+    /// Returns the number of reads for which this leader still needs the answers of a majority. Returns 0 on other nodes.
     #[must_use]
     pub fn pending_read_count(&self) -> usize {
-        let node = &self.raft_log.node;
-        let held = self.held.ready.iter().flat_map(|it| &it.read_states);
-        let to_repeat = node
-            .completed_reads()
-            .iter()
-            .chain(held)
-            .filter(|it| it.outcome.is_err());
-        node.pending_reads() + to_repeat.count() + self.reads.parked.len()
+        match self.state {
+            StateRole::Leader => self.raft_log.node.pending_reads(),
+            StateRole::Follower | StateRole::PreCandidate | StateRole::Candidate => 0,
+        }
     }
 
     /// Returns the number of reads whose index is known. The next `Ready` contains them.

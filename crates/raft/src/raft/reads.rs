@@ -1,124 +1,235 @@
 //! Reads, by the rules of raft 0.7.
 //!
-//! A read waits as long as the term lasts. The `almadia` node drops a read after some time, so this module requests it again. A
-//! later index is also correct for it. A follower forwards the reads of other nodes, and a leader also answers those of strangers.
+//! A leader confirms each read with the `almadia` node, and keeps it as long as it leads. It answers any node, with the entries of
+//! the request. No node repeats a lost read, or takes a read into another role.
+//!
+//! A follower sends the context of a read as the data of an entry. Applications read and change this data on the leader, and can
+//! answer the request themselves. Contexts need not be unique, so the field `context` of the entry has a token. The follower accepts
+//! one answer for each of its tokens.
+//!
+//! Leaders with `almadia-proto`, or with an earlier version of this crate, return only the data. When a follower notices this, it
+//! sends its tokens as the data for the rest of the term.
 
+#![allow(
+    clippy::useless_conversion,
+    reason = "the fields of the messages depend on the features"
+)]
+
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::mem::take;
 
-use almadia::{NodeId, ReadError};
+use almadia::NodeId;
 use bytes::Bytes;
 
 use super::{INVALID_ID, Raft, StateRole};
-use crate::eraftpb::{Message, MessageType};
+use crate::convert;
+use crate::eraftpb::{Entry, Message, MessageType};
+use crate::errors::{Error, Result};
 use crate::read_only::ReadState;
 use crate::storage::Storage;
 
-#[derive(Default)]
+/// The number of election timeouts after which a forwarded read counts as lost, if a later one is answered.
+const LOST_AFTER_TIMEOUTS: usize = 16;
+
 pub(super) struct Reads {
-    /// The term of the latest request.
-    term: u64,
-    /// The contexts of the reads that wait until the `almadia` node knows a leader.
-    pub(super) parked: Vec<Bytes>,
-    /// The requests of nodes that are not members. The leader makes a read of its own for each, with this random context.
-    of_strangers: Vec<(Bytes, Message)>,
+    id: u64,
+    /// The random number that each token adds to the number of its read. So no token of an earlier start is valid.
+    offset: u64,
+    last_number: u64,
+    /// The context and the time of each forwarded read without an answer, by its number.
+    forwarded: BTreeMap<u64, (Bytes, usize)>,
+    contexts: HashMap<Bytes, Context>,
+    /// The last term whose leader has returned only the data of an entry.
+    plain_term: Option<u64>,
+}
+
+/// The forwarded reads that share a context.
+#[derive(Default)]
+struct Context {
+    waiting: usize,
+    /// The highest index in their answers. The application cannot distinguish the answers, so a late one must not be lower.
+    index: u64,
 }
 
 impl Reads {
-    /// Returns the result of a read, if the application has requested this read and it has succeeded.
-    pub(super) fn result(&self, read: &almadia::ReadState) -> Option<ReadState> {
-        let is_own = self.of_strangers.iter().all(|it| it.0 != read.context);
-        let index = read.outcome.ok().filter(|_| is_own)?;
-        Some(ReadState {
-            index: index.0,
-            request_ctx: read.context.to_vec(),
-        })
+    pub(super) fn new(id: u64) -> Self {
+        Self {
+            id,
+            offset: RandomState::new().hash_one(id),
+            last_number: 0,
+            forwarded: BTreeMap::new(),
+            contexts: HashMap::new(),
+            plain_term: None,
+        }
+    }
+
+    fn token(&self, number: u64) -> Vec<u8> {
+        let parts = [self.id, number.wrapping_add(self.offset)];
+        parts.map(u64::to_be_bytes).concat()
+    }
+
+    /// Returns the number in these bytes, if they have the form of a token of this node.
+    fn number(&self, token: &[u8]) -> Option<u64> {
+        let number = token.strip_prefix(&self.id.to_be_bytes())?;
+        Some(u64::from_be_bytes(number.try_into().ok()?).wrapping_sub(self.offset))
+    }
+
+    fn add(&mut self, context: Bytes, now: usize) -> u64 {
+        self.last_number += 1;
+        self.contexts.entry(context.clone()).or_default().waiting += 1;
+        self.forwarded.insert(self.last_number, (context, now));
+        self.last_number
+    }
+
+    /// Removes a read for which an answer has this index. Returns its context, and the index for the application.
+    fn remove(&mut self, number: u64, index: u64) -> Option<(Bytes, u64)> {
+        let (context, _) = self.forwarded.remove(&number)?;
+        let shared = self.contexts.get_mut(&context)?;
+        (shared.waiting, shared.index) = (shared.waiting - 1, shared.index.max(index));
+        let index = shared.index;
+        if shared.waiting == 0 {
+            self.contexts.remove(&context);
+        }
+        Some((context, index))
+    }
+
+    /// Removes the reads before this number that have waited for more than `ticks`.
+    fn forget_lost(&mut self, before: u64, now: usize, ticks: usize) {
+        while let Some((&number, &(_, since))) = self.forwarded.first_key_value() {
+            if number >= before || now.wrapping_sub(since) <= ticks {
+                break;
+            }
+            self.remove(number, 0);
+        }
     }
 }
 
 impl<T: Storage> Raft<T> {
     pub(crate) fn read_index(&mut self, context: Bytes) {
+        self.adopt_fields();
+        if self.state == StateRole::Leader && self.commit_to_current_term() {
+            self.confirm_read(self.raft_log.node.id(), context);
+        } else if self.state == StateRole::Follower && self.leader_id != INVALID_ID {
+            let number = self.reads.add(context.clone(), self.now);
+            self.forward_read(number, context);
+        }
         // Otherwise raft 0.7 drops the read, and its caller tries again.
-        if self.leader_id != INVALID_ID {
-            self.request_read(context);
-        }
     }
 
-    fn request_read(&mut self, context: Bytes) {
-        if self.reads.term != self.term {
-            self.reads.term = self.term;
-            self.reads.parked.clear();
-        }
-        let result = self.call(|node| node.read_index(context.clone()));
-        if result == Err(ReadError::NoLeader) {
-            self.reads.parked.push(context);
-            self.elections.is_special = true;
-        }
+    fn confirm_read(&mut self, from: NodeId, token: Bytes) {
+        // Only a node that still has to win its election refuses the read. It has committed no entry of its term.
+        drop(self.call(|node| node.read_index_for(from, token)));
     }
 
-    /// Requests the parked reads, if there is a leader now. Drops those of an earlier term.
-    pub(super) fn release_reads(&mut self) {
-        if self.reads.term != self.raft_log.node.current_term().0 {
-            self.reads.parked.clear();
-        }
-        if self.raft_log.node.leader().is_some() {
-            for context in take(&mut self.reads.parked) {
-                drop(self.peek(|node| node.read_index(context)));
-            }
-        }
-    }
-
-    /// Processes a request of another node, unless the `almadia` node has to do this. Returns whether it has.
-    pub(crate) fn step_foreign_read(&mut self, request: &mut Message) -> bool {
-        let members = self.raft_log.node.membership();
-        if self.state != StateRole::Leader {
-            self.send_to_leader(take(request));
-        } else if NodeId::new(request.from).is_some_and(|it| members.contains(it)) {
-            return false;
+    fn forward_read(&mut self, number: u64, context: Bytes) {
+        let (token, mut entry) = (self.reads.token(number), Entry::default());
+        if self.reads.plain_term == Some(self.term) {
+            entry.set_data(token.into());
         } else {
-            let random = [0, 1].map(|it| RandomState::new().hash_one(it).to_le_bytes());
-            let context = Bytes::from(random.concat());
-            self.reads
-                .of_strangers
-                .push((context.clone(), take(request)));
-            self.request_read(context);
+            entry.set_data(context.into());
+            entry.set_context(token.into());
         }
-        true
+        let mut request = Message::default();
+        request.set_msg_type(MessageType::MsgReadIndex);
+        request.from = self.id;
+        request.mut_entries().push(entry);
+        self.send_to_leader(request);
     }
 
-    /// Processes the results of reads from the `almadia` node.
+    /// Processes the request for a read, from any node or from the application.
+    pub(crate) fn step_read(&mut self, request: &mut Message) -> Result<()> {
+        let Some(from) = NodeId::new(request.from).filter(|it| it.get() != self.id) else {
+            for mut entry in request.take_entries() {
+                // With a token, a former leader has returned the request. It may be a duplicate, or from an earlier role.
+                if self.reads.number(&entry.context).is_none() {
+                    self.read_index(entry.take_data().into());
+                }
+            }
+            return Ok(());
+        };
+        if self.state != StateRole::Leader {
+            request.term = 0;
+            self.send_to_leader(take(request));
+        } else if request.entries.is_empty() {
+            return Err(Error::other(
+                "the request for a read must contain an entry, but contains none",
+            ));
+        } else {
+            self.confirm_read(from, convert::token_of_request(request)?);
+        }
+        Ok(())
+    }
+
+    /// Processes the answer to a read. If the application has created it, it can lack its sender and its term.
+    pub(crate) fn step_read_answer(&mut self, answer: &mut Message) -> Result<()> {
+        if answer.entries.len() != 1 {
+            return Ok(());
+        }
+        self.adopt_fields();
+        let is_from_peer = ![INVALID_ID, self.id].contains(&answer.from);
+        if !is_from_peer && answer.term > self.term {
+            self.become_follower(answer.term, INVALID_ID);
+        }
+        if !is_from_peer {
+            answer.from = self.leader_id;
+        }
+        // The `almadia` node learns the term and the commit index.
+        if answer.term != 0 && ![INVALID_ID, self.id].contains(&answer.from) {
+            self.step_native(&mut answer.clone())?;
+        }
+        if self.state == StateRole::Follower && [0, self.term].contains(&answer.term) {
+            let result = self.result_of(&answer.entries[0], answer.index, is_from_peer);
+            self.read_states.extend(result);
+        }
+        Ok(())
+    }
+
+    /// Returns what the application receives for an answer with this entry and this index.
+    fn result_of(&mut self, entry: &Entry, index: u64, is_from_peer: bool) -> Option<ReadState> {
+        let (reads, data) = (&mut self.reads, &entry.data[..]);
+        let in_data = reads.number(data);
+        let is_waiting = reads.contexts.contains_key(data);
+        let (number, request_ctx, index) = if let Some(number) = reads.number(&entry.context) {
+            (number, data.to_vec(), reads.remove(number, index)?.1)
+        } else if let Some(number) = in_data.filter(|it| reads.forwarded.contains_key(it)) {
+            let (context, index) = reads.remove(number, index)?;
+            (number, context.to_vec(), index)
+        } else if is_from_peer && reads.plain_term == Some(self.term) {
+            return None;
+        } else if is_from_peer && is_waiting {
+            // The answer may belong to an earlier read with the same context.
+            reads.plain_term = Some(self.term);
+            for (number, (context, _)) in reads.forwarded.clone() {
+                self.forward_read(number, context);
+            }
+            return None;
+        } else if in_data.is_some() && !is_waiting {
+            return None;
+        } else {
+            // The application has created the request or the entry itself, so it is responsible for the context.
+            (u64::MAX, data.to_vec(), index)
+        };
+        let ticks = self.election_tick.saturating_mul(LOST_AFTER_TIMEOUTS);
+        reads.forget_lost(number, self.now, ticks);
+        Some(ReadState { index, request_ctx })
+    }
+
+    /// Moves the results of reads from the `almadia` node to `read_states`.
+    #[cold]
+    pub(super) fn collect_reads(&mut self) {
+        let mut reads = self.peek(almadia::RawNode::take_completed_reads);
+        self.end_reads(&mut reads);
+    }
+
+    /// Moves these results to `read_states`.
     #[inline(never)]
     pub(crate) fn end_reads(&mut self, reads: &mut Vec<almadia::ReadState>) {
-        for read in reads.drain(..) {
-            if read.outcome.is_err() && self.reads.term == self.term {
-                self.request_read(read.context);
-                continue;
-            }
-            self.outgoing
-                .outbox
-                .read_states
-                .extend(self.reads.result(&read));
-            if let Some(answer) = self.answer_to_stranger(&read) {
-                self.send(answer);
-            }
-            self.reads.of_strangers.retain(|it| it.0 != read.context);
-        }
-    }
-
-    /// Returns the message with the result of a read, if this leader has made the read for a node that is not a member.
-    pub(super) fn answer_to_stranger(&self, read: &almadia::ReadState) -> Option<Message> {
-        let (_, request) = self
-            .reads
-            .of_strangers
-            .iter()
-            .find(|it| it.0 == read.context)?;
-        let index = read
-            .outcome
-            .ok()
-            .filter(|_| self.state == StateRole::Leader)?;
-        let mut answer = self.message(MessageType::MsgReadIndexResp);
-        (answer.to, answer.index) = (request.from, index.0);
-        answer.set_entries(request.entries.clone());
-        Some(answer)
+        self.read_states.extend(reads.drain(..).filter_map(|read| {
+            Some(ReadState {
+                index: read.outcome.ok()?.0,
+                request_ctx: read.context.into(),
+            })
+        }));
     }
 }

@@ -1,0 +1,54 @@
+//! Requests that only `almadia-raft` makes, because programs for raft-rs rely on them.
+//!
+//! Owns reads that end with the leadership, and commits without a quorum. The latter are outside the proof.
+
+use alloc::vec::Vec;
+use core::mem::take;
+
+use bytes::Bytes;
+
+use super::{Raft, Role};
+use crate::error::ReadError;
+use crate::message::Token;
+use crate::ready::ReadState;
+use crate::storage::Storage;
+use crate::types::{LogIndex, NodeId};
+
+impl<S: Storage> Raft<S> {
+    pub(crate) fn read_index_for(&mut self, from: NodeId, token: Bytes) -> Result<(), ReadError> {
+        self.core.check_running()?;
+        let leader = self.leader();
+        match &mut self.role {
+            Role::Leader(role) => role.take_read(&self.core, from, Token::Bytes(token)),
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
+                Err(ReadError::NotLeader { leader })
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn may_complete_reads(&self) -> bool {
+        !self.core.next_ready.read_states().is_empty()
+            || matches!(&self.role, Role::Leader(leader) if leader.rounds.are_waiting())
+    }
+
+    pub(crate) fn take_completed_reads(&mut self) -> Vec<ReadState> {
+        let core = &mut self.core;
+        if let Role::Leader(leader) = &mut self.role {
+            // The round of a leader that is a quorum by itself needs no heartbeats (Thesis 6.4).
+            let is_quorum = core.membership.has_quorum(|voter| voter == core.id());
+            if is_quorum && leader.start_round(core).is_some() {
+                leader.confirm_rounds(core);
+            }
+        }
+        take(&mut core.next_ready().read_states)
+    }
+
+    pub(crate) fn commit_without_quorum(&mut self, index: LogIndex) {
+        if let Role::Leader(leader) = &mut self.role {
+            let index = index.min(self.core.durability.log());
+            self.core.log.commit_to(index);
+            leader.uncommitted.free_through(index);
+        }
+    }
+}
