@@ -155,3 +155,42 @@ different! {
     a_candidate_stores_nothing: "campaigns again: true", "campaigns again: false";
     a_learner_campaigns: "Candidate", "Follower";
 }
+
+same! {
+    reads,
+    the_leader_sees_and_changes_a_context: "key [locked@7]";
+    a_leader_returns_the_whole_entry: "true, 1 for 3";
+    the_application_answers_from_its_lease: "[a@0][a@0][a@0][a@0][a@0][]";
+    the_application_creates_the_entry_of_an_answer: "[a@7][changed@7]";
+    a_lost_read_is_not_repeated: "0 requests, 0 wait";
+    a_late_answer_still_counts: "[a@7 b@7]";
+    a_read_ends_with_the_leadership: "1 0 [MsgHeartbeatResponse]";
+    a_new_leader_drops_a_read_until_it_commits: "[late@1]";
+    a_batch_of_reads_is_counted_and_keeps_its_order: "(0, 3) [0@1 1@1 2@1]";
+}
+
+different! {
+    reads,
+    an_answer_arrives_twice: "[a@5][a@5 a@7]", "[a@5][a@7]";
+    an_answer_arrives_after_a_restart: "[a@5 a@7]", "[a@7]";
+    answers_with_one_context_change_their_order: "[a@7 b@6 a@5]", "[a@7 b@6 a@7]";
+    a_leader_returns_only_the_data: "[a@5][][a@5 a@9]", "[][a@7][a@9]";
+    a_request_returns_to_its_node: "1 wait", "0 wait";
+    a_request_has_no_entry: "panics", "Io";
+}
+
+same! {
+    recovery,
+    the_log_is_compacted_before_the_first_ready: "[[2, 3, 4, 5, 6], [3, 4, 5, 6], [5, 6], [6]]";
+    the_log_is_compacted_beyond_the_commit_index: "[] [6]";
+    a_node_leads_after_it_has_applied_and_removed_a_change: "[6] [7] Leader";
+    a_leader_commits_without_its_majority: "[] true [2, 3] 3";
+}
+
+different! {
+    recovery,
+    more_is_applied_than_stored: "panics", "Io";
+    a_leader_commits_entries_that_it_has_not_stored: "[2, 3]", "[2]";
+    a_follower_commits_without_its_leader: "[1] 1", "[] 0";
+    a_raised_commit_index_is_logged: "", "the application has raised raft_log.committed: the leader commits entries that a majority may lack";
+}

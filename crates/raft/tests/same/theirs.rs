@@ -19,6 +19,10 @@ pub(crate) mod node;
 pub(crate) mod overrides;
 #[path = "generated/program.rs"]
 pub(crate) mod program;
+#[path = "reads.rs"]
+pub(crate) mod reads;
+#[path = "recovery.rs"]
+pub(crate) mod recovery;
 #[path = "rows.rs"]
 pub(crate) mod rows;
 #[path = "steering.rs"]

@@ -92,6 +92,16 @@ pub(crate) enum Storing {
     HardStateAfterSnapshot,
 }
 
+/// What the program on a leader does with the request for a read from another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    Unchanged,
+    /// It adds a mark to the context.
+    Marked,
+    /// It adds the mark, and answers from a lease of its own.
+    Leased,
+}
+
 /// The fields of `Config`, except for `id` and `applied`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
@@ -185,6 +195,9 @@ pub(crate) struct Choices {
     pub(crate) storing: Storing,
     /// Whether the program stores `LightReady::commit_index`.
     pub(crate) stores_light_commit: bool,
+    pub(crate) reading: Reading,
+    /// Whether a restart applies the committed entries directly from the storage, and compacts it before the first `Ready`.
+    pub(crate) catches_up_at_start: bool,
 }
 
 /// Removes one digit from a number, and returns the variant that it selects.
@@ -238,6 +251,8 @@ impl Choices {
             weather: [Weather::Calm, Weather::Lossy][dice.below(2)],
             storing: Storing::Atomic,
             stores_light_commit: true,
+            reading: Reading::Unchanged,
+            catches_up_at_start: false,
         };
         if choices.first == First::Proposed {
             choices.founders = 1;
@@ -264,6 +279,13 @@ impl Choices {
             Storing::HardStateAfterSnapshot,
         ]);
         choices.stores_light_commit = dice.chance(60);
+        choices.reading = match dice.pick([Reading::Unchanged, Reading::Marked, Reading::Leased]) {
+            // The programs have no clock that could end their lease.
+            Reading::Leased if choices.weather == Weather::Stormy => Reading::Marked,
+            reading @ (Reading::Unchanged | Reading::Marked | Reading::Leased) => reading,
+        };
+        choices.catches_up_at_start =
+            dice.chance(60) && choices.compacts && choices.stores_applied && choices.stores_members;
         choices
     }
 

@@ -13,9 +13,12 @@ use super::node::apply_change;
 use super::raft::prelude::*;
 use super::raft::{CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, Error, StateRole};
 use super::storage::{Disk, Log, Machine};
-use crate::generated::choices::{Choices, First, Sending, Storing};
+use crate::generated::choices::{Choices, First, Reading, Sending, Storing};
 use crate::generated::world::{Crash, Election, Members, Process, Steering, View};
 use crate::{Change, Mail, Style};
+
+/// What a leader adds to the context of a read.
+const MARK: u8 = b'!';
 
 struct Program {
     choices: Choices,
@@ -27,6 +30,8 @@ struct Program {
     reached: u64,
     applied: Vec<(u64, u64)>,
     reads: Vec<(u8, u64)>,
+    /// The reads that this node has started as a follower.
+    forwarded: BTreeSet<u8>,
     /// Entries for the thread that applies them.
     unapplied: Vec<Entry>,
     /// The last `Ready` that the thread of the disk has, the messages that wait for it, and the log that a crash would leave.
@@ -106,6 +111,7 @@ pub(crate) fn start(
         reached: 0,
         applied: Vec::new(),
         reads: Vec::new(),
+        forwarded: BTreeSet::new(),
         unapplied: Vec::new(),
         unpersisted: None,
         crash: None,
@@ -220,13 +226,67 @@ impl Program {
         if self.choices.sending != Sending::AsLeader || self.node.raft.state == StateRole::Leader {
             messages.extend_from_slice(ready.messages());
         }
-        let reads = ready.read_states().iter();
-        self.reads
-            .extend(reads.map(|it| (it.request_ctx[0], it.index)));
+        for read in ready.read_states() {
+            let number = read.request_ctx[0];
+            let is_marked =
+                self.choices.reading != Reading::Unchanged && self.forwarded.contains(&number);
+            assert_eq!(
+                read.request_ctx,
+                [number, MARK][..1 + usize::from(is_marked)]
+            );
+            self.reads.push((number, read.index));
+        }
         let disk = self.node.mut_store();
         disk.append(ready.entries());
         if let Some(hard_state) = ready.hs() {
             disk.log.hard_state = hard_state.clone();
+        }
+    }
+
+    /// Lets a leader look at the request for a read. Returns whether it has answered the request itself.
+    fn intercepts(&mut self, request: &mut Message) -> bool {
+        let raft = &mut self.node.raft;
+        if request.get_msg_type() != MessageType::MsgReadIndex || raft.state != StateRole::Leader {
+            return false;
+        }
+        let [number] = request.entries[0].data[..] else {
+            panic!("the request lacks the context");
+        };
+        if self.choices.reading != Reading::Unchanged {
+            request.entries[0].data = vec![number, MARK].into();
+        }
+        let has_lease = self.choices.reading == Reading::Leased && raft.commit_to_current_term();
+        if has_lease {
+            let mut answer = Message::default();
+            answer.set_msg_type(MessageType::MsgReadIndexResp);
+            (answer.to, answer.term, answer.index) =
+                (request.from, raft.term, raft.raft_log.committed);
+            answer.entries = request.entries.clone();
+            raft.msgs.push(answer);
+        }
+        has_lease
+    }
+
+    /// Makes the queries that large programs make for each message. They must not read the disk.
+    fn ask_cheaply(&self) {
+        let (raft, fetches) = (&self.node.raft, self.node.store().fetches.get());
+        assert!(raft.snap().is_none_or(|it| !it.is_empty()));
+        assert_eq!(raft.ready_read_count(), raft.read_states.len());
+        assert_eq!(raft.pending_request_snapshot, 0);
+        assert!(raft.state == StateRole::Leader || raft.pending_read_count() == 0);
+        assert_eq!(self.node.store().fetches.get(), fetches);
+    }
+
+    /// Applies the committed entries without a `Ready`, and removes them.
+    fn catch_up(&mut self) {
+        let committed = self.node.raft.raft_log.committed;
+        let mut entries = self.node.store().log.entries.clone();
+        entries.retain(|it| it.index <= committed);
+        self.apply(entries);
+        self.compact();
+        // Without a report, raft 0.7 would look for the removed entries in its next election.
+        if !self.choices.forgets_term {
+            self.node.advance_apply_to(committed);
         }
     }
 
@@ -359,6 +419,8 @@ impl Program {
                 return self.persist_later(ready, committed, persisted, messages);
             }
         };
+        let is_request = |it: &Message| it.get_msg_type() == MessageType::MsgReadIndex;
+        assert!(!light.messages().iter().any(is_request));
         messages.extend(persisted.into_iter().chain(light.take_messages()));
         if let Some(commit) = light
             .commit_index()
@@ -486,7 +548,19 @@ impl Process for Program {
                 }
             }
             Steering::DropPriority => raft.set_priority(0),
-            Steering::Read(number) => self.node.read_index(vec![number]),
+            Steering::Read(number) => {
+                if raft.state != StateRole::Leader {
+                    self.forwarded.insert(number);
+                }
+                self.node.read_index(vec![number]);
+            }
+            Steering::Commit if raft.state == StateRole::Leader => {
+                let index = raft.raft_log.committed.max(raft.raft_log.persisted);
+                raft.raft_log.committed = index;
+                raft.ping();
+                assert_eq!(raft.raft_log.committed, index);
+            }
+            Steering::Commit => {}
         }
     }
 
@@ -511,8 +585,12 @@ impl Process for Program {
         if message.get_msg_type() == MessageType::MsgRequestVoteResponse && !message.reject {
             self.votes.insert((message.term, message.from));
         }
+        if self.intercepts(&mut message) {
+            return;
+        }
         let was_candidate = self.node.raft.state == StateRole::Candidate;
         let result = self.node.step(message);
+        self.ask_cheaply();
         self.has_outdated_quorum |=
             was_candidate && self.node.raft.state == StateRole::Leader && self.lacks_votes();
         assert!(
@@ -585,6 +663,9 @@ impl Process for Program {
         self.node = open(self.node.raft.id, self.choices, disk, applied);
         self.apply_first_members();
         entries.iter().for_each(|it| self.apply_change(it));
+        if self.choices.catches_up_at_start {
+            self.catch_up();
+        }
     }
 
     fn work(&mut self) -> Vec<Mail> {

@@ -50,6 +50,8 @@ pub(super) struct Disk {
     pub(super) machine: Machine,
     choices: Choices,
     requests: Cell<u64>,
+    /// The number of calls of `entries`.
+    pub(super) fetches: Cell<u64>,
 }
 
 impl Disk {
@@ -63,6 +65,7 @@ impl Disk {
             machine: Machine::default(),
             choices,
             requests: Cell::new(0),
+            fetches: Cell::new(0),
         }
     }
 
@@ -113,6 +116,7 @@ impl Storage for Disk {
         max_size: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
+        self.fetches.set(self.fetches.get() + 1);
         let from = low
             .checked_sub(self.log.start + 1)
             .ok_or(StorageError::Compacted)?;

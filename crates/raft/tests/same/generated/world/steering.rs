@@ -27,6 +27,8 @@ pub(crate) enum Steering {
     Probe(u64),
     DropPriority,
     Read(u8),
+    /// Raises `raft_log.committed` to the durable entries.
+    Commit,
 }
 
 /// The number of rounds in which a message and its answer arrive, with any run loop. It is below all election timeouts.
@@ -55,6 +57,12 @@ impl World {
         let is_stormy = self.choices.weather == Weather::Stormy;
         match kind {
             0..5 if is_stormy => self.node(id).steer(Steering::Campaign(election)),
+            // Without elections, no other leader can replace these entries.
+            0..5 => {
+                self.node(leader).propose(command);
+                self.pass(variant % 3);
+                self.node(leader).steer(Steering::Commit);
+            }
             5 if is_stormy => self.node(id).steer(Steering::ExpireLease),
             6..14 if is_stormy => {
                 self.node(leader).transfer(id);
