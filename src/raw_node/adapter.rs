@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::RawNode;
 use crate::entry::Snapshot;
 use crate::error::ReadError;
+use crate::progress::ProgressState;
 use crate::ready::ReadState;
 use crate::storage::Storage;
 use crate::types::{LogIndex, NodeId};
@@ -45,10 +46,15 @@ impl<S: Storage> RawNode<S> {
         self.raft.core.log.next_snapshot()
     }
 
-    /// Returns the index that the next snapshot for this peer must contain, if the peer has requested one.
+    /// Returns an index in the snapshot that this peer has requested, until that snapshot has arrived.
     #[must_use]
     pub fn snapshot_requested_by(&self, peer: NodeId) -> Option<LogIndex> {
-        self.progress(peer)?.requested_snapshot()
+        let progress = self.progress(peer)?;
+        let sent = match *progress.state() {
+            ProgressState::Snapshot { pending, requested } => requested.then_some(pending),
+            ProgressState::Probe { .. } | ProgressState::Replicate { .. } => None,
+        };
+        progress.requested_snapshot().or(sent)
     }
 
     /// Returns whether the node has to read the next committed entry from its storage.

@@ -2,6 +2,8 @@
 //!
 //! With the feature `raft-proto`, the types come from the crate `raft-proto` 0.7, which needs `protobuf` 2. Without this
 //! feature, they come from `eraftpb.rs`, which uses `prost` 0.14 with `prost-codec`, and `prost` 0.11 otherwise.
+//!
+//! With `prost-codec`, the master branch of `raft-proto` does not use `protobuf` 2. So `almadia-raft-master` then uses only `prost`.
 
 #[cfg(feature = "raft-proto")]
 pub(crate) use raft_proto::ConfChangeI;
@@ -15,7 +17,16 @@ pub(crate) type Data = bytes::Bytes;
 #[cfg(not(any(feature = "raft-proto", feature = "prost-codec")))]
 pub(crate) type Data = Vec<u8>;
 
-#[cfg(any(feature = "raft-proto", not(feature = "prost-codec")))]
+/// What the master branch converts proposals and contexts to.
+#[cfg(all(feature = "master", feature = "prost-codec"))]
+pub(crate) type Data = Vec<u8>;
+#[cfg(all(feature = "master", not(feature = "prost-codec")))]
+pub(crate) type Data = bytes::Bytes;
+
+#[cfg(not(all(
+    feature = "prost-codec",
+    any(feature = "master", not(feature = "raft-proto"))
+)))]
 mod types {
     pub(crate) use protobuf::{Message as Encoded, ProtobufError as CodecError};
 
@@ -34,7 +45,10 @@ mod types {
     }
 }
 
-#[cfg(all(feature = "prost-codec", not(feature = "raft-proto")))]
+#[cfg(all(
+    feature = "prost-codec",
+    any(feature = "master", not(feature = "raft-proto"))
+))]
 mod types {
     pub(crate) use prost::{DecodeError as CodecError, Message as Encoded};
 

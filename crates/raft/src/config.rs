@@ -64,6 +64,13 @@ pub struct Config {
     /// The maximum size of the committed entries in one [`Ready`](crate::Ready), in bytes. One entry always fits. Default: no
     /// limit.
     pub max_committed_size_per_ready: u64,
+    /// Has no effect, as in raft-rs, because each node starts as a follower: see
+    /// [`RaftLog::max_apply_unpersisted_log_limit`](crate::RaftLog::max_apply_unpersisted_log_limit). Default: 0.
+    #[cfg(feature = "master")]
+    pub max_apply_unpersisted_log_limit: u64,
+    /// Whether a follower refuses proposals, in place of sending them to the leader. Default: false.
+    #[cfg(feature = "master")]
+    pub disable_proposal_forwarding: bool,
 }
 
 impl Default for Config {
@@ -85,6 +92,10 @@ impl Default for Config {
             priority: 0,
             max_uncommitted_size: NO_LIMIT,
             max_committed_size_per_ready: NO_LIMIT,
+            #[cfg(feature = "master")]
+            max_apply_unpersisted_log_limit: 0,
+            #[cfg(feature = "master")]
+            disable_proposal_forwarding: false,
         }
     }
 }
@@ -168,6 +179,15 @@ impl Config {
         }
     }
 
+    /// Returns whether a follower sends proposals to its leader.
+    pub(crate) const fn forwards_proposals(&self) -> bool {
+        #[cfg(feature = "master")]
+        if self.disable_proposal_forwarding {
+            return false;
+        }
+        true
+    }
+
     /// Converts the settings to those of the `almadia` node. They must be [valid](Self::validate). `applied` is the last entry
     /// that the application has applied.
     pub(crate) fn to_native(&self, applied: LogId) -> Result<almadia::Config> {
@@ -196,6 +216,8 @@ impl Config {
             .max_committed_bytes_per_ready(self.max_committed_size_per_ready.max(MAX_APPLYING))
             .skip_commit_broadcast(self.skip_bcast_commit)
             .applied(applied)
+            // The master branch always starts with more applied than stored entries. After the start, the limit is 0.
+            .max_apply_unpersisted_entries(cfg!(feature = "master").into())
             // raft 0.7 has no setting for these two.
             .seed(random)
             .incarnation((random >> 32) as u32);

@@ -9,6 +9,8 @@
 //! The code of your program, its stored logs and its messages stay the same. Nodes with `raft` 0.7 and nodes with this crate can
 //! form one cluster.
 //!
+//! The package `almadia-raft-master` has the same sources, and adds the items of the master branch of raft-rs.
+//!
 //! ```
 //! use raft::prelude::*;
 //! use raft::storage::MemStorage;
@@ -63,6 +65,8 @@ pub mod eraftpb;
 mod errors;
 mod hard_state;
 mod held;
+#[cfg(feature = "master")]
+mod master;
 mod output;
 mod raft;
 mod raft_log;
@@ -81,6 +85,8 @@ pub use raft_proto::eraftpb;
 
 pub use crate::config::Config;
 pub use crate::errors::{Error, Result, StorageError};
+#[cfg(feature = "master")]
+pub use crate::master::{ReadOnly, WaitingReads, protocompat};
 pub use crate::raft::{
     CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, INVALID_ID, INVALID_INDEX, Outbox,
     Raft, SoftState, StateRole, vote_resp_msg_type,

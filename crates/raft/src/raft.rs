@@ -119,6 +119,9 @@ pub struct Raft<T: Storage> {
     pub read_states: Vec<ReadState>,
     /// The index that the [requested snapshot](Raft::request_snapshot) must contain, or 0 if this node waits for none.
     pub pending_request_snapshot: u64,
+    /// The reads that wait for a majority.
+    #[cfg(feature = "master")]
+    pub read_only: crate::ReadOnly,
     logger: Logger,
     shown: Shown,
     lead: Lead,
@@ -164,6 +167,8 @@ impl<T: Storage> Raft<T> {
             max_msg_size: config.max_size_per_msg,
             read_states: Vec::new(),
             pending_request_snapshot: INVALID_INDEX,
+            #[cfg(feature = "master")]
+            read_only: crate::ReadOnly::default(),
             logger: logger.clone(),
             shown: Shown::default(),
             lead: Lead::default(),
@@ -176,7 +181,7 @@ impl<T: Storage> Raft<T> {
             skips_commit: config.skip_bcast_commit,
             held: Held::default(),
             max_committed_size: config.max_committed_size_per_ready,
-            proposals: Proposals::new(config.max_uncommitted_size),
+            proposals: Proposals::new(config),
             elections: Elections::default(),
             changes: Vec::new(),
             skipped_change: None,
@@ -266,6 +271,8 @@ impl<T: Storage> Raft<T> {
     /// Copies the state of the `almadia` node into the public fields.
     #[inline]
     fn refresh(&mut self) {
+        #[cfg(feature = "master")]
+        let before = (self.state, self.term);
         if self.shown.transferee.is_some() {
             self.show_transfer();
         }
@@ -297,6 +304,8 @@ impl<T: Storage> Raft<T> {
                 node.timers().election_elapsed_ticks as usize
             }
         };
+        #[cfg(feature = "master")]
+        self.refresh_master(before);
         self.note_shown();
     }
 }

@@ -1,5 +1,6 @@
 //! The log of a node, with the fields and methods of raft 0.7.
 
+use std::fmt;
 use std::ops::Range;
 
 use almadia::LogIndex;
@@ -26,11 +27,33 @@ pub struct RaftLog<T: Storage> {
     pub(crate) reported: u64,
     /// The index of the last entry that the application has reported as durable.
     pub persisted: u64,
+    /// The number of committed entries after `persisted` that a leader returns to apply. You can change this field. It becomes 0
+    /// whenever the node becomes a follower.
+    ///
+    /// After a crash, the log can lack such entries. Start the node with their index in [`Config::applied`](crate::Config::applied).
+    #[cfg(feature = "master")]
+    pub max_apply_unpersisted_log_limit: u64,
     /// The underlying `almadia` node, which contains all other state. It has the storage only during a call.
     pub(crate) node: almadia::RawNode<Place<T>>,
     /// The number of accepted entries that the `almadia` node has not appended to its log yet. It appends them when it is
     /// the leader. [`last_index`](Self::last_index) already counts them.
     pub(crate) queued: u64,
+}
+
+impl<T: Storage> fmt::Display for RaftLog<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            committed,
+            persisted,
+            applied,
+            ..
+        } = self;
+        let last = self.last_index();
+        write!(
+            f,
+            "committed={committed}, persisted={persisted}, applied={applied}, last_index={last}"
+        )
+    }
 }
 
 impl<T: Storage> RaftLog<T> {
@@ -43,6 +66,8 @@ impl<T: Storage> RaftLog<T> {
             applied: node.last_applied().0,
             reported: 0,
             persisted: node.persisted_index().0,
+            #[cfg(feature = "master")]
+            max_apply_unpersisted_log_limit: 0,
             node,
             queued: 0,
         }
@@ -229,7 +254,9 @@ impl<T: Storage> RaftLog<T> {
     }
 
     fn to_apply(&self, since: u64) -> Range<u64> {
-        self.first_index().max(since + 1)..self.committed.min(self.persisted) + 1
+        let early = self.node.config().max_apply_unpersisted_entries();
+        let last = self.committed.min(self.persisted.saturating_add(early));
+        self.first_index().max(since + 1)..last + 1
     }
 
     /// Returns all entries of the log.

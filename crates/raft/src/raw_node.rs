@@ -3,6 +3,7 @@
 //! This module contains the methods that applications call. `output.rs` converts the output of the underlying `almadia` node.
 
 use almadia::{LogIndex, NodeId, Payload};
+use bytes::Bytes;
 use slog::Logger;
 
 use crate::codec::ConfChangeI;
@@ -18,6 +19,24 @@ use crate::start::Start;
 use crate::status::Status;
 pub use crate::step::is_local_msg;
 use crate::storage::{GetEntriesContext, Storage};
+
+/// The type of a parameter with a command or a context.
+#[cfg(not(feature = "master"))]
+macro_rules! Input {
+    () => { Vec<u8> };
+}
+#[cfg(feature = "master")]
+macro_rules! Input {
+    () => { impl Into<crate::codec::Data> };
+}
+
+/// Returns the bytes of such a parameter, without a copy.
+#[inline(always)]
+fn bytes(input: Input!()) -> impl Into<Bytes> {
+    #[cfg(feature = "master")]
+    let input: crate::codec::Data = input.into();
+    input
+}
 
 /// A member of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -162,8 +181,8 @@ impl<T: Storage> RawNode<T> {
     /// # Errors
     ///
     /// Returns [`Error::ProposalDropped`] if no leader is known, or if the leader accepts no proposals now.
-    pub fn propose(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<()> {
-        self.raft.propose_data(context, data)
+    pub fn propose(&mut self, context: Input!(), data: Input!()) -> Result<()> {
+        self.raft.propose_data(bytes(context), bytes(data))
     }
 
     /// Proposes a membership change. When it is committed, pass it to [`apply_conf_change`](Self::apply_conf_change).
@@ -174,11 +193,11 @@ impl<T: Storage> RawNode<T> {
     /// # Errors
     ///
     /// Returns the same errors as [`propose`](Self::propose).
-    pub fn propose_conf_change(&mut self, context: Vec<u8>, cc: impl ConfChangeI) -> Result<()> {
+    pub fn propose_conf_change(&mut self, context: Input!(), cc: impl ConfChangeI) -> Result<()> {
         self.adopt_applied();
         let change = convert::change_to_native(&cc)?;
         let payload = Payload::Change(change.into());
-        self.raft.propose(context.into(), payload)
+        self.raft.propose(bytes(context).into(), payload)
     }
 
     /// Applies a committed membership change, and returns the new members. Store these members.
@@ -216,8 +235,8 @@ impl<T: Storage> RawNode<T> {
     ///
     /// Reads can share a context: the n-th answer with this context is recent enough for the n-th read. But if the leader runs
     /// raft-rs, each context must be unique in the cluster.
-    pub fn read_index(&mut self, rctx: Vec<u8>) {
-        self.raft.read_index(rctx.into());
+    pub fn read_index(&mut self, rctx: Input!()) {
+        self.raft.read_index(bytes(rctx).into());
     }
 
     /// Requests that the node `transferee` becomes the leader.

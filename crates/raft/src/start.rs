@@ -27,13 +27,13 @@ impl Start {
             .then(|| committed_entry(store, start))
             .transpose()?;
         let index = config.applied.max(start);
-        let term = match term(store, index) {
-            // The end of the log is missing. The `almadia` node explains that.
-            Err(Error::Store(StorageError::Unavailable)) => store.initial_state()?.hard_state.term,
-            term => term?.ok_or(StorageError::Compacted)?,
+        let stored = store.initial_state()?;
+        let term = match index > store.last_index()? {
+            // The end of the log is missing. The `almadia` node explains that, or waits for these entries.
+            true => stored.hard_state.term.max(1),
+            false => term(store, index)?.ok_or(StorageError::Compacted)?,
         };
         let applied = LogId::new(term, index);
-        let stored = store.initial_state()?;
         check_hard_state(config, store, &stored)?;
         let mut repaired = stored.hard_state.clone();
         repair(&mut repaired, store)?;

@@ -41,6 +41,7 @@ impl RaftState {
 /// If the storage has to fetch the entries first, keep this value. When the entries are available, pass it to
 /// [`RawNode::on_entries_fetched`](crate::RawNode::on_entries_fetched).
 #[derive(Debug)]
+#[cfg_attr(feature = "master", derive(Clone, Copy))]
 pub struct GetEntriesContext(pub(crate) Option<Purpose>, pub(crate) bool);
 
 impl GetEntriesContext {

@@ -48,6 +48,12 @@ pub struct Progress {
     pub recent_active: bool,
     /// The index of the last entry that the member knows to be committed.
     pub committed_index: u64,
+    /// The [group](crate::Raft::assign_commit_groups) of the member, or 0 if it has none.
+    #[cfg(feature = "master")]
+    pub commit_group_id: u64,
+    /// An index in the snapshot that the member has requested, or 0 if it waits for no such snapshot.
+    #[cfg(feature = "master")]
+    pub pending_request_snapshot: u64,
 }
 
 /// The voters of a cluster.
@@ -188,7 +194,7 @@ pub struct ProgressTracker {
     progress: HashMap<u64, Progress>,
     membership: Membership,
     /// The answers in the current election of this node.
-    votes: Votes,
+    votes: HashMap<u64, bool>,
     groups: Groups,
 }
 
@@ -223,19 +229,29 @@ impl ProgressTracker {
         for (&id, member) in &mut progress {
             member.recent_active =
                 status.role == RoleKind::Leader && activity.has(status.current_term.0, id);
+            #[cfg(feature = "master")]
+            if let Some(id) = NodeId::new(id) {
+                let group = groups.of.get(&id).copied().flatten();
+                member.commit_group_id = group.map_or(0, NonZeroU64::get);
+                member.pending_request_snapshot =
+                    node.snapshot_requested_by(id).map_or(0, |it| it.0);
+            }
         }
+        let votes = match node.why_no_leader() {
+            Some(NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes)) => votes,
+            Some(NoLeader::OwnVoteUnpersisted) => Votes {
+                granted: vec![node.id()],
+                ..Votes::default()
+            },
+            _ => Votes::default(),
+        };
+        let granted = votes.granted.iter().map(|id| (id.get(), true));
+        let refused = votes.refused.iter().map(|id| (id.get(), false));
         Self {
             conf: Configuration::new(status.membership.to_conf_state()),
             progress,
             membership: status.membership,
-            votes: match node.why_no_leader() {
-                Some(NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes)) => votes,
-                Some(NoLeader::OwnVoteUnpersisted) => Votes {
-                    granted: vec![node.id()],
-                    ..Votes::default()
-                },
-                _ => Votes::default(),
-            },
+            votes: granted.chain(refused).collect(),
             groups: groups.clone(),
         }
     }
@@ -283,25 +299,31 @@ impl ProgressTracker {
     #[must_use]
     pub fn tally_votes(&self) -> (usize, usize, VoteResult) {
         let mut tally = almadia::quorum::Tally::default();
-        let Votes {
-            granted, refused, ..
-        } = &self.votes;
-        granted.iter().for_each(|&id| tally.record(id, true));
-        refused.iter().for_each(|&id| tally.record(id, false));
+        for (&id, &is_granted) in &self.votes {
+            NodeId::new(id)
+                .into_iter()
+                .for_each(|id| tally.record(id, is_granted));
+        }
+        let granted = self.votes.values().filter(|it| **it).count();
         (
-            granted.len(),
-            refused.len(),
+            granted,
+            self.votes.len() - granted,
             self.membership.vote_result(&tally),
         )
     }
 
     /// Returns the answers in the current election of this node, by the ids of the voters.
+    #[cfg(not(feature = "master"))]
     #[must_use]
     pub fn votes(&self) -> HashMap<u64, bool> {
-        let granted = self.votes.granted.iter().map(|id| (id.get(), true));
-        granted
-            .chain(self.votes.refused.iter().map(|id| (id.get(), false)))
-            .collect()
+        self.votes.clone()
+    }
+
+    /// Returns the answers in the current election of this node, by the ids of the voters.
+    #[cfg(feature = "master")]
+    #[must_use]
+    pub const fn votes(&self) -> &HashMap<u64, bool> {
+        &self.votes
     }
 
     /// Returns whether these nodes include a majority of the voters.
@@ -419,8 +441,8 @@ impl Progress {
             state,
             paused,
             pending_snapshot,
-            recent_active: false,
             committed_index: peer.commit_index().0,
+            ..Self::default()
         }
     }
 }

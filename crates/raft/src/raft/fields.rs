@@ -30,6 +30,8 @@ impl<T: Storage> Raft<T> {
     /// Carries out the changes of the fields that the next call overwrites.
     #[inline(always)]
     pub(crate) fn adopt_fields(&mut self) {
+        #[cfg(feature = "master")]
+        self.adopt_apply_limit();
         let shown = &self.shown;
         if shown.election_elapsed != self.election_elapsed
             || shown.leader_id != self.leader_id

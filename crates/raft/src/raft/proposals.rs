@@ -7,6 +7,7 @@ use almadia::{Body, Entries, MembershipChange, NodeId, Payload, Proposal, RoleKi
 use bytes::Bytes;
 
 use super::{Raft, StateRole};
+use crate::config::Config;
 use crate::convert;
 use crate::errors::{Error, Result};
 use crate::storage::Storage;
@@ -22,13 +23,16 @@ pub(super) struct Proposals {
     /// The size of the commands that this node has appended in `term`, and that the application has not received as committed.
     bytes: u64,
     term: Term,
+    /// Whether a node that does not lead passes proposals to its leader.
+    forwards: bool,
 }
 
 impl Proposals {
-    pub(super) const fn new(max_bytes: u64) -> Self {
+    pub(super) const fn new(config: &Config) -> Self {
         Self {
             queue: Vec::new(),
-            max_bytes,
+            max_bytes: config.max_uncommitted_size,
+            forwards: config.forwards_proposals(),
             bytes: 0,
             term: Term::ZERO,
         }
@@ -62,7 +66,11 @@ fn change_bytes(change: &Payload) -> u64 {
 impl<T: Storage> Raft<T> {
     /// Does the same as [`propose`](Self::propose) for a command, but is faster on a leader without a limit.
     #[inline]
-    pub(crate) fn propose_data(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<()> {
+    pub(crate) fn propose_data(
+        &mut self,
+        context: impl Into<Bytes>,
+        data: impl Into<Bytes>,
+    ) -> Result<()> {
         if self.proposals.max_bytes != NO_LIMIT
             || self.raft_log.node.role() != RoleKind::Leader
             || self.lead_transferee.is_some()
@@ -168,8 +176,7 @@ impl<T: Storage> Raft<T> {
             return Ok(());
         }
         let leader = NodeId::new(self.leader_id).filter(|it| it.get() != self.id);
-        self.forward(leader.ok_or(Error::ProposalDropped)?, proposed);
-        Ok(())
+        self.forward(leader.ok_or(Error::ProposalDropped)?, proposed)
     }
 
     /// Passes the queued proposals to the leader, if there is one now.
@@ -178,11 +185,11 @@ impl<T: Storage> Raft<T> {
             return;
         };
         for proposed in std::mem::take(&mut self.proposals.queue) {
-            match leader.get() == self.id {
-                // A new leader has no reason to refuse it.
-                true => drop(self.append(proposed)),
+            // A new leader has no reason to refuse it. A node that may not forward it loses it, like a replaced leader.
+            drop(match leader.get() == self.id {
+                true => self.append(proposed),
                 false => self.forward(leader, proposed),
-            }
+            });
         }
     }
 
@@ -216,7 +223,10 @@ impl<T: Storage> Raft<T> {
             && node.membership().is_joint() == change.changes.is_empty()
     }
 
-    fn forward(&mut self, leader: NodeId, (context, payload): Proposed) {
+    fn forward(&mut self, leader: NodeId, (context, payload): Proposed) -> Result<()> {
+        if !self.proposals.forwards {
+            return Err(Error::ProposalDropped);
+        }
         let proposal = Proposal { payload, context };
         let message = almadia::Message {
             to: leader,
@@ -225,5 +235,6 @@ impl<T: Storage> Raft<T> {
             body: Body::Propose(vec![proposal]),
         };
         self.send(convert::message(message));
+        Ok(())
     }
 }
