@@ -17,7 +17,7 @@ use crate::{step, tree};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Checks all packages that do not have `publish = false`.
+/// Checks all packages that do not have `publish = false`, and `almadia-raft-master`.
 pub(crate) fn run(root: &Path) -> Outcome<()> {
     let root = &root.canonicalize()?;
     let Workspace {
@@ -81,7 +81,44 @@ pub(crate) fn run(root: &Path) -> Outcome<()> {
     step::run(what, &mut build(&target, &folder))?;
     run_wallet(&target, &folder)?;
 
+    check_master(root, &target, &outside.folder.join("from-master"), &url)?;
+
     println!("{} packages are ready to be published", packages.len());
+    Ok(())
+}
+
+/// Runs the example of `almadia-raft` with `almadia-raft-master`, which is only available from a git URL. The dependencies are
+/// the lines in the README.
+fn check_master(root: &Path, target: &Path, folder: &Path, url: &str) -> Outcome<()> {
+    let readme = fs::read_to_string(root.join("crates/raft/README.md"))?;
+    let lines = readme
+        .split("```toml\n")
+        .filter_map(|it| Some(it.split_once("```")?.0))
+        .find(|it| it.contains("almadia-raft-master"))
+        .ok_or("the README of almadia-raft has no lines for almadia-raft-master")?;
+    let code = example(&readme).ok_or("the README of almadia-raft contains no Rust example")?;
+    let package = "[package]\nname = \"uses-master\"\nedition = \"2024\"\npublish = false\n";
+    let manifest = format!(
+        "{package}\n[workspace]\n\n[dependencies]\n{}",
+        lines.replace("URL", url)
+    );
+    fs::create_dir_all(folder.join("src"))?;
+    fs::write(folder.join("Cargo.toml"), manifest)?;
+    fs::copy(
+        root.join("crates/raft/master/Cargo.lock"),
+        folder.join("Cargo.lock"),
+    )?;
+    // The last line compiles only if both dependencies have the same types.
+    let same_types = "const _: fn(raft_proto::eraftpb::Entry) -> raft::eraftpb::Entry = |it| it;";
+    fs::write(
+        folder.join("src/main.rs"),
+        format!("{code}\n{same_types}\n"),
+    )?;
+    step::run(
+        "building a project that uses almadia-raft-master from a git URL",
+        &mut build(target, folder),
+    )?;
+    step::quietly(&mut Command::new(target.join("debug/uses-master")))?;
     Ok(())
 }
 
