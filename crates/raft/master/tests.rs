@@ -1,4 +1,4 @@
-//! What the master branch of raft-rs adds to raft 0.7. The tests of `almadia-raft` cover the shared behaviour.
+//! The additions of the master branch of raft-rs. The tests of `almadia-raft` cover the shared behaviour.
 
 use bytes::Bytes;
 use raft::prelude::*;

@@ -17,7 +17,7 @@ pub(crate) type Data = bytes::Bytes;
 #[cfg(not(any(feature = "raft-proto", feature = "prost-codec")))]
 pub(crate) type Data = Vec<u8>;
 
-/// What the master branch converts proposals and contexts to.
+/// The type to which the master branch converts commands and contexts.
 #[cfg(all(feature = "master", feature = "prost-codec"))]
 pub(crate) type Data = Vec<u8>;
 #[cfg(all(feature = "master", not(feature = "prost-codec")))]

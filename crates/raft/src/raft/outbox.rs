@@ -40,7 +40,7 @@ pub(crate) struct Outgoing {
     pub(super) view: OnceLock<Box<View>>,
 }
 
-/// What the application has looked at since the last call.
+/// The values that the application has read since the last call.
 #[derive(Default)]
 pub(super) struct View {
     outbox: OnceLock<Outbox>,

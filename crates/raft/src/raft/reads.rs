@@ -75,6 +75,12 @@ impl Reads {
         Some(u64::from_be_bytes(number.try_into().ok()?).wrapping_sub(self.offset))
     }
 
+    /// Returns the number in these bytes, if they are the token of a read without an answer.
+    fn waiting(&self, token: &[u8]) -> Option<u64> {
+        self.number(token)
+            .filter(|it| self.forwarded.contains_key(it))
+    }
+
     fn add(&mut self, context: Bytes, now: usize) -> u64 {
         self.last_number += 1;
         self.contexts.entry(context.clone()).or_default().waiting += 1;
@@ -142,7 +148,9 @@ impl<T: Storage> Raft<T> {
         let Some(from) = NodeId::new(request.from).filter(|it| it.get() != self.id) else {
             for mut entry in request.take_entries() {
                 // With a token, a former leader has returned the request. It may be a duplicate, or from an earlier role.
-                if self.reads.number(&entry.context).is_none() {
+                if self.reads.number(&entry.context).is_none()
+                    && self.reads.waiting(&entry.data).is_none()
+                {
                     self.read_index(entry.take_data().into());
                 }
             }
@@ -188,11 +196,10 @@ impl<T: Storage> Raft<T> {
     /// Returns what the application receives for an answer with this entry and this index.
     fn result_of(&mut self, entry: &Entry, index: u64, is_from_peer: bool) -> Option<ReadState> {
         let (reads, data) = (&mut self.reads, &entry.data[..]);
-        let in_data = reads.number(data);
         let is_waiting = reads.contexts.contains_key(data);
         let (number, request_ctx, index) = if let Some(number) = reads.number(&entry.context) {
             (number, data.to_vec(), reads.remove(number, index)?.1)
-        } else if let Some(number) = in_data.filter(|it| reads.forwarded.contains_key(it)) {
+        } else if let Some(number) = reads.waiting(data) {
             let (context, index) = reads.remove(number, index)?;
             (number, context.to_vec(), index)
         } else if is_from_peer && reads.plain_term == Some(self.term) {
@@ -204,7 +211,7 @@ impl<T: Storage> Raft<T> {
                 self.forward_read(number, context);
             }
             return None;
-        } else if in_data.is_some() && !is_waiting {
+        } else if reads.number(data).is_some() && !is_waiting {
             return None;
         } else {
             // The application has created the request or the entry itself, so it is responsible for the context.

@@ -185,7 +185,7 @@ pub(crate) fn answers_with_one_context_change_their_order() -> String {
     results(&mut node, [new, other, old])
 }
 
-/// A leader does this with the native API or with an earlier version of this crate.
+/// Such a leader has the native API, or an earlier version of this crate.
 pub(crate) fn a_leader_returns_only_the_data() -> String {
     let plain_answer = |request: &Message, index| {
         let mut answer = answer(request, index);

@@ -92,7 +92,7 @@ pub(crate) enum Storing {
     HardStateAfterSnapshot,
 }
 
-/// What the program on a leader does with the request for a read from another node.
+/// How the program on a leader treats the request for a read from another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reading {
     Unchanged,
@@ -279,14 +279,19 @@ impl Choices {
             Storing::HardStateAfterSnapshot,
         ]);
         choices.stores_light_commit = dice.chance(60);
-        choices.reading = match dice.pick([Reading::Unchanged, Reading::Marked, Reading::Leased]) {
+        choices.draw_habits(dice);
+        choices
+    }
+
+    /// Chooses the habits that only large programs have.
+    fn draw_habits(&mut self, dice: &mut Dice) {
+        self.reading = match dice.pick([Reading::Unchanged, Reading::Marked, Reading::Leased]) {
             // The programs have no clock that could end their lease.
-            Reading::Leased if choices.weather == Weather::Stormy => Reading::Marked,
+            Reading::Leased if self.weather == Weather::Stormy => Reading::Marked,
             reading @ (Reading::Unchanged | Reading::Marked | Reading::Leased) => reading,
         };
-        choices.catches_up_at_start =
-            dice.chance(60) && choices.compacts && choices.stores_applied && choices.stores_members;
-        choices
+        self.catches_up_at_start =
+            dice.chance(60) && self.compacts && self.stores_applied && self.stores_members;
     }
 
     /// Returns whether each node always ends up with the true members. Otherwise the program breaks a rule of Raft with both
