@@ -240,3 +240,44 @@ fn a_log_is_printed_and_a_context_is_copied() {
         log.slice(1, 2, None, context)
     );
 }
+
+/// Earlier versions of `almadia-raft` pass each request to the native API, whose answer contains only the data of the entry.
+#[test]
+fn a_leader_with_the_native_api_answers_reads() {
+    use almadia_proto::Decode;
+
+    // The codec gives the last two contexts a special meaning.
+    for context in [
+        b"key".to_vec(),
+        vec![],
+        [2, 9].map(u64::to_be_bytes).concat(),
+    ] {
+        let mut cluster = Cluster::new(&Config::default());
+        let (mut requests, mut results) = (Vec::new(), Vec::new());
+        for _ in 0..2 {
+            cluster.nodes[1].read_index(context.clone());
+            while let Some(request) = cluster.nodes[1].raft.msgs.pop() {
+                let bytes = request.write_to_bytes().unwrap();
+                requests.push(almadia::Message::decode(bytes.into()).unwrap());
+                // The network duplicates all earlier requests.
+                for request in requests.clone() {
+                    cluster.nodes[0].native(|it| it.step(request)).unwrap();
+                }
+                for (from, to) in [(0, 2), (2, 0), (0, 1)] {
+                    let mut messages = std::mem::take(&mut cluster.nodes[from].raft.msgs);
+                    messages.retain(|it| it.to == to as u64 + 1);
+                    messages
+                        .into_iter()
+                        .for_each(|it| cluster.nodes[to].step(it).unwrap());
+                }
+            }
+            results.append(&mut cluster.nodes[1].raft.read_states);
+            cluster.propose(0, 1);
+        }
+        let expected = [1, 2].map(|index| ReadState {
+            index,
+            request_ctx: context.clone(),
+        });
+        assert_eq!(results, expected);
+    }
+}
