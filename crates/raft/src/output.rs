@@ -106,6 +106,7 @@ impl Output {
         let next = self.take_next(raft);
         let log = &raft.raft_log;
         self.applicable = log.committed.min(log.persisted);
+        raft.delayed.offered = self.applicable;
         let (hs, must_sync) = self.hard_states.next(next.as_deref(), log, self.applying);
         let hs = hs.map(convert::hard_state);
         let Some(mut next) = next else {
@@ -381,6 +382,7 @@ impl Output {
         raft: &mut Raft<T>,
     ) -> LightReady {
         raft.held.add(next);
+        raft.delayed.offered = raft.raft_log.committed.min(raft.raft_log.persisted);
         let has_vote = raft.held.has_vote;
         let Some(mut held) = raft
             .held

@@ -6,6 +6,7 @@
 //! * `elections` lets a single voter lead at once, and forces elections.
 //! * `leading` has the clock of a leader, and checks its majority.
 //! * `proposals` limits, forwards and queues proposals.
+//! * `delayed` keeps proposals while a membership change takes longer than in raft 0.7.
 //! * `changes` applies and rejects membership changes.
 //! * `transfers` starts, redirects and cancels transfers of the leadership.
 //! * `reads` forwards and confirms reads.
@@ -15,6 +16,7 @@
 //! * `settings` and `queries` contain the remaining methods.
 
 mod changes;
+mod delayed;
 mod elections;
 mod fields;
 mod leading;
@@ -32,6 +34,7 @@ use almadia::{NodeId, RoleKind};
 use slog::Logger;
 
 use self::changes::Change;
+use self::delayed::Delayed;
 use self::elections::Elections;
 pub use self::elections::{
     CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, vote_resp_msg_type,
@@ -136,6 +139,7 @@ pub struct Raft<T: Storage> {
     pub(crate) held: Held,
     pub(crate) max_committed_size: u64,
     proposals: Proposals,
+    pub(crate) delayed: Delayed,
     elections: Elections,
     /// The committed membership changes that the application has received, but has not passed to `apply_conf_change` yet.
     changes: Vec<Change>,
@@ -182,6 +186,7 @@ impl<T: Storage> Raft<T> {
             held: Held::default(),
             max_committed_size: config.max_committed_size_per_ready,
             proposals: Proposals::new(config),
+            delayed: Delayed::default(),
             elections: Elections::default(),
             changes: Vec::new(),
             skipped_change: None,

@@ -65,7 +65,7 @@ impl<T: Storage> Raft<T> {
                 self.reject();
             }
             self.applied_change = index;
-            if self.elections.waits_for_changes() {
+            if self.elections.waits_for_changes() || !self.delayed.queue.is_empty() {
                 self.report_applied_change();
             }
         }

@@ -241,7 +241,7 @@ impl<T: Storage> Raft<T> {
         self.elections.refused_at = waits.then(|| self.raft_log.node.last_applied());
     }
 
-    fn is_only_voter(&self) -> bool {
+    pub(super) fn is_only_voter(&self) -> bool {
         let node = &self.raft_log.node;
         node.membership().is_voter(node.id()) && node.membership().has_quorum(|it| it == node.id())
     }
@@ -306,6 +306,7 @@ impl<T: Storage> Raft<T> {
             .named
             .take_if(|it| has_leader || now != (it.0, RoleKind::Follower));
         self.release_queue();
+        self.release_delayed();
         self.refresh();
         self.show_election();
     }
@@ -321,11 +322,13 @@ impl<T: Storage> Raft<T> {
         }
         // This also counts the entry that opens the term.
         let queued = self.proposals.queue.len() as u64 + 1;
-        self.raft_log.queued = if leads_soon || queued > 1 { queued } else { 0 };
+        self.raft_log.queued =
+            if leads_soon || queued > 1 { queued } else { 0 } + self.delayed.queue.len() as u64;
         self.elections.is_special = leads_soon
             || elections.has_claim
             || elections.named.is_some()
             || elections.deferred.is_some()
+            || !self.delayed.queue.is_empty()
             || !self.proposals.queue.is_empty();
         self.note_shown();
     }

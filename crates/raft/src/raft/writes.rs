@@ -146,6 +146,9 @@ impl<T: Storage> Raft<T> {
     /// Lets a leader append an empty entry if its log ends at this index. Returns whether the log is longer now.
     #[cold]
     pub(crate) fn append_after(&mut self, index: u64) -> bool {
+        if self.raft_log.node.last_log().index.0 == index {
+            self.end_delay();
+        }
         if self.state == StateRole::Leader
             && self.shown.transferee.is_none()
             && self.raft_log.last_index() == index

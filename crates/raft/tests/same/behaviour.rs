@@ -194,3 +194,12 @@ different! {
     a_follower_commits_without_its_leader: "[1] 1", "[] 0";
     a_raised_commit_index_is_logged: "", "the application has raised raft_log.committed: the leader commits entries that a majority may lack";
 }
+
+same! {
+    joining,
+    a_single_voter_adds_a_member_in_each_pass: "[3, 5, 7, 9, 11] a+a+a+a+a+, 5 learners";
+    the_second_change_of_a_pass_is_dropped: "+_a+_a+_a, 3 learners";
+    the_write_of_the_leader_commits_a_change: "++, 2 learners";
+    an_ignored_change_blocks_no_command: "true";
+    a_transfer_loses_no_command_behind_a_change: "4 [97]";
+}

@@ -11,6 +11,8 @@ mod disk;
 pub(crate) mod fetching;
 #[path = "items.rs"]
 pub(crate) mod items;
+#[path = "joining.rs"]
+pub(crate) mod joining;
 #[path = "logs.rs"]
 pub(crate) mod logs;
 #[path = "node.rs"]

@@ -1,0 +1,133 @@
+//! Small programs for raft 0.7 that process one `Ready` after each membership change, and never repeat a proposal.
+
+use super::items::{change, leader};
+use super::node::apply_change;
+use super::raft::prelude::*;
+use super::raft::storage::MemStorage;
+use super::rows::{config, message, settle, single_voter, write};
+
+struct Program {
+    node: RawNode<MemStorage>,
+    /// One character for each applied entry: `+` for a change, `_` for an empty entry, or its command.
+    applied: String,
+    /// Whether the program neither applies changes nor calls `advance_apply`.
+    ignores_changes: bool,
+}
+
+impl Program {
+    fn of(mut node: RawNode<MemStorage>) -> Self {
+        node.campaign().unwrap();
+        settle(&mut node);
+        Self {
+            node,
+            applied: String::new(),
+            ignores_changes: false,
+        }
+    }
+
+    fn add(&mut self, id: u64) {
+        let change = change(ConfChangeType::AddLearnerNode, id);
+        self.node.propose_conf_change(vec![], change).unwrap();
+    }
+
+    fn apply(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            let is_change = entry.get_entry_type() != EntryType::EntryNormal;
+            if !self.ignores_changes {
+                apply_change(&mut self.node, entry);
+            }
+            let command = entry.data.first().map_or('_', |&it| char::from(it));
+            self.applied.push(if is_change { '+' } else { command });
+        }
+    }
+
+    fn pass(&mut self) {
+        if self.node.has_ready() {
+            let ready = self.node.ready();
+            write(&mut self.node, &ready);
+            self.apply(ready.committed_entries());
+            let light = self.node.advance(ready);
+            self.apply(light.committed_entries());
+            if !self.ignores_changes {
+                self.node.advance_apply();
+            }
+        }
+    }
+
+    fn end(mut self) -> String {
+        (0..20).for_each(|_| self.pass());
+        let learners = self.node.raft.prs().conf().learners().len();
+        format!("{}, {learners} learners", self.applied)
+    }
+}
+
+pub(crate) fn a_single_voter_adds_a_member_in_each_pass() -> String {
+    let (mut program, mut indexes) = (Program::of(single_voter()), Vec::new());
+    for id in 2..7 {
+        program.node.propose(vec![], b"a".to_vec()).unwrap();
+        program.add(id);
+        indexes.push(program.node.raft.raft_log.last_index());
+        program.pass();
+    }
+    format!("{indexes:?} {}", program.end())
+}
+
+pub(crate) fn the_second_change_of_a_pass_is_dropped() -> String {
+    let mut program = Program::of(single_voter());
+    for id in [2, 4, 6] {
+        program.add(id);
+        program.add(id + 1);
+        program.node.propose(vec![], b"a".to_vec()).unwrap();
+        program.pass();
+    }
+    program.end()
+}
+
+pub(crate) fn the_write_of_the_leader_commits_a_change() -> String {
+    let mut program = Program::of(leader(&config(1)));
+    let stored = |index| Message {
+        index,
+        ..message(MessageType::MsgAppendResponse, 2, 1)
+    };
+    program.add(4);
+    let ready = program.node.ready();
+    write(&mut program.node, &ready);
+    program.node.step(stored(2)).unwrap();
+    let light = program.node.advance(ready);
+    program.apply(light.committed_entries());
+    program.node.advance_apply();
+    program.add(5);
+    (0..2).for_each(|_| program.pass());
+    program.node.step(stored(3)).unwrap();
+    program.end()
+}
+
+pub(crate) fn an_ignored_change_blocks_no_command() -> String {
+    let mut program = Program::of(single_voter());
+    program.ignores_changes = true;
+    for id in 2..4 {
+        program.add(id);
+        program.pass();
+    }
+    program.node.propose(vec![], b"a".to_vec()).unwrap();
+    for _ in 0..100 {
+        program.node.tick();
+        program.pass();
+    }
+    format!("{}", program.applied.ends_with('a'))
+}
+
+pub(crate) fn a_transfer_loses_no_command_behind_a_change() -> String {
+    let mut program = Program::of(single_voter());
+    program
+        .node
+        .propose_conf_change(vec![], change(ConfChangeType::AddNode, 2))
+        .unwrap();
+    program.pass();
+    program.add(3);
+    program.node.propose(vec![], b"a".to_vec()).unwrap();
+    program.node.transfer_leader(2);
+    program.pass();
+    let last = program.node.raft.raft_log.all_entries().pop().unwrap();
+    format!("{} {:?}", last.index, last.get_data())
+}
