@@ -21,15 +21,25 @@ use crate::storage::{GetEntriesContext, RaftState, Storage};
 /// The application and the `almadia` node have one container each. At the beginning of a call, the storage moves to the
 /// container of the node. At the end of the call, it moves back.
 #[derive(Debug)]
-pub struct Place<T>(Option<Box<T>>);
+pub struct Place<T> {
+    storage: Option<Box<T>>,
+    /// The last index that a snapshot for another node may contain now.
+    pub(crate) snapshot_limit: u64,
+}
 
 impl<T> Place<T> {
     pub(crate) fn new(storage: T) -> Self {
-        Self(Some(Box::new(storage)))
+        Self {
+            storage: Some(Box::new(storage)),
+            snapshot_limit: u64::MAX,
+        }
     }
 
     pub(crate) const fn empty() -> Self {
-        Self(None)
+        Self {
+            storage: None,
+            snapshot_limit: u64::MAX,
+        }
     }
 
     /// Returns the storage.
@@ -39,16 +49,16 @@ impl<T> Place<T> {
     /// If a call of the node has panicked.
     #[must_use]
     pub fn into_inner(self) -> T {
-        *self.0.expect("no call of the node is running")
+        *self.storage.expect("no call of the node is running")
     }
 
     /// Exchanges the contents of two containers.
     pub(crate) const fn swap(&mut self, other: &mut Self) {
-        std::mem::swap(&mut self.0, &mut other.0);
+        std::mem::swap(&mut self.storage, &mut other.storage);
     }
 
     fn get(&self) -> Result<&T, StorageError> {
-        let storage = self.0.as_deref();
+        let storage = self.storage.as_deref();
         storage.ok_or(StorageError::Contract(
             "the node can use the storage only during a call",
         ))
@@ -59,13 +69,15 @@ impl<T> Deref for Place<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_deref().expect("no call of the node is running")
+        self.storage
+            .as_deref()
+            .expect("no call of the node is running")
     }
 }
 
 impl<T> DerefMut for Place<T> {
     fn deref_mut(&mut self) -> &mut T {
-        self.0
+        self.storage
             .as_deref_mut()
             .expect("no call of the node is running")
     }
@@ -196,7 +208,12 @@ impl<T: Storage> almadia::Storage for Place<T> {
         let storage = self.get()?;
         let mut snapshot = snapshot_with(storage, request_index.0, to.get()).map_err(error)?;
         let index = snapshot.get_metadata().index;
-        if index > storage.last_index().map_err(error)? {
+        if index
+            > storage
+                .last_index()
+                .map_err(error)?
+                .min(self.snapshot_limit)
+        {
             return Err(StorageError::TemporarilyUnavailable);
         }
         // Some storages write their current term into the snapshot.

@@ -164,6 +164,18 @@ impl Output {
         }
     }
 
+    /// Refuses snapshots with entries that the application has not received, although raft 0.7 would have returned them.
+    ///
+    /// Some storages give a snapshot their stored commit index, because their program applies all committed entries at once. But a
+    /// membership change comes after its commit index (Deviation D12), so such a snapshot would lack the change.
+    #[inline]
+    pub(crate) fn limit_snapshots<T: Storage>(&self, raft: &mut Raft<T>) {
+        let is_behind = self.applying < raft.delayed.offered
+            && (self.committed.is_empty() || self.limit(raft).is_some());
+        raft.raft_log.node.storage_mut().snapshot_limit =
+            if is_behind { self.applying } else { u64::MAX };
+    }
+
     /// Drops the [skipped entry](crate::start::Start::skipped), if the application has removed it before its first `Ready`.
     #[cold]
     fn drop_compacted<T: Storage>(&mut self, raft: &mut Raft<T>) {

@@ -288,7 +288,9 @@ impl<T: Storage> RawNode<T> {
         self.raft.adopt_fields();
         self.adopt_applied();
         self.raft.skip_compacted();
-        self.output.ready(&mut self.raft)
+        let ready = self.output.ready(&mut self.raft);
+        self.output.limit_snapshots(&mut self.raft);
+        ready
     }
 
     /// Reports that the application has done all work in this [`Ready`]: everything is stored, applied and sent.
@@ -297,7 +299,9 @@ impl<T: Storage> RawNode<T> {
     /// [`advance_apply`](Self::advance_apply).
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
     pub fn advance(&mut self, rd: Ready) -> LightReady {
-        self.output.advance(&mut self.raft, rd.number)
+        let light = self.output.advance(&mut self.raft, rd.number);
+        self.output.limit_snapshots(&mut self.raft);
+        light
     }
 
     /// Reports that everything in this [`Ready`] is stored and sent. The committed entries need not be applied yet: report this
@@ -306,7 +310,9 @@ impl<T: Storage> RawNode<T> {
     /// Returns the output that is available as a result.
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
     pub fn advance_append(&mut self, rd: Ready) -> LightReady {
-        self.output.finish(&mut self.raft, rd.number, None)
+        let light = self.output.finish(&mut self.raft, rd.number, None);
+        self.output.limit_snapshots(&mut self.raft);
+        light
     }
 
     /// Reports that the application has written the data in this [`Ready`] to the storage, but without an fsync.

@@ -200,6 +200,7 @@ same! {
     a_single_voter_adds_a_member_in_each_pass: "[3, 5, 7, 9, 11] a+a+a+a+a+, 5 learners";
     the_second_change_of_a_pass_is_dropped: "+_a+_a+_a, 3 learners";
     the_write_of_the_leader_commits_a_change: "++, 2 learners";
+    a_snapshot_has_the_changes_up_to_its_index: "2 learners at 3";
     an_ignored_change_blocks_no_command: "true";
     a_transfer_loses_no_command_behind_a_change: "4 [97]";
 }

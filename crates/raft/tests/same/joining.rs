@@ -10,6 +10,7 @@ struct Program {
     node: RawNode<MemStorage>,
     /// One character for each applied entry: `+` for a change, `_` for an empty entry, or its command.
     applied: String,
+    messages: Vec<Message>,
     /// Whether the program neither applies changes nor calls `advance_apply`.
     ignores_changes: bool,
 }
@@ -21,6 +22,7 @@ impl Program {
         Self {
             node,
             applied: String::new(),
+            messages: Vec::new(),
             ignores_changes: false,
         }
     }
@@ -34,7 +36,9 @@ impl Program {
         for entry in entries {
             let is_change = entry.get_entry_type() != EntryType::EntryNormal;
             if !self.ignores_changes {
-                apply_change(&mut self.node, entry);
+                if let Some(members) = apply_change(&mut self.node, entry) {
+                    self.node.store().wl().set_conf_state(members);
+                }
             }
             let command = entry.data.first().map_or('_', |&it| char::from(it));
             self.applied.push(if is_change { '+' } else { command });
@@ -45,8 +49,13 @@ impl Program {
         if self.node.has_ready() {
             let ready = self.node.ready();
             write(&mut self.node, &ready);
+            self.messages.extend_from_slice(ready.messages());
             self.apply(ready.committed_entries());
             let light = self.node.advance(ready);
+            if let Some(commit) = light.commit_index() {
+                self.node.store().wl().mut_hard_state().commit = commit;
+            }
+            self.messages.extend_from_slice(light.messages());
             self.apply(light.committed_entries());
             if !self.ignores_changes {
                 self.node.advance_apply();
@@ -130,4 +139,42 @@ pub(crate) fn a_transfer_loses_no_command_behind_a_change() -> String {
     program.pass();
     let last = program.node.raft.raft_log.all_entries().pop().unwrap();
     format!("{} {:?}", last.index, last.get_data())
+}
+
+/// `MemStorage` gives a snapshot its commit index, and the members after the last applied change.
+pub(crate) fn a_snapshot_has_the_changes_up_to_its_index() -> String {
+    let mut program = Program::of(single_voter());
+    program.add(2);
+    (0..3).for_each(|_| program.pass());
+    program.node.store().wl().compact(2).unwrap();
+    program.add(3);
+    program.pass();
+    let probe = program
+        .messages
+        .iter()
+        .find(|it| it.get_msg_type() == MessageType::MsgAppend);
+    let refusal = Message {
+        reject: true,
+        index: probe.unwrap().index,
+        ..message(MessageType::MsgAppendResponse, 2, 1)
+    };
+    program.node.step(refusal).unwrap();
+    for _ in 0..4 {
+        program.pass();
+        program.node.tick();
+        program
+            .node
+            .step(message(MessageType::MsgHeartbeatResponse, 2, 1))
+            .unwrap();
+    }
+    let sent = program
+        .messages
+        .iter()
+        .find(|it| it.get_msg_type() == MessageType::MsgSnapshot);
+    let metadata = sent.unwrap().get_snapshot().get_metadata();
+    format!(
+        "{} learners at {}",
+        metadata.get_conf_state().learners.len(),
+        metadata.index
+    )
 }
