@@ -83,7 +83,8 @@ impl Output {
             || raft.held.ready.is_some()
             || self.hard_states.is_due
             || !self.committed.is_empty() && self.limit(raft).is_none()
-            || !raft.outgoing.outbox.read_states.is_empty()
+            || !raft.read_states.is_empty()
+            || raft.is_commit_raised() && raft.accepts_raised_commit()
             || !raft.outgoing.outbox.msgs.is_empty()
             || self.soft_state != raft.soft_state()
     }
@@ -95,6 +96,9 @@ impl Output {
     }
 
     pub(crate) fn ready<T: Storage>(&mut self, raft: &mut Raft<T>) -> Ready {
+        if self.number.own == 0 {
+            self.drop_compacted(raft);
+        }
         self.number.own += 1;
         let soft_state = raft.soft_state();
         let ss = (soft_state != self.soft_state).then_some(soft_state);
@@ -102,6 +106,7 @@ impl Output {
         let next = self.take_next(raft);
         let log = &raft.raft_log;
         self.applicable = log.committed.min(log.persisted);
+        raft.delayed.offered = self.applicable;
         let (hs, must_sync) = self.hard_states.next(next.as_deref(), log, self.applying);
         let hs = hs.map(convert::hard_state);
         let Some(mut next) = next else {
@@ -119,7 +124,7 @@ impl Output {
                 must_sync,
                 light,
                 persisted_messages,
-                read_states: take(&mut raft.outgoing.outbox.read_states),
+                read_states: take(&mut raft.read_states),
                 ..Ready::default()
             };
         };
@@ -150,12 +155,34 @@ impl Output {
             number: self.number,
             ss,
             hs,
-            read_states: take(&mut raft.outgoing.outbox.read_states),
+            read_states: take(&mut raft.read_states),
             entries,
             snapshot,
             persisted_messages,
             light,
             must_sync,
+        }
+    }
+
+    /// Refuses snapshots with entries that the application has not received, although raft 0.7 would have returned them.
+    ///
+    /// Some storages give a snapshot their stored commit index, because their program applies all committed entries at once. But a
+    /// membership change comes after its commit index (Deviation D12), so such a snapshot would lack the change.
+    #[inline]
+    pub(crate) fn limit_snapshots<T: Storage>(&self, raft: &mut Raft<T>) {
+        let is_behind = self.applying < raft.delayed.offered
+            && (self.committed.is_empty() || self.limit(raft).is_some());
+        raft.raft_log.node.storage_mut().snapshot_limit =
+            if is_behind { self.applying } else { u64::MAX };
+    }
+
+    /// Drops the [skipped entry](crate::start::Start::skipped), if the application has removed it before its first `Ready`.
+    #[cold]
+    fn drop_compacted<T: Storage>(&mut self, raft: &mut Raft<T>) {
+        let skipped = self.committed.front().and_then(Entries::last_id);
+        if skipped.is_some_and(|it| it.index.0 < raft.raft_log.first_index()) {
+            self.committed.clear();
+            raft.skipped_change = None;
         }
     }
 
@@ -326,6 +353,7 @@ impl Output {
             }
             note_applied(node, applied.max(restored));
         });
+        raft.skip_compacted();
         if has_returned_all && !raft.raft_log.node.has_ready() {
             return LightReady::default();
         }
@@ -366,6 +394,7 @@ impl Output {
         raft: &mut Raft<T>,
     ) -> LightReady {
         raft.held.add(next);
+        raft.delayed.offered = raft.raft_log.committed.min(raft.raft_log.persisted);
         let has_vote = raft.held.has_vote;
         let Some(mut held) = raft
             .held

@@ -3,6 +3,7 @@
 //! This module contains the methods that applications call. `output.rs` converts the output of the underlying `almadia` node.
 
 use almadia::{LogIndex, NodeId, Payload};
+use bytes::Bytes;
 use slog::Logger;
 
 use crate::codec::ConfChangeI;
@@ -18,6 +19,24 @@ use crate::start::Start;
 use crate::status::Status;
 pub use crate::step::is_local_msg;
 use crate::storage::{GetEntriesContext, Storage};
+
+/// The type of a parameter with a command or a context.
+#[cfg(not(feature = "master"))]
+macro_rules! Input {
+    () => { Vec<u8> };
+}
+#[cfg(feature = "master")]
+macro_rules! Input {
+    () => { impl Into<crate::codec::Data> };
+}
+
+/// Returns the bytes of such a parameter, without a copy.
+#[inline(always)]
+fn bytes(input: Input!()) -> impl Into<Bytes> {
+    #[cfg(feature = "master")]
+    let input: crate::codec::Data = input.into();
+    input
+}
 
 /// A member of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,7 +85,7 @@ impl<T: Storage> RawNode<T> {
         } = Start::of(config, &store)?;
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
-        let mut raft = Raft::new(node.map_err(Error::other)?, config);
+        let mut raft = Raft::new(node.map_err(Error::other)?, config, logger);
         let change = skipped
             .iter()
             .flatten()
@@ -162,8 +181,8 @@ impl<T: Storage> RawNode<T> {
     /// # Errors
     ///
     /// Returns [`Error::ProposalDropped`] if no leader is known, or if the leader accepts no proposals now.
-    pub fn propose(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<()> {
-        self.raft.propose_data(context, data)
+    pub fn propose(&mut self, context: Input!(), data: Input!()) -> Result<()> {
+        self.raft.propose_data(bytes(context), bytes(data))
     }
 
     /// Proposes a membership change. When it is committed, pass it to [`apply_conf_change`](Self::apply_conf_change).
@@ -174,11 +193,11 @@ impl<T: Storage> RawNode<T> {
     /// # Errors
     ///
     /// Returns the same errors as [`propose`](Self::propose).
-    pub fn propose_conf_change(&mut self, context: Vec<u8>, cc: impl ConfChangeI) -> Result<()> {
+    pub fn propose_conf_change(&mut self, context: Input!(), cc: impl ConfChangeI) -> Result<()> {
         self.adopt_applied();
         let change = convert::change_to_native(&cc)?;
         let payload = Payload::Change(change.into());
-        self.raft.propose(context.into(), payload)
+        self.raft.propose(bytes(context).into(), payload)
     }
 
     /// Applies a committed membership change, and returns the new members. Store these members.
@@ -211,10 +230,13 @@ impl<T: Storage> RawNode<T> {
     /// Starts a linearizable read.
     ///
     /// A later [`Ready::read_states`] contains `rctx` and an index. Answer the read when the state machine has applied the entry
-    /// at this index. The request can be lost, for example if the leader changes. So repeat it if you receive no index for some
-    /// time.
-    pub fn read_index(&mut self, rctx: Vec<u8>) {
-        self.raft.read_index(rctx.into());
+    /// at this index. The request can be lost, for example if the leader changes, or has not committed an entry of its term yet.
+    /// So repeat it if you receive no index for some time.
+    ///
+    /// Reads can share a context: the n-th answer with this context is recent enough for the n-th read. But if the leader runs
+    /// raft-rs, each context must be unique in the cluster.
+    pub fn read_index(&mut self, rctx: Input!()) {
+        self.raft.read_index(bytes(rctx).into());
     }
 
     /// Requests that the node `transferee` becomes the leader.
@@ -263,8 +285,12 @@ impl<T: Storage> RawNode<T> {
 
     /// Returns the work that the application has to do now. Call this method only if [`has_ready`](Self::has_ready) returns true.
     pub fn ready(&mut self) -> Ready {
+        self.raft.adopt_fields();
         self.adopt_applied();
-        self.output.ready(&mut self.raft)
+        self.raft.skip_compacted();
+        let ready = self.output.ready(&mut self.raft);
+        self.output.limit_snapshots(&mut self.raft);
+        ready
     }
 
     /// Reports that the application has done all work in this [`Ready`]: everything is stored, applied and sent.
@@ -273,7 +299,9 @@ impl<T: Storage> RawNode<T> {
     /// [`advance_apply`](Self::advance_apply).
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
     pub fn advance(&mut self, rd: Ready) -> LightReady {
-        self.output.advance(&mut self.raft, rd.number)
+        let light = self.output.advance(&mut self.raft, rd.number);
+        self.output.limit_snapshots(&mut self.raft);
+        light
     }
 
     /// Reports that everything in this [`Ready`] is stored and sent. The committed entries need not be applied yet: report this
@@ -282,7 +310,9 @@ impl<T: Storage> RawNode<T> {
     /// Returns the output that is available as a result.
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
     pub fn advance_append(&mut self, rd: Ready) -> LightReady {
-        self.output.finish(&mut self.raft, rd.number, None)
+        let light = self.output.finish(&mut self.raft, rd.number, None);
+        self.output.limit_snapshots(&mut self.raft);
+        light
     }
 
     /// Reports that the application has written the data in this [`Ready`] to the storage, but without an fsync.

@@ -7,13 +7,14 @@ use almadia::{Body, Entries, MembershipChange, NodeId, Payload, Proposal, RoleKi
 use bytes::Bytes;
 
 use super::{Raft, StateRole};
+use crate::config::Config;
 use crate::convert;
 use crate::errors::{Error, Result};
 use crate::storage::Storage;
 use crate::util::NO_LIMIT;
 
 /// A context, and a command or a membership change.
-type Proposed = (Bytes, Payload);
+pub(super) type Proposed = (Bytes, Payload);
 
 pub(super) struct Proposals {
     /// Accepted proposals of a node that claims to lead, but has not won its election yet.
@@ -22,13 +23,16 @@ pub(super) struct Proposals {
     /// The size of the commands that this node has appended in `term`, and that the application has not received as committed.
     bytes: u64,
     term: Term,
+    /// Whether a node that does not lead passes proposals to its leader.
+    forwards: bool,
 }
 
 impl Proposals {
-    pub(super) const fn new(max_bytes: u64) -> Self {
+    pub(super) const fn new(config: &Config) -> Self {
         Self {
             queue: Vec::new(),
-            max_bytes,
+            max_bytes: config.max_uncommitted_size,
+            forwards: config.forwards_proposals(),
             bytes: 0,
             term: Term::ZERO,
         }
@@ -62,9 +66,14 @@ fn change_bytes(change: &Payload) -> u64 {
 impl<T: Storage> Raft<T> {
     /// Does the same as [`propose`](Self::propose) for a command, but is faster on a leader without a limit.
     #[inline]
-    pub(crate) fn propose_data(&mut self, context: Vec<u8>, data: Vec<u8>) -> Result<()> {
+    pub(crate) fn propose_data(
+        &mut self,
+        context: impl Into<Bytes>,
+        data: impl Into<Bytes>,
+    ) -> Result<()> {
         if self.proposals.max_bytes != NO_LIMIT
             || self.raft_log.node.role() != RoleKind::Leader
+            || !self.delayed.queue.is_empty()
             || self.lead_transferee.is_some()
             || self.shown.transferee.is_some()
         {
@@ -136,7 +145,8 @@ impl<T: Storage> Raft<T> {
         if self.proposals.max_bytes == NO_LIMIT {
             return Ok(());
         }
-        let used = self.uncommitted_size() as u64;
+        let delayed = self.delayed.queue.iter().map(|it| size_bytes(&it.1));
+        let used = self.uncommitted_size() as u64 + delayed.sum::<u64>();
         match bytes == 0 || used == 0 || used + bytes <= self.proposals.max_bytes {
             true => Ok(()),
             false => Err(Error::ProposalDropped),
@@ -160,7 +170,7 @@ impl<T: Storage> Raft<T> {
     fn accept(&mut self, proposed: Proposed) -> Result<()> {
         self.adopt_fields();
         if self.raft_log.node.role() == RoleKind::Leader {
-            return self.append(proposed);
+            return self.delay(proposed).map_or(Ok(()), |it| self.append(it));
         }
         if self.elections.has_claim || self.state == StateRole::Leader {
             self.proposals.queue.push(proposed);
@@ -168,8 +178,7 @@ impl<T: Storage> Raft<T> {
             return Ok(());
         }
         let leader = NodeId::new(self.leader_id).filter(|it| it.get() != self.id);
-        self.forward(leader.ok_or(Error::ProposalDropped)?, proposed);
-        Ok(())
+        self.forward(leader.ok_or(Error::ProposalDropped)?, proposed)
     }
 
     /// Passes the queued proposals to the leader, if there is one now.
@@ -178,17 +187,17 @@ impl<T: Storage> Raft<T> {
             return;
         };
         for proposed in std::mem::take(&mut self.proposals.queue) {
-            match leader.get() == self.id {
-                // A new leader has no reason to refuse it.
-                true => drop(self.append(proposed)),
+            // A new leader has no reason to refuse it. A node that may not forward it loses it, like a replaced leader.
+            drop(match leader.get() == self.id {
+                true => self.append(proposed),
                 false => self.forward(leader, proposed),
-            }
+            });
         }
     }
 
     /// Appends a command or a membership change to the log. This node must be the leader.
     #[inline]
-    fn append(&mut self, (context, payload): Proposed) -> Result<()> {
+    pub(super) fn append(&mut self, (context, payload): Proposed) -> Result<()> {
         let mut bytes = size_bytes(&payload);
         let appended = match payload {
             Payload::Data(data) => self.peek(|node| node.propose(context, data)),
@@ -216,7 +225,10 @@ impl<T: Storage> Raft<T> {
             && node.membership().is_joint() == change.changes.is_empty()
     }
 
-    fn forward(&mut self, leader: NodeId, (context, payload): Proposed) {
+    fn forward(&mut self, leader: NodeId, (context, payload): Proposed) -> Result<()> {
+        if !self.proposals.forwards {
+            return Err(Error::ProposalDropped);
+        }
         let proposal = Proposal { payload, context };
         let message = almadia::Message {
             to: leader,
@@ -225,5 +237,6 @@ impl<T: Storage> Raft<T> {
             body: Body::Propose(vec![proposal]),
         };
         self.send(convert::message(message));
+        Ok(())
     }
 }

@@ -14,6 +14,8 @@ mod disk;
 pub(crate) mod fetching;
 #[path = "items.rs"]
 pub(crate) mod items;
+#[path = "joining.rs"]
+pub(crate) mod joining;
 #[path = "logs.rs"]
 pub(crate) mod logs;
 #[path = "node.rs"]
@@ -22,6 +24,10 @@ pub(crate) mod node;
 pub(crate) mod overrides;
 #[path = "generated/program.rs"]
 pub(crate) mod program;
+#[path = "reads.rs"]
+pub(crate) mod reads;
+#[path = "recovery.rs"]
+pub(crate) mod recovery;
 #[path = "rows.rs"]
 pub(crate) mod rows;
 #[path = "steering.rs"]
