@@ -19,10 +19,6 @@ pub(crate) const HOST_ID: &str = "/id";
 #[cfg(any(feature = "server", feature = "cli"))]
 pub(crate) const FAILED: &str = "almadia-check-failed";
 
-/// The server of each release sends a comment on a watch after at most this number of seconds without an event.
-#[cfg(feature = "client")]
-pub(crate) const KEEP_ALIVE_SECONDS: u64 = 60;
-
 pub(crate) fn to_message_pack(value: &impl Serialize, kind: ErrorKind) -> Result<Vec<u8>, Error> {
     let failed = |error| Error::new(kind, format_args!("a value cannot be encoded: {error}"));
     rmp_serde::to_vec_named(value).map_err(failed)

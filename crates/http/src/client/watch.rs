@@ -13,11 +13,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connection::{MAX_RESULT_BYTES, broken};
 use super::{FIRST_PAUSE, RemoteGroup, decode};
 use crate::error::{Error, ErrorKind};
-use crate::protocol::KEEP_ALIVE_SECONDS;
 
 /// A connection without any bytes for this time is dead. Hosts of every release send a comment at least once in a minute.
 const SILENCE: Duration = Duration::from_secs(75);
-const _: () = assert!(KEEP_ALIVE_SECONDS <= 60);
 
 /// Delivers the answer to a question whenever it changes. [`RemoteGroup::watch`] returns it.
 ///
