@@ -1,7 +1,7 @@
 //! The commands that read or write files on this machine.
 
 use std::fs::{File, Permissions};
-use std::io::{self, IsTerminal, Read, Seek, Write};
+use std::io::{self, IsTerminal, Seek, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -24,7 +24,6 @@ use crate::client::connection::{broken, escape};
 use crate::error::{Error, ErrorKind};
 use crate::files::failure;
 
-const FIRST_BYTES: &[u8] = b"almadia cluster backup";
 /// A host gives up a backup much earlier if it makes no progress.
 const SILENCE: Duration = Duration::from_secs(600);
 
@@ -84,11 +83,7 @@ fn open_stream(path: &Path) -> io::Result<Option<File>> {
 
 /// Only a complete backup replaces a file, and only an earlier backup.
 fn check_target(path: &Path, is_partial: bool) -> Result<(), &'static str> {
-    let is_backup = || {
-        let mut first = [0; FIRST_BYTES.len()];
-        let read = File::open(path).and_then(|mut it| it.read_exact(&mut first));
-        read.is_ok() && first == FIRST_BYTES
-    };
+    let is_backup = || BackupFile::recognizes(path).unwrap_or(false);
     match path.metadata() {
         Ok(found) if found.len() == 0 => Ok(()),
         Ok(_) if is_partial => {
