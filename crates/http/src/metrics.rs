@@ -38,11 +38,7 @@ impl Metrics {
         let install = || {
             let metrics = Self::default();
             let installed = metrics::set_global_recorder(metrics.clone());
-            installed.ok()?;
-            // A host may have started before.
-            #[cfg(feature = "web")]
-            almadia_host::register_counters();
-            Some(metrics)
+            installed.ok().map(|()| metrics)
         };
         GLOBAL.get_or_init(install).as_ref()
     }

@@ -224,6 +224,8 @@ impl<M: Machine> Api<M> {
         check: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
         Metrics::global();
+        // The host has started without this recorder.
+        almadia_host::register_counters();
         self.admin = Some(Arc::new(check));
         self
     }

@@ -190,7 +190,9 @@ fn begin_logging() {
     let usual = || Targets::new().with_default(Level::INFO).with_targets(quiet);
     let levels = env::var("RUST_LOG").ok().filter(|it| !it.is_empty());
     let levels = levels.and_then(|it| it.parse().ok()).unwrap_or_else(usual);
-    let log = tracing_subscriber::fmt::layer().with_writer(io::stderr);
+    // Another package can enable colors, which do not belong into a file.
+    let log = tracing_subscriber::fmt::layer().with_ansi(false);
+    let log = log.with_writer(io::stderr);
     drop(
         tracing_subscriber::registry()
             .with(log)
