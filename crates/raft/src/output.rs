@@ -172,8 +172,11 @@ impl Output {
     pub(crate) fn limit_snapshots<T: Storage>(&self, raft: &mut Raft<T>) {
         let is_behind = self.applying < raft.delayed.offered
             && (self.committed.is_empty() || self.limit(raft).is_some());
-        raft.raft_log.node.storage_mut().snapshot_limit =
-            if is_behind { self.applying } else { u64::MAX };
+        raft.raft_log.node.storage_mut().snapshot_limit = match is_behind {
+            // The application can have applied and removed entries without receiving them.
+            true => (self.applying).max(raft.raft_log.first_index().saturating_sub(1)),
+            false => u64::MAX,
+        };
     }
 
     /// Drops the [skipped entry](crate::start::Start::skipped), if the application has removed it before its first `Ready`.

@@ -80,6 +80,15 @@ fn generated_programs_find_outdated_quorums_only_in_raft_0_7() {
     }
 }
 
+/// The leader has applied and removed its last entries at its start, and can commit further ones only after it has sent a snapshot.
+#[test]
+fn a_leader_sends_a_snapshot_of_entries_that_it_has_never_returned() {
+    const SEED: u64 = 11_476;
+    let choices = Choices::of(SEED);
+    assert!(choices.catches_up_at_start && choices.compacts);
+    assert_eq!(compare(SEED), Ok("the same"));
+}
+
 #[test]
 fn generated_programs_do_the_same() {
     let (first, count) = (
