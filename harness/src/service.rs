@@ -64,6 +64,7 @@ mod plan;
 mod residents;
 mod scenarios;
 mod totals;
+mod transactions;
 mod world;
 
 use std::fmt::Debug;

@@ -3,6 +3,7 @@
 //! `builder` collects the settings, and starts the engine and its runtime. `founding` and `recovery` add the other ways to start.
 //! `replicated`, `service`, `writing`, `waiting` and `groups` pass the calls of one group to the engine, and wait for their results.
 //! `placement` and `placed` do the same for placed groups, with the steps in `client`.
+//! `local` reads a placed replica on this host, and `fenced` has the calls of a program that evaluates its writes on the leader.
 //! `watch` follows the answer to a question, and `effects` runs the handlers of a service.
 //!
 //! [`Admin`] has the work of an operator. `health`, `readiness` and `checkup` judge a running host, and `inspection` a stopped one.
@@ -20,10 +21,12 @@ mod cluster_restore;
 mod config;
 mod counters;
 pub(crate) mod effects;
+mod fenced;
 mod founding;
 mod groups;
 mod health;
 mod inspection;
+mod local;
 mod members;
 mod placed;
 mod placement;
@@ -55,6 +58,7 @@ pub use self::cluster_restore::ClusterRestore;
 pub use self::config::Config;
 pub use self::counters::register_counters;
 pub use self::effects::EffectRunner;
+pub use self::fenced::Fence;
 pub use self::founding::FirstMember;
 pub use self::health::{Finding, Health};
 pub use self::inspection::{DirectorySummary, StoredGroup, inspect_directory};

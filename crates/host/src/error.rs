@@ -246,6 +246,12 @@ pub enum WriteError {
     /// The placed group was deleted.
     #[error("the group was deleted. A new group with its name needs a new handle")]
     GroupDeleted,
+    /// The group has had another leader or a split since the read that returned the [`Fence`](crate::Fence), or that fence belongs to
+    /// another group. No replica has applied the command, and none will.
+    #[error(
+        "not applied: the fence is outdated, or belongs to another group. Read again on the leader"
+    )]
+    Fenced,
 }
 
 impl WriteError {
@@ -263,6 +269,7 @@ impl WriteError {
             | Self::Paused
             | Self::NotCompared
             | Self::TooFewHosts
+            | Self::Fenced
             | Self::DiskFull => false,
             Self::DiskHasFilled
             | Self::Stopped
@@ -315,7 +322,7 @@ impl CallError {
     }
 }
 
-/// A read has no result, because this host has stopped, was removed from its cluster, or lacks the latest writes.
+/// A read has no result: this host has stopped, was removed from its cluster, lacks the latest writes, or is the wrong host for the read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 #[error("{cause}")]
@@ -335,6 +342,12 @@ enum Cause {
     Paused,
     #[error("the time limit has passed")]
     TimedOut,
+    #[error("this host has no working replica of the group. Read on another host, or use `query`")]
+    NoReplica,
+    #[error(
+        "this host does not lead the group. Read on the leader, which the status of the group names"
+    )]
+    NotLeader,
 }
 
 impl ReadError {
@@ -342,6 +355,8 @@ impl ReadError {
     pub(crate) const DISK_FULL: Self = Self::new(Cause::DiskFull);
     pub(crate) const PAUSED: Self = Self::new(Cause::Paused);
     pub(crate) const TIMED_OUT: Self = Self::new(Cause::TimedOut);
+    pub(crate) const NO_REPLICA: Self = Self::new(Cause::NoReplica);
+    pub(crate) const NOT_LEADER: Self = Self::new(Cause::NotLeader);
 
     const fn new(cause: Cause) -> Self {
         Self { cause }
@@ -357,6 +372,18 @@ impl ReadError {
     #[must_use]
     pub const fn is_timed_out(&self) -> bool {
         matches!(self.cause, Cause::TimedOut)
+    }
+
+    /// Returns whether a [local read](crate::Placed::read_local) has found no working replica of the group on this host.
+    #[must_use]
+    pub const fn is_without_replica(&self) -> bool {
+        matches!(self.cause, Cause::NoReplica)
+    }
+
+    /// Returns whether a read returns no [`Fence`](crate::Fence), because this host does not lead the group.
+    #[must_use]
+    pub const fn is_not_leader(&self) -> bool {
+        matches!(self.cause, Cause::NotLeader)
     }
 }
 

@@ -51,8 +51,8 @@ mod tuning;
 pub use almadia::LogIndex;
 pub use api::{
     Admin, BackupFile, ClusterBackup, ClusterRestore, Config, DirectorySummary, EffectRunner,
-    Finding, FirstMember, Health, Host, HostBuilder, LocalReplica, NewBackup, Placed, Placement,
-    Replicated, Restore, Restored, ServiceHandle, StoredGroup, Watch, check_backup,
+    Fence, Finding, FirstMember, Health, Host, HostBuilder, LocalReplica, NewBackup, Placed,
+    Placement, Replicated, Restore, Restored, ServiceHandle, StoredGroup, Watch, check_backup,
     inspect_directory, register_counters,
 };
 pub use backup::format::{BackupSummary, GroupBackup};
@@ -69,7 +69,9 @@ pub use error::replica::ReplicaError;
 pub use error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
 pub use placement::report::{GroupReport, HostReport, MoveReport, PlacementReport};
-pub use placement::{GroupInfo, MoveReason, Placeable, PlacementError, Policy};
+pub use placement::{
+    GroupInfo, LeadershipEvent, LeadershipEvents, MoveReason, Placeable, PlacementError, Policy,
+};
 pub use recovery::offline::RecoveredGroup;
 pub use recovery::plan::{GroupRecovery, RecoveryOutcome, RecoveryPlan};
 pub use runtime::tls::pem;

@@ -3,6 +3,7 @@
 //! * This file defines [`StateMachine`], `disk` the kind with its own disk, `output` their results, and `service` what a service adds.
 //! * `replica` applies the entries that `command` encodes. `state` is the data beside the state machine, with `results` against
 //!   repeated writes, and the groups in `group_list` and `group_file`. `items` collects the data for consistency checks.
+//! * `fence` decides whether a fenced write is applied.
 //! * `shared` lets jobs and handles use a replica. `applier` and `saving` are its jobs, and `callers` receive the results.
 //! * `losses` records what the state of a service lacks during an upgrade, and `history` keeps the data that still has it.
 //! * `opening` restores a group from the directory, and `recovery` continues it in a recovered cluster.
@@ -11,6 +12,7 @@ mod applier;
 mod callers;
 pub(crate) mod command;
 mod disk;
+mod fence;
 mod group_file;
 mod group_list;
 mod history;
@@ -41,6 +43,7 @@ pub(crate) use self::command::{
     Decoded, LogCommand, child_in, is_routed, is_thaw, is_write, reset_in, written_data,
 };
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
+pub(crate) use self::fence::{Period, fenced_output};
 pub(crate) use self::group_file::GroupFile;
 pub(crate) use self::group_list::GroupNews;
 pub(crate) use self::items::{Contents, Items};

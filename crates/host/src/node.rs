@@ -179,6 +179,10 @@ impl Engine {
         }
     }
 
+    pub(crate) fn apply_threads(&self) -> Option<usize> {
+        self.settings.apply_threads
+    }
+
     pub(crate) fn published(&self) -> Arc<Published> {
         Arc::clone(&self.reporter.published)
     }

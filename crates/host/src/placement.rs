@@ -13,6 +13,7 @@
 //! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader, and ends `drains`.
 //! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
 //! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
+//! * `local_reads` use the replica on this host, and `leaderships` reports the groups that it leads.
 //! * The `announcer` passes the groups that have changed to the `inbox` of each runner of effects.
 //! * `restoring` chooses the steps of a restore.
 //! * A recovery tells the catalog its result with an [`Amendment`].
@@ -28,6 +29,8 @@ mod error;
 mod health;
 mod inbox;
 pub(crate) mod kinds;
+mod leaderships;
+mod local_reads;
 pub(crate) mod machine;
 mod orders;
 mod planner;
@@ -56,6 +59,9 @@ pub(crate) use self::copy::CatalogCopy;
 pub use self::error::PlacementError;
 pub(crate) use self::inbox::{Inbox, Source};
 pub(crate) use self::kinds::{Kinds, decode_answer, encode_limited};
+pub(crate) use self::leaderships::Leaderships;
+pub use self::leaderships::{LeadershipEvent, LeadershipEvents};
+pub(crate) use self::local_reads::LocalRead;
 pub(crate) use self::orders::{GroupOrder, Order};
 pub(crate) use self::reconciler::{Local, Mark, Reconciler, read_mark, write_mark};
 pub(crate) use self::record::{Continuation, Description, Origin, Record};

@@ -93,7 +93,8 @@ pub(crate) fn start(
     // Tokio's runtime must be created and dropped on this thread, because the caller can be inside another runtime.
     let thread = named_thread(CORE_THREAD).spawn(move || {
         let parts = new_runtime().and_then(|runtime| {
-            let workers = Workers::start(runtime.handle().clone(), mailbox.sender.clone())?;
+            let (events, appliers) = (mailbox.sender.clone(), engine.apply_threads());
+            let workers = Workers::start(runtime.handle().clone(), events, appliers)?;
             let network = Network::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
             listener.map(|it| network.listen(it)).transpose()?;
             Ok((runtime, workers, network))

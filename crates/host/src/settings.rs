@@ -128,6 +128,8 @@ pub struct Settings {
     pub(crate) scrub_bytes_per_second: u64,
     pub(crate) has_leases: bool,
     pub(crate) may_poll: bool,
+    /// `None` lets the runtime choose by the number of processors.
+    pub(crate) apply_threads: Option<usize>,
     pub(crate) zone: String,
     pub(crate) repair_after: Duration,
     pub(crate) max_moves: usize,
@@ -177,6 +179,7 @@ impl Settings {
             scrub_bytes_per_second: 1 << 20,
             has_leases: false,
             may_poll: true,
+            apply_threads: None,
             zone: String::new(),
             repair_after: Duration::from_secs(300),
             max_moves: 16,

@@ -131,7 +131,8 @@ pub struct SnapshotTransfer {
     pub is_sending: bool,
     /// The number of bytes that were transferred.
     pub done_bytes: u64,
-    /// The size of the snapshot in bytes, or 0 while the transfer waits for its turn.
+    /// The size of the snapshot in bytes. It is 0 while the transfer waits for its turn, and for a
+    /// [stream](crate::DiskStateMachine::streams_snapshots), whose size is unknown.
     pub size_bytes: u64,
 }
 

@@ -6,7 +6,7 @@
 //! * `connections` opens links, and `names` keeps the results of DNS.
 //! * `dialing` begins handshakes, and `lane` sends frames. `admission` answers handshakes, and receives frames.
 //! * `paths` finds the peers that only small packets reach.
-//! * `sending` and `receiving` transfer snapshots.
+//! * `sending` and `receiving` transfer snapshots. `streams` reads those that have no file.
 //! * `asking` carries the requests of a recovery, and `fencing` refuses the hosts that it has excluded. `comparing` serves the recovery
 //!   of an earlier release.
 //! * `survey` asks other hosts for their greetings before this host runs.
@@ -26,6 +26,7 @@ pub(crate) mod net;
 mod paths;
 mod receiving;
 mod sending;
+mod streams;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -45,6 +46,7 @@ use self::lane::{Kind, Lane};
 use self::paths::PathTest;
 use self::receiving::{Appended, Receiving};
 use self::sending::{Offer, Piece, Sending};
+use self::streams::{Capture, Produced};
 use self::wire::Purpose;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
@@ -56,12 +58,15 @@ use crate::settings::Settings;
 use crate::status::SnapshotTransfer;
 use crate::status::problem::Problem;
 use crate::storage::HostDirectory;
-use crate::tuning::{PROBLEM_TIME, RELOAD_INTERVAL, STRANGER_TIME, TRANSFER_BACKOFF};
+use crate::tuning::{
+    MAX_PIECE_BYTES, PROBLEM_TIME, RELOAD_INTERVAL, STRANGER_TIME, TRANSFER_BACKOFF,
+};
 
 pub(crate) use self::asking::NoReply;
 pub(crate) use self::net::{ConnectionId, Link, NetEffect, NetEvent};
 pub(crate) use self::receiving::{Accepts, Announcement};
 pub(crate) use self::sending::{SendError, Transferred};
+pub(crate) use self::streams::StreamHead;
 pub(crate) use self::survey::Survey;
 pub(crate) use self::wire::{Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts};
 
@@ -83,6 +88,8 @@ pub(crate) enum Report {
     /// Only small packets reach this replica, so this host treats it as silent.
     Blocked(NodeId),
     SnapshotSent(Transferred),
+    /// A stream no longer uses the state machine of this group.
+    StreamDropped(GroupId),
     /// The disk has not taken a snapshot of this group.
     SnapshotRefused(GroupId),
     /// This host has taken over the [fence](Transport::fence) of another one, and must store it.
@@ -98,6 +105,8 @@ pub(crate) struct TransportResult(Done);
 
 enum Done {
     Read(Piece),
+    Produced(Produced),
+    StreamDropped(GroupId),
     Appended(Appended),
     Compared(Compared),
 }
@@ -175,7 +184,7 @@ pub(crate) struct Transport {
 
 impl Transport {
     pub(crate) fn new(settings: &Settings, directory: &HostDirectory) -> Self {
-        let piece_bytes = (settings.max_log_bytes / 4).min(256 << 10);
+        let piece_bytes = (settings.max_log_bytes / 4).min(MAX_PIECE_BYTES);
         let buffer_bytes = 4 * piece_bytes as usize;
         let snapshots = || directory.snapshots.clone();
         let takes_calls = settings.only_joins && settings.others().next().is_none();
@@ -200,7 +209,12 @@ impl Transport {
             roles: BTreeMap::new(),
             peers: BTreeMap::new(),
             written: Vec::new(),
-            sending: Sending::new(snapshots(), settings.snapshot_bytes_per_second, piece_bytes),
+            sending: Sending::new(
+                snapshots(),
+                settings.snapshot_bytes_per_second,
+                piece_bytes,
+                directory.start.count,
+            ),
             receiving: Receiving::new(snapshots(), buffer_bytes, settings.limits.receiving),
             comparing: Comparing::new(directory.log.group(FIRST_GROUP)),
             failed: VecDeque::new(),
@@ -329,20 +343,50 @@ impl Transport {
     /// Sends an `InstallSnapshot` message together with the snapshot file. A [`Report::SnapshotSent`] follows. The receiver gets
     /// `last_child` in its [`Announcement`].
     pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message, last_child: u64) {
+        self.offer(Offer {
+            key,
+            message,
+            last_child,
+            stream: None,
+        });
+    }
+
+    /// Like [`send_snapshot`](Self::send_snapshot), but replaces the snapshot in the message by the result of `capture`. Returns false if the
+    /// transfer continues an earlier stream. Otherwise a [`Report::StreamDropped`] follows too.
+    pub(crate) fn stream_snapshot(
+        &mut self,
+        key: ReplicaKey,
+        message: Message,
+        capture: Capture,
+    ) -> bool {
+        let (id, is_new) = self.sending.streams.open(key.group, &message, capture);
+        self.offer(Offer {
+            key,
+            message,
+            last_child: 0,
+            stream: Some(id),
+        });
+        is_new
+    }
+
+    fn offer(&mut self, offer: Offer) {
         self.failed
-            .retain(|(_, it)| (it.key, it.to) != (key, message.to));
-        self.sending.offer(
-            Offer {
-                key,
-                message,
-                last_child,
-            },
-            &mut self.connections,
-        );
+            .retain(|(_, it)| (it.key, it.to) != (offer.key, offer.message.to));
+        self.sending.offer(offer, &mut self.connections);
+    }
+
+    /// Ends the streams of a group whose replica has another role or term. Its state could soon contain entries that a later leader has
+    /// committed, and these must not travel with the old term.
+    pub(crate) fn cancel_streams(&mut self, group: GroupId) {
+        let is_stream = |it: &Offer| it.key.group == group && it.stream.is_some();
+        if self.sending.streams.close_group(group) {
+            self.sending.cancel(is_stream, &mut self.connections);
+        }
     }
 
     /// Stops sending the snapshots of a group.
     pub(crate) fn cancel_snapshots(&mut self, group: GroupId) {
+        self.sending.streams.close_group(group);
         self.sending
             .cancel(|offer| offer.key.group == group, &mut self.connections);
     }
@@ -357,6 +401,8 @@ impl Transport {
     pub(crate) fn finished(&mut self, TransportResult(done): TransportResult) {
         match done {
             Done::Read(piece) => self.sending.was_read(piece, &mut self.connections),
+            Done::Produced(produced) => self.sending.was_produced(produced, &mut self.connections),
+            Done::StreamDropped(group) => self.reports.push_back(Report::StreamDropped(group)),
             Done::Appended(appended) => self.receiving.was_written(appended, &mut self.connections),
             Done::Compared(compared) => self.comparing.was_read(compared, &mut self.connections),
         }
@@ -485,7 +531,7 @@ impl Transport {
                     self.regain(peer, kind);
                 }
             }
-            Some(Role::Sending(_)) => self.sending.sent(link, &self.connections),
+            Some(Role::Sending(_)) => self.sending.sent(link, &mut self.connections),
             Some(Role::Comparing) => self.comparing.sent(link, &mut self.connections),
             Some(Role::Asking(_, exchange) | Role::Asked(exchange)) => {
                 exchange.progress(self.connections.now)
@@ -535,7 +581,10 @@ impl Transport {
 
     pub(crate) fn jobs(&mut self) -> impl Iterator<Item = TypedJob<TransportResult>> {
         let (reads, writes) = (self.sending.jobs.drain(..), self.receiving.jobs.drain(..));
-        reads.chain(writes).chain(self.comparing.jobs.drain(..))
+        reads
+            .chain(self.sending.streams.jobs.drain(..))
+            .chain(writes)
+            .chain(self.comparing.jobs.drain(..))
     }
 
     /// Returns why connections to this address fail, although a host may run there.

@@ -159,12 +159,21 @@ pub(crate) const TRANSFER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
 /// A transfer fails after this time without progress. It is long, because the receiver has to write to its disk.
 pub(crate) const TRANSFER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The maximum size of a piece of a snapshot on a connection, in bytes.
+pub(crate) const MAX_PIECE_BYTES: u64 = 256 << 10;
+
+/// The number of pieces of a stream that the sender keeps until the receiver has written them.
+pub(crate) const STREAM_WINDOW: usize = 32;
+
+/// A file replaces a stream whose state machine produces no piece for this time.
+pub(crate) const STREAM_HANG_TIME: Duration = Duration::from_secs(8);
+
 /// Before its start, a host asks the same address for its greeting again after this time.
 pub(crate) const GREETING_INTERVAL: Duration = Duration::from_millis(500);
 
 // State machines and consistency checks
 
-/// The maximum number of threads that apply entries at the same time. A machine with fewer processors has one for each processor.
+/// The default number of threads that apply entries at the same time. A machine with fewer processors has one for each processor.
 pub(crate) const MAX_APPLIERS: usize = 4;
 
 /// A thread that has had the same job for once or twice this time no longer counts, so another one takes its place.

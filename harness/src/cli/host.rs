@@ -57,6 +57,9 @@ pub(crate) struct Arguments {
     /// Let each run end with permanent faults on single hosts, around which the cluster has to work.
     #[arg(long, conflicts_with = "recovery")]
     permanent: bool,
+    /// Let each run use fenced writes, local reads, splits without a copy, and streamed snapshots.
+    #[arg(long, conflicts_with_all = ["large", "scenario", "collisions"])]
+    database: bool,
     /// Let each run have 50 hosts and 10,000 groups, and lose a whole zone. It prints its costs.
     #[arg(long, requires = "placement", conflicts_with_all = ["no_placement", "recovery", "scenario"])]
     large: bool,
@@ -88,6 +91,9 @@ impl Arguments {
         }
         if self.permanent {
             selection = selection.with_permanent_faults();
+        }
+        if self.database {
+            selection = selection.with_database();
         }
         if self.upgrade {
             selection = selection.with_upgrade();

@@ -11,6 +11,7 @@ use super::checks::{Record, Ticket};
 use super::cluster::{Console, MILLISECOND, SECOND, Signal, Time};
 use super::code::{LIST_BYTES, Sort};
 use super::operator::{Operator, find_placed};
+use super::transactions;
 use crate::Dice;
 
 /// The default of `keep_keys`, in milliseconds. No run takes this long, but its clocks jump further.
@@ -65,6 +66,9 @@ impl Clients {
 
     /// Makes some random calls on a random member.
     pub(crate) fn call_something(&mut self, operator: &Operator, console: &mut Console<'_, '_>) {
+        if console.settings().is_database {
+            transactions::do_something(operator, console, &mut self.dice);
+        }
         let placed: Vec<u64> = operator.placed.known.keys().copied().collect();
         let groups = if !placed.is_empty() && self.dice.chance(750) {
             placed

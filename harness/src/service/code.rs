@@ -3,11 +3,13 @@
 //! * `chain` and `ledger` are the state machine and the service with which the simulator tests `almadia-host` itself. The functions
 //!   `simulate` and `simulate_service` replace them by those of their caller. `typed` hides the type of a service.
 //! * `observed` wraps each state machine. It reports each command to the history.
+//! * `checkpoint` has the snapshots that only their own machine can restore.
 //! * `breakdown` holds the defects of one machine, which make calls of this code fail, panic or hang.
 //! * `workshop` opens state machines, and contains the kinds of placed groups.
 
 mod breakdown;
 mod chain;
+mod checkpoint;
 mod ledger;
 mod observed;
 mod typed;

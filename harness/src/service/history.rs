@@ -55,6 +55,10 @@ pub(crate) struct Facts {
     pub(crate) effects: BTreeMap<EffectId, u64>,
     /// The number of the answers of all watches.
     pub(crate) answers: u64,
+    /// The group of each fenced write and the state from which it was computed, by its number.
+    pub(crate) fenced: BTreeMap<u64, (u64, Point)>,
+    /// The number of replicas that have begun with a local snapshot.
+    pub(crate) links: u64,
 }
 
 /// A state of a group: the number of its commands, and a hash of them.
@@ -249,6 +253,20 @@ impl Facts {
         inherits
     }
 
+    /// Returns whether a command is a fenced write, and this state has changed since its read. Other writes stand for other keys.
+    fn loses_update(&self, group: u64, number: u64, state: Point) -> bool {
+        let Some(&(_, read)) = self.fenced.get(&number).filter(|it| it.0 == group) else {
+            return false;
+        };
+        let order = &self.groups[&group];
+        let branch = order.branches.iter().find(|it| it.has(state));
+        let mut between = (read.count..state.count).filter_map(|count| branch?.step(count));
+        !order.follows(state, read)
+            || between.any(|it| {
+                self.fenced.contains_key(&it.number) || self.splitting.contains(&it.number)
+            })
+    }
+
     /// Records that a host has applied a command between two states.
     pub(crate) fn applied(
         &mut self,
@@ -265,6 +283,9 @@ impl Facts {
         }
         if self.inherits(group, after) {
             return;
+        }
+        if self.loses_update(group, number, before) {
+            self.violate(format!("group {group}: a fenced write is applied after a transaction or a split that its read has not seen"));
         }
         let known = self.group(group).branches.iter().find(|it| it.has(after));
         let violation = match known

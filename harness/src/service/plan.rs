@@ -33,6 +33,8 @@ pub struct Selection {
     has_upgrade: bool,
     /// Whether each run ends with permanent faults.
     has_permanent: bool,
+    /// Whether the program of each run is a database.
+    is_database: bool,
 }
 
 impl Selection {
@@ -78,6 +80,13 @@ impl Selection {
         self
     }
 
+    /// Lets each run use the calls of a database: fenced writes, local reads, splits without a copy, and streamed snapshots.
+    #[must_use]
+    pub const fn with_database(mut self) -> Self {
+        self.is_database = true;
+        self
+    }
+
     /// Returns the command that repeats a run.
     pub(super) fn command(&self, seed: u64) -> String {
         let mut command = "almadia-harness host".to_owned();
@@ -87,10 +96,16 @@ impl Selection {
             command.extend(value.map(|it| format!(" --{}{flag}", if it { "" } else { "no-" })));
         }
         command.extend(self.has_recovery.then_some(" --recovery"));
+        command.extend(self.is_database.then_some(" --database"));
         command.extend(self.has_restore.then_some(" --restore"));
         command.extend(self.has_permanent.then_some(" --permanent"));
         format!("{command} --seeds 1 --from {seed}")
     }
+}
+
+/// Leaves the dice as they are, so that the other runs stay the same.
+fn draws_database(dice: &Dice) -> bool {
+    Dice::new(dice.clone().below(u64::MAX) ^ EXTRA_DICE).chance(250)
 }
 
 /// The properties of one run.
@@ -167,6 +182,9 @@ impl Plan {
                 .into_iter()
                 .filter(|_| dice.chance(300)),
         );
+        if selection.is_database && !sorts.contains(&Sort::Disk) {
+            sorts.push(Sort::Disk);
+        }
         let upgrade = [
             Upgrade::None,
             Upgrade::None,
@@ -206,6 +224,7 @@ impl Plan {
             plan.ends_with_permanent = true;
         }
         plan.climate.is_compared |= dice.chance(250);
+        plan.climate.is_database = selection.is_database || draws_database(dice);
         plan
     }
 
@@ -240,6 +259,7 @@ impl Plan {
             ),
             _ => climate.has_residents = dice.chance(300),
         }
+        climate.is_database = draws_database(dice);
         plan
     }
 

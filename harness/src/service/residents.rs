@@ -17,6 +17,7 @@ use super::cluster::{Console, Either, Handle, Signal, either, name};
 use super::code::{PANIC, Sort, Wrapped, confirmation, encode, outbox_of};
 use super::history::{History, Point};
 use super::operator::{Operator, find_placed};
+use super::transactions::Database;
 
 /// The kind of the calls of residents. They need not return.
 pub(crate) const RESIDENT: &str = "resident";
@@ -28,6 +29,7 @@ pub(crate) struct Residents {
     pub(crate) watches: Rc<RefCell<BTreeMap<u64, Option<Point>>>>,
     /// The groups with a runner. 0 stands for the placed ones.
     runners: Rc<RefCell<BTreeSet<u64>>>,
+    pub(crate) database: Database,
 }
 
 /// A handler that often fails, and sometimes hangs or panics. The effect is the id of its command, and the command that removes it.

@@ -6,6 +6,7 @@
 
 mod checkups;
 mod damage;
+mod databases;
 mod deceptions;
 mod following;
 mod groups;

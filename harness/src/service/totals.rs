@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Defines [`Totals`]. Each field has its documentation, and the words that follow its number in a report. The sections after
-/// the semicolons concern only services, and only placement.
+/// the semicolons concern only services, only placement, and only databases.
 macro_rules! totals {
     ($($($(#[$doc:meta])* $field:ident: $words:literal,)+);*) => {
         /// The statistics of one or several runs.
@@ -19,8 +19,8 @@ macro_rules! totals {
                 $($(self.$field += other.$field;)+)*
             }
 
-            /// Returns each number together with the name of what it counts. Leaves out the numbers for services, and those for
-            /// placement, if all are zero.
+            /// Returns each number together with the name of what it counts. Leaves out the numbers for services, for
+            /// placement and for databases if all are zero.
             #[must_use]
             pub fn counts(&self) -> Vec<(u64, &'static str)> {
                 let sections = [$(vec![$((self.$field, $words)),+]),*].into_iter().enumerate();
@@ -181,6 +181,15 @@ totals! {
     writes_set_aside: "writes set aside",
     /// The number of times that a disk became nearly full.
     nearly_full: "nearly full disks",
+    ;
+    /// The number of fenced writes that have returned a result.
+    fenced_writes: "fenced writes applied",
+    /// The number of writes whose fences were outdated.
+    fenced_refusals: "fenced writes refused",
+    /// The number of linearizable reads of placed replicas on the host of the caller.
+    local_reads: "local reads",
+    /// The number of replicas that have begun with a local snapshot.
+    links: "replicas split without a copy",
 }
 
 impl fmt::Display for Totals {

@@ -85,6 +85,7 @@ impl<'a> World<'a> {
         totals.add(self.checks.totals);
         let facts = self.cluster.history.lock();
         (totals.answers, totals.effects) = (facts.answers, facts.effects.len() as u64);
+        totals.links = facts.links;
         totals
     }
 

@@ -15,6 +15,7 @@ pub(super) enum Finder {
 
 const GROUPS: &[&str] = &["--no-services", "--no-placement"];
 const PLACEMENT: &[&str] = &["--no-services", "--placement"];
+const DATABASE: &[&str] = &["--placement", "--database"];
 const RECOVERY: &[&str] = &["--recovery"];
 const SERVICES: &[&str] = &["--services", "--no-placement"];
 
@@ -31,7 +32,13 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("numbers-reused", "a group that is opened again numbers its writes as before", Runs(GROUPS, 0)),
     ("placed-numbers", "a new route uses the numbers of an earlier one", Runs(PLACEMENT, 0)),
     ("snapshot-results", "a snapshot lacks the results of writes", Runs(GROUPS, 0)),
+    // No fenced update is lost.
+    ("fence-term", "a fenced write is applied under another leader", Runs(DATABASE, 0)),
+    ("fence-split", "a fenced write is applied after a split", Runs(DATABASE, 0)),
+    ("fence-repetition", "the repetition of an applied write is reported as refused", Runs(DATABASE, 0)),
     // No read is stale.
+    ("local-read-unconfirmed", "a local read does not ask the leader", Runs(DATABASE, 0)),
+    ("local-read-unborn", "a local read sees the new group of a split before its command", Scenario("a_local_read_waits_for_the_end_of_a_split")),
     ("early-read", "a read does not wait until the state machine is up to date", Runs(GROUPS, 0)),
     ("late-read", "a read joins a request that is under way", Scenario("a_later_read_asks_again")),
     ("paused-lease", "a lease outlasts a pause of its process", Scenario("a_lease_expires_during_a_pause")),

@@ -281,6 +281,13 @@ impl HostBuilder {
         self
     }
 
+    /// Sets the number of threads that apply commands and answer queries, from 1 to 256. A group uses one of them at a time. Raise it if
+    /// many groups wait for the disk in `apply`. Default: one for each processor, but at most 4.
+    pub fn apply_threads(mut self, threads: usize) -> Self {
+        self.settings.apply_threads = Some(threads.clamp(1, 256));
+        self
+    }
+
     /// Limits the number of replicas that the planner moves to or from one host at the same time. Use the same value on all hosts. Default: 16.
     /// Minimum: 1. [`snapshot_bytes_per_second`](Self::snapshot_bytes_per_second) limits their speed.
     pub fn max_moves(mut self, moves: usize) -> Self {

@@ -101,6 +101,8 @@ pub struct Config {
     /// See [`HostBuilder::min_free_bytes`].
     #[serde(default, deserialize_with = "size")]
     pub min_free_bytes: Option<u64>,
+    /// See [`HostBuilder::apply_threads`].
+    pub apply_threads: Option<usize>,
 }
 
 fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Error> {
@@ -220,6 +222,7 @@ impl Host {
             .with(config.on_divergence, HostBuilder::on_divergence)
             .with(config.hold_version, HostBuilder::hold_version)
             .with(config.polling, HostBuilder::polling)
+            .with(config.apply_threads, HostBuilder::apply_threads)
             .with(config.zone, HostBuilder::zone)
             .with(config.repair_after, HostBuilder::repair_after)
             .with(config.max_moves, HostBuilder::max_moves)

@@ -4,21 +4,21 @@ use std::fmt;
 use std::io::{self, Read};
 use std::marker::PhantomData;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
-use metrics::{counter, histogram};
 
 use super::backup;
 use super::client::{Client, Outcome};
 use super::service::check_key_span;
-use super::stopwatch::Stopwatch;
+use super::stopwatch::measure_read;
 use super::writing::WritePath;
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
-use crate::machine::Machine;
+use crate::machine::{Machine, Period};
 use crate::node::event::Request;
 use crate::placement::report::GroupReport;
 use crate::placement::{
@@ -33,7 +33,7 @@ use crate::status::Verification;
 ///
 /// [`Placement`](crate::Placement) returns it. Like every handle, it keeps its host running.
 pub struct Placed<M> {
-    client: Client,
+    pub(super) client: Client,
     id: GroupId,
     name: Arc<str>,
     writes: WritePath,
@@ -131,7 +131,7 @@ impl<M: Machine + Placeable> Placed<M> {
     /// is lost.
     pub async fn write(&self, command: impl Into<Bytes>) -> Result<M::Output, WriteError> {
         const { assert!(!M::IS_TYPED, "a `Service` takes no bytes: use `call`") };
-        self.write_bytes(command.into()).await
+        self.write_bytes(command.into(), None).await
     }
 
     /// Like [`write`](Self::write), but blocks the thread. Use this in programs without `async`.
@@ -143,10 +143,14 @@ impl<M: Machine + Placeable> Placed<M> {
         block_on(self.write(command))
     }
 
-    async fn write_bytes(&self, command: Bytes) -> Result<M::Output, WriteError> {
+    pub(super) async fn write_bytes(
+        &self,
+        command: Bytes,
+        fence: Option<Period>,
+    ) -> Result<M::Output, WriteError> {
         let host = (&*self.client.host, self.client.timeout);
         self.writes
-            .write::<M>(host, command, true, |it| {
+            .write::<M>(host, (command, fence), true, |it| {
                 self.last_leader.store(it.leader, Relaxed)
             })
             .await
@@ -189,12 +193,9 @@ impl<M: Machine + Placeable> Placed<M> {
         kind: fn(Bytes) -> Question,
         question: M::Question,
     ) -> Outcome<M::Answer> {
-        let stopwatch = Stopwatch::start(histogram!("almadia_read_seconds"));
         let encoded = encode_limited(&question).map_err(PlacementError::Machine)?;
         drop(question);
-        let answer = self.ask(kind(encoded)).await;
-        let outcome = if answer.is_ok() { "ok" } else { "failed" };
-        stopwatch.stop(counter!("almadia_reads", "outcome" => outcome));
+        let answer = measure_read(pin!(self.ask(kind(encoded)))).await;
         decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
     }
 
@@ -248,7 +249,8 @@ impl<M: Machine + Placeable> Placed<M> {
     /// command `own`, and the new one applies `new`. Usually, each of them drops the part that the other one keeps.
     ///
     /// Either both commands are applied or none, and both see the same state. Their results are dropped. Writes wait while each host copies
-    /// its replica. A write that comes later reaches this group, so the state machine should refuse keys that it has given away.
+    /// its replica, or [links its files](crate::DiskStateMachine::local_snapshot). A write that comes later reaches this group, so the state
+    /// machine should refuse keys that it has given away.
     ///
     /// The call waits for a current move. Once it has begun, the split continues even if you drop the future or if hosts stop.
     ///
@@ -408,7 +410,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         let encoded = encode_call::<S>(&command, key.as_ref())?;
         // A command can need far more memory than its encoding.
         drop(command);
-        decode_reply::<S>(&self.write_bytes(encoded).await?)
+        decode_reply::<S>(&self.write_bytes(encoded, None).await?)
     }
 
     /// Like [`split`](Self::split), with typed commands.

@@ -11,12 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metrics::{counter, histogram};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::client::Client;
-use super::stopwatch::Stopwatch;
+use super::stopwatch::measure_read;
 use super::writing::WritePath;
 use super::{Host, backup};
 use crate::error::{ReadError, WriteError};
@@ -132,8 +131,12 @@ impl<M: Machine> Replicated<M> {
         command: Bytes,
         may_wait: bool,
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
-        self.writes
-            .write::<M>((&self.host, self.timeout), command, may_wait, |_| ())
+        self.writes.write::<M>(
+            (&self.host, self.timeout),
+            (command, None),
+            may_wait,
+            |_| (),
+        )
     }
 
     /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call
@@ -215,18 +218,12 @@ impl<M: Machine> Replicated<M> {
         needs_majority: bool,
         read: impl FnOnce(&M) -> R,
     ) -> Result<R, ReadError> {
-        let stopwatch = Stopwatch::start(histogram!("almadia_read_seconds"));
         let read = async {
             self.confirm(needs_majority).await?;
             let result = self.replica.read_async(read).await;
             result.ok_or_else(|| self.unreadable())
         };
-        let result = self.in_time(pin!(read), ReadError::TIMED_OUT).await;
-        stopwatch.stop(match result {
-            Ok(_) => counter!("almadia_reads", "outcome" => "ok"),
-            Err(_) => counter!("almadia_reads", "outcome" => "failed"),
-        });
-        result
+        measure_read(self.in_time(pin!(read), ReadError::TIMED_OUT)).await
     }
 
     /// Like [`read`](Self::read), but blocks the thread until the result is there. So the thread stays blocked while the cluster

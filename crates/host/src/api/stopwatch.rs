@@ -32,3 +32,16 @@ impl Stopwatch {
         }
     }
 }
+
+/// Runs a read, and records its metrics.
+pub(super) async fn measure_read<T, E>(
+    read: impl Future<Output = Result<T, E>> + Unpin,
+) -> Result<T, E> {
+    let stopwatch = Stopwatch::start(metrics::histogram!("almadia_read_seconds"));
+    let result = read.await;
+    stopwatch.stop(match result {
+        Ok(_) => metrics::counter!("almadia_reads", "outcome" => "ok"),
+        Err(_) => metrics::counter!("almadia_reads", "outcome" => "failed"),
+    });
+    result
+}

@@ -18,10 +18,15 @@ use super::stopwatch::Stopwatch;
 use super::timeout::within;
 use crate::error::{MAX_WRITE_BYTES, WriteError};
 use crate::log::GroupId;
-use crate::machine::{Caller, Delivery, Machine, Output, QUEUE_BYTES, WRITE_BYTES};
+use crate::machine::{
+    Caller, Delivery, Machine, Output, Period, QUEUE_BYTES, WRITE_BYTES, fenced_output,
+};
 use crate::node::event::{Destination, Request};
 
 type Written = Result<Delivery, WriteError>;
+
+/// A command, and the period of its fence.
+type Write = (Bytes, Option<Period>);
 
 enum Stage<'a> {
     Refused(WriteError),
@@ -30,10 +35,16 @@ enum Stage<'a> {
 }
 
 impl Stage<'_> {
-    fn send(host: &Host, to: Destination, command: Bytes, permit: OwnedSemaphorePermit) -> Self {
+    fn send(
+        host: &Host,
+        to: Destination,
+        (command, fence): Write,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
         let caller = |result| Caller {
             result,
             _permit: permit,
+            fence: fence.map(Box::new),
         };
         Self::Sent(host.ask(|result| Request::Write(to, command, caller(result))))
     }
@@ -71,16 +82,17 @@ impl WritePath {
         }
     }
 
-    fn begin<'a>(&'a self, host: &'a Host, command: Bytes, may_wait: bool) -> Stage<'a> {
-        if command.len() > MAX_WRITE_BYTES {
-            return Stage::Refused(WriteError::TooLarge(command.len()));
+    fn begin<'a>(&'a self, host: &'a Host, write: Write, may_wait: bool) -> Stage<'a> {
+        let size = write.0.len();
+        if size > MAX_WRITE_BYTES {
+            return Stage::Refused(WriteError::TooLarge(size));
         }
-        let bytes = (WRITE_BYTES + command.len()) as u32;
+        let bytes = (WRITE_BYTES + size) as u32;
         match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
-            Ok(permit) => Stage::send(host, self.to, command, permit),
+            Ok(permit) => Stage::send(host, self.to, write, permit),
             Err(_) if may_wait => Stage::WaitsForMemory(Box::pin(async move {
                 match Arc::clone(&self.room).acquire_many_owned(bytes).await {
-                    Ok(permit) => Stage::send(host, self.to, command, permit),
+                    Ok(permit) => Stage::send(host, self.to, write, permit),
                     Err(_) => Stage::Refused(WriteError::Stopped),
                 }
             })),
@@ -92,11 +104,12 @@ impl WritePath {
     pub(super) fn write<'a, M: Machine>(
         &'a self,
         (host, timeout): (&'a Host, Option<Duration>),
-        command: Bytes,
+        write: Write,
         may_wait: bool,
         note: impl Fn(&Delivery),
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
-        let mut stage = self.begin(host, command, may_wait);
+        let is_fenced = write.1.is_some();
+        let mut stage = self.begin(host, write, may_wait);
         let mut write = within(
             timeout,
             poll_fn(move |it| stage.poll(it)),
@@ -105,14 +118,19 @@ impl WritePath {
         let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
         poll_fn(move |context| {
             let written = ready!(Pin::new(&mut write).poll(context));
-            let output = |it: Option<Bytes>| it.as_ref().and_then(M::Output::from_bytes);
+
             let result = written
                 .map_err(|it| match it == WriteError::NoSuchGroup {
                     true => self.if_unsent,
                     false => it,
                 })
                 .inspect(&note)
-                .and_then(|it| output(it.accept()).ok_or(WriteError::ResultLost));
+                .and_then(|it| it.accept().ok_or(WriteError::ResultLost))
+                .and_then(|it| match is_fenced {
+                    true => fenced_output(it).ok_or(WriteError::Fenced),
+                    false => Ok(it),
+                })
+                .and_then(|it| M::Output::from_bytes(&it).ok_or(WriteError::ResultLost));
             // Constant labels need no allocation.
             stopwatch.stop(match &result {
                 Ok(_) => counter!("almadia_writes", "outcome" => "ok"),

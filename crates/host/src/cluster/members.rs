@@ -140,6 +140,18 @@ impl MemberChanges {
         }
     }
 
+    /// Returns whether all members know fenced writes, and lets the first group record this.
+    pub(crate) fn enable_fenced_writes(&mut self, groups: &Groups, transport: &Transport) -> bool {
+        if groups.wanted().roles().has_fenced_writes {
+            return true;
+        }
+        let are_known = groups.all_members_have(Features::FENCED_WRITES, transport);
+        if are_known {
+            self.request_once(ClusterChange::EnableFencedWrites);
+        }
+        are_known
+    }
+
     pub(crate) fn change_names(
         &mut self,
         change: NamesChange,

@@ -24,7 +24,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use almadia::{Body, LogId, LogIndex, SnapshotStatus};
+use almadia::{Body, LogId, LogIndex, Message, SnapshotStatus};
 
 use self::histories::Histories;
 use self::large::Large;
@@ -35,11 +35,12 @@ use super::groups::{GroupOutput, Groups};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::{GroupId, Need};
 use crate::machine::{Purpose, SaveReport, Trial};
-use crate::membership::ReplicaKey;
+use crate::membership::{ReplicaKey, Split};
 use crate::settings::Settings;
 use crate::status::problem::Problem;
+use crate::storage::group::PLACEHOLDER;
 use crate::storage::{Replacement, Storage, Written};
-use crate::transport::Transport;
+use crate::transport::{StreamHead, Transport};
 use crate::tuning::{SNAPSHOT_CHECK_TICKS, STUCK_TICKS};
 
 /// The result of a job.
@@ -146,11 +147,43 @@ impl Compaction {
             self.room.wait(group);
         }
         for message in output.snapshots {
-            if let (Body::InstallSnapshot(snapshot), true) = (&message.body, self.may_keep) {
-                group.retain_for(message.to, snapshot.last_included.index);
-                self.retaining.insert(id);
-            }
-            transport.send_snapshot(group.key(), message, group.raft.last_child());
+            self.send_snapshot(id, message, groups, transport);
+        }
+    }
+
+    fn send_snapshot(
+        &mut self,
+        id: GroupId,
+        message: Message,
+        groups: &mut Groups,
+        transport: &mut Transport,
+    ) {
+        let (Some(group), Body::InstallSnapshot(snapshot)) = (groups.get_mut(id), &message.body)
+        else {
+            return;
+        };
+        if self.may_keep {
+            group.retain_for(message.to, snapshot.last_included.index);
+            self.retaining.insert(id);
+        }
+        if snapshot.data != PLACEHOLDER {
+            return transport.send_snapshot(group.key(), message, group.raft.last_child());
+        }
+        let replica = Arc::clone(&group.applier.replica);
+        let capture = Box::new(move || {
+            let (snapshot, content) = replica.copy()?;
+            let last_child = replica.split().map_or(0, Split::last_child);
+            Ok((
+                StreamHead {
+                    snapshot,
+                    last_child,
+                },
+                content,
+            ))
+        });
+        let leads = group.is_leader() && group.raft.node().current_term() == message.term;
+        if leads && transport.stream_snapshot(group.key(), message, capture) {
+            groups.pin(id);
         }
     }
 

@@ -192,7 +192,11 @@ impl Applier {
             Some(Payload::Change(_)) | None => None,
         };
         let is_parent = |&child: &u64| {
-            child != self.key.group.0 && self.replica.frozen().is_some_and(|it| it.child == child)
+            child != self.key.group.0
+                && self
+                    .replica
+                    .split()
+                    .is_some_and(|it| it.is_frozen_for(child))
         };
         child.filter(is_parent).is_some_and(|child| {
             self.awaited_child.store(child, Ordering::Relaxed);

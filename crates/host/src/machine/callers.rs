@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use super::fence::Period;
 use super::replica::Applied;
 use super::results::{MAX_UNFINISHED, Origin};
 use crate::error::{ReadError, WriteError};
@@ -30,6 +31,8 @@ pub(crate) struct Caller {
     pub(crate) result: oneshot::Sender<Result<Delivery, WriteError>>,
     /// The memory that is reserved for this request. When the permit is dropped, other writes can use that memory.
     pub(crate) _permit: OwnedSemaphorePermit,
+    /// The only period in which a fenced write may be applied.
+    pub(crate) fence: Option<Box<Period>>,
 }
 
 impl Caller {
@@ -216,6 +219,7 @@ mod tests {
                     Caller {
                         result,
                         _permit: permit,
+                        fence: None,
                     },
                     Some(vec![number].into()),
                 ),

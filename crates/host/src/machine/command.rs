@@ -4,6 +4,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::fence::{Period, mark_applied};
 use super::results::{Origin, RequestId};
 use crate::log::GroupId;
 use crate::membership::{ClusterChange, Directive, NamesChange, Reset, is_route};
@@ -29,6 +30,8 @@ const THAW: u8 = 8;
 
 /// The kind of a [`Reset`], as JSON. It has no origin. Only a recovery writes it.
 const RESET: u8 = 9;
+/// The kind of a write with a fence. Its content is a [`Period`], and then the data. A host sends it only if all members know this kind.
+const FENCED_WRITE: u8 = 10;
 /// The size of the fields before the content of a command, in bytes.
 const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
 
@@ -69,6 +72,7 @@ pub(crate) struct Decoded {
 pub(crate) enum Content {
     /// [`written_data`] returns its data.
     Write,
+    FencedWrite(Period),
     ChangeNames(NamesChange),
     CreateGroup(GroupId),
     DeleteGroup(GroupId),
@@ -81,12 +85,27 @@ pub(crate) enum Content {
 
 /// Returns whether these bytes are the command of a user's write. Only such commands wait when the log or the disk is full.
 pub(crate) fn is_write(command: &[u8]) -> bool {
-    command.first() == Some(&WRITE)
+    matches!(command.first(), Some(&(WRITE | FENCED_WRITE)))
 }
 
 /// Returns the part of a valid write that the state machine receives.
 pub(crate) fn written_data(command: &[u8]) -> &[u8] {
-    &command[HEADER_BYTES..]
+    let fence_bytes = if command[0] == FENCED_WRITE {
+        Period::BYTES
+    } else {
+        0
+    };
+    &command[HEADER_BYTES + fence_bytes..]
+}
+
+/// Returns the result of a valid write for which the state machine has returned this output.
+#[inline]
+pub(super) fn result_of(command: &[u8], output: Bytes) -> Bytes {
+    if command[0] == FENCED_WRITE {
+        mark_applied(&output)
+    } else {
+        output
+    }
 }
 
 pub(crate) fn is_routed(command: &[u8]) -> bool {
@@ -124,7 +143,24 @@ impl LogCommand {
     /// most `id.number`. `chunk` is a block of memory that several small commands share.
     #[must_use]
     pub fn write(chunk: &mut BytesMut, id: RequestId, oldest: u64, data: &[u8]) -> Bytes {
-        Self::encode(chunk, WRITE, id, oldest, data)
+        Self::write_in(None, chunk, id, oldest, data)
+    }
+
+    /// Like [`write`](Self::write). With a period, the write is fenced.
+    pub(crate) fn write_in(
+        period: Option<&Period>,
+        chunk: &mut BytesMut,
+        id: RequestId,
+        oldest: u64,
+        data: &[u8],
+    ) -> Bytes {
+        match period {
+            None => Self::encode(chunk, WRITE, id, oldest, data),
+            Some(period) => {
+                let content = [period.encode().as_flattened(), data].concat();
+                Self::encode(chunk, FENCED_WRITE, id, oldest, &content)
+            }
+        }
     }
 
     /// Encodes a change of the members.
@@ -227,6 +263,7 @@ impl LogCommand {
             Content::ChangeNames(change) => Request::ChangeNames(change),
             Content::CreateGroup(group) => Request::CreateGroup(group),
             Content::DeleteGroup(_)
+            | Content::FencedWrite(_)
             | Content::Verify
             | Content::ChangeCluster(_)
             | Content::Directive(_)
@@ -256,6 +293,7 @@ impl Decoded {
             DELETE_GROUP => Content::DeleteGroup(group()?),
             VERIFY => Content::Verify,
             WRITE => Content::Write,
+            FENCED_WRITE => Content::FencedWrite(Period::decode(bytes)?),
             CHANGE_NAMES => Content::ChangeNames(serde_json::from_slice(bytes).ok()?),
             CHANGE_CLUSTER => Content::ChangeCluster(serde_json::from_slice(bytes).ok()?),
             DIRECTIVE => Content::Directive(serde_json::from_slice(bytes).ok()?),

@@ -78,6 +78,30 @@ pub trait DiskStateMachine: Send + Sync + 'static {
     ///
     /// If the snapshot cannot be read or stored. The old state must then remain unchanged. The host tries it again.
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
+
+    /// Returns the snapshot with which the new group of a [split](crate::Placed::split) begins. Default: [`snapshot`](Self::snapshot).
+    ///
+    /// Only [`restore`](Self::restore) in this process receives these bytes. So they can name a checkpoint, whose files the new group links
+    /// instead of copying them. Begin both sorts of snapshots with a tag, so that `restore` can distinguish them.
+    ///
+    /// The host drops the reader after `restore` has returned, so the reader can own the checkpoint. The new group must continue to work
+    /// after this group is removed.
+    ///
+    /// # Errors
+    ///
+    /// If you cannot create a snapshot now. The host asks again later, or gives the split up.
+    fn local_snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.snapshot()
+    }
+
+    /// Returns whether the host sends a [`snapshot`](Self::snapshot) while it reads it. Default: false, so it first copies the snapshot
+    /// into a file. The host asks once, when it opens the group.
+    ///
+    /// This saves the space and the writes for that copy. But the reader stays open for the whole transfer, and for a minute after a broken
+    /// connection. The host still uses a file if the reader fails or stands still for 8 seconds, or if the receiver runs an earlier release.
+    fn streams_snapshots(&self) -> bool {
+        false
+    }
 }
 
 /// The wrapper in which you pass a [`DiskStateMachine`] to the host: `Host::builder("data").open(OnDisk(database))`.
@@ -178,6 +202,16 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     #[doc(hidden)]
+    fn save_local(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.save()
+    }
+
+    #[doc(hidden)]
+    fn wants_streams(&self) -> bool {
+        false
+    }
+
+    #[doc(hidden)]
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
 
     /// Like `load`, with less memory. After an error, the host calls `load` with the same data.
@@ -244,6 +278,14 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
 
     fn save(&self) -> io::Result<Box<dyn Read + Send>> {
         self.0.snapshot()
+    }
+
+    fn save_local(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.0.local_snapshot()
+    }
+
+    fn wants_streams(&self) -> bool {
+        self.0.streams_snapshots()
     }
 
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {

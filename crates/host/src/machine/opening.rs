@@ -148,6 +148,7 @@ impl Opening {
             let file = Arc::clone(&self.group_file);
             replica.use_group_file(file).map_err(OpenError::State)?;
         }
+        storage.streams = replica.machine().wants_streams();
         let is_compared = self.divergence != Some(Divergence::Ignore);
         replica.results = is_compared.then(|| Items::new(replica.machine().rules().is_some()));
         Ok((replica, storage))

@@ -16,13 +16,14 @@ use almadia::{ConfState, Entries, Entry, LogId, LogIndex, NodeId, Payload, Snaps
 use almadia_proto::Decode;
 use bytes::Bytes;
 
-use super::command::{Content, Decoded, written_data};
+use super::command::{Content, Decoded, result_of, written_data};
+use super::fence::Period;
 use super::group_file::GroupFile;
 use super::group_list::{GroupList, GroupNews};
 use super::items::Items;
 use super::results::{Admission, Origin, RequestId};
 use super::state::{Owner, State};
-use super::{Command, Inspection, Machine, Output, Stamp};
+use super::{Command, Machine, Output, Stamp};
 use crate::error::replica::{ReplicaError, is_unknown};
 use crate::log::{Files, GroupId};
 use crate::membership::{Members, SplitStage};
@@ -322,7 +323,7 @@ impl<M: Machine> Replica<M> {
             Payload::Data(data) => {
                 let command = Decoded::of(data).ok_or(ReplicaError::UnknownCommand(entry.id))?;
                 let frozen = self.state.frozen();
-                let is_write = matches!(command.content, Content::Write);
+                let is_write = matches!(command.content, Content::Write | Content::FencedWrite(_));
                 let is_thaw = matches!(command.content, Content::Thaw);
                 if is_write && frozen.is_some() && !planted!(PlacedFrozenWrites)
                     || is_thaw && frozen.is_none_or(|it| it.child != command.id.number)
@@ -350,7 +351,10 @@ impl<M: Machine> Replica<M> {
                 };
                 self.repeated += u64::from(admission != Admission::New);
                 let outcome = match admission {
-                    Admission::New => self.request(id, (entry.id.index, data), command.content),
+                    _ if planted!(FenceRepetition) && self.refuses(entry.id, &command.content) => {
+                        Outcome::Known(Some(Bytes::new()))
+                    }
+                    Admission::New => self.request(id, (entry.id, data), command.content),
                     Admission::Pending => Outcome::Repeated,
                     Admission::Applied(result) => Outcome::Known(Some(result)),
                     Admission::Forgotten => Outcome::Known(None),
@@ -380,15 +384,22 @@ impl<M: Machine> Replica<M> {
             .map_err(unknown)
     }
 
+    /// Returns whether an entry is a fenced write outside of its period.
+    fn refuses(&self, entry: LogId, content: &Content) -> bool {
+        matches!(content, &Content::FencedWrite(it) if !Period::new(entry.term, self.state.split()).admits(it))
+    }
+
     /// Carries out a new request, and returns the result. A write on a disk is left for later.
     fn request(
         &mut self,
         id: RequestId,
-        (index, data): (LogIndex, &Bytes),
+        (entry, data): (LogId, &Bytes),
         content: Content,
     ) -> Outcome {
+        let index = entry.index;
         let result = match content {
-            Content::Write | Content::Thaw => {
+            _ if self.refuses(entry, &content) => Bytes::new(),
+            Content::Write | Content::FencedWrite(_) | Content::Thaw => {
                 self.applying = Some(index);
                 let command = Command::new(index, written_data(data));
                 let result = self.machine.apply_now(&command).map(Output::into_bytes);
@@ -399,7 +410,7 @@ impl<M: Machine> Replica<M> {
                 if let Some(results) = &mut self.results {
                     results.push(index.0, &result);
                 }
-                result
+                result_of(data, result)
             }
             Content::ChangeNames(change) => self.state.change_names(change, index.0).into_bytes(),
             Content::ChangeCluster(change) => self.state.change_cluster(change).into_bytes(),
@@ -443,10 +454,12 @@ impl<M: Machine> Replica<M> {
         if !commands.is_empty() {
             let finish = |outputs: Vec<M::Output>| {
                 results = outputs.into_iter().map(Output::into_bytes).collect();
-                let is_applied = |it: &&Pending| matches!(it.outcome, Outcome::Apply(..));
-                for (&Pending { id, .. }, result) in pending.iter().filter(is_applied).zip(&results)
-                {
-                    state.requests.applied(id, result.clone());
+                let writes = pending.iter().filter_map(|it| match &it.outcome {
+                    Outcome::Apply(_, data) => Some((it.id, data)),
+                    Outcome::Repeated | Outcome::Known(_) => None,
+                });
+                for ((id, data), output) in writes.zip(&results) {
+                    state.requests.applied(id, result_of(data, output.clone()));
                 }
                 state.position()
             };
@@ -465,7 +478,7 @@ impl<M: Machine> Replica<M> {
         let mut results = results.into_iter();
         for Pending { id, outcome } in pending.drain(..) {
             let result = match outcome {
-                Outcome::Apply(..) => results.next(),
+                Outcome::Apply(_, data) => results.next().map(|it| result_of(&data, it)),
                 Outcome::Repeated => state.requests.result(id).cloned(),
                 Outcome::Known(result) => result,
             };
@@ -504,25 +517,26 @@ impl<M: Machine> Replica<M> {
     ///
     /// If the state machine cannot create a snapshot now.
     pub fn snapshot(&self) -> io::Result<(Snapshot, impl Read + Send + use<M>)> {
-        self.inspected_snapshot(Arc::default())
+        self.snapshot_by(|it| it.save_inspected(Arc::default()))
     }
 
-    pub(super) fn inspected_snapshot(
+    /// Like [`snapshot`](Self::snapshot). `save` returns the part of the state machine.
+    pub(super) fn snapshot_by(
         &self,
-        inspection: Arc<Inspection>,
-    ) -> io::Result<(Snapshot, impl Read + Send + use<M>)> {
+        save: impl FnOnce(&M) -> io::Result<Box<dyn Read + Send>>,
+    ) -> io::Result<(Snapshot, Box<dyn Read + Send>)> {
         if !self.pending.is_empty() {
             let reason = "the state machine is waiting for its disk";
             return Err(io::Error::other(reason));
         }
-        let machine = self.machine.save_inspected(inspection)?;
+        let machine = save(&self.machine)?;
         let snapshot = Snapshot {
             last_included: self.state.last_applied,
             conf_state: self.state.replicas.clone(),
             data: Bytes::new(),
         };
         let header = io::Cursor::new(self.state.to_bytes());
-        Ok((snapshot, header.chain(machine)))
+        Ok((snapshot, Box::new(header.chain(machine))))
     }
 
     /// Replaces the whole state with the state in a snapshot. Reads the data of the snapshot from `from`.

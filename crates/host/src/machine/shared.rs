@@ -86,6 +86,8 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn is_complete(&self) -> bool;
     /// Returns a copy of the state, if it [is complete](Self::is_complete).
     fn copy(&self) -> io::Result<StateCopy>;
+    /// Like [`copy`](Self::copy), for the child of a split. Only a state machine on this host can read it.
+    fn local_copy(&self) -> io::Result<StateCopy>;
     /// Returns the content of a backup: a complete state, or else the stored data.
     fn backup(&self) -> io::Result<Box<dyn Read + Send>>;
     /// Returns a copy of any state. A service also returns its history, and what the copy lacks.
@@ -95,8 +97,8 @@ pub(crate) trait AnyReplica: Send + Sync {
     ) -> io::Result<(StateCopy, Option<(History, Record)>)>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
-    /// Returns the split for which the state is frozen.
-    fn frozen(&self) -> Option<Split>;
+    /// Returns the last split in the state.
+    fn split(&self) -> Option<Split>;
     /// Calls `read` with the state machine, unless the group has stopped.
     fn inspect(&self, read: &mut dyn FnMut(&dyn Any));
     fn into_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
@@ -251,12 +253,10 @@ pub(crate) fn while_opening<T>(
 
 fn copy_of<M: Machine>(
     replica: Option<&Replica<M>>,
-    inspection: Arc<Inspection>,
+    save: impl FnOnce(&M) -> io::Result<Box<dyn Read + Send>>,
 ) -> io::Result<StateCopy> {
-    let (snapshot, content) = replica
-        .ok_or_else(stopped)?
-        .inspected_snapshot(inspection)?;
-    Ok((snapshot, Box::new(Guarded(Box::new(content)))))
+    let (snapshot, content) = guarded(|| replica.ok_or_else(stopped)?.snapshot_by(save))?;
+    Ok((snapshot, Box::new(Guarded(content))))
 }
 
 /// A reader of a state machine, whose panic becomes an error.
@@ -308,6 +308,19 @@ impl<M: Machine> SharedReplica<M> {
             .filter(|_| !self.is_sealed.load(Ordering::Relaxed))
     }
 
+    fn complete_copy(
+        &self,
+        save: fn(&M) -> io::Result<Box<dyn Read + Send>>,
+    ) -> io::Result<StateCopy> {
+        let slot = self.slot.read();
+        if !slot.is_complete() {
+            return Err(io::Error::other(
+                "this program lacks values of another version. Complete the upgrade first",
+            ));
+        }
+        copy_of(self.readable(&slot), save)
+    }
+
     /// Calls `read` with the state machine, after waiting for a change in progress. Returns `None` if the group has stopped.
     pub(crate) fn read<R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
         self.readable(&self.slot.read())
@@ -321,8 +334,13 @@ impl<M: Machine> SharedReplica<M> {
 
     /// Like [`read`](Self::read), but does not block the thread.
     pub(crate) async fn read_async<R>(&self, read: impl FnOnce(&M) -> R) -> Option<R> {
+        self.read_whole(|it| read(it.machine())).await
+    }
+
+    /// Like [`read_async`](Self::read_async), with the data beside the state machine.
+    pub(crate) async fn read_whole<R>(&self, read: impl FnOnce(&Replica<M>) -> R) -> Option<R> {
         self.slot
-            .read_async(|slot| self.readable(slot).map(|replica| read(replica.machine())))
+            .read_async(|slot| self.readable(slot).map(read))
             .await
     }
 }
@@ -424,13 +442,11 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     }
 
     fn copy(&self) -> io::Result<StateCopy> {
-        let slot = self.slot.read();
-        if !slot.is_complete() {
-            return Err(io::Error::other(
-                "this program lacks values of another version. Complete the upgrade first",
-            ));
-        }
-        guarded(|| copy_of(self.readable(&slot), Arc::default()))
+        self.complete_copy(M::save)
+    }
+
+    fn local_copy(&self) -> io::Result<StateCopy> {
+        self.complete_copy(M::save_local)
     }
 
     fn backup(&self) -> io::Result<Box<dyn Read + Send>> {
@@ -440,7 +456,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             Some(history) => Ok(Box::new(
                 history.backup(replica.ok_or_else(stopped)?.last_applied().index)?,
             )),
-            None => Ok(guarded(|| copy_of(replica, Arc::default()))?.1),
+            None => Ok(copy_of(replica, M::save)?.1),
         }
     }
 
@@ -449,7 +465,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         inspection: Arc<Inspection>,
     ) -> io::Result<(StateCopy, Option<(History, Record)>)> {
         let slot = self.slot.read();
-        let copy = guarded(|| copy_of(self.readable(&slot), inspection))?;
+        let copy = copy_of(self.readable(&slot), |it| it.save_inspected(inspection))?;
         let history = slot.history.as_deref();
         Ok((copy, history.map(|it| (it.clone(), it.losses.record()))))
     }
@@ -458,8 +474,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         self.slot.try_read()?.get()?.first_voters_of(group)
     }
 
-    fn frozen(&self) -> Option<Split> {
-        self.slot.read().get()?.directed()?.frozen()
+    fn split(&self) -> Option<Split> {
+        self.slot.read().get()?.split()
     }
 
     fn release(&self) {

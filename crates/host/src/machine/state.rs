@@ -106,6 +106,10 @@ impl State {
                 self.roles_mut().0.voters = count;
                 true
             }
+            ClusterChange::EnableFencedWrites => {
+                self.roles_mut().0.has_fenced_writes = true;
+                true
+            }
             ClusterChange::Exchange(exchange) => {
                 let (roles, members) = self.roles_mut();
                 roles.exchange(members, exchange)
@@ -132,6 +136,10 @@ impl State {
 
     pub(super) fn directed_mut(&mut self) -> &mut Directed {
         Arc::make_mut(self.directed.get_or_insert_default())
+    }
+
+    pub(crate) fn split(&self) -> Option<Split> {
+        self.directed.as_ref()?.split
     }
 
     pub(crate) fn frozen(&self) -> Option<Split> {

@@ -41,8 +41,12 @@ impl Features {
     pub(crate) const FAILING_KINDS: Self = Self(16384);
     /// The messages with which hosts compare the indexes of their catalogs.
     pub(crate) const CATALOG_INDEX: Self = Self(32768);
+    /// Fenced writes, and the command that records this feature.
+    pub(crate) const FENCED_WRITES: Self = Self(65536);
+    /// Snapshots that are sent while the state machine produces them.
+    pub(crate) const STREAMS: Self = Self(131072);
     /// All features of this release.
-    pub const ALL: Self = Self(65535);
+    pub const ALL: Self = Self(262143);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f and 39292e2f.

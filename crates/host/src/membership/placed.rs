@@ -74,6 +74,20 @@ pub(crate) struct Split {
     pub(crate) stage: SplitStage,
 }
 
+impl Split {
+    /// Returns the highest id that a child can have whose data the group has dropped.
+    pub(crate) const fn last_child(self) -> u64 {
+        match self.stage {
+            SplitStage::Done => self.child,
+            SplitStage::Frozen | SplitStage::Aborted => self.child.saturating_sub(1),
+        }
+    }
+
+    pub(crate) fn is_frozen_for(self, child: u64) -> bool {
+        self.stage == SplitStage::Frozen && self.child == child
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum SplitStage {
     Frozen,

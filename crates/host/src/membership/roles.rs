@@ -17,6 +17,9 @@ pub(crate) struct Roles {
     /// The number of voters that the cluster keeps by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) voters: Option<usize>,
+    /// Whether all members have known fenced writes. A later member needs this record, because it may never hear a failed one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_fenced_writes: bool,
 }
 
 pub(crate) static NO_ROLES: Roles = Roles {
@@ -24,6 +27,7 @@ pub(crate) static NO_ROLES: Roles = Roles {
     draining: BTreeMap::new(),
     has_placement: false,
     voters: None,
+    has_fenced_writes: false,
 };
 
 /// A command of the first group. Its result is false if it is refused.
@@ -37,6 +41,7 @@ pub(crate) enum ClusterChange {
     Adopt(u64),
     KeepVoters(Option<usize>),
     Exchange(Exchange),
+    EnableFencedWrites,
 }
 
 /// Changes the roles of two members at once, so that each group can do so in one step.

@@ -31,6 +31,11 @@ impl Engine {
         let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
         let (members, transport) = (&mut self.members, &mut self.transport);
         match request {
+            Request::Write(_, _, caller)
+                if caller.fence.is_some() && !members.enable_fenced_writes(groups, transport) =>
+            {
+                reply(caller.result, Err(WriteError::NeedsUpgrade))
+            }
             Request::Write(Destination::Placed(id), command, caller) => {
                 self.linger.write_arrived();
                 let (router, catalog) = (&mut self.placement.router, &self.placement.catalog);

@@ -53,6 +53,7 @@ impl Engine {
                 }
                 Report::Blocked(host) => announce_blocked(host, groups.member_ids(), transport),
                 Report::SnapshotSent(outcome) => groups.snapshot_sent(outcome),
+                Report::StreamDropped(id) => groups.unpin(id),
                 Report::SnapshotRefused(id) => groups.snapshot_refused(id, storage),
                 Report::Fenced => write_fence(storage.report(Written::Nothing), transport.fence()),
                 Report::Asked(link, request) => {

@@ -13,7 +13,7 @@ use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
 use crate::placement::{
-    Announcer, CatalogCopy, Coordinator, Kinds, Local, Order, Outbox, PlacedReplica,
+    Announcer, CatalogCopy, Coordinator, Kinds, Leaderships, Local, Order, Outbox, PlacedReplica,
     PlacementError, PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas,
     read_mark, surveys,
 };
@@ -28,6 +28,7 @@ pub(super) struct PlacementParts {
     pub(super) server: Server,
     pub(super) surveys: Surveys,
     pub(super) announcer: Announcer,
+    pub(super) leaderships: Leaderships,
     /// The messages of these parts. Between two events, it contains only those of this host to itself.
     pub(super) outbox: Outbox,
     loopback: Vec<(GroupId, Relay)>,
@@ -43,6 +44,7 @@ impl PlacementParts {
             server: Server::default(),
             surveys: Surveys::new(storage.about.starts),
             announcer: Announcer::default(),
+            leaderships: Leaderships::default(),
             outbox: Outbox::new(),
             loopback: Vec::new(),
         }
@@ -141,6 +143,10 @@ impl Engine {
             }
             PlacementRequest::Report(about, caller) => surveys.report(about, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
+            PlacementRequest::ReadLocal(it) => {
+                it.begin(self.storage.me(), catalog, reconciler, groups)
+            }
+            PlacementRequest::Listen(it) => parts.leaderships.add(it, catalog, groups),
             PlacementRequest::Quit(id) => router.quit(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
@@ -212,6 +218,7 @@ impl Engine {
         for id in mem::take(&mut placement.catalog.changed) {
             placement.reconciler.due.insert(id);
             placement.router.record_changed(id);
+            (placement.leaderships).review(id, &placement.catalog, &self.groups);
             placement
                 .coordinator
                 .record_changed(id, &placement.catalog, self.groups.now());

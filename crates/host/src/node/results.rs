@@ -179,6 +179,7 @@ impl Engine {
                     self.transport.send(to, Frame::Sign(id, Sign::NotLeading));
                 }
                 parts.server.dismiss(id, groups, &mut parts.outbox);
+                parts.leaderships.review(id, &parts.catalog, groups);
             }
             LifeEvent::FilesRemoved(id, result) => {
                 parts.reconciler.cleared(id, result, groups.now(), storage)

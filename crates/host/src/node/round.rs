@@ -43,6 +43,10 @@ impl Engine {
                 let server = &mut placement.server;
                 server.attend(id, output.has_reads, groups, &mut placement.outbox);
             }
+            if output.has_new_role {
+                transport.cancel_streams(id);
+                placement.leaderships.review(id, &placement.catalog, groups);
+            }
             compaction.review(id, output, groups, transport);
         }
     }

@@ -47,13 +47,18 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    pub(super) fn start(runtime: Handle, events: UnboundedSender<Event>) -> io::Result<Self> {
+    pub(super) fn start(
+        runtime: Handle,
+        events: UnboundedSender<Event>,
+        appliers: Option<usize>,
+    ) -> io::Result<Self> {
         let context = Context(events);
         let pool = |name, sizes| {
             let context = context.clone();
             Pool::start(name, sizes, move |job: Job| (job.run)(&context))
         };
-        let count = MAX_APPLIERS.min(available_parallelism().map_or(1, NonZero::get));
+        let usual = || MAX_APPLIERS.min(available_parallelism().map_or(1, NonZero::get));
+        let count = appliers.unwrap_or_else(usual);
         // This starts the first thread of the pool, which then stays.
         runtime.spawn_blocking(|| ());
         Ok(Self {

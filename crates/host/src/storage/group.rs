@@ -36,6 +36,9 @@ pub(super) const HOLD: u8 = 7;
 /// The key of a position and the members there. Only a state machine on a disk has it, because it has no snapshot with them.
 const ON_DISK: u8 = 8;
 
+/// The data of a snapshot that only stands for a stream. The transfer replaces it by the current state, so it never leaves this host.
+pub(crate) const PLACEHOLDER: &[u8] = b"stream";
+
 /// An opening reads at most this number of bytes of uncommitted entries in advance.
 const TAIL_BYTES: u64 = 1 << 20;
 
@@ -53,6 +56,9 @@ pub struct GroupStorage<F: Files = Directory> {
     pub(crate) ends: Box<[(NodeId, LogIndex)]>,
     /// Whether a replica that was added after the last snapshot gets this one, because no later one can be written.
     pub(crate) has_final_snapshot: bool,
+    /// Whether the state machine wants to send its snapshots as streams, and whether the next transfer needs a file anyway.
+    pub(crate) streams: bool,
+    pub(crate) needs_file: bool,
 }
 
 /// A clone of the storage has to make its own requests.
@@ -84,6 +90,8 @@ impl<F: Files> GroupStorage<F> {
             fetches: None,
             ends: Box::default(),
             has_final_snapshot: false,
+            streams: false,
+            needs_file: false,
         }
     }
 
@@ -199,6 +207,14 @@ impl<F: Files> Storage for GroupStorage<F> {
     }
 
     fn snapshot(&self, request_index: LogIndex, to: NodeId) -> Result<Snapshot, StorageError> {
+        let start = self.log.begins_after();
+        if self.streams && !self.needs_file && start.index >= request_index.max(LogIndex(1)) {
+            return Ok(Snapshot {
+                last_included: start,
+                conf_state: ConfState::of_voters([to]),
+                data: Bytes::from_static(PLACEHOLDER),
+            });
+        }
         let mut snapshot = self.last_snapshot()?;
         let lacks_receiver = |it: &&mut Snapshot| {
             Membership::try_from(&it.conf_state).is_ok_and(|it| !it.contains(to))

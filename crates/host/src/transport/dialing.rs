@@ -112,7 +112,7 @@ impl Transport {
                 peer
             }
             Some(&Role::Sending(peer)) => {
-                self.sending.opened(link, features);
+                self.sending.opened(link, features, &mut self.connections);
                 peer
             }
             Some(&Role::Asking(peer, _)) => {

@@ -3,7 +3,7 @@
 //! Jobs write the arriving bytes into a file. The Raft node gets the `InstallSnapshot` message only when this file is complete,
 //! checked and durable. The file of an interrupted transfer stays for a while, so that the next attempt can continue it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use crc32fast::Hasher;
 
 use super::connections::Connections;
 use super::net::Link;
+use super::streams::{PIECE_WRITTEN, UNKNOWN_SIZE, take_pieces};
 use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, snapshot_id};
 use super::{Done, Job, job};
 use crate::files::{AnyFiles, is_disk_full};
@@ -28,7 +29,9 @@ struct Name {
     group: GroupId,
     id: LogId,
     from: NodeId,
+    /// A stream has an id, and the size 0.
     size: u64,
+    stream: Option<u64>,
 }
 
 /// A snapshot that another host is about to send.
@@ -70,14 +73,16 @@ impl Download {
     fn append(
         mut self,
         snapshots: &Snapshots<AnyFiles>,
-        content: &[u8],
+        content: &[Bytes],
         checksum: Option<u32>,
     ) -> io::Result<Option<Self>> {
         let begin = || snapshots.begin_with(self.name.group == CATALOG);
         let mut file = self.file.take().map_or_else(begin, Ok)?;
-        file.append(content)?;
-        self.hasher.update(content);
-        self.received += content.len() as u64;
+        for piece in content {
+            file.append(piece)?;
+            self.hasher.update(piece);
+            self.received += piece.len() as u64;
+        }
         let Some(checksum) = checksum else {
             self.file = Some(file);
             return Ok(Some(self));
@@ -99,6 +104,8 @@ struct Transfer {
     /// `None` before the name is known, and while a job has it.
     download: Option<Download>,
     received: u64,
+    /// The number of pieces of a stream that the job writes.
+    pieces: usize,
     is_paused: bool,
     /// The times of the last progress, and of the last confirmation.
     progressed: Duration,
@@ -117,7 +124,8 @@ pub(super) struct Receiving {
     /// The interrupted transfers, and the time until which they are kept.
     interrupted: BTreeMap<GroupId, (Download, Duration)>,
     /// The groups whose last transfers have filled the disk. Their next ones begin only if they fit into `scarce_bytes`.
-    too_large: BTreeSet<GroupId>,
+    /// For a stream, the size that it has reached has to fit.
+    too_large: BTreeMap<GroupId, u64>,
     pub(super) scarce_bytes: Option<u64>,
     pub(super) jobs: Vec<Job>,
     pub(super) outcomes: Vec<Outcome>,
@@ -135,7 +143,7 @@ impl Receiving {
             max_transfers,
             transfers: BTreeMap::new(),
             interrupted: BTreeMap::new(),
-            too_large: BTreeSet::new(),
+            too_large: BTreeMap::new(),
             scarce_bytes: None,
             jobs: Vec::new(),
             outcomes: Vec::new(),
@@ -159,6 +167,7 @@ impl Receiving {
             name: None,
             download: None,
             received: 0,
+            pieces: 0,
             is_paused: false,
             progressed: connections.now,
             confirmed: connections.now,
@@ -194,11 +203,19 @@ impl Receiving {
             if !accepts(&announcement) {
                 return connections.close(link);
             }
-            let lacks_space = self.scarce_bytes.is_some_and(|it| it < name.size);
-            if self.too_large.remove(&name.group) && lacks_space {
+            let needed = self
+                .too_large
+                .get(&name.group)
+                .map(|&reached| name.stream.map_or(name.size, |_| reached));
+            if self
+                .scarce_bytes
+                .zip(needed)
+                .is_some_and(|(free, needed)| free < needed)
+            {
                 let result = Err(io::ErrorKind::StorageFull.into());
                 return self.was_written(Appended { link, result }, connections);
             }
+            self.too_large.remove(&name.group);
             self.begin(link, name, connections);
         }
         self.write(link, connections);
@@ -246,20 +263,24 @@ impl Receiving {
         else {
             return;
         };
-        let rest = transfer.name.map_or(0, |it| it.size - transfer.received);
-        let length = rest.min(buffer.len() as u64) as usize;
-        let is_last = length as u64 == rest && buffer.len() >= length + 4;
-        if let Some(download) = transfer.download.take_if(|_| length > 0 || is_last) {
-            let content = buffer.split_to(length).freeze();
-            let checksum = is_last.then(|| buffer.get_u32_le());
+        let Ok((content, checksum)) = transfer.take_content(buffer) else {
+            return connections.close(link);
+        };
+        let length: usize = content.iter().map(Bytes::len).sum();
+        if let Some(download) = transfer
+            .download
+            .take_if(|_| length > 0 || checksum.is_some())
+        {
             transfer.received += length as u64;
+            transfer.pieces = download.name.stream.map_or(0, |_| content.len());
             let snapshots = self.snapshots.clone();
             self.jobs.push(job(move || {
                 let result = download.append(&snapshots, &content, checksum);
                 Some(Done::Appended(Appended { link, result }))
             }));
         }
-        let is_paused = buffer.len() > self.buffer_bytes;
+        // One piece of a stream can be larger than the buffer.
+        let is_paused = transfer.download.is_none() && buffer.len() > self.buffer_bytes;
         if std::mem::replace(&mut transfer.is_paused, is_paused) != is_paused {
             connections.set_reading(link, !is_paused);
         }
@@ -273,6 +294,9 @@ impl Receiving {
         let result = match result {
             Ok(Some(download)) => {
                 (transfer.download, transfer.progressed) = (Some(download), connections.now);
+                if transfer.pieces > 0 {
+                    connections.send(link, vec![PIECE_WRITTEN; transfer.pieces].into());
+                }
                 return match connections.buffer(link) {
                     Some(_) => self.write(link, connections),
                     None => self.ended(link, connections.now),
@@ -285,11 +309,11 @@ impl Receiving {
             Err(error) => Err(error),
         };
         connections.close(link);
-        let from = transfer.from;
+        let (from, reached) = (transfer.from, transfer.received);
         if let Some((group, message)) = self.transfers.remove(&link).and_then(|it| it.message) {
             // The catalog can have a reserve.
             if result.as_ref().is_err_and(is_disk_full) && group != CATALOG {
-                self.too_large.insert(group);
+                self.too_large.entry(group).or_insert(reached);
             }
             self.outcomes.push((group, from, result.map(|()| message)));
         }
@@ -332,7 +356,7 @@ impl Receiving {
                 connections.send(link, Bytes::from_static(&[0]));
             }
         }
-        self.too_large.retain(|&it| is_open(it));
+        self.too_large.retain(|&it, _| is_open(it));
         let kept = self.interrupted.iter();
         let old = kept.filter(|&(&group, it)| now > it.1 || !is_open(group));
         for group in old.map(|(&group, _)| group).collect::<Vec<_>>() {
@@ -364,6 +388,20 @@ impl Transfer {
         self.name.is_some() && self.download.is_none()
     }
 
+    /// Removes the bytes for the next job from the buffer, unless a job runs. There is a checksum at the end of the snapshot.
+    fn take_content(&self, buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
+        match self.download.as_ref().map(|it| it.name) {
+            None => Ok((Vec::new(), None)),
+            Some(name) if name.stream.is_some() => take_pieces(buffer),
+            Some(name) => {
+                let rest = name.size - self.received;
+                let content = buffer.split_to(rest.min(buffer.len() as u64) as usize);
+                let is_last = content.len() as u64 == rest && buffer.len() >= 4;
+                Ok((vec![content.freeze()], is_last.then(|| buffer.get_u32_le())))
+            }
+        }
+    }
+
     fn take_last_child(&mut self) -> Option<u64> {
         let Body::InstallSnapshot(snapshot) = &mut self.message.as_mut()?.1.body else {
             return None;
@@ -384,11 +422,19 @@ impl Transfer {
         let (group, message) = self.message.as_ref().ok_or(Malformed)?;
         let id = snapshot_id(message).ok_or(Malformed)?;
         let (group, from) = (*group, self.from);
-        Ok(buffer.try_get_u64_le().ok().map(|size| Name {
+        let mut rest = &buffer[..];
+        let (size, stream) = match (rest.try_get_u64_le(), rest.try_get_u64_le()) {
+            (Ok(UNKNOWN_SIZE), Ok(stream)) => (0, Some(stream)),
+            (Ok(UNKNOWN_SIZE) | Err(_), _) => return Ok(None),
+            (Ok(size), _) => (size, None),
+        };
+        buffer.advance(if stream.is_some() { 16 } else { 8 });
+        Ok(Some(Name {
             group,
             id,
             from,
             size,
+            stream,
         }))
     }
 }

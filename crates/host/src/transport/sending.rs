@@ -3,6 +3,8 @@
 //! Each snapshot has a link of its own, so that it does not delay other messages. Jobs read the file in pieces, as fast as the
 //! link and the rate limit allow. They also compute its checksum, so the sender notices if its own file is damaged.
 
+mod streamed;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
@@ -13,6 +15,7 @@ use crc32fast::Hasher;
 
 use super::connections::Connections;
 use super::net::Link;
+use super::streams::{PIECE_WRITTEN, Streams};
 use super::wire::{Frame, snapshot_id};
 use super::{Done, Job, job};
 use crate::files::{AnyFile, AnyFiles, File};
@@ -27,6 +30,8 @@ pub(super) struct Offer {
     pub(super) key: ReplicaKey,
     pub(super) message: Message,
     pub(super) last_child: u64,
+    /// The id of the stream, unless the snapshot has a file.
+    pub(super) stream: Option<u64>,
 }
 
 impl Offer {
@@ -34,13 +39,16 @@ impl Offer {
         host_node(self.message.to)
     }
 
-    /// Returns the first frame of the transfer. The state is in the file, so the data of the message is free for `last_child`.
-    fn frame(&self) -> Frame {
+    /// Returns the first bytes of the transfer. The state follows them, so the data of the message is free for `last_child`.
+    fn header(&self, size: u64) -> BytesMut {
         let mut message = self.message.clone();
         if let (Body::InstallSnapshot(snapshot), 1..) = (&mut message.body, self.last_child) {
             snapshot.data = Bytes::copy_from_slice(&self.last_child.to_le_bytes());
         }
-        Frame::Message(self.key.group, message)
+        let mut header = BytesMut::new();
+        Frame::Message(self.key.group, message).encode(&mut header);
+        header.put_u64_le(size);
+        header
     }
 }
 
@@ -60,6 +68,8 @@ pub(crate) enum SendError {
     Lost(io::Error),
     #[error(transparent)]
     Disk(io::Error),
+    #[error("the snapshot cannot be sent as a stream, so the next attempt uses a file: {0}")]
+    NoStream(io::Error),
 }
 
 /// The part of a snapshot file that was not read yet.
@@ -109,6 +119,8 @@ impl Source {
 #[derive(Clone, Copy, PartialEq)]
 enum Stage {
     Connecting,
+    /// A stream waits for its state.
+    Capturing,
     /// The receiver has to report how much of the snapshot it already has.
     AwaitsOffset,
     Content,
@@ -136,6 +148,7 @@ pub(super) struct Sending {
     piece_bytes: u64,
     /// The number of bytes that the rate limit still allows. It becomes negative by at most one piece for each transfer.
     allowance: i64,
+    pub(super) streams: Streams,
     pub(super) jobs: Vec<Job>,
     pub(super) outcomes: Vec<Transferred>,
 }
@@ -145,13 +158,16 @@ impl Sending {
         snapshots: Snapshots<AnyFiles>,
         bytes_per_second: u64,
         piece_bytes: u64,
+        start: u32,
     ) -> Self {
+        let piece_bytes = piece_bytes.min(bytes_per_second / 8).max(1);
         Self {
             snapshots,
             waiting: VecDeque::new(),
             transfers: BTreeMap::new(),
             bytes_per_second,
-            piece_bytes: piece_bytes.min(bytes_per_second / 8).max(1),
+            piece_bytes,
+            streams: Streams::new(start, piece_bytes),
             allowance: 1,
             jobs: Vec::new(),
             outcomes: Vec::new(),
@@ -164,6 +180,13 @@ impl Sending {
         let is_replaced = |it: &Offer| it.key.group == group && it.message.to == to;
         self.cancel(is_replaced, connections);
         self.waiting.push_back(offer);
+    }
+
+    fn offers(&self) -> impl Iterator<Item = &Offer> {
+        self.transfers
+            .values()
+            .map(|it| &it.offer)
+            .chain(&self.waiting)
     }
 
     /// Ends transfers without a [`Transferred`].
@@ -231,13 +254,17 @@ impl Sending {
         self.transfers.insert(link, transfer);
     }
 
-    pub(super) fn opened(&mut self, link: Link, features: Features) {
+    pub(super) fn opened(&mut self, link: Link, features: Features, connections: &mut Connections) {
         if let Some(transfer) = self.transfers.get_mut(&link) {
             transfer.resumes = features.has(Features::RESUMPTION);
             if !features.has(Features::RECOVERY) {
                 transfer.offer.last_child = 0;
             }
-            self.read(link, Source::default());
+            let Some(id) = transfer.offer.stream else {
+                return self.read(link, Source::default());
+            };
+            transfer.stage = Stage::Capturing;
+            self.begin_stream(id, features.has(Features::STREAMS), connections);
         }
     }
 
@@ -260,25 +287,15 @@ impl Sending {
         };
         match read {
             Ok(None) => {
-                let mut header = BytesMut::new();
-                transfer.offer.frame().encode(&mut header);
-                header.put_u64_le(source.size);
-                connections.send(link, header.freeze());
+                connections.send(link, transfer.offer.header(source.size).freeze());
                 transfer.stage = match transfer.resumes {
                     true => Stage::AwaitsOffset,
                     false => Stage::Content,
                 };
                 transfer.extend(connections.now);
             }
-            Ok(Some((piece, is_last))) => {
-                metrics::counter!("almadia_snapshot_bytes_sent").increment(piece.len() as u64);
-                // Also a wrong checksum is sent, so that the receiver discards what it has.
-                connections.send_watched(link, piece);
-                transfer.stage = match is_last {
-                    true => Stage::AwaitsEnd,
-                    false => Stage::Content,
-                };
-            }
+            // Also a wrong checksum is sent, so that the receiver discards what it has.
+            Ok(Some(piece)) => transfer.send(link, piece, connections),
             Err(error) => {
                 use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
                 let is_lost = matches!(error.kind(), NotFound | InvalidData | UnexpectedEof);
@@ -302,21 +319,35 @@ impl Sending {
             return;
         };
         transfer.extend(now);
-        if let (Stage::AwaitsOffset, Some(source)) = (transfer.stage, &mut transfer.source) {
+        if transfer.stage == Stage::AwaitsOffset {
             if buffer.len() < 12 {
                 return;
             }
-            source.offset = buffer.get_u64_le().min(source.size);
-            source.hasher = Hasher::new_with_initial(buffer.get_u32_le());
+            let (offset, checksum) = (buffer.get_u64_le(), buffer.get_u32_le());
+            match (&mut transfer.source, transfer.offer.stream) {
+                (Some(source), _) => {
+                    source.offset = offset.min(source.size);
+                    source.hasher = Hasher::new_with_initial(checksum);
+                }
+                (None, Some(id)) if !self.streams.resume(id, offset) => {
+                    return self.fail_stream(id, SendError::Connection, connections);
+                }
+                (None, _) => transfer.progress.0 = offset,
+            }
             transfer.stage = Stage::Content;
         }
-        match buffer.split().contains(&1) && transfer.stage == Stage::AwaitsEnd {
+        let answers = buffer.split();
+        if let Some(id) = transfer.offer.stream {
+            let written = answers.iter().filter(|&&it| it == PIECE_WRITTEN);
+            self.streams.confirm(id, written.count());
+        }
+        match answers.contains(&1) && transfer.stage == Stage::AwaitsEnd {
             true => self.finish(link, Ok(()), connections),
             false => self.continue_all(connections),
         }
     }
 
-    pub(super) fn sent(&mut self, link: Link, connections: &Connections) {
+    pub(super) fn sent(&mut self, link: Link, connections: &mut Connections) {
         if let Some(transfer) = self.transfers.get_mut(&link).filter(|it| !it.resumes) {
             transfer.extend(connections.now);
         }
@@ -324,8 +355,10 @@ impl Sending {
     }
 
     /// Reads the next piece of each transfer whose link has room, if the rate limit allows it.
-    fn continue_all(&mut self, connections: &Connections) {
-        if self.allowance <= 0 {
+    fn continue_all(&mut self, connections: &mut Connections) {
+        let has_allowance = self.allowance > 0;
+        self.continue_streams(connections);
+        if !has_allowance {
             return;
         }
         let mut ready = Vec::new();
@@ -352,6 +385,9 @@ impl Sending {
     fn finish(&mut self, link: Link, result: Result<(), SendError>, connections: &mut Connections) {
         if let Some(Transfer { offer, .. }) = self.transfers.remove(&link) {
             connections.close(link);
+            if let (Some(id), Ok(())) = (offer.stream, &result) {
+                self.streams.close(id);
+            }
             let (key, to) = (offer.key, offer.message.to);
             self.outcomes.push(Transferred { key, to, result });
         }
@@ -369,6 +405,7 @@ impl Sending {
                 _ => (transfer.progress.0, Duration::ZERO),
             };
         }
+        self.tick_streams(connections);
         let stalled = self.stalled_hosts();
         if !stalled.is_empty() {
             let waiting = self.waiting.make_contiguous();
@@ -391,6 +428,16 @@ impl Sending {
 }
 
 impl Transfer {
+    fn send(&mut self, link: Link, (piece, is_last): (Bytes, bool), connections: &mut Connections) {
+        metrics::counter!("almadia_snapshot_bytes_sent").increment(piece.len() as u64);
+        connections.send_watched(link, piece);
+        self.stage = if is_last {
+            Stage::AwaitsEnd
+        } else {
+            Stage::Content
+        };
+    }
+
     fn extend(&mut self, now: Duration) {
         self.deadline = match self.resumes {
             true => now + TRANSFER_CONFIRM_TIMEOUT,

@@ -122,7 +122,11 @@ impl Calls {
             || view.operator.sort_of(ticket.group).is_none();
         let may_pause = cluster.climate.upgrade != Upgrade::None
             || cluster.machines[ticket.at].breakdown.skew_in(ticket.group) != Skew::None;
+        let is_fenced = cluster.history.lock().fenced.contains_key(&ticket.number);
         let causes = [
+            (WriteError::Fenced, is_fenced),
+            // A host may not have heard all members yet.
+            (WriteError::NeedsUpgrade, is_fenced),
             (WriteError::Stopped, true),
             (WriteError::DiskFull, was_full),
             (WriteError::DiskHasFilled, was_full),
@@ -154,13 +158,13 @@ impl Calls {
     /// Checks that no refused write has been applied until now.
     pub(crate) fn check_refused(&mut self, view: View<'_, '_>) {
         for Ticket { group, number, .. } in self.refused.drain(..) {
-            let is_applied = view
-                .cluster
-                .history
-                .lock()
-                .group(group)
-                .after(number)
-                .is_some();
+            let mut facts = view.cluster.history.lock();
+            let (is_fenced, order) = (facts.fenced.contains_key(&number), facts.group(group));
+            // A recovery can drop the first copy of a fenced write, together with the hosts that have applied it.
+            let is_applied = match is_fenced && order.is_recovered() {
+                true => order.contains(order.before().seen, number),
+                false => order.after(number).is_some(),
+            };
             assert!(!is_applied, "a write that was refused was applied");
         }
     }

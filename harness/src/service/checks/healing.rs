@@ -91,8 +91,38 @@ pub(crate) fn illness_of_residents(view: View<'_, '_>) -> Option<String> {
             .into_iter()
             .find(|&(group, count)| count > 0 && lasts(group) && breakdown.has_machine(group));
         let pending = pending.map(|it| format!("an effect of group {} stays pending", it.0));
-        late.or(pending).map(|it| format!("{it} on {}", name(at)))
+        let wrong = || {
+            (!knows_leaderships(view, at, &lasts))
+                .then(|| "the events of leadership are wrong".to_owned())
+        };
+        late.or(pending)
+            .or_else(wrong)
+            .map(|it| format!("{it} on {}", name(at)))
     })
+}
+
+/// Returns whether the events of a host have named exactly the groups that it leads, with their terms.
+fn knows_leaderships(view: View<'_, '_>, at: usize, lasts: &dyn Fn(u64) -> bool) -> bool {
+    let Some((host, mut told)) = view.cluster.machines[at]
+        .running
+        .as_ref()
+        .and_then(|it| Some((it, it.application.residents.database.led()?)))
+    else {
+        return true;
+    };
+    let placed = host.engine.placed_replicas(None).filter(|it| it.is_leader);
+    let on_all = view.operator.group_ids().into_iter().filter_map(|group| {
+        let status = view.handle(at, group)?.status();
+        status.is_leader.then_some((group, status.term))
+    });
+    let led = placed
+        .map(|it| (it.group, it.hard_state.current_term.0))
+        .chain(on_all);
+    // Other groups count only if they have ended on this host.
+    told.retain(|&group, _| {
+        lasts(group) || !view.cluster.machines[at].breakdown.has_machine(group)
+    });
+    told == led.filter(|it| lasts(it.0)).collect()
 }
 
 fn of_group(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Option<String> {

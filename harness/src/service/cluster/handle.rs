@@ -4,9 +4,9 @@ use std::io::{self, Cursor, Read};
 
 use almadia_host::host_engine::Backup;
 use almadia_host::{
-    Admin, BackupError, BackupSummary, GroupReport, HostVerification, NotReady, OpenError, Placed,
-    Placement, PlacementError, ReadError, RecoveryError, RecoveryPlan, Replicated, Status,
-    StopCheck, Verification, Watch, WriteError,
+    Admin, BackupError, BackupSummary, Fence, GroupReport, HostVerification, LeadershipEvents,
+    NotReady, OpenError, Placed, Placement, PlacementError, ReadError, RecoveryError, RecoveryPlan,
+    Replicated, Status, StopCheck, Verification, Watch, WriteError,
 };
 use bytes::Bytes;
 
@@ -82,11 +82,13 @@ impl Handle {
         fn is_leader() -> bool;
         fn has_leader() -> bool;
         fn admin() -> Admin;
+        fn leadership_events() -> LeadershipEvents;
         fn placement() -> Placement;
     }
 
     forward! {
         async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
+        async fn write_fenced(fence: Fence, command: Vec<u8>) -> Result<Bytes, WriteError>;
         async fn try_write(command: Vec<u8>) -> Result<Bytes, WriteError>;
         async fn ready() -> Result<(), ReadError>;
         async fn verify() -> Result<Verification, WriteError>;
@@ -142,6 +144,10 @@ impl Handle {
         either!(self, it => it.read(|it| it.0.point).await)
     }
 
+    pub(crate) async fn read_fenced(&self) -> Result<(Point, Fence), ReadError> {
+        either!(self, it => it.read_fenced(|it| it.0.point).await)
+    }
+
     pub(crate) async fn read_confirmed(&self) -> Result<Point, ReadError> {
         either!(self, it => it.read_confirmed(|it| it.0.point).await)
     }
@@ -187,6 +193,7 @@ impl PlacedHandle {
 
     forward! {
         async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
+        async fn write_fenced(fence: Fence, command: Vec<u8>) -> Result<Bytes, WriteError>;
         async fn query(question: Option<(Bytes, u32)>) -> Result<Point, PlacementError>;
         async fn query_confirmed(question: Option<(Bytes, u32)>) -> Result<Point, PlacementError>;
         async fn backup_content() -> Result<Vec<u8>, PlacementError>;
@@ -200,6 +207,14 @@ impl PlacedHandle {
             Self::Memory(it) => Either::Memory(it.watch(None)),
             Self::Disk(it) => Either::Disk(it.watch(None)),
         }
+    }
+
+    pub(crate) async fn read_fenced(&self) -> Result<(Point, Fence), ReadError> {
+        either!(self, it => it.read_fenced(|it| it.0.point).await)
+    }
+
+    pub(crate) async fn read_local(&self) -> Result<Point, ReadError> {
+        either!(self, it => it.read_local(|it| it.0.point).await)
     }
 
     pub(crate) async fn find(

@@ -37,6 +37,9 @@ pub(crate) struct Climate {
     pub(crate) may_log_grow: bool,
     /// Whether the members watch groups, and the service of the simulator has effects.
     pub(crate) has_residents: bool,
+    /// Whether the members run [transactions](crate::service::transactions). States on a disk then also link their splits, and stream
+    /// their snapshots.
+    pub(crate) is_database: bool,
     pub(crate) snapshot_padding: u64,
     /// The longest usual time of a job.
     pub(crate) job_time: Time,
@@ -71,6 +74,7 @@ impl Climate {
             max_log_bytes: (!dice.chance(10)).then_some(SMALL_LOG_BYTES),
             may_log_grow: false,
             has_residents: false,
+            is_database: false,
             snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],
             job_time: [MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND][dice.position(3)],
             latency: [100, 2 * MILLISECOND, 20 * MILLISECOND][dice.position(3)],

@@ -140,6 +140,7 @@ impl Cluster<'_> {
                 self.counter
             },
             has_outbox: self.climate.has_residents,
+            is_database: self.climate.is_database,
             history: self.history.clone(),
             breakdown: Arc::clone(&machine.breakdown),
         }

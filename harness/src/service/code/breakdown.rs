@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 
 use almadia_host::host_engine::Agenda;
 
@@ -98,6 +98,7 @@ pub(crate) struct Breakdown {
     /// The number of its pending effects.
     effects: Mutex<BTreeMap<u64, usize>>,
     crashing: Mutex<Option<Crashing>>,
+    checkpoints: Mutex<BTreeMap<u64, Weak<[u8]>>>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -134,6 +135,10 @@ impl Breakdown {
 
     pub(crate) fn crashing(&self) -> MutexGuard<'_, Option<Crashing>> {
         locked(&self.crashing)
+    }
+
+    pub(super) fn checkpoints(&self) -> MutexGuard<'_, BTreeMap<u64, Weak<[u8]>>> {
+        locked(&self.checkpoints)
     }
 
     pub(crate) fn hung(&self) -> MutexGuard<'_, Option<(Hook, u64)>> {

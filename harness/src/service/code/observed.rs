@@ -14,6 +14,7 @@ use almadia_host::{Command, Machine, Output, Placeable};
 use bytes::{Buf, BufMut, Bytes};
 
 use super::breakdown::{Breakdown, Hook};
+use super::checkpoint::Checkpoint;
 use super::ledger::outbox_of;
 use super::typed::PlacedProgram;
 use crate::service::history::{History, Point};
@@ -38,6 +39,7 @@ pub(crate) trait Subject: Send + Sync {
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String>;
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String>;
     fn agenda(&self) -> Agenda;
+    fn wants_streams(&self) -> bool;
     fn as_any(&self) -> &dyn Any;
 }
 
@@ -95,6 +97,10 @@ impl<M: Machine> Subject for M {
 
     fn agenda(&self) -> Agenda {
         Machine::agenda(self)
+    }
+
+    fn wants_streams(&self) -> bool {
+        Machine::wants_streams(self)
     }
 
     fn as_any(&self) -> &dyn Any {
@@ -156,6 +162,8 @@ pub(crate) struct Observed {
     pub(super) program: Option<Arc<dyn PlacedProgram>>,
     /// Whether it is the old program of a service during an upgrade.
     pub(crate) is_old: bool,
+    /// Whether it links its splits, and streams its snapshots.
+    pub(super) is_database: bool,
 }
 
 impl Observed {
@@ -184,6 +192,7 @@ impl Observed {
             breakdown,
             is_users_service: false,
             is_old: false,
+            is_database: false,
             program: None,
         }
     }
@@ -446,6 +455,19 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         self.save_inspected(Arc::default())
     }
 
+    fn save_local(&self) -> io::Result<Box<dyn Read + Send>> {
+        if !self.0.is_database {
+            return self.save();
+        }
+        let mut content = Vec::new();
+        self.save()?.read_to_end(&mut content)?;
+        Ok(Box::new(Checkpoint::new(content, &self.0.breakdown)))
+    }
+
+    fn wants_streams(&self) -> bool {
+        self.0.is_database || self.0.subject.wants_streams()
+    }
+
     fn save_inspected(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
         let Self(it) = self;
         it.breakdown.wait_for_lock(it.group);
@@ -478,6 +500,17 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
 }
 
 impl<const DISK: bool> Wrapped<DISK> {
+    fn link(&mut self, checkpoint: Option<Arc<[u8]>>, position: &[u8]) -> io::Result<()> {
+        let Some(content) = checkpoint else {
+            let violation =
+                "a local snapshot is restored on another host, or after the end of its reader";
+            self.0.history.lock().violate(violation.to_owned());
+            return Err(io::ErrorKind::NotFound.into());
+        };
+        self.0.history.lock().links += 1;
+        self.restore_by(&mut &*content, position, false)
+    }
+
     fn restore_by(
         &mut self,
         from: &mut dyn Read,
@@ -493,7 +526,12 @@ impl<const DISK: bool> Wrapped<DISK> {
         it.breakdown.check_crash()?;
         it.breakdown.call(Hook::Restore, it.group)?;
         let mut head = vec![0; POINT_BYTES + it.padding as usize];
-        from.read_exact(&mut head)?;
+        let name_bytes = if it.is_database { POINT_BYTES } else { 0 };
+        from.read_exact(&mut head[..name_bytes])?;
+        if let Some(checkpoint) = Checkpoint::find(&head[..name_bytes], &it.breakdown) {
+            return self.link(checkpoint, position);
+        }
+        from.read_exact(&mut head[name_bytes..])?;
         let point = point_in(&head);
         let position = with_point(point, position);
         let restored = match is_stream {

@@ -38,6 +38,7 @@ pub(crate) struct Workshop {
     /// The first state of the simulator's own service. Only that of the first leader counts.
     pub(crate) first_sum: u64,
     pub(crate) has_outbox: bool,
+    pub(crate) is_database: bool,
     pub(crate) history: History,
     pub(crate) breakdown: Arc<Breakdown>,
 }
@@ -89,6 +90,7 @@ impl Workshop {
             history,
             breakdown,
         );
+        observed.is_database = self.is_database && sort == Sort::Disk;
         let (upgrade, is_new) = self.program;
         observed.is_old = sort == Sort::Service && upgrade != Upgrade::None && !is_new;
         observed

@@ -217,6 +217,14 @@ scenarios! {
     upgrades::a_restore_waits_for_the_end_of_an_upgrade: Upgrade, SERVICE;
     upgrades::a_split_needs_the_version_of_its_commands: Upgrade, SERVICE;
     upgrades::an_upgraded_host_receives_the_child_that_it_has_missed: Upgrade, SERVICE;
+    databases::a_stalled_transaction_is_refused: Placement, ALL;
+    databases::a_split_outdates_a_fence: Placement, ALL;
+    databases::a_new_leader_fences_writes_while_a_member_is_lost: Hosts(3), ALL;
+    databases::followers_read_their_own_replicas: Placement, ALL;
+    databases::a_local_read_waits_for_the_end_of_a_split: Placement, ALL;
+    databases::a_stream_outlasts_its_connection: Hosts(1), DISK;
+    databases::a_stream_begins_again_for_a_restarted_receiver: Hosts(1), DISK;
+    databases::a_file_replaces_a_failed_stream: Hosts(1), DISK;
     keys::keys_are_kept_for_their_time: Services(Upgrade::None), SERVICE;
     keys::an_abandoned_call_does_not_outlast_its_key: Services(Upgrade::None), SERVICE;
     keys::keys_stay_within_their_memory: Services(Upgrade::None), SERVICE;

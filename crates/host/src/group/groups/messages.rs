@@ -126,6 +126,10 @@ impl Groups {
         if let Err(SendError::Disk(error)) = &result {
             group.read_failed(error.to_string());
         }
+        if let Ok(()) | Err(SendError::NoStream(_)) = result {
+            // The job that writes a file also reports a state machine that fails or hangs, and lets its leader hand over.
+            group.raft.set_needs_file(result.is_err());
+        }
         let (status, outcome) = match result {
             Ok(()) => (SnapshotStatus::Delivered, "ok"),
             Err(_) => (SnapshotStatus::Failed, "failed"),

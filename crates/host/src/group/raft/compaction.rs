@@ -133,6 +133,13 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Sets whether the next transfer uses a file, even if the state machine wants streams.
+    pub(crate) fn set_needs_file(&mut self, needs_file: bool) {
+        if self.node.storage().needs_file != needs_file {
+            self.node.storage_mut().needs_file = needs_file;
+        }
+    }
+
     /// Keeps the entries after `index` in the log, because another replica needs them after its snapshot. `None` ends this.
     pub(crate) const fn retain_after(&mut self, index: Option<LogIndex>) {
         self.retained_after = index;

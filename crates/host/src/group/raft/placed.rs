@@ -11,9 +11,7 @@ use bytes::Bytes;
 use super::Group;
 use crate::log::Files;
 use crate::machine::LogCommand;
-use crate::membership::{
-    Directed, Directive, Goal, Liveness, Split, SplitStage, Step, Target, host_node,
-};
+use crate::membership::{Directed, Directive, Goal, Liveness, Split, Step, Target, host_node};
 use crate::tuning::TRANSFER_TICKS;
 
 #[derive(Debug, Default)]
@@ -75,10 +73,7 @@ impl<F: Files> Group<F> {
 
     /// Returns the highest id that a child can have whose data this replica has dropped, or 0.
     pub(crate) fn last_child(&self) -> u64 {
-        self.split().map_or(0, |it| match it.stage {
-            SplitStage::Done => it.child,
-            SplitStage::Frozen | SplitStage::Aborted => it.child.saturating_sub(1),
-        })
+        self.split().map_or(0, Split::last_child)
     }
 
     /// Returns the id of the replica that this group has on a host.

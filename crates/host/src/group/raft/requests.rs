@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::Group;
 use crate::group::pipeline::Work;
 use crate::log::{Files, GroupId};
-use crate::machine::{Decoded, LogCommand, RequestId, Stamp, is_routed, is_thaw, is_write};
+use crate::machine::{Decoded, LogCommand, Period, RequestId, Stamp, is_routed, is_thaw, is_write};
 use crate::membership::{ClusterChange, NamesChange};
 use crate::small::grow_queue;
 use crate::storage::GroupStorage;
@@ -164,9 +164,14 @@ impl<F: Files> Group<F> {
     /// The group sends the write to the leader, and sends it again to each new leader until there is a result.
     /// [`applied`](Self::applied) returns the number together with the result.
     pub fn write(&mut self, data: &[u8]) -> Option<u64> {
+        self.write_in(None, data)
+    }
+
+    /// Like [`write`](Self::write). With a period, the write is fenced.
+    pub(crate) fn write_in(&mut self, period: Option<&Period>, data: &[u8]) -> Option<u64> {
         self.wake_for_request();
         let chunk = &mut self.chunk;
-        let encode = |id, oldest| LogCommand::write(chunk, id, oldest, data);
+        let encode = |id, oldest| LogCommand::write_in(period, chunk, id, oldest, data);
         self.writes.add(encode, self.now)
     }
 

@@ -66,7 +66,8 @@ impl RunningGroup {
             done => done != std::mem::replace(&mut retention.done_bytes, done),
         };
         if has_progressed {
-            retention.size_bytes = retention.size_bytes.max(transfer.size_bytes);
+            let known_bytes = transfer.size_bytes.max(transfer.done_bytes);
+            retention.size_bytes = retention.size_bytes.max(known_bytes);
             retention.progressed = self.raft.now();
         }
         has_progressed

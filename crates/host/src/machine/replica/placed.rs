@@ -7,9 +7,9 @@ use almadia::{ConfState, LogId};
 
 use super::Replica;
 use crate::error::replica::ReplicaError;
-use crate::machine::Machine;
 use crate::machine::state::State;
-use crate::membership::{Directed, Roles};
+use crate::machine::{Machine, Period};
+use crate::membership::{Directed, Roles, Split};
 
 impl<M: Machine> Replica<M> {
     pub(crate) fn roles(&self) -> Option<Arc<Roles>> {
@@ -18,6 +18,20 @@ impl<M: Machine> Replica<M> {
 
     pub(crate) fn directed(&self) -> Option<Arc<Directed>> {
         self.state.directed.clone()
+    }
+
+    pub(crate) fn split(&self) -> Option<Split> {
+        self.state.split()
+    }
+
+    /// Returns the period of the last applied entry.
+    pub(crate) fn period(&self) -> Period {
+        Period::new(self.state.last_applied.term, self.split())
+    }
+
+    /// Returns false while the state machine lacks commands of the applied entries, because its disk has failed.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.pending.is_empty()
     }
 
     /// Makes a copy of another group the first state of this one. The `child` of a split needs a copy that is frozen for it.

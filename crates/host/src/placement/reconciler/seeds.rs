@@ -119,7 +119,9 @@ impl Reconciler {
             attempt.parent = Some(parent);
             local.groups.pin(parent);
             return Some(Some(Box::new(move || {
-                let (_, content) = replica.copy().map_err(|it| OpenError::State(it.into()))?;
+                let (_, content) = replica
+                    .local_copy()
+                    .map_err(|it| OpenError::State(it.into()))?;
                 Ok(content as Box<dyn Read>)
             })));
         }

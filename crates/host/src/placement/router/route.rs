@@ -283,10 +283,11 @@ impl Route {
         let max_bytes = message_bytes.min(*room);
         let (mut commands, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let (oldest, mut chunk) = (self.writes.numbers().start, BytesMut::new());
-        self.writes.send(|id, (command, _)| {
+        self.writes.send(|id, (command, caller)| {
             let has_room = bytes < max_bytes && self.sent_bytes < ROUTE_WINDOW * message_bytes;
             if has_room {
-                commands.push(LogCommand::write(&mut chunk, id, oldest, command));
+                let fence = caller.fence.as_deref();
+                commands.push(LogCommand::write_in(fence, &mut chunk, id, oldest, command));
                 bytes += command.len() as u64;
                 self.sent_bytes += command.len() as u64;
             }

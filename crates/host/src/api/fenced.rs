@@ -1,0 +1,221 @@
+//! Reads on the leader, and the writes that depend on them. `machine/fence.rs` has the rule that the replicas apply.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+
+use super::Host;
+use super::local::try_read;
+use super::placed::Placed;
+use super::replicated::Replicated;
+use super::stopwatch::measure_read;
+use crate::error::{CallError, ReadError, WriteError};
+use crate::machine::{Machine, Period, Replica};
+use crate::membership::FIRST_GROUP;
+use crate::node::event::Request;
+use crate::placement::{LeadershipEvents, Placeable, PlacementRequest};
+use crate::service::{Served, Service, decode_reply, encode_call};
+
+/// The condition for a write that was computed from a read on the leader: since that read, the group has had no other leader and no split.
+///
+/// An ordinary write is repeated under the next leader, where it could overwrite a newer value. A fenced write is refused instead.
+///
+/// A fence does not order the writes under one leader, with or without a fence. Lock your keys in this process from the read until the write
+/// has returned. If the write [may still be applied](WriteError::may_be_applied), or if you drop its future, keep them locked for the rest of
+/// the [term](Self::term).
+///
+/// ```
+/// # use almadia_host::{Replicated, StateMachine};
+/// # async fn increment<M: StateMachine>(group: Replicated<M>, value_of: fn(&M) -> u64) -> Result<(), Box<dyn std::error::Error>> {
+/// # let lock = tokio::sync::Mutex::new(());
+/// let _locked = lock.lock().await;
+/// let (value, fence) = group.read_fenced(value_of).await?;
+/// group.write_fenced(fence, (value + 1).to_string()).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Fence {
+    cluster: Option<u64>,
+    group: u64,
+    period: Period,
+}
+
+impl Fence {
+    /// Returns the term in which this host has led the group at the read.
+    #[must_use]
+    pub const fn term(&self) -> u64 {
+        self.period.term
+    }
+
+    fn new(host: &Host, group: u64, period: Period) -> Self {
+        let cluster = host.published.hosts.lock().cluster;
+        Self {
+            cluster,
+            group,
+            period,
+        }
+    }
+
+    /// The replicas cannot check the cluster and the group, because a restore applies the same entries in other ones.
+    fn period_in(self, host: &Host, group: u64) -> Result<Period, WriteError> {
+        let is_own = self == Self::new(host, group, self.period);
+        is_own.then_some(self.period).ok_or(WriteError::Fenced)
+    }
+}
+
+impl<M: Machine> Replicated<M> {
+    /// Follows which groups this host leads: the first one, those on all hosts, and the placed ones.
+    #[must_use]
+    pub fn leadership_events(&self) -> LeadershipEvents {
+        let (events, listener) = LeadershipEvents::new();
+        self.host
+            .send(Request::Place(Box::new(PlacementRequest::Listen(listener))));
+        events
+    }
+
+    fn group_id(&self) -> u64 {
+        self.target.map_or(FIRST_GROUP, |it| it.group).0
+    }
+
+    /// Like [`read`](Self::read), but only on the leader. Also returns the [`Fence`] for writes that depend on the result.
+    ///
+    /// # Errors
+    ///
+    /// If this host [does not lead](ReadError::is_not_leader) the group, and the errors of [`read`](Self::read).
+    pub async fn read_fenced<R>(
+        &self,
+        read: impl FnOnce(&M) -> R,
+    ) -> Result<(R, Fence), ReadError> {
+        let (group, mut read) = (
+            self.group_id(),
+            Some(|it: &Replica<M>| (read(it.machine()), it.period())),
+        );
+        let attempts = async {
+            loop {
+                let (ticked, term) = (self.host.published.ticked.notified(), self.leading_term()?);
+                self.confirm(false).await?;
+                let result = self
+                    .replica
+                    .read_whole(|it| try_read(it, (group, Some(term)), &mut read));
+                if let Some((result, period)) = result.await.ok_or_else(|| self.unreadable())? {
+                    return Ok((result, Fence::new(&self.host, group, period)));
+                }
+                ticked.await;
+            }
+        };
+        measure_read(self.in_time(pin!(attempts), ReadError::TIMED_OUT)).await
+    }
+
+    fn leading_term(&self) -> Result<u64, ReadError> {
+        let status = self.status.lock();
+        match status.is_leader {
+            true => Ok(status.term),
+            false if status.state.has_ended() => Err(ReadError::STOPPED),
+            false => Err(ReadError::NOT_LEADER),
+        }
+    }
+
+    /// Like [`write`](Self::write), but the replicas apply the command only if its [`Fence`] is still valid.
+    ///
+    /// After the first fenced write, no host of the cluster can go back to a release without them.
+    ///
+    /// # Errors
+    ///
+    /// [`WriteError::Fenced`], [`WriteError::NeedsUpgrade`], and the errors of [`write`](Self::write).
+    pub async fn write_fenced(
+        &self,
+        fence: Fence,
+        command: impl Into<Bytes>,
+    ) -> Result<M::Output, WriteError> {
+        const {
+            assert!(
+                !M::IS_TYPED,
+                "a `Service` takes no bytes: use `call_fenced`"
+            )
+        };
+        self.write_behind(fence, command.into()).await
+    }
+
+    async fn write_behind(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
+        let write = (command, Some(fence.period_in(&self.host, self.group_id())?));
+        self.writes
+            .write::<M>((&self.host, self.timeout), write, true, |_| ())
+            .await
+    }
+}
+
+impl<M: Machine + Placeable> Placed<M> {
+    /// Like [`read_local`](Self::read_local), but only on the leader. Also returns the [`Fence`] for writes that depend on the result.
+    ///
+    /// # Errors
+    ///
+    /// If this host [does not lead](ReadError::is_not_leader) the group, if its disk is full, or if it stops.
+    pub async fn read_fenced<R>(
+        &self,
+        read: impl FnOnce(&M) -> R,
+    ) -> Result<(R, Fence), ReadError> {
+        let (result, period) = self
+            .read_replica(true, |it| (read(it.machine()), it.period()))
+            .await?;
+        Ok((result, Fence::new(&self.client.host, self.id(), period)))
+    }
+
+    /// Like [`Replicated::write_fenced`].
+    ///
+    /// # Errors
+    ///
+    /// [`WriteError::Fenced`], [`WriteError::NeedsUpgrade`], and the errors of [`write`](Self::write).
+    pub async fn write_fenced(
+        &self,
+        fence: Fence,
+        command: impl Into<Bytes>,
+    ) -> Result<M::Output, WriteError> {
+        const {
+            assert!(
+                !M::IS_TYPED,
+                "a `Service` takes no bytes: use `call_fenced`"
+            )
+        };
+        self.write_behind(fence, command.into()).await
+    }
+
+    async fn write_behind(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
+        let period = fence.period_in(&self.client.host, self.id())?;
+        self.write_bytes(command, Some(period)).await
+    }
+}
+
+impl<S: Service> Replicated<Served<S>> {
+    /// Like [`write_fenced`](Self::write_fenced), with a typed command.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`call`](Self::call) and of [`write_fenced`](Self::write_fenced).
+    pub async fn call_fenced(
+        &self,
+        fence: Fence,
+        command: S::Command,
+    ) -> Result<S::Reply, CallError> {
+        let encoded = encode_call::<S>(&command, None)?;
+        drop(command);
+        decode_reply::<S>(&self.write_behind(fence, encoded).await?)
+    }
+}
+
+impl<S: Service + Placeable> Placed<Served<S>> {
+    /// Like [`write_fenced`](Self::write_fenced), with a typed command.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`call`](Self::call) and of [`write_fenced`](Self::write_fenced).
+    pub async fn call_fenced(
+        &self,
+        fence: Fence,
+        command: S::Command,
+    ) -> Result<S::Reply, CallError> {
+        let encoded = encode_call::<S>(&command, None)?;
+        drop(command);
+        decode_reply::<S>(&self.write_behind(fence, encoded).await?)
+    }
+}

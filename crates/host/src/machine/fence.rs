@@ -1,0 +1,61 @@
+//! The rule of fenced writes.
+//!
+//! **Invariant:** only entries of one leader, and no step of a split, lie between the state that a fenced read has seen and a write that is
+//! applied with its fence.
+//!
+//! The log of a group consists of *periods*. Each term begins a new one, and so do the beginning and the end of a split. A period never
+//! returns. So after one copy of a write was refused, all later ones would be too. A refusal is stored like a result, and an earlier result
+//! comes first.
+
+use almadia::Term;
+use bytes::{Buf, Bytes};
+
+use crate::membership::{Split, SplitStage};
+
+/// The byte before the result of a fenced write that was applied. A refused one has an empty result.
+const APPLIED: u8 = 1;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Period {
+    pub(crate) term: u64,
+    /// This number only rises, because later children have higher ids.
+    split: u64,
+}
+
+impl Period {
+    pub(super) const BYTES: usize = 16;
+
+    pub(super) fn new(term: Term, split: Option<Split>) -> Self {
+        let number = |it: Split| it.child << 1 | u64::from(it.stage != SplitStage::Frozen);
+        Self {
+            term: term.0,
+            split: split.map_or(0, number),
+        }
+    }
+
+    /// Returns whether an entry in this period may apply a write with this fence.
+    pub(super) fn admits(self, fence: Self) -> bool {
+        (self.term == fence.term || planted!(FenceTerm))
+            && (self.split == fence.split || planted!(FenceSplit))
+    }
+
+    pub(super) fn encode(self) -> [[u8; 8]; 2] {
+        [self.term, self.split].map(u64::to_le_bytes)
+    }
+
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        Some(Self {
+            term: bytes.try_get_u64_le().ok()?,
+            split: bytes.try_get_u64_le().ok()?,
+        })
+    }
+}
+
+pub(super) fn mark_applied(output: &[u8]) -> Bytes {
+    [&[APPLIED], output].concat().into()
+}
+
+/// Returns the output of the state machine in the result of a fenced write, or `None` if the write was refused.
+pub(crate) fn fenced_output(mut result: Bytes) -> Option<Bytes> {
+    result.try_get_u8().ok().map(|_| result)
+}

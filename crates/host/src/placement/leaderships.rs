@@ -1,0 +1,172 @@
+//! Informs the user's program when this host begins or ceases to lead a group of any sort.
+//!
+//! A listener keeps only the difference between what its program knows and the present. So a slow program needs no growing queue.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+
+use super::copy::CatalogCopy;
+use crate::group::Groups;
+use crate::log::GroupId;
+use crate::membership::CATALOG;
+
+/// This host has begun or ceased to lead a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeadershipEvent {
+    /// The id of the group. The first group has the id 1.
+    pub group: u64,
+    /// The name of a placed group.
+    pub name: Option<String>,
+    /// The term in which this host leads the group, or `None` if it no longer does. Another host can have led between two terms.
+    pub term: Option<u64>,
+}
+
+/// The changes of the groups that a host leads. [`Replicated::leadership_events`](crate::Replicated::leadership_events) returns this.
+///
+/// Use them to start and stop the work of a leader, and to drop its locks and caches. A host can learn late that it was replaced, so only a
+/// [`Fence`](crate::Fence) protects writes. Unlike a handle, this value does not keep its host running.
+#[derive(Debug)]
+pub struct LeadershipEvents {
+    lists: Arc<Mutex<Lists>>,
+    signals: Receiver<()>,
+}
+
+#[derive(Debug, Default)]
+struct Lists {
+    /// The last returned event of each group that the program takes for led.
+    known: BTreeMap<u64, LeadershipEvent>,
+    due: BTreeMap<u64, LeadershipEvent>,
+}
+
+/// The engine's end of [`LeadershipEvents`].
+pub(crate) struct Listener {
+    lists: Arc<Mutex<Lists>>,
+    signals: Sender<()>,
+}
+
+#[derive(Default)]
+pub(crate) struct Leaderships(Vec<Listener>);
+
+impl Lists {
+    /// Records how this host leads a group now. Returns whether an event is due.
+    fn set(&mut self, group: u64, led: Option<LeadershipEvent>) -> bool {
+        let known = self.known.get(&group);
+        if known == led.as_ref() {
+            self.due.remove(&group);
+            return false;
+        }
+        let ended = || {
+            known.map(|it| LeadershipEvent {
+                term: None,
+                ..it.clone()
+            })
+        };
+        self.due.extend(led.or_else(ended).map(|it| (group, it)));
+        true
+    }
+
+    fn take(&mut self) -> Option<LeadershipEvent> {
+        let (group, event) = self.due.pop_first()?;
+        match event.term {
+            Some(_) => self.known.insert(group, event.clone()),
+            None => self.known.remove(&group),
+        };
+        Some(event)
+    }
+}
+
+impl LeadershipEvents {
+    pub(crate) fn new() -> (Self, Listener) {
+        let (lists, (sender, signals)) = (Arc::default(), channel(1));
+        let listener = Listener {
+            lists: Arc::clone(&lists),
+            signals: sender,
+        };
+        (Self { lists, signals }, listener)
+    }
+
+    /// Waits for the next change. The first events name the groups that the host already leads. If a group has changed several times
+    /// meanwhile, only its present state counts. Dropping the future loses no event.
+    ///
+    /// When the host stops, each led group gets its last event. Then the call returns `None`.
+    pub async fn next(&mut self) -> Option<LeadershipEvent> {
+        loop {
+            if let Some(event) = self.lists.lock().take() {
+                return Some(event);
+            }
+            if self.signals.recv().await.is_none() {
+                let (_, last) = self.lists.lock().known.pop_first()?;
+                return Some(LeadershipEvent { term: None, ..last });
+            }
+        }
+    }
+}
+
+/// A placed group counts only when its name leads to a handle, and so not in the middle of its split or its restore.
+fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &Groups) -> Option<LeadershipEvent> {
+    let group = groups.get(id).filter(|it| it.is_leader())?;
+    let name = match catalog.record(id).map(|it| &it.about.name) {
+        Some(name) => Some(catalog.view.find(name).ok().map(|_| name.clone())?),
+        None if group.raft.is_placed() || id == CATALOG && catalog.is_enabled() => return None,
+        None => None,
+    };
+    let term = Some(group.raft.node().current_term().0);
+    Some(LeadershipEvent {
+        group: id.0,
+        name,
+        term,
+    })
+}
+
+impl Listener {
+    fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &Groups) {
+        if self.lists.lock().set(id.0, leadership(id, catalog, groups)) {
+            // One waiting signal is enough.
+            _ = self.signals.try_send(());
+        }
+    }
+}
+
+impl Leaderships {
+    pub(crate) fn add(&mut self, listener: Listener, catalog: &CatalogCopy, groups: &Groups) {
+        groups
+            .all()
+            .for_each(|it| listener.review(it.id(), catalog, groups));
+        self.0.retain(|it| !it.signals.is_closed());
+        self.0.push(listener);
+    }
+
+    /// Call this when the role or the record of a group may have changed, and when it has ended.
+    pub(crate) fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &Groups) {
+        self.0.iter().for_each(|it| it.review(id, catalog, groups));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_program_gets_only_the_difference() {
+        let (mut events, listener) = LeadershipEvents::new();
+        let set = |group, term: Option<u64>| {
+            let led = term.map(|_| LeadershipEvent {
+                group,
+                name: None,
+                term,
+            });
+            listener.lists.lock().set(group, led)
+        };
+        let mut next = || pollster::block_on(events.next()).map(|it| (it.group, it.term));
+        assert!(set(1, Some(4)) && set(2, Some(7)) && !set(1, None));
+        assert_eq!(next(), Some((2, Some(7))));
+        assert!(!set(2, Some(7)) && set(2, None) && set(2, Some(9)));
+        assert_eq!(next(), Some((2, Some(9))));
+        drop(listener);
+        assert_eq!([next(), next()], [Some((2, None)), None]);
+    }
+}

@@ -1,0 +1,62 @@
+//! Decides whether the replica on this host serves a read. The handle then runs the closure of its caller.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot::Sender;
+
+use super::copy::CatalogCopy;
+use super::reconciler::Reconciler;
+use crate::error::ReadError;
+use crate::group::{Groups, RunningGroup};
+use crate::jobs::reply;
+use crate::log::GroupId;
+use crate::machine::{AnyReplica, Delivery, Reader};
+use crate::membership::host_of;
+
+/// The replica, and the term in which it leads if it has to. `None` if the caller has to ask again.
+type Found = Option<(Arc<dyn AnyReplica>, Option<u64>)>;
+
+pub(crate) struct LocalRead {
+    pub(crate) group: GroupId,
+    pub(crate) must_lead: bool,
+    pub(crate) finder: Sender<Result<Found, ReadError>>,
+    /// Receives its answer when the replica is recent enough.
+    pub(crate) reader: Reader,
+}
+
+impl LocalRead {
+    pub(crate) fn begin(
+        self,
+        host: u64,
+        catalog: &CatalogCopy,
+        reconciler: &Reconciler,
+        groups: &mut Groups,
+    ) {
+        let (id, record) = (self.group, catalog.record(self.group));
+        let votes_here = record.is_some_and(|it| it.voters.iter().any(|&it| host_of(it) == host));
+        let serves = |it: &&RunningGroup| {
+            let node = it.raft.node();
+            // A recovery can have replaced this replica. A new one may need a long transfer before it votes.
+            record.is_some_and(|it| it.replicas.contains(&node.id().get()))
+                && (votes_here || node.membership().is_voter(node.id()))
+                && (it.is_leader() || !self.must_lead)
+        };
+        let key = groups.get(id).filter(serves).map(RunningGroup::key);
+        let opens = votes_here && reconciler.error_of(id).is_none() && !catalog.is_lost();
+        let found = match key.and_then(|it| groups.touch_target(Some(it))) {
+            Some(group) if group.is_broken() && !self.must_lead => Err(ReadError::NO_REPLICA),
+            Some(group) => {
+                match planted!(LocalReadUnconfirmed) {
+                    true => reply(self.reader, Ok(Delivery::default())),
+                    false => group.read(false, self.reader),
+                }
+                let term = self.must_lead.then(|| group.raft.node().current_term().0);
+                Ok(Some((Arc::clone(&group.applier.replica), term)))
+            }
+            None if self.must_lead => Err(ReadError::NOT_LEADER),
+            None if opens => Ok(None),
+            None => Err(ReadError::NO_REPLICA),
+        };
+        reply(self.finder, found);
+    }
+}

@@ -1,0 +1,109 @@
+//! The transfers whose bytes come from a [stream](crate::transport::streams).
+
+use std::io;
+
+use almadia::Body;
+use bytes::BufMut;
+
+use super::{SendError, Sending, Stage, Transferred};
+use crate::transport::connections::Connections;
+use crate::transport::net::Link;
+use crate::transport::streams::{Produced, UNKNOWN_SIZE};
+
+fn no_stream(reason: &str) -> SendError {
+    SendError::NoStream(io::Error::other(reason))
+}
+
+const HANGS: &str = "the reader of the state machine stands still";
+
+impl Sending {
+    /// Begins a transfer whose receiver has accepted the link.
+    pub(super) fn begin_stream(&mut self, id: u64, is_known: bool, connections: &mut Connections) {
+        match is_known {
+            false => self.fail_stream(
+                id,
+                no_stream("the other host runs an earlier release"),
+                connections,
+            ),
+            // Each further job would take another thread.
+            true if self.streams.hangs(id) => self.fail_stream(id, no_stream(HANGS), connections),
+            true => self.continue_streams(connections),
+        }
+    }
+
+    /// Closes a stream, and ends its transfer. The next attempt begins at the first byte.
+    pub(super) fn fail_stream(&mut self, id: u64, error: SendError, connections: &mut Connections) {
+        let offer = self.offers().find(|it| it.stream == Some(id));
+        let outcome = offer.map(|it| Transferred {
+            key: it.key,
+            to: it.message.to,
+            result: Err(error),
+        });
+        self.outcomes.extend(outcome);
+        self.cancel(|it| it.stream == Some(id), connections);
+        self.streams.close(id);
+    }
+
+    pub(in crate::transport) fn was_produced(
+        &mut self,
+        produced: Produced,
+        connections: &mut Connections,
+    ) {
+        match self.streams.produced(produced) {
+            Some((_, Ok(true))) => self.continue_streams(connections),
+            Some((id, Ok(false))) => self.fail_stream(id, SendError::Connection, connections),
+            Some((id, Err(error))) => self.fail_stream(id, SendError::NoStream(error), connections),
+            None => {}
+        }
+    }
+
+    /// Sends what the streams have produced, as far as the links and the rate limit allow.
+    pub(super) fn continue_streams(&mut self, connections: &mut Connections) {
+        let streamed = self
+            .transfers
+            .iter()
+            .filter_map(|(&link, it)| Some((link, it.offer.stream?)));
+        let mut active = Vec::from_iter(streamed);
+        while !active.is_empty() {
+            // All transfers get the same share.
+            let has_allowance = self.allowance > 0;
+            active.retain(|&it| self.send_next(it, has_allowance, connections).is_some());
+        }
+    }
+
+    fn send_next(
+        &mut self,
+        (link, id): (Link, u64),
+        has_allowance: bool,
+        connections: &mut Connections,
+    ) -> Option<()> {
+        let transfer = self.transfers.get_mut(&link)?;
+        if transfer.stage == Stage::Capturing {
+            let (head, offer) = (self.streams.head(id)?, &mut transfer.offer);
+            offer.message.body = Body::InstallSnapshot(Box::new(head.snapshot.clone()));
+            offer.last_child = head.last_child;
+            let mut header = offer.header(UNKNOWN_SIZE);
+            header.put_u64_le(id);
+            connections.send(link, header.freeze());
+            transfer.stage = Stage::AwaitsOffset;
+            transfer.extend(connections.now);
+        }
+        let has_room = has_allowance && connections.backlog(link) <= self.piece_bytes;
+        (transfer.stage == Stage::Content && has_room).then_some(())?;
+        let piece = self.streams.next_piece(id)?;
+        self.allowance -= piece.content_bytes as i64;
+        transfer.progress.0 += piece.content_bytes;
+        transfer.send(link, (piece.bytes, piece.content_bytes == 0), connections);
+        Some(())
+    }
+
+    pub(super) fn tick_streams(&mut self, connections: &mut Connections) {
+        let wanted = self.offers().filter_map(|it| it.stream).collect();
+        self.streams.tick(connections.now, &wanted);
+        for id in wanted {
+            if self.streams.hangs(id) {
+                self.fail_stream(id, no_stream(HANGS), connections);
+            }
+        }
+    }
+}

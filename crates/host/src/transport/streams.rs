@@ -1,0 +1,387 @@
+//! The snapshots that are sent while a state machine produces them, without a file.
+//!
+//! The Raft node offers only a placeholder. The state is *captured* when the receiver has accepted a link, so a waiting transfer keeps no
+//! reader open. A reader cannot go back. So a stream keeps each piece until the receiver has written it, and outlasts a broken link.
+//!
+//! **Invariant:** a receiver continues a file only with the stream that has begun it, at the byte at which the file ends. No two streams of
+//! a directory have the same id. The sender also computes the checksum of all bytes itself.
+//!
+//! | sender | receiver |
+//! |---|---|
+//! | the message, [`UNKNOWN_SIZE`] and the id (8 bytes each) | as for a file: the size and the checksum of its part |
+//! | pieces: a length (4 bytes), and the content | [`PIECE_WRITTEN`] for each one |
+//! | the length 0, and the checksum (4 bytes each) | as for a file: 1 when the file is durable |
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, Read};
+use std::time::Duration;
+
+use almadia::{LogIndex, Membership, Message, NodeId, Snapshot};
+use bytes::{Buf, Bytes, BytesMut};
+use crc32fast::Hasher;
+
+use super::wire::{Malformed, snapshot_id};
+use super::{Done, Job, job};
+use crate::jobs::Queue;
+use crate::log::GroupId;
+use crate::tuning::{KEEP_PARTIAL_TIME, MAX_PIECE_BYTES, STREAM_HANG_TIME, STREAM_WINDOW};
+
+pub(super) const UNKNOWN_SIZE: u64 = u64::MAX;
+pub(super) const PIECE_WRITTEN: u8 = 2;
+
+/// The position of a captured state, and the highest id of a child whose data it can lack.
+pub(crate) struct StreamHead {
+    pub(crate) snapshot: Snapshot,
+    pub(crate) last_child: u64,
+}
+
+/// Takes a snapshot of a replica. It runs in the queue of the group, so the state does not change meanwhile.
+pub(crate) type Capture =
+    Box<dyn FnOnce() -> io::Result<(StreamHead, Box<dyn Read + Send>)> + Send>;
+
+enum Producer {
+    Uncaptured(Capture),
+    Reading(Box<dyn Read + Send>, Hasher),
+    /// A job has had the producer since this time.
+    Busy(Duration),
+    Ended,
+}
+
+/// A part of a stream as it is sent.
+#[derive(Clone)]
+pub(super) struct StreamPiece {
+    pub(super) bytes: Bytes,
+    /// 0 for the last piece, which has the checksum.
+    pub(super) content_bytes: u64,
+}
+
+enum Product {
+    Head(Box<StreamHead>),
+    Piece(StreamPiece),
+}
+
+/// The result of a job of the stream with this id.
+pub(super) struct Produced(u64, io::Result<(Producer, Product)>);
+
+struct Stream {
+    group: GroupId,
+    to: NodeId,
+    /// The log of the sender continues each state from this index on.
+    least_index: LogIndex,
+    producer: Producer,
+    head: Option<Box<StreamHead>>,
+    /// The size of the content that the receiver has written, and the pieces after it.
+    written_bytes: u64,
+    pieces: VecDeque<StreamPiece>,
+    /// The number of these pieces that the current link has taken.
+    sent: usize,
+    /// The last time at which a transfer has wanted the stream.
+    used: Duration,
+}
+
+pub(super) struct Streams {
+    open: BTreeMap<u64, Stream>,
+    /// The closed streams whose jobs still run: their groups, and the beginnings of the jobs.
+    closing: BTreeMap<u64, (GroupId, Duration)>,
+    last_id: u64,
+    piece_bytes: u64,
+    now: Duration,
+    pub(super) jobs: Vec<Job>,
+}
+
+fn read_piece(
+    mut reader: Box<dyn Read + Send>,
+    mut hasher: Hasher,
+    max_bytes: u64,
+) -> io::Result<(Producer, Product)> {
+    let mut bytes = Vec::with_capacity(4 + max_bytes as usize);
+    bytes.extend([0; 4]);
+    let content_bytes = reader.by_ref().take(max_bytes).read_to_end(&mut bytes)? as u64;
+    bytes[..4].copy_from_slice(&(content_bytes as u32).to_le_bytes());
+    hasher.update(&bytes[4..]);
+    let producer = if content_bytes > 0 {
+        Producer::Reading(reader, hasher)
+    } else {
+        bytes.extend(hasher.finalize().to_le_bytes());
+        Producer::Ended
+    };
+    Ok((
+        producer,
+        Product::Piece(StreamPiece {
+            bytes: bytes.into(),
+            content_bytes,
+        }),
+    ))
+}
+
+/// Removes the complete pieces from received bytes. Returns their contents, and the checksum if the stream has ended.
+pub(super) fn take_pieces(buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
+    let mut contents = Vec::new();
+    while let Ok(length) = (&buffer[..]).try_get_u32_le() {
+        match length as usize {
+            _ if u64::from(length) > MAX_PIECE_BYTES => return Err(Malformed),
+            0 if buffer.len() >= 8 => {
+                return Ok((contents, Some(buffer.split_to(8).split_off(4).get_u32_le())));
+            }
+            length @ 1.. if buffer.len() >= 4 + length => {
+                contents.push(buffer.split_to(4 + length).split_off(4).freeze())
+            }
+            _ => break,
+        }
+    }
+    Ok((contents, None))
+}
+
+impl Stream {
+    /// Returns false if the receiver cannot use the captured state, because it is too old.
+    fn is_usable(&self) -> bool {
+        self.head
+            .as_deref()
+            .is_none_or(|StreamHead { snapshot, .. }| {
+                snapshot.last_included.index >= self.least_index
+                    && Membership::try_from(&snapshot.conf_state)
+                        .is_ok_and(|it| it.contains(self.to))
+            })
+    }
+
+    fn drop_written(&mut self, count: usize) {
+        self.written_bytes += self
+            .pieces
+            .drain(..count)
+            .map(|it| it.content_bytes)
+            .sum::<u64>();
+    }
+}
+
+impl Streams {
+    /// `start` is the number of this start of the host.
+    pub(super) fn new(start: u32, piece_bytes: u64) -> Self {
+        Self {
+            open: BTreeMap::new(),
+            closing: BTreeMap::new(),
+            last_id: u64::from(start) << 32,
+            piece_bytes,
+            now: Duration::ZERO,
+            jobs: Vec::new(),
+        }
+    }
+
+    /// Returns the id of the stream for a message with a placeholder, and whether this stream is new.
+    pub(super) fn open(
+        &mut self,
+        group: GroupId,
+        message: &Message,
+        capture: Capture,
+    ) -> (u64, bool) {
+        let (to, least_index) = (
+            message.to,
+            snapshot_id(message).map_or(LogIndex::ZERO, |it| it.index),
+        );
+        if let Some((&id, stream)) = self
+            .open
+            .iter_mut()
+            .find(|it| (it.1.group, it.1.to) == (group, to))
+        {
+            stream.least_index = least_index;
+            if stream.is_usable() {
+                return (id, false);
+            }
+            self.close(id);
+        }
+        let stream = Stream {
+            group,
+            to,
+            least_index,
+            producer: Producer::Uncaptured(capture),
+            head: None,
+            written_bytes: 0,
+            pieces: VecDeque::new(),
+            sent: 0,
+            used: self.now,
+        };
+        self.last_id += 1;
+        self.open.insert(self.last_id, stream);
+        (self.last_id, true)
+    }
+
+    pub(super) fn close(&mut self, id: u64) {
+        match self.open.remove(&id).map(|it| (it.group, it.producer)) {
+            Some((group, Producer::Busy(since))) => drop(self.closing.insert(id, (group, since))),
+            Some((group, producer)) => self.discard(group, producer),
+            None => {}
+        }
+    }
+
+    /// Returns whether the group has had a stream.
+    pub(super) fn close_group(&mut self, group: GroupId) -> bool {
+        self.close_if(|it| it.group == group)
+    }
+
+    fn close_if(&mut self, condition: impl Fn(&Stream) -> bool) -> bool {
+        let ids = Vec::from_iter(
+            self.open
+                .iter()
+                .filter(|it| condition(it.1))
+                .map(|it| *it.0),
+        );
+        ids.iter().for_each(|&it| self.close(it));
+        !ids.is_empty()
+    }
+
+    /// A reader can remove files when it is dropped.
+    fn discard(&mut self, group: GroupId, reader: impl Send + 'static) {
+        self.jobs.push(job(move || {
+            drop(reader);
+            Some(Done::StreamDropped(group))
+        }));
+    }
+
+    /// Returns whether a job of this stream hangs, or one of an earlier stream of its group.
+    pub(super) fn hangs(&self, id: u64) -> bool {
+        let is_late = |since| self.now - since > STREAM_HANG_TIME;
+        self.open.get(&id).is_some_and(|stream| {
+            matches!(stream.producer, Producer::Busy(since) if is_late(since))
+                || self
+                    .closing
+                    .values()
+                    .any(|it| it.0 == stream.group && is_late(it.1))
+        })
+    }
+
+    /// Lets a job capture the state or read the next piece, unless the window is full.
+    fn produce(&mut self, id: u64) {
+        let Some(stream) = self
+            .open
+            .get_mut(&id)
+            .filter(|it| it.pieces.len() < STREAM_WINDOW)
+        else {
+            return;
+        };
+        let (done, max_bytes) = (
+            move |result| Some(Done::Produced(Produced(id, result))),
+            self.piece_bytes,
+        );
+        match std::mem::replace(&mut stream.producer, Producer::Busy(self.now)) {
+            Producer::Uncaptured(capture) => {
+                let begin = |(head, reader)| {
+                    (
+                        Producer::Reading(reader, Hasher::new()),
+                        Product::Head(Box::new(head)),
+                    )
+                };
+                // So the state has the entry that has added the receiver.
+                let queue = Queue::Apply(stream.group.0);
+                self.jobs.push(Job {
+                    queue,
+                    ..job(move || done(capture().map(begin)))
+                });
+            }
+            Producer::Reading(reader, hasher) => self
+                .jobs
+                .push(job(move || done(read_piece(reader, hasher, max_bytes)))),
+            other @ (Producer::Busy(_) | Producer::Ended) => stream.producer = other,
+        }
+    }
+
+    /// Takes the result of a job. Returns the id of its stream, and whether the receiver can use it. Close the stream if not.
+    pub(super) fn produced(
+        &mut self,
+        Produced(id, result): Produced,
+    ) -> Option<(u64, io::Result<bool>)> {
+        if let Some((group, _)) = self.closing.remove(&id) {
+            self.discard(group, result);
+            return None;
+        }
+        let stream = self.open.get_mut(&id)?;
+        stream.producer = Producer::Ended;
+        let take = |(producer, product)| {
+            stream.producer = producer;
+            match product {
+                Product::Head(head) => stream.head = Some(head),
+                Product::Piece(piece) => stream.pieces.push_back(piece),
+            }
+            stream.is_usable()
+        };
+        Some((id, result.map(take)))
+    }
+
+    /// Returns the head, or lets a job capture the state.
+    pub(super) fn head(&mut self, id: u64) -> Option<&StreamHead> {
+        if self.open.get(&id)?.head.is_none() {
+            self.produce(id);
+        }
+        self.open.get(&id)?.head.as_deref()
+    }
+
+    /// Lets a new link continue after the content that the receiver has. Returns false if these bytes are gone.
+    pub(super) fn resume(&mut self, id: u64, written_bytes: u64) -> bool {
+        self.open.get_mut(&id).is_some_and(|stream| {
+            while stream.written_bytes < written_bytes && !stream.pieces.is_empty() {
+                stream.drop_written(1);
+            }
+            stream.sent = 0;
+            stream.written_bytes == written_bytes
+        })
+    }
+
+    /// Returns the next piece for the link, if there is one. Lets a job read one piece ahead.
+    pub(super) fn next_piece(&mut self, id: u64) -> Option<StreamPiece> {
+        let stream = self.open.get_mut(&id)?;
+        let piece = stream.pieces.get(stream.sent).cloned();
+        stream.sent += usize::from(piece.is_some());
+        if stream.sent == stream.pieces.len() {
+            self.produce(id);
+        }
+        piece
+    }
+
+    pub(super) fn confirm(&mut self, id: u64, pieces: usize) {
+        if let Some(stream) = self.open.get_mut(&id) {
+            let count = pieces.min(stream.sent);
+            stream.sent -= count;
+            stream.drop_written(count);
+        }
+    }
+
+    /// Closes the streams that no transfer has wanted for as long as a receiver keeps its part.
+    pub(super) fn tick(&mut self, now: Duration, wanted: &BTreeSet<u64>) {
+        self.now = now;
+        for (_, stream) in self.open.iter_mut().filter(|it| wanted.contains(it.0)) {
+            stream.used = now;
+        }
+        self.close_if(|it| now - it.used > KEEP_PARTIAL_TIME);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_come_back_however_their_bytes_arrive() {
+        let content = b"the state of a range";
+        let (mut producer, mut sent) = (
+            Producer::Reading(Box::new(&content[..]), Hasher::new()),
+            Vec::new(),
+        );
+        while let Producer::Reading(reader, hasher) = producer {
+            let Ok((next, Product::Piece(piece))) = read_piece(reader, hasher, 7) else {
+                panic!("a reader yields pieces");
+            };
+            sent.extend(piece.bytes);
+            producer = next;
+        }
+        for step in 1..=sent.len() {
+            let (mut buffer, mut pieces, mut checksums) = (BytesMut::new(), Vec::new(), Vec::new());
+            for bytes in sent.chunks(step) {
+                buffer.extend(bytes);
+                let (contents, checksum) = take_pieces(&mut buffer).ok().unwrap();
+                pieces.extend(contents);
+                checksums.extend(checksum);
+            }
+            assert_eq!(pieces, Vec::from_iter(content.chunks(7)));
+            assert_eq!(checksums, [crc32fast::hash(content)]);
+        }
+        assert!(take_pieces(&mut BytesMut::from(&[255; 4][..])).is_err());
+    }
+}

@@ -1,0 +1,187 @@
+//! The scenarios about the calls of a database: fenced writes, local reads, and snapshots without a file.
+
+use almadia_host::log::Files;
+
+use super::placement::{begin_with_group, cast, restart, split_now, use_group};
+use super::transport::one_transfer_is_enough;
+use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
+use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::transactions::{self, LOCAL_READ};
+use crate::service::world::World;
+
+fn begin_database(world: &mut World<'_>) -> (u64, [usize; 3]) {
+    world.cluster.climate.is_database = true;
+    let id = begin_with_group(world, 4);
+    (0..4).for_each(|at| _ = world.operate(|_, console| transactions::listen(console, at)));
+    (id, cast(world, id))
+}
+
+fn evaluate(world: &mut World<'_>, at: usize, group: u64) {
+    world.operate(|operator, console| transactions::evaluate(operator, console, (at, group)));
+    world.wait_for_calls(LOCAL_READ);
+}
+
+/// Returns the numbers of all applied and of all refused transactions.
+fn commit(world: &mut World<'_>, at: usize) -> (u64, u64) {
+    let mut dice = world.dice.clone();
+    world.operate(|operator, console| transactions::commit(operator, console, at, &mut dice));
+    world.wait_for_calls("write");
+    (world.totals().fenced_writes, world.totals().fenced_refusals)
+}
+
+fn read_local(world: &mut World<'_>, at: usize, group: u64) {
+    world.operate(|operator, console| transactions::read_local(operator, console, (at, group)));
+}
+
+fn let_lead(world: &mut World<'_>, id: u64, at: usize) {
+    let group = world.operator.placed.known[&id].name.clone();
+    let requested = world.complete(
+        0,
+        |it| async move { it.request_leader(&group, &name(at)).await },
+    );
+    requested.expect("the host has a replica");
+    world.pass(5 * SECOND);
+    assert_eq!(cast(world, id)[0], at);
+}
+
+/// The first host leads again when it writes, so a test of its role would not help.
+pub(super) fn a_stalled_transaction_is_refused(world: &mut World<'_>) {
+    let (id, [first, second, _]) = begin_database(world);
+    evaluate(world, second, id);
+    assert_eq!(commit(world, second), (0, 0), "a follower has got a fence");
+    evaluate(world, first, id);
+    let_lead(world, id, second);
+    evaluate(world, second, id);
+    assert_eq!(commit(world, second), (1, 0));
+    let_lead(world, id, first);
+    assert_eq!(commit(world, first), (1, 1));
+    evaluate(world, first, id);
+    assert_eq!(commit(world, first), (2, 1));
+}
+
+pub(super) fn a_split_outdates_a_fence(world: &mut World<'_>) {
+    let (id, [leader, ..]) = begin_database(world);
+    evaluate(world, leader, id);
+    split_now(world, id);
+    assert_eq!(commit(world, leader), (0, 1));
+    evaluate(world, leader, id);
+    assert_eq!(commit(world, leader), (1, 1));
+    assert_eq!(world.totals().links >= 2, world.has_disk());
+}
+
+/// The new member never hears which features the lost one has.
+pub(super) fn a_new_leader_fences_writes_while_a_member_is_lost(world: &mut World<'_>) {
+    let leader = world.calm();
+    evaluate(world, leader, FIRST);
+    assert_eq!(commit(world, leader), (1, 0));
+    world.stop_for_long((leader + 1) % 3);
+    world.begin_change(Some(3), None);
+    world.wait_until("the new member gets no vote", 60 * SECOND, |it| {
+        it.status(leader, FIRST).members.len() == 4
+    });
+    let transferred = world.complete_on(
+        leader,
+        |it| async move { it.transfer_leader(name(3)).await },
+    );
+    transferred.expect("the new member votes");
+    evaluate(world, 3, FIRST);
+    assert_eq!(commit(world, 3), (2, 0));
+}
+
+pub(super) fn followers_read_their_own_replicas(world: &mut World<'_>) {
+    let (id, [.., slow]) = begin_database(world);
+    world.cluster.machines[slow].slow_until = world.now() + 20 * SECOND;
+    for round in 1..=4 {
+        use_group(world, 0, id);
+        // In every second round, the group sleeps, and one replica has to open first.
+        if round % 2 == 0 {
+            world.pass(3 * SECOND);
+            restart(world, slow);
+        }
+        (0..4).for_each(|at| read_local(world, at, id));
+        world.wait_for_calls(LOCAL_READ);
+        assert_eq!(
+            world.totals().local_reads,
+            3 * round,
+            "only machine 0 has no replica"
+        );
+    }
+}
+
+/// The new group cannot append its command while its state machines hang.
+pub(super) fn a_local_read_waits_for_the_end_of_a_split(world: &mut World<'_>) {
+    let (id, hosts) = begin_database(world);
+    let hangs = Defect {
+        group: Some(id + 1),
+        ..Defect::new(Hook::Apply, Mishap::Hangs, world.now() + 4 * SECOND)
+    };
+    hosts
+        .iter()
+        .for_each(|&at| world.cluster.machines[at].add_defect(hangs));
+    assert_eq!(split_now(world, id), id + 1);
+    hosts.iter().for_each(|&at| read_local(world, at, id + 1));
+    world.wait_for_calls(LOCAL_READ);
+    assert_eq!(world.totals().local_reads, 3);
+}
+
+fn has_written_snapshot(world: &World<'_>, at: usize) -> bool {
+    let names = world.cluster.machines[at]
+        .disk
+        .names()
+        .expect("the disk works");
+    names
+        .iter()
+        .any(|it| it.ends_with(".snapshot") || it == "spare")
+}
+
+pub(super) fn a_stream_outlasts_its_connection(world: &mut World<'_>) {
+    world.cluster.climate.is_database = true;
+    one_transfer_is_enough(world);
+    assert!(
+        !has_written_snapshot(world, 0),
+        "the sender has made a copy"
+    );
+}
+
+/// Returns when a new member has received a part of its state.
+fn begin_stream(world: &mut World<'_>) {
+    (
+        world.cluster.climate.is_database,
+        world.cluster.climate.snapshot_padding,
+    ) = (true, 600 << 10);
+    world.calm();
+    world.fill_log(0, FIRST);
+    world.cluster.network.slow_until[1] = (100 << 10, FOREVER);
+    world.begin_change(Some(1), None);
+    world.wait_until("no stream arrives", 20 * SECOND, |world| {
+        let transfer = world
+            .cluster
+            .handle(1, FIRST)
+            .and_then(|it| it.status().transfers.pop());
+        transfer.is_some_and(|it| it.size_bytes == 0 && it.done_bytes > 50 << 10)
+    });
+    // So the next snapshot has other bytes.
+    world.write(0, FIRST, 0);
+}
+
+pub(super) fn a_stream_begins_again_for_a_restarted_receiver(world: &mut World<'_>) {
+    begin_stream(world);
+    restart(world, 1);
+    world.wait_for_roles();
+    assert!(
+        !has_written_snapshot(world, 0),
+        "the sender has made a copy"
+    );
+}
+
+pub(super) fn a_file_replaces_a_failed_stream(world: &mut World<'_>) {
+    begin_stream(world);
+    let mishap = [Mishap::Fails, Mishap::Panics, Mishap::Hangs][world.dice.position(3)];
+    let defect = Defect::new(Hook::Snapshot, mishap, world.now() + 20 * SECOND);
+    world.cluster.machines[0].add_defect(defect);
+    world.wait_for_roles();
+    assert!(
+        has_written_snapshot(world, 0),
+        "the sender has used no file"
+    );
+}
