@@ -13,6 +13,7 @@ mod common;
 mod compatibility;
 mod durability;
 mod embedding;
+mod errors;
 mod examples;
 mod growth;
 mod links;

@@ -1,0 +1,55 @@
+//! `docs/errors.md` names each variant of the errors and problems of the libraries.
+
+use std::fs;
+use std::path::Path;
+
+/// The enums on the page whose names do not end with `Error`.
+const OTHERS: &str = "ErrorKind Notice Obstacle Problem ReadDropped Reason State TransferFailure";
+
+/// Returns the text of all Rust files below a folder.
+fn code(path: &Path) -> String {
+    if path.is_dir() {
+        let entries = fs::read_dir(path).unwrap();
+        entries.map(|it| code(&it.unwrap().path())).collect()
+    } else if path.extension().is_some_and(|it| it == "rs") {
+        fs::read_to_string(path).unwrap()
+    } else {
+        String::new()
+    }
+}
+
+fn first_word(text: &str) -> &str {
+    text.split(|it: char| !it.is_alphanumeric()).next().unwrap()
+}
+
+#[test]
+fn the_page_names_each_variant() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("docs/errors.md")).unwrap();
+    let folders = ["src", "proto/src", "crates/host/src", "crates/http/src"];
+    let code = folders.map(|it| code(&root.join(it))).concat();
+    let (mut count, mut missing) = (0, Vec::new());
+    for item in code.split("\npub enum ").skip(1) {
+        let name = first_word(item);
+        if !name.ends_with("Error") && !OTHERS.split(' ').any(|it| it == name) {
+            continue;
+        }
+        let head = format!("| `{name}`");
+        let tables = page.split("\n\n").filter(|it| it.starts_with(&head));
+        let tables: String = tables.collect();
+        for line in item.lines().take_while(|it| *it != "}") {
+            let variant = first_word(line.strip_prefix("    ").unwrap_or_default());
+            // The page explains `Halted` once for all errors.
+            if variant.is_empty() || variant == "Halted" {
+                continue;
+            }
+            count += 1;
+            let path = format!("`{name}::{variant}`");
+            if !page.contains(&path) && !tables.contains(&format!("`{variant}`")) {
+                missing.push(path);
+            }
+        }
+    }
+    assert!(count > 200, "the variants are found");
+    assert!(missing.is_empty(), "docs/errors.md lacks {missing:?}");
+}
