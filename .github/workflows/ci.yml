@@ -22,7 +22,7 @@ jobs:
         with:
           # The checks build the released commits.
           fetch-depth: 0
-      - run: sudo apt-get update && sudo apt-get install --yes xz-utils protobuf-compiler
+      - run: sudo apt-get update && sudo apt-get install --yes xz-utils protobuf-compiler librocksdb-dev libclang-dev
       # Each new version of clippy has new lints.
       - run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt --target wasm32-unknown-unknown
       # It installs the Lean of spec/lean-toolchain. `.ci/run` checks the proofs.

@@ -2,6 +2,7 @@
 
 mod calls;
 mod damage;
+mod databases;
 mod directory;
 mod disasters;
 mod encodings;

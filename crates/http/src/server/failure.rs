@@ -102,6 +102,7 @@ impl From<WriteError> for Error {
             | WriteError::Cancelled
             | WriteError::NeedsUpgrade
             | WriteError::NotCompared
+            | WriteError::Fenced
             | WriteError::TooFewHosts => ErrorKind::Conflict,
             _ => ErrorKind::Unavailable,
         };

@@ -125,10 +125,7 @@ pub(super) fn a_local_read_waits_for_the_end_of_a_split(world: &mut World<'_>) {
 }
 
 fn has_written_snapshot(world: &World<'_>, at: usize) -> bool {
-    let names = world.cluster.machines[at]
-        .disk
-        .names()
-        .expect("the disk works");
+    let names = Files::names(&world.cluster.machines[at].disk).expect("the disk works");
     names
         .iter()
         .any(|it| it.ends_with(".snapshot") || it == "spare")
