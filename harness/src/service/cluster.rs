@@ -349,7 +349,7 @@ impl<'a> Cluster<'a> {
         (0..self.machines.len()).for_each(|at| self.end_process(at, false));
         self.totals.bytes = self.network.delivered_bytes;
         let facts = self.history.lock();
-        self.totals.timers = facts.duties;
+        (self.totals.timers, self.totals.links) = (facts.duties, facts.links);
         (self.totals.answers, self.totals.effects) = (facts.answers, facts.effects.len() as u64);
         self.totals
     }

@@ -4,6 +4,7 @@ use almadia_host::log::Files;
 
 use super::placement::{begin_with_group, cast, restart, split_now, use_group};
 use super::transport::one_transfer_is_enough;
+use crate::Dice;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::transactions::{self, LOCAL_READ};
@@ -23,7 +24,7 @@ fn evaluate(world: &mut World<'_>, at: usize, group: u64) {
 
 /// Returns the numbers of all applied and of all refused transactions.
 fn commit(world: &mut World<'_>, at: usize) -> (u64, u64) {
-    let mut dice = world.dice.clone();
+    let mut dice = Dice::new(world.dice.below(u64::MAX));
     world.operate(|operator, console| transactions::commit(operator, console, at, &mut dice));
     world.wait_for_calls("write");
     (world.totals().fenced_writes, world.totals().fenced_refusals)
