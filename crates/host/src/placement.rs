@@ -17,6 +17,7 @@
 //! * `restoring` chooses the steps of a restore.
 //! * A recovery tells the catalog its result with an [`Amendment`].
 //! * `surveys` asks all hosts about their replicas, and `sizes` measures them.
+//! * The `meter` sends the `weight` of each active group to the catalog: its size and its load.
 
 mod announcer;
 mod catalog;
@@ -29,6 +30,7 @@ mod health;
 mod inbox;
 pub(crate) mod kinds;
 pub(crate) mod machine;
+mod meter;
 mod orders;
 mod planner;
 mod reconciler;
@@ -41,7 +43,9 @@ mod router;
 mod server;
 mod sizes;
 pub(crate) mod surveys;
+mod trailing;
 mod view;
+mod weight;
 
 use std::{fmt, io};
 
@@ -56,6 +60,7 @@ pub(crate) use self::copy::CatalogCopy;
 pub use self::error::PlacementError;
 pub(crate) use self::inbox::{Inbox, Source};
 pub(crate) use self::kinds::{Kinds, decode_answer, encode_limited};
+pub(crate) use self::meter::Meter;
 pub(crate) use self::orders::{GroupOrder, Order};
 pub(crate) use self::reconciler::{Local, Mark, Reconciler, read_mark, write_mark};
 pub(crate) use self::record::{Continuation, Description, Origin, Record};
@@ -65,6 +70,7 @@ pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest
 pub(crate) use self::restoring::{NONE_UNFINISHED, Occupant, RestoreStep};
 pub(crate) use self::router::Router;
 pub(crate) use self::server::{Answered, Server, decode_verification, send_results};
+pub(crate) use self::sizes::Measured;
 pub(crate) use self::surveys::{SurveyDone, Surveys, local_replicas};
 use crate::machine::OnDisk;
 use crate::service::{Served, Service};
@@ -84,7 +90,10 @@ pub trait Placeable {
     /// Answers a question on the host of the leader. It should be short, because it shares a thread with the commands of several groups.
     fn answer(&self, question: Self::Question) -> Self::Answer;
 
-    /// Returns the size of the state for [`Placement::report`](crate::Placement::report). Default: `None`.
+    /// Returns the size of the state, by which the planner balances the replicas. Default: `None`, which balances them by number.
+    ///
+    /// The leader calls this every two election timeouts while the state changes, and for each [report](crate::Placement::report). Commands
+    /// wait meanwhile, so return a counter or an estimate.
     fn size_bytes(&self) -> Option<u64> {
         None
     }
@@ -175,6 +184,18 @@ pub enum MoveReason {
     Balance,
     /// A call has moved a replica or the leader, or has restored or adopted the group.
     Operator,
+    /// A host is [nearly full](crate::HostBuilder::min_free_bytes).
+    Space,
+    /// One host stores clearly more [bytes](Placeable::size_bytes) than another one.
+    Size,
+    /// The leaders on one host serve clearly more calls than those on another one. Only the leader moves.
+    Load,
+}
+
+impl MoveReason {
+    const fn is_balancing(self) -> bool {
+        matches!(self, Self::Balance | Self::Size | Self::Load)
+    }
 }
 
 impl fmt::Display for MoveReason {

@@ -44,6 +44,8 @@ pub struct Limits {
     pub receiving: usize,
     /// The number of timers with the same time that fire without a pause.
     pub equal_timers: u64,
+    /// The period in which a leader measures sizes and loads, in ticks.
+    pub meter_ticks: u64,
 }
 
 impl Default for Limits {
@@ -64,6 +66,7 @@ impl Default for Limits {
             accepted: 1024,
             receiving: 16,
             equal_timers: 100_000,
+            meter_ticks: 2 * ELECTION_TICKS,
         }
     }
 }

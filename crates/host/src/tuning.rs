@@ -440,6 +440,29 @@ pub(crate) const AMPLE_BYTES: u64 = 10 << 30;
 /// The number of leaders that one plan changes for each allowed move. A transfer copies no data.
 pub(crate) const LEADERS_PER_MOVE: usize = 8;
 
+/// A smaller group has no size for the planner, and one with fewer calls in a second has no load.
+pub(crate) const MIN_SIZE_BYTES: u64 = 1 << 20;
+pub(crate) const MIN_LOAD: u64 = 4;
+
+/// A leader reports a size or a load again when it has changed by one part in this number.
+pub(crate) const SIZE_PRECISION: u64 = 8;
+pub(crate) const LOAD_PRECISION: u64 = 5;
+
+/// After a move for size or load, the receiver has less than the giver had, by one part in this number.
+pub(crate) const SIZE_MARGIN: i64 = 10;
+pub(crate) const LOAD_MARGIN: i64 = 5;
+
+/// Numbers of periods of the meter: those in a mean, those until a load counts, and those until it has ended.
+pub(crate) const MEAN_PERIODS: u32 = 32;
+pub(crate) const WARM_PERIODS: u32 = 2;
+pub(crate) const QUIET_PERIODS: u32 = 12;
+
+/// Uneven sizes or loads cause moves after this number of periods. All hosts have reported the same event by then.
+pub(crate) const UNEVEN_PERIODS: u64 = 3;
+
+/// The number of weights in one command of the catalog.
+pub(crate) const MAX_WEIGHTS: usize = 1024;
+
 /// The longest pause before a replica that has failed is opened again, in ticks.
 pub(crate) const MAX_REOPEN_TICKS: u64 = 10 * ELECTION_TICKS;
 

@@ -95,6 +95,10 @@ async fn carry_out(session: &Session, command: Command) -> Result<Reply, Error> 
                 .on_any(&post("planner", json!({ "is_paused": false })))
                 .await
         }
+        Command::Balancing { state } => {
+            let body = json!({ "is_on": state == "on" });
+            session.on_any(&post("balancing", body)).await
+        }
         Command::Member(command) => member(session, command).await,
         Command::Group(command) => group(session, command).await,
         Command::Upgrade(UpgradeCommand::Hold { version }) => {

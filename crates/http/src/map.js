@@ -7,6 +7,8 @@ const size = bytes => {
   const step = Math.min(4, Math.floor(Math.log2(bytes || 1) / 10));
   return `${(bytes / 1024 ** step).toFixed(step ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][step]}`;
 };
+const describeMove = ({ reason, from, to, percent, leader }) =>
+  from.length + to.length ? `${reason}: ${from.join(", ") || "none"} → ${to.join(", ") || "none"}, ${percent} %` : `${reason}: leader → ${leader}`;
 
 function createMap(canvas, legend, onPoint) {
   const LABELS = 150, ROW = 20, BARS = 34, ZONE_GAP = 8;

@@ -85,6 +85,17 @@ fn cut_off_first(cluster: &mut Cluster) {
 }
 
 #[test]
+fn balancing_is_turned_off_and_on() {
+    let cluster = Cluster::new("abc");
+    cluster.ctl("a", "group create wallet acme");
+    for (line, is_on) in [("balancing off", false), ("balancing on", true)] {
+        cluster.ctl("a", line);
+        assert_eq!(cluster.json("a", "groups")["is_balancing"], is_on);
+    }
+    assert_eq!(cluster.try_ctl("a", "balancing maybe").0, 2);
+}
+
+#[test]
 fn a_first_host_that_is_cut_off_gets_no_command() {
     let mut cluster = Cluster::new("abc");
     cluster.ctl("a", "group create wallet acme");

@@ -26,7 +26,7 @@ pub(crate) struct AdminOptions {
 fn check(database: &Database, route: &str) -> Result<(), String> {
     let own = match route {
         "page" | "metrics" | "status" | "health" | "readyAll" | "canStop" | "report" | "group"
-        | "pausePlanner" | "moveReplica" | "requestLeader" | "transferLeader"
+        | "pausePlanner" | "setBalancing" | "moveReplica" | "requestLeader" | "transferLeader"
         | "abandonRestore" => return Ok(()),
         // The change could not include a region that is not open yet.
         "addMember" | "removeMember" => {

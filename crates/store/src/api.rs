@@ -34,8 +34,15 @@ pub(crate) const METHODS: &[&str] = &[
     "cluster.abandon_restore",
     "cluster.pause",
     "cluster.resume",
+    "cluster.set_balancing",
     "cluster.can_stop",
 ];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Balancing {
+    on: bool,
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -158,7 +165,9 @@ pub(crate) async fn call(database: &Database, method: &str, text: &str) -> Resul
         }
         "cluster.abandon_restore" => Ok(json!({ "abandoned": database.abandon_restore().await? })),
         "cluster.can_stop" => can_stop(database, params(text)?).await,
-        "cluster.pause" | "cluster.resume" => set_paused(database, method == "cluster.pause").await,
+        "cluster.pause" | "cluster.resume" | "cluster.set_balancing" => {
+            steer_planner(database, method, text).await
+        }
         _ => {
             let BackupPart { backup, .. } = params(text)?;
             database.end_backup(backup);
@@ -179,13 +188,15 @@ async fn can_stop(database: &Database, CanStop { nodes }: CanStop) -> Result<Val
     Ok(json!({ "safe": check.is_safe(), "text": check.to_string() }))
 }
 
-async fn set_paused(database: &Database, is_paused: bool) -> Result<Value, RpcError> {
+async fn steer_planner(database: &Database, method: &str, text: &str) -> Result<Value, RpcError> {
     if !database.has_placement() {
         return Err(invalid("this method needs placement; `--replicas` turns it on").into());
     }
-    let result = match is_paused {
-        true => database.placing.host.pause().await,
-        false => database.placing.host.resume().await,
+    let placement = &database.placing.host;
+    let result = match method {
+        "cluster.pause" => placement.pause().await,
+        "cluster.resume" => placement.resume().await,
+        _ => placement.set_balancing(params::<Balancing>(text)?.on).await,
     };
     result.map_err(|it| ServiceError::Unavailable(explain(&it.into())))?;
     Ok(json!({}))

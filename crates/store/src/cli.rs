@@ -132,6 +132,12 @@ enum Command {
     Pause,
     /// End a pause.
     Resume,
+    /// With placement: turn the balancing of regions on or off. Repairs and removals of nodes continue.
+    Balancing {
+        /// The new state.
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
     /// Let regions continue that have mostly lost or damaged replicas. Shows the plan first. Writes that only these replicas had are lost.
     Recover {
         /// The ids of the nodes that are lost forever, separated by commas.
@@ -254,6 +260,10 @@ impl Cli {
             Command::Verify => regions::verify(nodes.again(LONG)).await,
             Command::Pause => nodes.call("cluster.pause", &json!({})).await.map(drop),
             Command::Resume => nodes.call("cluster.resume", &json!({})).await.map(drop),
+            Command::Balancing { state } => {
+                let params = json!({ "on": state == "on" });
+                nodes.call("cluster.set_balancing", &params).await.map(drop)
+            }
             Command::Recover { lost, empty, yes } => {
                 regions::recover(nodes.again(LONG), &lost, empty, yes).await
             }

@@ -154,6 +154,7 @@ async fn a_running_cluster_turns_placement_on_and_drains_a_node() {
             .iter()
             .all(|it| it["leader"] == 2 || it["voters"] == json!([1, 3]))
     );
+    assert!(cli(&cluster, &["balancing", "off"]).0);
     assert!(cli(&cluster, &["resume"]).0);
     let (is_removed, said) = cli(&cluster, &["member", "remove", "3"]);
     assert!(is_removed && said.contains("draining node 3"), "{said}");
@@ -167,6 +168,8 @@ async fn a_running_cluster_turns_placement_on_and_drains_a_node() {
     (0..2).for_each(|at| cluster.start(at).unwrap());
     assert_eq!(content(&cluster, 1).await.len(), 61);
     at_rest(&cluster, 2).await;
+    assert!(cli(&cluster, &["status"]).1.contains("balancing is off"));
+    assert!(cli(&cluster, &["balancing", "on"]).0);
     assert!(cli(&cluster, &["verify"]).0);
     let shared = std::fs::read(cluster.dir(0).join("state.redb")).unwrap();
     assert!(

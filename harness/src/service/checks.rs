@@ -15,6 +15,7 @@
 //! | `healing`, `rest` | Everything heals when the faults end, and the planner comes to rest. |
 
 mod backups;
+mod balance;
 mod calls;
 mod endurance;
 mod healing;

@@ -11,6 +11,7 @@
 //! * `procedures` contains the procedures that stop hosts or empty directories, with `recovery`, `backups` and `restores` for the whole cluster.
 
 mod backups;
+mod balance;
 mod checkups;
 mod groups;
 mod members;
@@ -337,6 +338,7 @@ impl Operator {
             "adopt",
             "enable",
             "pause",
+            "balancing",
             "request leader",
             "inspect",
             "recover cluster",

@@ -18,6 +18,8 @@ use crate::Dice;
 pub(crate) const MAX_MACHINES: usize = 9;
 /// Sets the dice of [`Plan::draw_extras`] apart from the others. Another number gives other runs.
 const EXTRA_DICE: u64 = 7561;
+/// The same for [`Plan::draw_weights`].
+const WEIGHT_DICE: u64 = 9103;
 
 /// The part of the simulated world from which runs are drawn. By default, this is the whole world.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -285,6 +287,9 @@ impl Plan {
             plan.draw_placement(dice, hosts);
         }
         plan.draw_events(dice);
+        plan.draw_weights(&mut Dice::new(
+            extra_dice.clone().below(u64::MAX) ^ WEIGHT_DICE,
+        ));
         plan.draw_extras(&mut extra_dice);
         plan
     }
@@ -305,6 +310,15 @@ impl Plan {
         // The first release confirms no bytes, so it cannot notice this fault.
         self.has_wrong_mtu = dice.chance(300) && !self.climate.has_old_release;
         self.has_returning_hosts = dice.chance(700);
+    }
+
+    fn draw_weights(&mut self, dice: &mut Dice) {
+        if self.is_placed() && dice.chance(500) {
+            let climate = &mut self.climate;
+            (climate.has_weights, climate.has_sizes) = (true, dice.chance(800));
+            // With the usual period, a storm would end before the first move.
+            climate.limits.meter_ticks = [4, 7][dice.position(2)];
+        }
     }
 
     fn any_lasting(&self, dice: &mut Dice) -> Fault {

@@ -4,6 +4,7 @@
 //! A scenario is a function that drives the world, with the help of `steps`. All checks of the world apply to it. `table.rs` gives
 //! each scenario its name, and a test with this name.
 
+mod balance;
 mod checkups;
 mod damage;
 mod deceptions;
@@ -121,7 +122,9 @@ impl Scenario {
                 cluster.network.latency = cluster.network.latency.min(SECOND / 500);
                 world
             }
-            Setting::Placement => quiet_world(seed, 3, sort, |_| {}),
+            Setting::Placement => {
+                quiet_world(seed, 3, sort, |plan| plan.climate.has_weights = true)
+            }
             Setting::Upgrade => quiet_world(seed, 3, sort, |plan| {
                 plan.climate.upgrade = Upgrade::Declared
             }),

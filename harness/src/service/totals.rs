@@ -181,6 +181,14 @@ totals! {
     writes_set_aside: "writes set aside",
     /// The number of times that a disk became nearly full.
     nearly_full: "nearly full disks",
+    /// How often a report has shown a move for size.
+    size_moves: "reported moves for size",
+    /// How often a report has shown a move for load.
+    load_moves: "reported moves for load",
+    /// How often a report has shown a move away from a nearly full host.
+    space_moves: "reported moves for space",
+    /// The number of calls that have turned balancing on or off.
+    balancing_switches: "switches of balancing",
 }
 
 impl fmt::Display for Totals {

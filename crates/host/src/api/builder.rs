@@ -288,7 +288,8 @@ impl HostBuilder {
         self
     }
 
-    /// Sets the free space below which this host receives no further placed replicas, in bytes. It receives them again with a quarter more.
+    /// Sets the free space below which this host gives placed replicas away and receives none, in bytes. This ends with a quarter more.
+    /// Balancing leaves twice this space free.
     /// Default: a tenth of the disk of the directory, but at most 10 GiB.
     pub const fn min_free_bytes(mut self, bytes: u64) -> Self {
         self.settings.min_free_bytes = Some(bytes);

@@ -27,7 +27,7 @@ const BY_OUTCOME: [(&str, &[&str]); 5] = [
 ///
 /// A host does this when it starts. Call it only if you install your recorder later.
 pub fn register_counters() {
-    use MoveReason::{Balance, Drain, Operator, Policy, Repair, Zones};
+    use MoveReason::{Balance, Drain, Load, Operator, Policy, Repair, Size, Space, Zones};
     for name in PLAIN {
         counter!(name).increment(0);
     }
@@ -36,7 +36,9 @@ pub fn register_counters() {
             counter!(name, "outcome" => outcome).increment(0);
         }
     }
-    for reason in [Repair, Drain, Policy, Zones, Balance, Operator] {
+    for reason in [
+        Repair, Drain, Policy, Zones, Balance, Operator, Space, Size, Load,
+    ] {
         counter!("almadia_moves_planned", "reason" => reason.to_string()).increment(0);
     }
 }

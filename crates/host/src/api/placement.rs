@@ -268,7 +268,7 @@ impl Placement {
     }
 
     /// Moves the replica of a group from one member to another one, and returns when the move is complete. The planner may move it again,
-    /// unless it is [paused](Self::pause).
+    /// unless [balancing](Self::set_balancing) is off.
     ///
     /// # Errors
     ///
@@ -300,7 +300,7 @@ impl Placement {
     }
 
     /// Asks the replica on the member `to` to lead its group. Returns when the catalog has this request, so the transfer follows later.
-    /// The planner may choose another leader again, unless it is [paused](Self::pause). The call waits for a current move or split.
+    /// The planner may choose another leader again, unless [balancing](Self::set_balancing) is off. The call waits for a current move or split.
     ///
     /// # Errors
     ///
@@ -326,6 +326,18 @@ impl Placement {
     /// If placement is not enabled, or this host stops.
     pub async fn resume(&self) -> Result<(), PlacementError> {
         self.order(Order::Pause(false)).await
+    }
+
+    /// Turns the balancing of replicas and leaders on or off for the whole cluster. It is on at first, and the choice outlasts restarts.
+    ///
+    /// Turn it off to place groups by your own rules. Unlike a [paused](Self::pause) planner, this one still repairs and drains, follows
+    /// policies and zones, and relieves nearly full hosts. Current moves end.
+    ///
+    /// # Errors
+    ///
+    /// If placement is not enabled, if a member runs a release without this call, or if this host stops.
+    pub async fn set_balancing(&self, is_on: bool) -> Result<(), PlacementError> {
+        self.order(Order::Balance(is_on)).await
     }
 
     /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup) group. This host gets the first replica.

@@ -41,12 +41,20 @@ impl Features {
     pub(crate) const FAILING_KINDS: Self = Self(16384);
     /// The messages with which hosts compare the indexes of their catalogs.
     pub(crate) const CATALOG_INDEX: Self = Self(32768);
+    /// Sizes, loads and rooms in the catalog, the moves for them, and the command that turns balancing off.
+    pub(crate) const BALANCE: Self = Self(262_144);
     /// All features of this release.
-    pub const ALL: Self = Self(65535);
+    pub const ALL: Self = Self(65535 | Self::BALANCE.0);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f and 39292e2f.
     pub const RELEASED: [Self; 3] = [Self::NONE, Self(127), Self(4095)];
+
+    /// Returns these features without the balance by size and by load, for the simulator.
+    #[must_use]
+    pub const fn without_balance(self) -> Self {
+        Self(self.0 & !Self::BALANCE.0)
+    }
 
     pub(crate) const fn has(self, feature: Self) -> bool {
         self.0 & feature.0 == feature.0

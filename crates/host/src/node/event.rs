@@ -12,7 +12,7 @@ use crate::jobs::{Queue, TypedJob, Worker};
 use crate::log::GroupId;
 use crate::machine::{Caller, Reader, Waiter};
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
-use crate::placement::{Answered, CoordinatorDone, PlacementRequest, SurveyDone};
+use crate::placement::{Answered, CoordinatorDone, Measured, PlacementRequest, SurveyDone};
 use crate::recovery::{AgentDone, RecoveryCall};
 use crate::status::Verification;
 use crate::storage::{About, LogReport, RestoreStage};
@@ -117,6 +117,7 @@ pub(super) enum Outcome {
     Coordinator(Box<CoordinatorDone>),
     Answer(Box<Answered>),
     Survey(Box<SurveyDone>),
+    Meter(Box<Measured>),
     Agent(Box<AgentDone>),
 }
 

@@ -7,18 +7,20 @@ use almadia::NodeId;
 
 use super::Engine;
 use crate::cluster::OwnRequest;
+use crate::group::Groups;
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
 use crate::placement::{
-    Announcer, CatalogCopy, Coordinator, Kinds, Local, Order, Outbox, PlacedReplica,
+    Announcer, CatalogCopy, Coordinator, Kinds, Local, Meter, Order, Outbox, PlacedReplica,
     PlacementError, PlacementRequest, Reconciler, Relay, Router, Server, Surveys, local_replicas,
     read_mark, surveys,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
+use crate::transport::Transport;
 
 pub(super) struct PlacementParts {
     pub(super) catalog: CatalogCopy,
@@ -27,6 +29,7 @@ pub(super) struct PlacementParts {
     pub(super) router: Router,
     pub(super) server: Server,
     pub(super) surveys: Surveys,
+    pub(super) meter: Meter,
     pub(super) announcer: Announcer,
     /// The messages of these parts. Between two events, it contains only those of this host to itself.
     pub(super) outbox: Outbox,
@@ -42,6 +45,7 @@ impl PlacementParts {
             router: Router::new(storage.me(), storage.about.starts),
             server: Server::default(),
             surveys: Surveys::new(storage.about.starts),
+            meter: Meter::new(),
             announcer: Announcer::default(),
             outbox: Outbox::new(),
             loopback: Vec::new(),
@@ -51,6 +55,11 @@ impl PlacementParts {
     pub(super) fn has_work(&self) -> bool {
         self.catalog.is_enabled() && (self.router.has_work() || !self.loopback.is_empty())
     }
+}
+
+/// A lost member announces no features, so it is enough that all members once had this one.
+fn may_weigh(catalog: &CatalogCopy, groups: &Groups, transport: &Transport) -> bool {
+    catalog.catalog().uses_weights() || groups.all_members_have(Features::BALANCE, transport)
 }
 
 impl Engine {
@@ -120,6 +129,11 @@ impl Engine {
                 amendment.groups.iter_mut().for_each(|it| it.kept = None);
                 catalog.order(Order::Amend(amendment), caller);
             }
+            PlacementRequest::Order(Order::Balance(_), caller)
+                if !may_weigh(catalog, groups, &self.transport) =>
+            {
+                reply(caller, Err(PlacementError::NeedsUpgrade))
+            }
             PlacementRequest::Order(order, caller) => catalog.order(order, caller),
             PlacementRequest::Restore(order, backup, restorer, caller) => {
                 let ticket = self.random.id();
@@ -170,6 +184,8 @@ impl Engine {
         }
         match relay {
             Relay::Calls(replica, commands, questions) => {
+                let reads = questions.iter().filter(|it| it.1.is_query()).count();
+                parts.meter.count_reads(id, reads, groups);
                 let calls = (commands, questions);
                 server.serve((from, id, replica), calls, reconciler, groups, outbox);
             }
@@ -212,6 +228,7 @@ impl Engine {
         for id in mem::take(&mut placement.catalog.changed) {
             placement.reconciler.due.insert(id);
             placement.router.record_changed(id);
+            placement.meter.changed(id, 0, &self.groups);
             placement
                 .coordinator
                 .record_changed(id, &placement.catalog, self.groups.now());
@@ -267,8 +284,12 @@ impl Engine {
             parts.reconciler.review_versions(catalog, groups, storage);
             let own = (
                 &parts.reconciler,
-                [Features::VERSIONS, Features::FAILING_KINDS]
-                    .map(|it| groups.all_members_have(it, &self.transport)),
+                [
+                    Features::VERSIONS,
+                    Features::FAILING_KINDS,
+                    Features::BALANCE,
+                ]
+                .map(|it| groups.all_members_have(it, &self.transport)),
             );
             for change in parts.coordinator.tick(
                 catalog,
@@ -287,6 +308,13 @@ impl Engine {
                 false => NodeId::new(host).is_some_and(|it| hosts.is_full(it)),
             };
             parts.router.tick(catalog, is_full, now);
+            // On a full disk, the catalog needs its reserve for the commands that free the space.
+            let may_report = |it: &CatalogCopy| {
+                may_weigh(it, groups, &self.transport) && !it.storing_hosts().any(is_full)
+            };
+            parts
+                .meter
+                .tick(may_report, catalog, &parts.reconciler, groups);
             parts.server.tick(groups, &mut parts.outbox);
             parts
                 .surveys

@@ -38,6 +38,7 @@ impl Engine {
             }
             Outcome::Agent(done) => self.with_agent(|agent, host| agent.done(*done, host)),
             Outcome::Answer(done) => _ = parts.server.done(*done, reconciler, groups, outbox),
+            Outcome::Meter(done) => parts.meter.done(*done),
             Outcome::Survey(done) => parts.surveys.done(*done, reconciler, groups, outbox),
         }
     }
@@ -98,6 +99,7 @@ impl Engine {
         if let GroupDone::Machine(key, MachineReport::Applied(writes, ..)) = &done {
             groups.warm_for_result(key.group);
             send_results(key.group, writes, groups, &mut placement.outbox);
+            placement.meter.changed(key.group, writes.len(), groups);
         }
         let Some(finished) = groups.done(done, storage, transport) else {
             return;

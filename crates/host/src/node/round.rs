@@ -87,6 +87,7 @@ impl Engine {
         take(&mut self.groups.jobs, Outcome::Group, jobs);
         take(&mut placement.server.jobs, Outcome::Answer, jobs);
         take(&mut placement.surveys.jobs, Outcome::Survey, jobs);
+        take(&mut placement.meter.jobs, Outcome::Meter, jobs);
         take(&mut placement.coordinator.jobs, Outcome::Coordinator, jobs);
         take(&mut self.compaction.jobs, Outcome::Compaction, jobs);
         take(&mut self.scrubber.jobs, Outcome::Scrubber, jobs);

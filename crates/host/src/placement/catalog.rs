@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 pub(crate) use self::amendment::{Amendment, Orphan};
 pub(crate) use self::reservations::{Purpose, Reservation};
 use super::record::{Description, Record, Seed, hosts_of};
+use super::trailing::serialize_trailing;
+use super::weight::Weight;
 use super::{MoveReason, Policy};
 use crate::membership::{RESERVED, host_of};
 
@@ -54,25 +56,12 @@ pub(crate) struct Profile {
     /// The kinds of which a new replica would probably not open.
     #[serde(default)]
     pub(super) failing: BTreeSet<String>,
+    /// See [`room`](super::weight::room). `None` until the cluster needs it.
+    #[serde(default)]
+    pub(super) room_bytes: Option<u64>,
 }
 
-/// Leaves out the empty fields at the end, because earlier releases refuse those that they do not know.
-impl Serialize for Profile {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let Self {
-            zone,
-            kinds,
-            is_nearly_full,
-            programs,
-            failing,
-        } = self;
-        match (programs.is_empty(), failing.is_empty()) {
-            (true, true) => (zone, kinds, is_nearly_full).serialize(out),
-            (false, true) => (zone, kinds, is_nearly_full, programs).serialize(out),
-            (_, false) => (zone, kinds, is_nearly_full, programs, failing).serialize(out),
-        }
-    }
-}
+serialize_trailing!(Profile: zone, kinds, is_nearly_full; programs, failing, room_bytes);
 
 /// The program that a host runs for a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -96,7 +85,7 @@ impl Profile {
 }
 
 /// Everything in the catalog except the groups.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct Head {
     /// The index of the last command.
     pub(crate) index: u64,
@@ -104,12 +93,21 @@ pub(crate) struct Head {
     pub(crate) is_paused: bool,
     pub(super) roster: Arc<Roster>,
     pub(super) profiles: Arc<BTreeMap<u64, Profile>>,
-    /// The kinds whose version has risen. Without any, the head has the format of earlier releases.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    /// The kinds whose version has risen.
+    #[serde(default)]
     versions: Arc<BTreeMap<String, u32>>,
+    /// Whether balancing is on. `None` until the first command that sets this, a weight or a room.
+    #[serde(default)]
+    balancing: Option<bool>,
 }
 
+serialize_trailing!(Head: index, created, is_paused, roster, profiles; versions, balancing);
+
 impl Head {
+    pub(super) fn is_balancing(&self) -> bool {
+        self.balancing != Some(false)
+    }
+
     pub(super) fn version_of(&self, kind: &str) -> u32 {
         self.versions.get(kind).copied().unwrap_or(1)
     }
@@ -151,13 +149,16 @@ impl Head {
     }
 }
 
-/// The numbers of groups for one host.
+/// The numbers and the weights of the groups of one host.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Load {
     /// The replicas that exist, and those that will exist after all moves.
     pub(crate) stored: isize,
     pub(crate) replicas: isize,
     pub(crate) leaders: isize,
+    /// The sizes of the `replicas`, and the calls of the `leaders` in a second.
+    pub(super) bytes: i64,
+    pub(super) calls: i64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -169,11 +170,15 @@ impl Loads {
     }
 
     /// Adds a group with these replicas or hosts, or subtracts it.
-    pub(crate) fn count(&mut self, target: &[u64], leader: u64, sign: isize) {
+    pub(crate) fn count(&mut self, target: &[u64], leader: u64, weight: Weight, sign: isize) {
         for &replica in target {
-            self.0.entry(host_of(replica)).or_default().replicas += sign;
+            let load = self.0.entry(host_of(replica)).or_default();
+            load.replicas += sign;
+            load.bytes += sign as i64 * weight.bytes as i64;
         }
-        self.0.entry(leader).or_default().leaders += sign;
+        let load = self.0.entry(leader).or_default();
+        load.leaders += sign;
+        load.calls += sign as i64 * i64::from(weight.calls);
     }
 }
 
@@ -196,6 +201,10 @@ pub(crate) enum Change {
     Reserve(Vec<(String, Reservation)>),
     /// Gives up all unfinished restores.
     Abandon,
+    /// The ids of groups, with their sizes and their loads.
+    Weigh(Vec<(u64, u64, u32)>),
+    /// Turns balancing on or off.
+    Balance(bool),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -251,6 +260,11 @@ impl Catalog {
     /// Returns whether the cluster never had a placed group.
     pub(crate) const fn is_unused(&self) -> bool {
         self.head.created == 0
+    }
+
+    /// Returns whether the catalog already has data of the feature [`BALANCE`](crate::membership::Features::BALANCE).
+    pub(crate) const fn uses_weights(&self) -> bool {
+        self.head.balancing.is_some()
     }
 
     /// Returns the name of each member.
@@ -322,7 +336,8 @@ impl Catalog {
     }
 
     fn count(&mut self, record: &Record, sign: isize) {
-        self.loads.count(record.target(), record.leader, sign);
+        self.loads
+            .count(record.target(), record.leader, record.weight, sign);
         for &replica in &record.replicas {
             self.loads.0.entry(host_of(replica)).or_default().stored += sign;
         }
@@ -341,6 +356,7 @@ impl Catalog {
             }
             Change::Register(host, profile) => {
                 head.roster.names.get(&host)?;
+                head.balancing = head.balancing.or(profile.room_bytes.map(|_| true));
                 Arc::make_mut(&mut head.profiles).insert(host, profile);
                 head.raise_versions();
             }
@@ -348,6 +364,8 @@ impl Catalog {
             Change::Reserve(names) => self.reserve(names)?,
             Change::Abandon => return Some(self.abandon()),
             Change::Pause(is_paused) => head.is_paused = is_paused,
+            Change::Balance(is_on) => head.balancing = Some(is_on),
+            Change::Weigh(weights) => self.weigh(weights),
             Change::Create(about, hosts, None) => {
                 hosts.iter().all(stays).then_some(())?;
                 return self.add(None, Record::new(about, &hosts, false)?);
@@ -382,6 +400,16 @@ impl Catalog {
         Some(0)
     }
 
+    fn weigh(&mut self, weights: Vec<(u64, u64, u32)>) {
+        self.head.balancing.get_or_insert(true);
+        for (id, bytes, calls) in weights {
+            if let Some(mut record) = self.get(id).map(|it| Record::clone(it)) {
+                record.weight = record.weight.with(bytes, calls);
+                self.set(id, Some(Arc::new(record)));
+            }
+        }
+    }
+
     fn add(&mut self, id: Option<u64>, record: Record) -> Option<u64> {
         let next = Some(RESERVED.start + self.head.created + 1).filter(|it| RESERVED.contains(it));
         let id = id.or(next)?;
@@ -395,13 +423,14 @@ impl Catalog {
     }
 
     fn change_group(&mut self, id: u64, mut record: Record, change: GroupChange) -> Option<u64> {
-        let mut result = id;
+        let (mut result, leader) = (id, record.leader);
         record.epoch += 1;
         match change {
             GroupChange::Retarget(hosts, reason) => {
                 let is_allowed =
                     |&host: &u64| self.head.roster.stays(host) || record.replica_on(host).is_some();
-                let is_paused = self.head.is_paused && reason != MoveReason::Operator;
+                let is_paused = self.head.is_paused && reason != MoveReason::Operator
+                    || !self.head.is_balancing() && reason.is_balancing();
                 (hosts.iter().all(is_allowed) && !record.is_splitting() && !is_paused)
                     .then_some(())?;
                 record.retarget(&hosts, reason)?;
@@ -422,6 +451,8 @@ impl Catalog {
                 let about = record.is_at_rest().then(|| record.about.of_child(name))?;
                 let mut child = Record::new(about, &hosts_of(&record.voters), false)?;
                 child.leader = record.leader;
+                // Without an estimate, a large child could move for the numbers of replicas.
+                child.weight.bytes = record.weight.bytes / 2;
                 child.seed = Some(Box::new(Seed::Split(Some(id), commands)));
                 result = self.add(None, child)?;
                 record.child = Some(result);
@@ -450,6 +481,7 @@ impl Catalog {
                 (record.replicas, record.is_adopting) = (Vec::new(), false);
             }
         }
+        record.weight.was_busy &= record.leader == leader || record.weight.calls > 0;
         // A host that has missed an adoption needs the record to remove its data.
         let is_kept = !record.is_deleted() || !RESERVED.contains(&id);
         self.set(id, is_kept.then(|| Arc::new(record)));

@@ -1,9 +1,10 @@
-//! Which hosts are best for a group. Zones come first, and then the numbers of replicas and of leaders.
+//! Which hosts are best for a group. Zones come first, and then what the hosts already store and lead.
 
 use std::cmp::Reverse;
 
 use super::Policy;
 use super::view::ClusterView;
+use super::weight::Weight;
 
 /// Returns a number that orders equally good hosts differently for each group. Otherwise the same hosts would always share groups, and the
 /// replicas of a lost host would all come from two others.
@@ -16,6 +17,7 @@ const fn shuffle(group: u64, host: u64) -> u64 {
 pub(super) struct Choice<'a> {
     pub(super) view: &'a ClusterView,
     pub(super) policy: &'a Policy,
+    pub(super) weight: Weight,
     /// A number that differs between groups.
     pub(super) salt: u64,
 }
@@ -70,7 +72,7 @@ impl Choice<'_> {
                     !view.is_well(it),
                     self.misfit(it, hosts),
                     !self.is_for_leader(it),
-                    view.replicas(it),
+                    view.burden(it, self.weight.bytes),
                 )
             });
             hosts.retain(|&it| Some(it) != worst);
@@ -82,7 +84,7 @@ impl Choice<'_> {
     pub(super) fn founders(&self, kind: &str, first: Option<u64>, candidates: &[u64]) -> Vec<u64> {
         let view = self.view;
         let is_doubtful = |it| view.is_avoided(it, kind);
-        let cost = |it| (is_doubtful(it), view.replicas(it));
+        let cost = |it| (is_doubtful(it), view.burden(it, 0));
         let works = |&&it: &&u64| view.is_well(it) && !is_doubtful(it);
         let working = Vec::from_iter(candidates.iter().filter(works).copied());
         let mut hosts = Vec::from_iter(first);
@@ -102,22 +104,28 @@ impl Choice<'_> {
         hosts
     }
 
+    /// Returns how badly a host can lead: the number of the others that it cannot reach, and whether it is in the wrong zone.
+    pub(super) fn leader_misfit(&self, host: u64, hosts: &[u64]) -> (usize, bool) {
+        let misses = self.view.health.cuts.misses(host, hosts.iter().copied());
+        (misses, !self.is_for_leader(host))
+    }
+
     /// Puts the best leader first. The `current` one stays unless another one is clearly better.
     pub(super) fn put_leader_first(&self, hosts: &mut [u64], current: Option<u64>) {
         let all = hosts.to_vec();
+        let ignores_numbers = self.weight.was_busy || !self.view.catalog.head.is_balancing();
         hosts.sort_by_key(|&it| {
             let is_current = Some(it) == current;
             let is_away = match is_current {
                 true => self.view.is_lost(it),
                 false => !self.view.is_well(it),
             };
-            let load = self.view.leaders(it) - isize::from(is_current);
-            let misses = self.view.health.cuts.misses(it, all.iter().copied());
             (
                 is_away,
-                misses,
-                !self.is_for_leader(it),
-                load,
+                self.leader_misfit(it, &all),
+                Reverse(is_current && ignores_numbers),
+                (self.weight.calls > 0).then(|| self.view.calls(it)),
+                self.view.leaders(it) - isize::from(is_current),
                 Reverse(is_current),
             )
         });

@@ -10,10 +10,11 @@ use super::catalog::{Change, GroupChange, Profile, Roster};
 use super::copy::{Author, CatalogCopy};
 use super::drains::Drains;
 use super::health::{Health, Observations};
-use super::planner::plan;
+use super::planner::{Imbalance, Scope, plan};
 use super::reconciler::Reconciler;
 use super::record::Record;
 use super::view::ClusterView;
+use super::weight::room;
 use crate::group::Groups;
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::GroupId;
@@ -23,23 +24,29 @@ use crate::membership::{
 use crate::settings::Settings;
 use crate::status::problem::Problem;
 use crate::storage::Storage;
-use crate::tuning::{CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS};
+use crate::tuning::{
+    CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS, UNEVEN_PERIODS,
+};
 
 /// The result of a job.
 pub(crate) enum CoordinatorDone {
     /// The free space and the size of the disk.
     Space(Option<(u64, u64)>),
-    Planned(Vec<Change>),
+    Planned((Vec<Change>, Imbalance)),
 }
 
 #[derive(Default)]
 pub(crate) struct Coordinator {
     /// `None` until the disk is measured.
     is_nearly_full: Option<bool>,
+    /// `None` if the free space is unknown.
+    room_bytes: Option<u64>,
     next_measurement: u64,
     is_planning: bool,
-    /// The input of the last plan: the index of the catalog, the health of the hosts, and whether it has balanced.
-    planned: Option<(u64, Health, bool)>,
+    /// The input of the last plan: the index of the catalog, the health of the hosts, and its scope.
+    planned: Option<(u64, Health, Scope)>,
+    /// The ticks since which all plans have found uneven sizes, and uneven loads.
+    uneven_since: [Option<u64>; 2],
     /// The tick from which the planner may balance.
     calm_from: u64,
     observations: Observations,
@@ -104,11 +111,11 @@ fn new_roster(view: &ClusterView, groups: &Groups, storage: &Storage) -> Option<
 }
 
 impl Coordinator {
-    /// Returns the commands for the first group. The flags say whether all members know the versions of kinds, and failing kinds.
+    /// Returns the commands for the first group. The flags say whether all members know the versions of kinds, failing kinds, and weights.
     pub(crate) fn tick(
         &mut self,
         catalog: &mut CatalogCopy,
-        own: (&Reconciler, [bool; 2]),
+        own: (&Reconciler, [bool; 3]),
         (hosts, starts): (&Liveness, &Starts),
         groups: &Groups,
         storage: &Storage,
@@ -160,14 +167,14 @@ impl Coordinator {
             );
         }
         if !leads {
-            self.drains = Drains::default();
+            (self.drains, self.uneven_since) = Default::default();
             return Vec::new();
         }
         if let Some(roster) = new_roster(view, groups, storage) {
             catalog.propose(Author::Planner, vec![Change::Roster(roster)]);
         }
         if settings.limits.is_time_for(records, PLAN_TICKS, now) {
-            self.start_plan(catalog, settings.max_moves, now >= self.calm_from);
+            self.start_plan(catalog, settings, now);
         }
         self.drains.tick(catalog, groups)
     }
@@ -184,7 +191,7 @@ impl Coordinator {
     fn register(
         &self,
         catalog: &mut CatalogCopy,
-        (reconciler, [may_report, may_warn]): (&Reconciler, [bool; 2]),
+        (reconciler, [may_report, may_warn, may_weigh]): (&Reconciler, [bool; 3]),
         zone: &str,
         me: u64,
     ) {
@@ -196,28 +203,41 @@ impl Coordinator {
             reconciler.kinds.0.keys().cloned().collect(),
         );
         let programs = (may_report || head.has_versions()).then(|| reconciler.programs().clone());
+        let needs_room = may_weigh && is_nearly_full || catalog.catalog().uses_weights();
         let profile = Profile {
             zone,
             kinds,
             is_nearly_full,
             programs: programs.unwrap_or_default(),
             failing: reconciler.failing_kinds().filter(|_| may_warn).collect(),
+            room_bytes: self.room_bytes.filter(|_| needs_room),
         };
         if head.roster.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {
             catalog.propose(Author::Profile, vec![Change::Register(me, profile)]);
         }
     }
 
-    fn start_plan(&mut self, catalog: &CatalogCopy, max_moves: usize, may_balance: bool) {
+    fn start_plan(&mut self, catalog: &CatalogCopy, settings: &Settings, now: u64) {
+        let (patience, max_moves) = (
+            UNEVEN_PERIODS * settings.limits.meter_ticks,
+            settings.max_moves,
+        );
+        let [sizes, loads] = self
+            .uneven_since
+            .map(|it| it.is_some_and(|since| now - since >= patience));
+        let scope = Scope {
+            is_calm: now >= self.calm_from,
+            lasting: Imbalance { sizes, loads },
+        };
         let (view, head) = (&catalog.view, &catalog.view.catalog.head);
-        let input = Some((head.index, view.health.clone(), may_balance));
+        let input = Some((head.index, view.health.clone(), scope));
         let is_busy = self.is_planning || catalog.authors.contains(&Author::Planner);
         let has_work = !head.is_paused || !view.catalog.moving.is_empty();
         if !is_busy && has_work && self.planned != input {
             (self.is_planning, self.planned) = (true, input);
             let view = view.for_job();
             self.jobs.push(TypedJob::background(move || {
-                Some(CoordinatorDone::Planned(plan(view, max_moves, may_balance)))
+                Some(CoordinatorDone::Planned(plan(view, max_moves, scope)))
             }));
         }
     }
@@ -237,10 +257,15 @@ impl Coordinator {
                     let margin = u64::from(self.is_nearly_full == Some(true)) * (least / 4);
                     free < least.saturating_add(margin)
                 });
+                self.room_bytes = space
+                    .map(|(free, size)| room(self.room_bytes, free, settings.min_free_bytes(size)));
                 (self.is_nearly_full, self.next_measurement) =
                     (Some(is_nearly_full), now + SPACE_TICKS);
             }
-            CoordinatorDone::Planned(changes) => {
+            CoordinatorDone::Planned((changes, Imbalance { sizes, loads })) => {
+                for (since, is_uneven) in self.uneven_since.iter_mut().zip([sizes, loads]) {
+                    *since = is_uneven.then(|| since.unwrap_or(now));
+                }
                 self.is_planning = false;
                 for change in &changes {
                     if let Change::Group(group, _, GroupChange::Retarget(hosts, reason)) = change {

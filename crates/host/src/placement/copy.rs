@@ -20,6 +20,7 @@ use super::orders::Order;
 use super::record::{Description, Record, hosts_of};
 use super::request::{Orderer, Outlook, Watcher};
 use super::view::ClusterView;
+use super::weight::Weight;
 use crate::cluster::PlacedGroups;
 use crate::error::OpenError;
 use crate::group::{Groups, LifeCycle, OpenRequest, Opened, Proposals, RunningGroup};
@@ -37,6 +38,7 @@ use crate::tuning::ELECTION_TICKS;
 pub(super) enum Author {
     Planner,
     Profile,
+    Meter,
     Replica(GroupId),
 }
 
@@ -129,6 +131,12 @@ impl CatalogCopy {
 
     pub(crate) fn has_replicas_on(&self, host: u64) -> bool {
         self.view.catalog.loads.of(host).stored > 0
+    }
+
+    /// Returns the running members that have replicas.
+    pub(crate) fn storing_hosts(&self) -> impl Iterator<Item = u64> {
+        self.roster()
+            .filter(|&it| self.view.is_running(it) && self.has_replicas_on(it))
     }
 
     pub(crate) const fn catalog(&self) -> &Catalog {
@@ -232,7 +240,9 @@ impl CatalogCopy {
         | Change::Restore(_, hosts, ..)
         | Change::Adopt(_, _, [.., hosts]) = change
         {
-            self.view.planned.count(hosts, hosts[0], sign);
+            self.view
+                .planned
+                .count(hosts, hosts[0], Weight::default(), sign);
         }
     }
 

@@ -10,6 +10,7 @@ use super::choice::Choice;
 use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
 use super::record::{Description, Record, hosts_of};
 use super::view::ClusterView;
+use super::weight::Weight;
 use super::{MoveReason, Policy};
 use crate::membership::host_of;
 
@@ -26,6 +27,7 @@ pub(crate) enum Order {
     /// Adopts the group with this id, these first voters, and these current voters.
     Adopt(Description, u64, [Vec<u64>; 2]),
     Pause(bool),
+    Balance(bool),
     Amend(Amendment),
     /// A command that a restore has chosen.
     Decided(Change),
@@ -88,6 +90,7 @@ impl ClusterView {
             }
             Order::Amend(amendment) => Some(Change::Amend(amendment)),
             Order::Pause(is_paused) => Some(Change::Pause(is_paused)),
+            Order::Balance(is_on) => Some(Change::Balance(is_on)),
             Order::Group(name, known, order) => {
                 let is_kept = self
                     .catalog
@@ -167,6 +170,7 @@ impl ClusterView {
         let choice = Choice {
             view: self,
             policy: &about.policy,
+            weight: Weight::default(),
             salt: crc32fast::hash(about.name.as_bytes()).into(),
         };
         choice.founders(&about.kind, first, usable)

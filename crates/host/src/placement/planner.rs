@@ -1,13 +1,16 @@
 //! The planner: a pure function that returns the next moves. It runs on the leader of the catalog.
 //!
-//! It repairs, drains, spreads over zones, and balances replicas and then leaders, in this order. Each of the last three steps improves its
-//! own measure without harming an earlier one. So the planner comes to rest.
+//! It repairs, drains, spreads over zones, and relieves nearly full hosts. Then it balances the replicas by size and by number, and the leaders
+//! by load and by number. From the zones on, each step improves its own measure without harming an earlier one: only groups without a size or
+//! a load move for the numbers. So the planner comes to rest. `weights` has the steps that need measurements.
 
 #[cfg(test)]
 mod tests;
+mod weights;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::MoveReason;
 use super::catalog::{Change, GroupChange};
@@ -17,8 +20,41 @@ use super::view::ClusterView;
 use crate::membership::host_of;
 use crate::tuning::LEADERS_PER_MOVE;
 
+type Records = Vec<(u64, Arc<Record>)>;
+
+/// The measures that moves could clearly improve.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct Imbalance {
+    pub(super) sizes: bool,
+    pub(super) loads: bool,
+}
+
+/// What a plan may balance.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Scope {
+    /// False while hosts are joining or away. Only the numbers of leaders are balanced then.
+    pub(super) is_calm: bool,
+    /// The hosts report at different times, so an imbalance counts only when it has lasted.
+    pub(super) lasting: Imbalance,
+}
+
+impl Scope {
+    pub(super) const ALL: Self = Self {
+        is_calm: true,
+        lasting: Imbalance {
+            sizes: true,
+            loads: true,
+        },
+    };
+}
+
 struct Planner {
     view: ClusterView,
+    scope: Scope,
+    changes: Vec<Change>,
+    uneven: Imbalance,
+    /// The bytes that moves are bringing to each host.
+    arriving: BTreeMap<u64, u64>,
     /// The number of moves in which each host takes part.
     moves: BTreeMap<u64, usize>,
     max_moves: usize,
@@ -26,8 +62,12 @@ struct Planner {
     candidates: BTreeMap<String, Vec<u64>>,
 }
 
-/// Returns the next changes. Without `may_balance`, because hosts are joining or away, the numbers of replicas stay uneven.
-pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -> Vec<Change> {
+/// Returns the next changes, and the imbalance before them.
+pub(super) fn plan(
+    mut view: ClusterView,
+    max_moves: usize,
+    scope: Scope,
+) -> (Vec<Change>, Imbalance) {
     let mut records = Vec::from_iter(std::mem::take(&mut view.catalog.records));
     records.retain(|(_, it)| !it.is_deleted() && !it.is_splitting());
     let is_paused = view.catalog.head.is_paused;
@@ -41,61 +81,85 @@ pub(crate) fn plan(mut view: ClusterView, max_moves: usize, may_balance: bool) -
     let candidates = kinds.into_iter().map(candidates).collect();
     let mut planner = Planner {
         view,
+        scope,
+        changes: Vec::new(),
+        uneven: Imbalance::default(),
+        arriving: BTreeMap::new(),
         moves: BTreeMap::new(),
         max_moves,
         candidates,
     };
     if is_paused {
-        let endings = records.iter().filter_map(|(id, it)| {
-            Some(Change::Group(
-                *id,
-                Some(it.epoch),
-                planner.end_move(*id, it)?,
-            ))
-        });
-        return endings.collect();
+        planner.decide(&mut records, |it, id, record| it.end_move(id, record));
+        return (planner.changes, planner.uneven);
     }
     // A move that does not end must not keep other groups from being repaired.
     let moving = records.iter().filter(|it| it.1.moving.is_some()).cloned();
-    let (mut overdue, recent): (Vec<_>, Vec<_>) =
+    let (overdue, recent): (Vec<_>, Vec<_>) =
         moving.partition(|it| planner.view.health.overdue.contains(&it.0));
     for (_, record) in recent {
         planner.count_move(&record, &hosts_of(record.target()));
     }
 
-    let mut changes = Vec::new();
-    let reasons = [
-        MoveReason::Repair,
+    planner.step(&mut records, MoveReason::Repair);
+    for (_, record) in overdue {
+        planner.count_move(&record, &hosts_of(record.target()));
+    }
+    // Large replicas come first, so that few moves are enough, and small ones fill the gaps.
+    records.sort_by_key(|it| Reverse(it.1.weight.bytes));
+    for reason in [
         MoveReason::Drain,
         MoveReason::Policy,
         MoveReason::Zones,
-    ];
-    let balance = may_balance.then_some(MoveReason::Balance);
-    for reason in reasons.into_iter().chain(balance) {
-        records.retain(|(id, record)| {
-            let change = planner.retarget(*id, record, reason);
-            let Some(change) = change.or_else(|| planner.complete(*id, record)) else {
-                return true;
-            };
-            changes.push(Change::Group(*id, Some(record.epoch), change));
-            false
-        });
-        for (_, record) in overdue.drain(..) {
-            planner.count_move(&record, &hosts_of(record.target()));
-        }
+        MoveReason::Space,
+    ] {
+        planner.step(&mut records, reason);
     }
+    if scope.is_calm && planner.view.catalog.head.is_balancing() {
+        planner.step(&mut records, MoveReason::Size);
+        // The moves for size will change the numbers.
+        if !planner.uneven.sizes || scope.lasting.sizes {
+            planner.step(&mut records, MoveReason::Balance);
+        }
+        planner.even_loads(&mut records);
+    }
+    let mut changes = std::mem::take(&mut planner.changes);
     let leaders = records
         .iter()
         .filter_map(|(id, it)| Some(Change::Group(*id, Some(it.epoch), planner.lead(*id, it)?)));
     changes.extend(leaders.take(max_moves.saturating_mul(LEADERS_PER_MOVE)));
-    changes
+    (changes, planner.uneven)
 }
 
 impl Planner {
+    /// Removes the groups for which `change` returns something, because a plan changes each group only once.
+    fn decide(
+        &mut self,
+        records: &mut Records,
+        mut change: impl FnMut(&mut Self, u64, &Record) -> Option<GroupChange>,
+    ) {
+        records.retain(|(id, record)| {
+            let Some(change) = change(self, *id, record) else {
+                return true;
+            };
+            self.changes
+                .push(Change::Group(*id, Some(record.epoch), change));
+            false
+        });
+    }
+
+    fn step(&mut self, records: &mut Records, reason: MoveReason) {
+        self.decide(records, |it, id, record| {
+            it.retarget(id, record, reason)
+                .or_else(|| it.complete(id, record))
+        });
+    }
+
     fn choice<'a>(&'a self, salt: u64, record: &'a Record) -> Choice<'a> {
         Choice {
             view: &self.view,
             policy: &record.about.policy,
+            weight: record.weight,
             salt,
         }
     }
@@ -118,6 +182,9 @@ impl Planner {
         if self.view.has_majority(record) && target.iter().all(|&it| self.view.is_running(it)) {
             for host in self.involved(record, target) {
                 *self.moves.entry(host).or_default() += 1;
+                if target.contains(&host) {
+                    *self.arriving.entry(host).or_default() += record.weight.bytes;
+                }
             }
         }
     }
@@ -173,7 +240,13 @@ impl Planner {
             }
             MoveReason::Policy if target.len() > wanted => self.mend(id, record, reason)?,
             MoveReason::Zones | MoveReason::Balance => self.improve(id, record, reason)?,
-            MoveReason::Repair | MoveReason::Drain | MoveReason::Policy | MoveReason::Operator => {
+            MoveReason::Space => self.make_space(id, record)?,
+            MoveReason::Size => self.even_sizes(id, record)?,
+            MoveReason::Repair
+            | MoveReason::Drain
+            | MoveReason::Policy
+            | MoveReason::Operator
+            | MoveReason::Load => {
                 return None;
             }
         };
@@ -236,8 +309,10 @@ impl Planner {
     }
 
     fn count_change(&mut self, record: &Record, hosts: &[u64]) {
-        self.view.planned.count(record.target(), record.leader, -1);
-        self.view.planned.count(hosts, hosts[0], 1);
+        self.view
+            .planned
+            .count(record.target(), record.leader, record.weight, -1);
+        self.view.planned.count(hosts, hosts[0], record.weight, 1);
     }
 
     /// Replaces the replicas with faults, and corrects their number.
@@ -258,7 +333,7 @@ impl Planner {
                 is_new,
                 view.is_avoided(it, &record.about.kind),
                 delays_repair,
-                view.replicas(it),
+                view.burden(it, record.weight.bytes),
                 is_busy,
             )
         };
@@ -288,15 +363,33 @@ impl Planner {
         (!is_same && is_enough).then_some(hosts)
     }
 
-    /// Exchanges one host of a healthy group.
+    fn is_healthy(&self, id: u64, record: &Record) -> bool {
+        let works =
+            |&it: &u64| self.fault(id, record, it).is_none() && self.view.is_well(host_of(it));
+        record.is_at_rest()
+            && record.voters.len() == record.about.policy.replicas
+            && record.voters.iter().all(works)
+    }
+
+    /// Returns the further hosts to which a replica of a healthy group can move. Only the zones matter more than the room.
+    fn receivers(&self, id: u64, record: &Record, reason: MoveReason) -> Vec<u64> {
+        let (health, voters) = (&self.view.health, hosts_of(&record.voters));
+        let mut hosts = self.candidates(id, record);
+        hosts.retain(|it| {
+            let bytes = record.weight.bytes + self.arriving.get(it).unwrap_or(&0);
+            !voters.contains(it)
+                && !health.avoided.contains(it)
+                && !health.cuts.touches(*it)
+                && (reason == MoveReason::Zones || self.view.has_room_for(*it, bytes))
+        });
+        hosts
+    }
+
+    /// Exchanges one host of a healthy group, for the zones or for the numbers of replicas.
     fn improve(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
         let (view, choice) = (&self.view, self.choice(id, record));
         let hosts = hosts_of(&record.voters);
-        let is_healthy =
-            |&it: &u64| self.fault(id, record, it).is_none() && view.is_well(host_of(it));
-        if !record.is_at_rest()
-            || hosts.len() != record.about.policy.replicas
-            || !record.voters.iter().all(is_healthy)
+        if !self.is_healthy(id, record) || reason == MoveReason::Balance && record.weight.bytes > 0
         {
             return None;
         }
@@ -305,14 +398,11 @@ impl Planner {
         if is_for_zones && hosts.iter().all(fits) || hosts.iter().all(|&it| self.is_busy(it)) {
             return None;
         }
-        let mut candidates = self.candidates(id, record);
-        let is_avoided =
-            |it: &u64| view.health.avoided.contains(it) || view.health.cuts.touches(*it);
-        candidates.retain(|it| !hosts.contains(it) && !is_avoided(it));
+        let candidates = self.receivers(id, record, reason);
         let exchange = |&old: &u64| {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);
-            let cost = |it| (view.replicas(it), self.is_busy(it));
+            let cost = |it| (view.burden(it, record.weight.bytes), self.is_busy(it));
             let new = choice.best(&others, &candidates, cost)?;
             let (before, after) = (choice.misfit(old, &others), choice.misfit(new, &others));
             let gain = view.replicas(old) - view.replicas(new);

@@ -5,6 +5,8 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
+use super::trailing::serialize_trailing;
+use super::weight::Weight;
 use super::{MoveReason, Policy};
 use crate::membership::{ROUTE, Target, era_of, host_of, incarnation_of, next_era, replica_id};
 use crate::storage::Hold;
@@ -53,7 +55,7 @@ impl Description {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(crate) struct Record {
     pub(crate) about: Description,
     /// Rises with each change, so that a decision from an older record is refused.
@@ -77,10 +79,17 @@ pub(crate) struct Record {
     pub(super) recovered_from: Option<u64>,
     /// Whether the group was on all hosts before its current move. Any host may then have a voter with incarnation 0.
     pub(crate) is_adopting: bool,
-    /// Records without a recovery have the format of earlier releases.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     recovery: Option<Recovered>,
+    /// A change of this field keeps the epoch, so that it refuses no decision.
+    #[serde(default)]
+    pub(super) weight: Weight,
 }
+
+serialize_trailing!(
+    Record: about, epoch, founders, voters, replicas, broken, leader, incarnations, moving, seed,
+    child, recovered_from, is_adopting; recovery, weight
+);
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Recovered {
@@ -133,6 +142,7 @@ impl Record {
             recovered_from: None,
             is_adopting,
             recovery: None,
+            weight: Weight::default(),
         };
         record.found_on(hosts)?;
         Some(record)

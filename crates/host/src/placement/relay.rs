@@ -70,6 +70,10 @@ impl Question {
         )
     }
 
+    pub(crate) const fn is_query(&self) -> bool {
+        matches!(self, Self::Query(_) | Self::Confirmed(_))
+    }
+
     pub(super) const fn needs_majority(&self) -> bool {
         matches!(self, Self::Confirmed(_) | Self::Watch(..) | Self::Ready)
     }

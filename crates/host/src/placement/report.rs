@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use bytesize::ByteSize;
 use serde::Serialize;
 
-use super::planner::plan;
+use super::planner::{Scope, plan};
 use super::record::Record;
 use super::view::{ClusterView, Findings, Sighting};
 use super::{MoveReason, Policy};
@@ -28,6 +29,8 @@ pub struct PlacementReport {
     pub is_current: bool,
     /// The names of the groups that a [restore](crate::Admin::restore) has not completed, in ascending order. `groups` lists those that have begun.
     pub restoring: Vec<String>,
+    /// Whether [balancing](crate::Placement::set_balancing) is on.
+    pub is_balancing: bool,
 }
 
 /// One member in a [`PlacementReport`].
@@ -51,6 +54,12 @@ pub struct HostReport {
     /// Whether the host answers, but its replicas count as missing: it has stored nothing for an election timeout, cannot follow the
     /// catalog, keeps restarting, or has handed over its groups. Its own status names the cause.
     pub is_sick: bool,
+    /// The size of its replicas after the current moves, as the planner sees it. This is coarse, and omits groups below 1 MiB.
+    pub size_bytes: u64,
+    /// The sum of [`GroupReport::calls_per_second`] for the groups that the host should lead.
+    pub calls_per_second: u64,
+    /// About how many bytes balancing may still add. `None` until the cluster has had a size, a load or a nearly full host.
+    pub room_bytes: Option<u64>,
 }
 
 /// One group in a [`PlacementReport`].
@@ -80,6 +89,8 @@ pub struct GroupReport {
     pub moving: Option<MoveReport>,
     /// Whether the group is a copy that [runs no timers and no effects](crate::Restore::inert).
     pub is_inert: bool,
+    /// The writes and reads of its leader, as a coarse mean over about 64 election timeouts. 0 for fewer than four in a second.
+    pub calls_per_second: u64,
 }
 
 /// A move in a [`PlacementReport`].
@@ -96,6 +107,8 @@ pub struct MoveReport {
     pub percent: u8,
     /// The remaining members that have not confirmed the end of the move. The old replicas stay until all have.
     pub waits_for: Vec<String>,
+    /// The member that leads afterwards. If `from` and `to` are empty, only the leader moves.
+    pub leader: String,
 }
 
 impl ClusterView {
@@ -117,18 +130,14 @@ impl ClusterView {
         let mut groups = Vec::from_iter(self.catalog.groups().map(describe));
         groups.sort_by(|first, second| first.name.cmp(&second.name));
         let head = &self.catalog.head;
-        let leading = || leaders.values().map(|it| host_of(it.replica));
-        let describe = |(&host, name): (&u64, &String)| HostReport {
-            name: name.clone(),
-            zone: self.zone(host).to_owned(),
-            replicas: self.catalog.loads.of(host).stored.unsigned_abs(),
-            leaders: leading().filter(|&it| it == host).count(),
-            is_reachable: self.is_running(host),
-            is_draining: !head.roster.stays(host),
-            is_nearly_full: self.profile(host).is_some_and(|it| it.is_nearly_full),
-            is_sick: self.is_running(host) && self.health.sick.contains(&host),
+        let leading = |host| {
+            leaders
+                .values()
+                .filter(|it| host_of(it.replica) == host)
+                .count()
         };
-        let mut hosts: Vec<_> = head.roster.names.iter().map(describe).collect();
+        let describe = |&host| self.describe_host(host, leading(host));
+        let mut hosts: Vec<_> = head.roster.names.keys().map(describe).collect();
         hosts.sort_by(|first, second| first.name.cmp(&second.name));
         let is_calm = |(id, it): (u64, &Record)| {
             let is_led = leaders.get(&id).is_some_and(|leader| {
@@ -138,13 +147,13 @@ impl ClusterView {
             });
             it.is_at_rest() && is_led
         };
-        let is_paused = head.is_paused;
+        let (is_paused, is_balancing) = (head.is_paused, head.is_balancing());
         let is_calm = self.has_profiles() && self.catalog.groups().all(is_calm);
         // A planner that only pauses, or waits for the end of a cut, is not at rest.
         let health = &mut self.health;
         (health.avoided, health.barred, health.suspect, health.cuts) = Default::default();
-        let is_at_rest =
-            is_calm && (is_paused || self.health.is_settled() && plan(self, 1, true).is_empty());
+        let is_at_rest = is_calm
+            && (is_paused || self.health.is_settled() && plan(self, 1, Scope::ALL).0.is_empty());
         PlacementReport {
             hosts,
             groups,
@@ -152,6 +161,23 @@ impl ClusterView {
             is_at_rest,
             is_current,
             restoring: Vec::new(),
+            is_balancing,
+        }
+    }
+
+    fn describe_host(&self, host: u64, leaders: usize) -> HostReport {
+        HostReport {
+            name: self.name(host),
+            zone: self.zone(host).to_owned(),
+            replicas: self.catalog.loads.of(host).stored.unsigned_abs(),
+            leaders,
+            is_reachable: self.is_running(host),
+            is_draining: !self.catalog.head.roster.stays(host),
+            is_nearly_full: self.profile(host).is_some_and(|it| it.is_nearly_full),
+            is_sick: self.is_running(host) && self.health.sick.contains(&host),
+            size_bytes: self.bytes(host).unsigned_abs(),
+            calls_per_second: self.calls(host).unsigned_abs(),
+            room_bytes: self.profile(host).and_then(|it| it.room_bytes),
         }
     }
 
@@ -185,6 +211,7 @@ impl ClusterView {
             leader: leader.map(|it| self.name(host_of(it.replica))),
             missing: self.missing(record, stalled),
             size_bytes: leader.and_then(|it| it.size_bytes),
+            calls_per_second: record.weight.calls.into(),
             is_inert: record.about.is_inert(),
             is_splitting: record.is_splitting(),
             moving: record.moving.as_ref().map(|it| MoveReport {
@@ -193,6 +220,7 @@ impl ClusterView {
                 to: self.names_without(target, voters),
                 percent: target.iter().map(percent).min().flatten().unwrap_or(0),
                 waits_for: self.names_without(target, &it.confirmed),
+                leader: self.name(record.leader),
             }),
         }
     }
@@ -208,18 +236,27 @@ impl fmt::Display for PlacementReport {
         let state = [
             (self.is_at_rest, "at rest"),
             (self.is_paused, "the planner is paused"),
+            (!self.is_balancing, "balancing is off"),
             (!self.restoring.is_empty(), "a restore is unfinished"),
             (!self.is_current, "the catalog does not answer"),
         ];
         write!(f, "{} groups{}", self.groups.len(), remarks(state))?;
         for it in &self.hosts {
             let zone = format!("zone {}", it.zone);
+            let size = ByteSize(it.size_bytes).to_string();
+            let load = format!("{} calls/s", it.calls_per_second);
             let state = [
                 (!it.zone.is_empty(), &*zone),
                 (!it.is_reachable, "does not answer"),
                 (it.is_sick, "makes no progress"),
                 (it.is_draining, "being drained"),
                 (it.is_nearly_full, "nearly full"),
+                (
+                    it.room_bytes == Some(0) && !it.is_nearly_full,
+                    "no room for balancing",
+                ),
+                (it.size_bytes > 0, &size),
+                (it.calls_per_second > 0, &load),
             ];
             let (name, replicas, leaders) = (&it.name, it.replicas, it.leaders);
             write!(f, "\nhost {name}: {replicas} replicas, {leaders} leaders")?;
@@ -229,7 +266,10 @@ impl fmt::Display for PlacementReport {
             let missing = format!("lacks {} of {} replicas", it.missing, it.policy.replicas);
             let moving = it.moving.as_ref().map(|it| {
                 let (from, to, reason, percent) = (&it.from, &it.to, it.reason, it.percent);
-                format!("moves from {from:?} to {to:?} ({reason}, {percent} %)")
+                match from.is_empty() && to.is_empty() {
+                    true => format!("its leader moves to {:?} ({reason})", it.leader),
+                    false => format!("moves from {from:?} to {to:?} ({reason}, {percent} %)"),
+                }
             });
             let state = remarks([
                 (it.leader.is_none(), "no leader"),

@@ -1,4 +1,4 @@
-//! The sizes of the states for a survey. They come from the code of the user, which can hang.
+//! The sizes of the states, for surveys and for the meter. They come from the code of the user, which can hang.
 //!
 //! One job at a time measures all leaders of this host, for all surveys that wait. If it stays at one group, these surveys get no sizes.
 //! Later jobs omit this group until that job has ended. So a group that hangs occupies one thread, however many reports are requested.
@@ -46,6 +46,15 @@ impl<T> Sizes<T> {
         }
     }
 
+    /// Returns the number of the next job, if it can begin.
+    pub(super) fn next_number(&self) -> Option<u64> {
+        self.running.is_none().then_some(self.count + 1)
+    }
+
+    pub(super) fn can_measure(&self, id: u64) -> bool {
+        self.hanging.len() < MAX_HANGING_CALLS && self.hanging.values().all(|&it| it != id)
+    }
+
     /// Returns the job for the waiting surveys, if it can begin.
     pub(super) fn start<R>(
         &mut self,
@@ -57,9 +66,7 @@ impl<T> Sizes<T> {
         R: 'static,
     {
         (self.running.is_none() && !self.waiting.is_empty()).then_some(())?;
-        let has_room = self.hanging.len() < MAX_HANGING_CALLS;
-        let is_free = |id| has_room && self.hanging.values().all(|&it| it != id);
-        let subjects = Vec::from_iter(subjects.filter(|it| is_free(it.0)));
+        let subjects = Vec::from_iter(subjects.filter(|it| self.can_measure(it.0)));
         self.count += 1;
         let (number, current) = (self.count, Arc::<AtomicU64>::default());
         self.running = Some(Measurement {

@@ -104,6 +104,31 @@ impl ClusterView {
         self.catalog.loads.of(host).leaders + self.planned.of(host).leaders
     }
 
+    pub(super) fn bytes(&self, host: u64) -> i64 {
+        self.catalog.loads.of(host).bytes + self.planned.of(host).bytes
+    }
+
+    pub(super) fn calls(&self, host: u64) -> i64 {
+        self.catalog.loads.of(host).calls + self.planned.of(host).calls
+    }
+
+    pub(super) fn has_room_for(&self, host: u64, bytes: u64) -> bool {
+        let room = self.profile(host).and_then(|it| it.room_bytes);
+        room.is_none_or(|it| it > bytes)
+    }
+
+    /// Returns whether a host gives replicas away. It reports its room only when all members know such moves.
+    pub(super) fn needs_space(&self, host: u64) -> bool {
+        self.profile(host)
+            .is_some_and(|it| it.is_nearly_full && it.room_bytes.is_some())
+    }
+
+    /// Orders the hosts for a replica of this size. The best one has the lowest value.
+    pub(super) fn burden(&self, host: u64, bytes: u64) -> (bool, Option<i64>, isize) {
+        let stored = (bytes > 0).then(|| self.bytes(host));
+        (!self.has_room_for(host, bytes), stored, self.replicas(host))
+    }
+
     pub(crate) fn name(&self, host: u64) -> String {
         let name = self.catalog.head.roster.names.get(&host).cloned();
         name.unwrap_or_else(|| format!("former host {host}"))

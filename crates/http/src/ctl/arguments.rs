@@ -78,6 +78,12 @@ pub(super) enum Command {
     Pause,
     /// Ends such a pause
     Resume,
+    /// Turns the balancing of placed groups on or off. Repairs and drains continue
+    Balancing {
+        /// The new state
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
     /// Holds or finishes the upgrade of the services
     #[command(subcommand)]
     Upgrade(UpgradeCommand),

@@ -24,6 +24,7 @@ struct Placement {
     replicas: Option<u64>,
     at_rest: bool,
     paused: bool,
+    balancing: Option<bool>,
     unplaced: usize,
     obstacle: Option<String>,
     unknown_regions: Vec<serde::de::IgnoredAny>,
@@ -35,6 +36,23 @@ struct Move {
     from: Vec<u64>,
     to: Vec<u64>,
     percent: u8,
+    leader: Option<u64>,
+}
+
+impl Move {
+    fn text(&self) -> String {
+        let Self {
+            reason,
+            from,
+            to,
+            percent,
+            leader,
+        } = self;
+        match leader.filter(|_| from.is_empty() && to.is_empty()) {
+            Some(leader) => format!("the leader moves to {leader} ({reason})"),
+            None => format!("moves from {from:?} to {to:?} ({reason}, {percent} %)"),
+        }
+    }
 }
 
 /// The members of a cluster, by their ids.
@@ -54,6 +72,10 @@ pub(super) struct Node {
     #[serde(default)]
     nearly_full: bool,
     regions: Option<u64>,
+    #[serde(default)]
+    bytes: u64,
+    #[serde(default)]
+    calls_per_second: u64,
 }
 
 #[derive(Deserialize)]
@@ -74,6 +96,8 @@ struct Region {
     learners: Vec<u64>,
     matched: Vec<Matched>,
     bytes: Option<u64>,
+    #[serde(default)]
+    calls_per_second: u64,
     #[serde(default)]
     missing: u64,
     #[serde(rename = "move")]
@@ -195,6 +219,8 @@ fn nodes(
                     node.regions.is_some(),
                     format!("{} regions", node.regions.unwrap_or(0)),
                 ),
+                (node.bytes > 0, size(node.bytes)),
+                load(node.calls_per_second),
                 (node.draining, "draining".to_owned()),
                 (node.nearly_full, "NEARLY FULL".to_owned()),
             ]),
@@ -238,12 +264,7 @@ fn regions(status: &Status, rate: impl Fn(&Region) -> Option<f64>) -> Vec<String
 
 fn placed_regions(status: &Status, placement: &Placement) -> Vec<String> {
     let rows = status.regions.iter().map(|region| {
-        let moving = region.moving.as_ref().map(|it| {
-            format!(
-                "moves from {:?} to {:?} ({}, {} %)",
-                it.from, it.to, it.reason, it.percent
-            )
-        });
+        let moving = region.moving.as_ref().map(Move::text);
         [
             region.region.to_string(),
             region.keys(),
@@ -255,6 +276,7 @@ fn placed_regions(status: &Status, placement: &Placement) -> Vec<String> {
             remarks([
                 (region.missing > 0, format!("{} MISSING", region.missing)),
                 (moving.is_some(), moving.unwrap_or_default()),
+                load(region.calls_per_second),
             ]),
         ]
     });
@@ -270,6 +292,10 @@ fn placed_regions(status: &Status, placement: &Placement) -> Vec<String> {
         ),
         (placement.at_rest, "at rest".to_owned()),
         (placement.paused, "PAUSED".to_owned()),
+        (
+            placement.balancing == Some(false),
+            "balancing is off".to_owned(),
+        ),
         (
             placement.unplaced > 0,
             format!("{} still on all nodes", placement.unplaced),
@@ -295,6 +321,10 @@ fn placed_regions(status: &Status, placement: &Placement) -> Vec<String> {
         ),
     ]
     .concat()
+}
+
+fn load(calls_per_second: u64) -> (bool, String) {
+    (calls_per_second > 0, format!("{calls_per_second} calls/s"))
 }
 
 /// Joins the texts whose conditions are met.

@@ -222,7 +222,7 @@ pub(super) fn check_refusal(
             is_recovered || !view.operator.placed.lost.is_empty()
         }
         // A host may not have heard all members yet.
-        (PlacementError::NeedsUpgrade, "enable")
+        (PlacementError::NeedsUpgrade, "enable" | "balancing")
         | (PlacementError::Stopped, _)
         | (PlacementError::SplitAborted, "split")
         | (PlacementError::Superseded, "move")

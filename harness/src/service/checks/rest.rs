@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::{GroupReport, PlacementReport};
 
+use super::balance::{check_balance, outdated};
 use super::healing::of_agenda;
 use super::{Checks, Replicas, Split, View, running_replicas};
 use crate::service::cluster::{FIRST, name};
@@ -33,7 +34,9 @@ pub(crate) fn unrest(view: View<'_, '_>, replicas: &Replicas) -> Option<String> 
     {
         return Some(format!("a group is not complete: {group:?}"));
     }
-    differences(view, replicas, report).or_else(|| of_services(view))
+    differences(view, replicas, report)
+        .or_else(|| of_services(view))
+        .or_else(|| outdated(view, report))
 }
 
 /// Returns a placed replica of a service that has a due timer, or not the version of the hosts.
@@ -122,15 +125,7 @@ pub(crate) fn check_rest(view: View<'_, '_>, checks: &mut Checks, report: &Place
     let hosts: Vec<_> = report.hosts.iter().filter(|it| it.is_reachable).collect();
     let zones: BTreeMap<&String, &String> = hosts.iter().map(|it| (&it.name, &it.zone)).collect();
     report.groups.iter().for_each(|it| check_zones(it, &zones));
-    for (first, second) in hosts
-        .iter()
-        .flat_map(|first| hosts.iter().map(move |second| (first, second)))
-    {
-        assert!(
-            first.zone != second.zone || first.replicas <= second.replicas + 1,
-            "the hosts of a zone are not balanced\n{report}"
-        );
-    }
+    check_balance(view, report);
     // Both commands of a split were applied to the same state, or none.
     for Split {
         parent,

@@ -51,6 +51,9 @@ pub(crate) struct Climate {
     pub(crate) zones: usize,
     pub(crate) repair_after: Time,
     pub(crate) max_moves: usize,
+    /// Whether the new software balances by size and by load, and whether the state machines claim large sizes.
+    pub(crate) has_weights: bool,
+    pub(crate) has_sizes: bool,
     /// The features of the library in the old software.
     pub(crate) old_features: Features,
     /// Whether this is the first release, which lacks services, learners and placement.
@@ -85,6 +88,8 @@ impl Climate {
             zones: 3,
             repair_after: 3 * SECOND,
             max_moves: 16,
+            has_weights: false,
+            has_sizes: false,
             has_old_release: false,
             old_features: Features::ALL,
             upgrade: Upgrade::None,

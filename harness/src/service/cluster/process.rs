@@ -112,6 +112,9 @@ impl Cluster<'_> {
         if !machine.is_new {
             settings.features = climate.old_features;
         }
+        if !climate.has_weights {
+            settings.features = settings.features.without_balance();
+        }
         settings.seed = self.dice.below(u64::MAX);
         if settings.seed % 2 == 0 {
             // So the few groups of a run also wait for each other.
@@ -126,6 +129,10 @@ impl Cluster<'_> {
 
     fn workshop(&self, at: usize) -> Workshop {
         let machine = &self.machines[at];
+        machine
+            .breakdown
+            .has_sizes
+            .store(self.climate.has_sizes, Relaxed);
         Workshop {
             disks: Arc::clone(&self.disks),
             directory: machine.directory,

@@ -89,6 +89,8 @@ pub(crate) struct Breakdown {
     bad_files: Mutex<BTreeSet<String>>,
     pub(crate) read_bytes: AtomicU64,
     pub(crate) is_nearly_full: AtomicBool,
+    /// The state machines claim large sizes.
+    pub(crate) has_sizes: AtomicBool,
     /// How the program deviates from the others, and the only group in which it does.
     skew: Mutex<(Skew, Option<u64>)>,
     /// The key, the group and the number of commands of each state machine that exists.

@@ -332,7 +332,13 @@ impl<const DISK: bool> Placeable for Wrapped<DISK> {
 
     fn size_bytes(&self) -> Option<u64> {
         self.0.breakdown.wait_for_lock(self.0.group);
-        Some(self.0.padding)
+        // One group in four stays small. The others grow and shrink in steps, by a factor of at least two.
+        let (group, step) = (self.0.group, self.0.point.count / 8);
+        let is_large = self.0.breakdown.has_sizes.load(Relaxed) && group % 4 > 0 && step > 0;
+        Some(match is_large {
+            true => 4 << 20 << crate::Dice::new(group ^ (step / 3) << 16).below(6),
+            false => self.0.padding,
+        })
     }
 }
 

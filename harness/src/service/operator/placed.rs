@@ -131,7 +131,7 @@ pub(super) fn on_success<T: 'static>(
 }
 
 /// Begins a call of `Placement` on a machine.
-fn ask<F: Future<Output = Signal> + 'static>(
+pub(super) fn ask<F: Future<Output = Signal> + 'static>(
     console: &mut Console<'_, '_>,
     at: usize,
     what: (&'static str, u64),
@@ -193,6 +193,7 @@ impl Operator {
         at: usize,
         report: (PlacementReport, Time),
     ) {
+        super::balance::count_moves(console, &report.0);
         // The call of an adoption may have ended with its host.
         let listed = report.0.groups.iter();
         self.placed

@@ -145,6 +145,8 @@ scenarios! {
     placement::a_group_is_recovered: Placement, ALL;
     placement::a_cluster_is_recovered: Placement, ALL;
     placement::a_nearly_full_host_receives_nothing: Placement, BOTH;
+    balance::busy_leaders_spread_and_then_stay: Placement, MEMORY;
+    balance::a_nearly_full_host_gives_replicas_away_without_balancing: Placement, BOTH;
     placement::late_jobs_miss_the_next_incarnation: Placement, BOTH;
     placement::a_lost_host_is_replaced: Placement, BOTH;
     placement::the_operator_chooses_the_leader: Placement, BOTH;

@@ -165,8 +165,25 @@ pub(super) fn storm(world: &mut World<'_>, duration: Time) {
             && !world.cluster.is_calling("restore");
         world.faults.disturb_clocks(&mut world.cluster, is_outvoted);
         give_tasks(world);
+        if world.cluster.climate.has_weights && world.plan.is_placed() {
+            disturb_balance(world);
+        }
         if world.whole_since.is_some() && world.dice.chance(100) {
             lose_something(world);
+        }
+    }
+}
+
+/// Turns balancing on or off, or keeps a disk nearly full until its host has measured it.
+fn disturb_balance(world: &mut World<'_>) {
+    if world.operator.has_task(Task::Pause) && world.dice.chance(10) {
+        world.operate(|operator, console| operator.switch_balancing(console));
+    }
+    let fault = Fault::NearlyFullDisk;
+    if world.faults.is_enabled(fault) && world.dice.chance(8) {
+        if let Some(hit) = world.faults.aim(&world.cluster, fault, &[]) {
+            let until = world.now() + 2 * SECOND;
+            world.faults.inflict(&mut world.cluster, hit, until);
         }
     }
 }

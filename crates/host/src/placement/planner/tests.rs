@@ -1,11 +1,25 @@
+mod weights;
+
 use std::collections::BTreeSet;
 
-use super::plan;
+use super::Scope;
 use crate::membership::host_of;
 use crate::placement::catalog::{Change, GroupChange, Profile, Roster};
 use crate::placement::record::{Description, hosts_of};
 use crate::placement::view::ClusterView;
 use crate::{MoveReason, Policy};
+
+fn plan(view: ClusterView, max_moves: usize, is_calm: bool) -> Vec<Change> {
+    super::plan(
+        view,
+        max_moves,
+        Scope {
+            is_calm,
+            ..Scope::ALL
+        },
+    )
+    .0
+}
 
 /// Returns a cluster with one host for each letter, which is its zone. All groups are on the hosts 1 to 3.
 fn cluster(zones: &str, groups: usize) -> ClusterView {

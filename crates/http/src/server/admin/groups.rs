@@ -16,6 +16,7 @@ inputs! {
     Move { from: String, to: String }
     Leader { to: String }
     Planner { is_paused: bool }
+    Balancing { is_on: bool }
 }
 
 pub(super) fn policy(replicas: usize, leader_zone: Option<String>) -> Policy {
@@ -77,6 +78,21 @@ pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
                     false => it.placement.resume().await.map(|()| "the planner runs"),
                 }
                 .map(Reply::done)?
+            },
+        ),
+        admin.route(
+            (Method::POST, "/admin/balancing"),
+            (
+                "setBalancing",
+                "Turns balancing on or off. Repairs and drains continue",
+            ),
+            |it, _, Balancing { is_on }| async move {
+                it.placement.set_balancing(is_on).await?;
+                Reply::done(if is_on {
+                    "balancing is on"
+                } else {
+                    "balancing is off"
+                })
             },
         ),
     ]
@@ -165,6 +181,12 @@ async fn describe(admin: Arc<Admin>, name: String) -> Replied {
         .map_or("no host".to_owned(), |it| format!("{it:?}"));
     let mut text =
         format!("{name:?} of the kind {kind:?} is on {replicas:?}, and {leader} leads it");
+    if let Some(bytes) = group.size_bytes {
+        text += &format!("\nit has {bytes} bytes");
+    }
+    if group.calls_per_second > 0 {
+        text += &format!("\nit serves about {} calls/s", group.calls_per_second);
+    }
     if group.policy.leader_zone.is_some() {
         text += &format!("\nits policy is {}", in_words(&group.policy));
     }
@@ -177,11 +199,17 @@ async fn describe(admin: Arc<Admin>, name: String) -> Replied {
             .is_inert
             .then_some("\nit runs no timers and no effects"),
     );
-    text.extend(group.moving.iter().map(|it| {
-        format!(
-            "\nit moves from {:?} to {:?}: {} %",
-            it.from, it.to, it.percent
-        )
-    }));
+    text.extend(
+        group
+            .moving
+            .iter()
+            .map(|it| match it.from.is_empty() && it.to.is_empty() {
+                true => format!("\nits leader moves to {:?} ({})", it.leader, it.reason),
+                false => format!(
+                    "\nit moves from {:?} to {:?}: {} % ({})",
+                    it.from, it.to, it.percent, it.reason
+                ),
+            }),
+    );
     Reply::new(&group, text)
 }

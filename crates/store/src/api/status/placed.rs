@@ -25,14 +25,17 @@ pub(super) fn add_group(region: &mut Value, group: &GroupReport) {
     region["voters"] = json!(ids(&group.replicas));
     region["learners"] = json!(moving.map(|it| ids(&it.to)).unwrap_or_default());
     region["bytes"] = group.size_bytes.into();
+    region["calls_per_second"] = group.calls_per_second.into();
     region["missing"] = group.missing.into();
     region["splitting"] = group.is_splitting.into();
-    region["move"] = moving.map(|it| json!({ "reason": it.reason, "from": ids(&it.from), "to": ids(&it.to), "percent": it.percent })).into();
+    region["move"] = moving.map(|it| json!({ "reason": it.reason, "from": ids(&it.from), "to": ids(&it.to), "percent": it.percent, "leader": it.leader.parse::<u64>().ok() })).into();
 }
 
 pub(super) fn add_host(node: &mut Value, host: &HostReport) {
     node["zone"] = json!(host.zone);
     node["regions"] = host.replicas.into();
+    node["bytes"] = host.size_bytes.into();
+    node["calls_per_second"] = host.calls_per_second.into();
     node["draining"] = host.is_draining.into();
     node["nearly_full"] = host.is_nearly_full.into();
 }
@@ -61,6 +64,7 @@ pub(super) fn summary(database: &Database, routes: &Routes, report: &PlacementRe
         "replicas": database.state.replicas().ok(),
         "at_rest": report.is_at_rest && report.is_current && is_placed && has_policy && is_whole && unknown.is_empty(),
         "paused": report.is_paused,
+        "balancing": report.is_balancing,
         "unplaced": routes.values().filter(|it| it.shared().is_some()).count(),
         "obstacle": *database.placing.obstacle.lock(),
         "unknown_regions": unknown,

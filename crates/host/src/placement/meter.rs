@@ -1,0 +1,148 @@
+//! The meter measures the active groups that this host leads, and sends their changed weights to the catalog.
+//!
+//! A group is active from a call, an applied entry or a change of its record, until it is idle and the catalog has its weight. Each new
+//! leader applies an entry. So the current leader corrects each lost or late report, and idle groups cost nothing.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::catalog::Change;
+use super::copy::{Author, CatalogCopy};
+use super::reconciler::Reconciler;
+use super::sizes::{Measured, Sizes};
+use super::weight::Trend;
+use crate::group::{Groups, RunningGroup};
+use crate::jobs::Jobs;
+use crate::log::GroupId;
+use crate::small::IdMap;
+use crate::tuning::MAX_WEIGHTS;
+
+#[derive(Default)]
+struct Activity {
+    /// The calls in this period.
+    calls: usize,
+    /// `None` in the first period, which is incomplete.
+    trend: Option<Trend>,
+    size_bytes: Option<u64>,
+    /// Whether the last measurement has begun after the last change of the state.
+    is_measured: bool,
+    /// The number of its job, until that ends.
+    job: Option<u64>,
+}
+
+pub(crate) struct Meter {
+    active: IdMap<GroupId, Activity>,
+    period_start: Option<Instant>,
+    sizes: Sizes<()>,
+    pub(crate) jobs: Jobs<Measured>,
+}
+
+fn leader(id: GroupId, groups: &Groups) -> Option<&RunningGroup> {
+    groups.get(id).filter(|it| it.is_leader())
+}
+
+impl Meter {
+    pub(crate) fn new() -> Self {
+        Self {
+            active: IdMap::new(),
+            period_start: None,
+            sizes: Sizes::new(),
+            jobs: Jobs::new(),
+        }
+    }
+
+    fn activity(&mut self, id: GroupId, groups: &Groups) -> Option<&mut Activity> {
+        self.period_start.and_then(|_| leader(id, groups))?;
+        Some(self.active.get_or_insert_with(id, Activity::default))
+    }
+
+    /// Notes that the state or the record of a group has changed, through this number of writes.
+    pub(crate) fn changed(&mut self, id: GroupId, writes: usize, groups: &Groups) {
+        if let Some(activity) = self.activity(id, groups) {
+            activity.calls += writes;
+            activity.is_measured = false;
+        }
+    }
+
+    pub(crate) fn count_reads(&mut self, id: GroupId, reads: usize, groups: &Groups) {
+        if let Some(activity) = (reads > 0).then(|| self.activity(id, groups)).flatten() {
+            activity.calls += reads;
+        }
+    }
+
+    /// Ends a period if that is due. The meter works only while it `may_report`.
+    pub(crate) fn tick(
+        &mut self,
+        may_report: impl FnOnce(&CatalogCopy) -> bool,
+        catalog: &mut CatalogCopy,
+        reconciler: &Reconciler,
+        groups: &Groups,
+    ) {
+        if groups.now() % groups.settings.limits.meter_ticks != 0 {
+            return;
+        }
+        if !catalog.is_usable() || !may_report(catalog) {
+            (self.active, self.period_start) = (IdMap::new(), None);
+            return;
+        }
+        match self.period_start.replace(groups.instant) {
+            Some(start) => self.report((groups.instant - start).as_secs_f64(), catalog, groups),
+            None => groups.all().for_each(|it| self.changed(it.id(), 0, groups)),
+        }
+        self.measure(reconciler, groups);
+    }
+
+    fn report(&mut self, seconds: f64, catalog: &mut CatalogCopy, groups: &Groups) {
+        // Ticks that were late can follow each other at once.
+        let seconds = seconds.max(groups.settings.tick().as_secs_f64());
+        let mut weights = Vec::new();
+        self.active.retain(|&id, it| {
+            let Some(record) = leader(id, groups).and_then(|_| catalog.record(id)) else {
+                return false;
+            };
+            let (stored, calls) = (record.weight, mem::take(&mut it.calls));
+            let Some(trend) = &mut it.trend else {
+                it.trend = Some(Trend::new(stored));
+                return true;
+            };
+            let new = trend.add(stored, it.size_bytes, calls as f64 / seconds);
+            weights.extend((new != stored).then_some((id.0, new.bytes, new.calls)));
+            new != stored || !trend.is_idle() || !it.is_measured || it.job.is_some()
+        });
+        let changes = weights
+            .chunks(MAX_WEIGHTS)
+            .map(|it| Change::Weigh(it.to_vec()));
+        catalog.propose(Author::Meter, changes.collect());
+    }
+
+    fn measure(&mut self, reconciler: &Reconciler, groups: &Groups) {
+        self.sizes.tick(groups.now());
+        let Some(number) = self.sizes.next_number() else {
+            return;
+        };
+        let subjects = self.active.iter_mut().filter_map(|(&id, it)| {
+            // No job is running, so an unfinished one hangs at some group.
+            ((!it.is_measured || it.job.is_some()) && self.sizes.can_measure(id.0)).then_some(())?;
+            let group = groups.get(id).filter(|it| !it.is_machine_stuck())?;
+            let kind = reconciler.kind_of(reconciler.mark_of(id)?)?;
+            (it.is_measured, it.job) = (true, Some(number));
+            Some((id.0, kind, Arc::clone(&group.applier.replica)))
+        });
+        let subjects = Vec::from_iter(subjects);
+        if !subjects.is_empty() {
+            self.sizes.waiting.push(());
+            self.jobs.extend(
+                self.sizes
+                    .start(subjects.into_iter(), groups.now(), |it| it),
+            );
+        }
+    }
+
+    pub(crate) fn done(&mut self, (number, sizes): Measured) {
+        self.sizes.finish(number);
+        for (id, it) in self.active.iter_mut().filter(|it| it.1.job == Some(number)) {
+            (it.job, it.size_bytes) = (None, sizes.get(&id.0).copied());
+        }
+    }
+}

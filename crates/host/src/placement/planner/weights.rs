@@ -1,0 +1,96 @@
+//! The moves that follow from measurements: away from nearly full hosts, by size, and by load.
+//!
+//! A move by size or by load lowers the sum of the squares of the hosts' totals. So these moves end while the weights stay. Each one also
+//! needs a margin, so that a small change of a weight does not take it back.
+
+use std::cmp::Reverse;
+
+use super::{Planner, Records};
+use crate::placement::MoveReason;
+use crate::placement::catalog::GroupChange;
+use crate::placement::record::{Record, hosts_of};
+use crate::tuning::{LEADERS_PER_MOVE, LOAD_MARGIN, SIZE_MARGIN};
+
+/// Returns whether the receiver of a weight stays clearly below the total that the giver has now: by half of the weight, and by one part in
+/// `margin` of that total.
+fn is_clear_gain([from, to]: [i64; 2], weight: i64, margin: i64) -> bool {
+    weight > 0 && from - (to + weight) >= (weight / 2).max(from / margin).max(1)
+}
+
+impl Planner {
+    /// Returns the hosts of a healthy group after each possible exchange for size or for space, with the host that leaves.
+    fn exchanges(&self, id: u64, record: &Record, reason: MoveReason) -> Vec<(u64, Vec<u64>)> {
+        let (view, choice, bytes) = (&self.view, self.choice(id, record), record.weight.bytes);
+        let hosts = hosts_of(&record.voters);
+        let receivers = self.receivers(id, record, reason);
+        let exchange = |&old: &u64| {
+            let mut others = hosts.clone();
+            others.retain(|&it| it != old);
+            let new = choice.best(&others, &receivers, |it| view.burden(it, bytes))?;
+            let is_due = match reason == MoveReason::Space {
+                true => view.needs_space(old),
+                false => is_clear_gain(
+                    [old, new].map(|it| view.bytes(it)),
+                    bytes as i64,
+                    SIZE_MARGIN,
+                ),
+            };
+            // Otherwise the step for the zones would bring the replica back.
+            let fits = choice.misfit(new, &others) <= choice.misfit(old, &others);
+            others.push(new);
+            (is_due && fits).then_some((old, others))
+        };
+        hosts.iter().filter_map(exchange).collect()
+    }
+
+    /// Takes one replica at a time from a nearly full host, because only its next measurement shows whether that is enough.
+    pub(super) fn make_space(&self, id: u64, record: &Record) -> Option<Vec<u64>> {
+        let may_give = |host| self.view.needs_space(host) && !self.moves.contains_key(&host);
+        (hosts_of(&record.voters).into_iter().any(may_give) && self.is_healthy(id, record))
+            .then_some(())?;
+        let mut exchanges = self.exchanges(id, record, MoveReason::Space).into_iter();
+        exchanges.find(|it| may_give(it.0)).map(|it| it.1)
+    }
+
+    pub(super) fn even_sizes(&mut self, id: u64, record: &Record) -> Option<Vec<u64>> {
+        (record.weight.bytes > 0 && self.is_healthy(id, record)).then_some(())?;
+        let exchanges = self.exchanges(id, record, MoveReason::Size).into_iter();
+        let (_, hosts) = exchanges.max_by_key(|it| self.view.bytes(it.0))?;
+        self.uneven.sizes = true;
+        self.scope.lasting.sizes.then_some(hosts)
+    }
+
+    /// Moves the leaders of busy groups, and begins with the busiest one.
+    pub(super) fn even_loads(&mut self, records: &mut Records) {
+        records.sort_by_key(|it| (Reverse(it.1.weight.calls), it.0));
+        let mut allowed = self.max_moves.saturating_mul(LEADERS_PER_MOVE);
+        self.decide(records, |planner, id, record| {
+            let leader = planner.less_busy_leader(id, record)?;
+            planner.uneven.loads = true;
+            allowed = allowed
+                .checked_sub(1)
+                .filter(|_| planner.scope.lasting.loads)?;
+            let mut hosts = hosts_of(&record.voters);
+            hosts.sort_by_key(|&it| it != leader);
+            planner.count_change(record, &hosts);
+            // Unlike `Lead`, a move without new replicas has a reason.
+            Some(GroupChange::Retarget(hosts, MoveReason::Load))
+        });
+    }
+
+    fn less_busy_leader(&self, id: u64, record: &Record) -> Option<u64> {
+        let (view, choice, calls) = (&self.view, self.choice(id, record), record.weight.calls);
+        (calls > 0 && self.is_healthy(id, record)).then_some(())?;
+        let hosts = hosts_of(&record.voters);
+        let cost = |&&it: &&u64| {
+            (
+                choice.leader_misfit(it, &hosts),
+                view.calls(it),
+                view.leaders(it),
+            )
+        };
+        let best = *hosts.iter().min_by_key(cost)?;
+        let totals = [record.leader, best].map(|it| view.calls(it));
+        is_clear_gain(totals, calls.into(), LOAD_MARGIN).then_some(best)
+    }
+}
