@@ -448,7 +448,7 @@ pub(crate) const MIN_LOAD: u64 = 4;
 pub(crate) const SIZE_PRECISION: u64 = 8;
 pub(crate) const LOAD_PRECISION: u64 = 5;
 
-/// After a move for size or load, the receiver has less than the giver had, by one part in this number.
+/// The margin that a move for size or load needs is one part in this number of the giver's total.
 pub(crate) const SIZE_MARGIN: i64 = 10;
 pub(crate) const LOAD_MARGIN: i64 = 5;
 

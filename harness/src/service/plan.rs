@@ -19,7 +19,7 @@ pub(crate) const MAX_MACHINES: usize = 9;
 /// Sets the dice of [`Plan::draw_extras`] apart from the others. Another number gives other runs.
 const EXTRA_DICE: u64 = 7561;
 /// The same for [`Plan::draw_weights`].
-const WEIGHT_DICE: u64 = 9103;
+const WEIGHT_DICE: u64 = 913;
 
 /// The part of the simulated world from which runs are drawn. By default, this is the whole world.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -50,7 +50,7 @@ pub(super) fn check_balance(view: View<'_, '_>, report: &PlacementReport) {
         let would_help = |it: &GroupReport| match weight(it) {
             0 => has_more,
             bytes => {
-                to.size_bytes + bytes + (bytes / 2).max(from.size_bytes / 10) <= from.size_bytes
+                to.size_bytes + (bytes + bytes / 3).max(from.size_bytes / 10) < from.size_bytes
             }
         };
         // A recovery can bar a group from a host for good.

@@ -11,10 +11,14 @@ use crate::placement::catalog::GroupChange;
 use crate::placement::record::{Record, hosts_of};
 use crate::tuning::{LEADERS_PER_MOVE, LOAD_MARGIN, SIZE_MARGIN};
 
-/// Returns whether the receiver of a weight stays clearly below the total that the giver has now: by half of the weight, and by one part in
-/// `margin` of that total.
-fn is_clear_gain([from, to]: [i64; 2], weight: i64, margin: i64) -> bool {
-    weight > 0 && from - (to + weight) >= (weight / 2).max(from / margin).max(1)
+/// Returns whether two hosts differ by the margin, and by a third more than the replica.
+fn evens_sizes([from, to]: [i64; 2], bytes: i64) -> bool {
+    from - to > (bytes + bytes / 3).max(from / SIZE_MARGIN)
+}
+
+/// Loads vary more than sizes. So the receiver has to stay below the giver's present load by the margin, and by half of the moved load.
+fn evens_loads([from, to]: [i64; 2], calls: i64) -> bool {
+    from - (to + calls) > (calls / 2).max(from / LOAD_MARGIN)
 }
 
 impl Planner {
@@ -29,11 +33,7 @@ impl Planner {
             let new = choice.best(&others, &receivers, |it| view.burden(it, bytes))?;
             let is_due = match reason == MoveReason::Space {
                 true => view.needs_space(old),
-                false => is_clear_gain(
-                    [old, new].map(|it| view.bytes(it)),
-                    bytes as i64,
-                    SIZE_MARGIN,
-                ),
+                false => evens_sizes([old, new].map(|it| view.bytes(it)), bytes as i64),
             };
             // Otherwise the step for the zones would bring the replica back.
             let fits = choice.misfit(new, &others) <= choice.misfit(old, &others);
@@ -91,6 +91,6 @@ impl Planner {
         };
         let best = *hosts.iter().min_by_key(cost)?;
         let totals = [record.leader, best].map(|it| view.calls(it));
-        is_clear_gain(totals, calls.into(), LOAD_MARGIN).then_some(best)
+        evens_loads(totals, calls.into()).then_some(best)
     }
 }

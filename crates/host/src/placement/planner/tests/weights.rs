@@ -156,6 +156,7 @@ fn moves_with_noise(seed: u64, load_noise: f64, size_noise: f64) -> [usize; 2] {
     }));
     let mut moves = [0; 2];
     for period in 0..300 {
+        let mut has_changed = false;
         weigh(&mut view, |at, record| {
             let (trend, size, load) = &mut groups[at];
             let mut vary =
@@ -163,8 +164,12 @@ fn moves_with_noise(seed: u64, load_noise: f64, size_noise: f64) -> [usize; 2] {
             // Only writes change a size.
             let size = vary(*size, if *load > 0.0 { size_noise } else { 0.0 });
             let new = trend.add(record.weight, Some(size as u64), vary(*load, load_noise));
+            has_changed |= new != record.weight;
             (new.bytes, new.calls)
         });
+        if !has_changed {
+            continue;
+        }
         let before = leaders(&view);
         let (moved, mut led) = (settle(&mut view, true).len(), 0);
         for (at, (_, record)) in view.catalog.groups().enumerate() {
@@ -182,8 +187,9 @@ fn moves_stop_with_steady_and_with_randomly_varying_weights() {
     for (load_noise, size_noise) in [(0.0, 0.0), (0.2, 0.1), (0.5, 0.25), (1.0, 0.3)] {
         let runs = Vec::from_iter((0..20).map(|it| moves_with_noise(it, load_noise, size_noise)));
         let [early, late] = [0, 1].map(|at| runs.iter().map(|it| it[at]).sum::<usize>());
-        println!("NOISE {load_noise} {early} {late} {runs:?}");
-        assert!(early > 20);
+        // With strong noise, a mean still crosses a margin now and then: at most once in 200 periods of a cluster.
+        let allowed = if load_noise < 0.5 { 0 } else { runs.len() };
+        assert!(early > 100 && late <= allowed, "{load_noise}: {runs:?}");
     }
 }
 
