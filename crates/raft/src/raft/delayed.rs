@@ -25,6 +25,8 @@ pub(crate) struct Delayed {
     /// The term in which the queue was filled, and the time since which its first change waits.
     term: u64,
     since: usize,
+    /// The entry after which the queue belongs. Programs recognize their commands by the indexes that `last_index` has shown.
+    after: u64,
     /// The last entry that raft 0.7 would have returned as committed.
     pub(crate) offered: u64,
     /// The index of the last change that has waited here.
@@ -57,6 +59,7 @@ impl<T: Storage> Raft<T> {
         };
         if is_first {
             (self.delayed.term, self.delayed.since) = (self.term, self.now);
+            self.delayed.after = self.raft_log.node.last_log().index.0;
         }
         self.delayed.queue.push_back(proposed);
         self.continue_election();
@@ -102,6 +105,10 @@ impl<T: Storage> Raft<T> {
         if node.role() != RoleKind::Leader || node.current_term().0 != self.delayed.term {
             return;
         }
+        // The node appends the end of a joint configuration by itself. That entry replaces the first change, so that no command moves.
+        if node.last_log().index.0 > self.delayed.after {
+            queue.pop_front();
+        }
         while let Some(proposed) = queue.pop_front() {
             let is_change = is_change(&proposed);
             if is_change && may_wait && self.raft_log.node.has_pending_conf_change() {
@@ -114,6 +121,7 @@ impl<T: Storage> Raft<T> {
                 self.delayed.since = self.now;
             }
         }
+        self.delayed.after = self.raft_log.node.last_log().index.0;
         self.delayed.queue = queue;
     }
 }

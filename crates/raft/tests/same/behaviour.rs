@@ -201,6 +201,7 @@ same! {
     the_second_change_of_a_pass_is_dropped: "+_a+_a+_a, 3 learners";
     the_write_of_the_leader_commits_a_change: "++, 2 learners";
     a_snapshot_has_the_changes_up_to_its_index: "2 learners at 3";
+    the_end_of_a_joint_configuration_moves_no_command: "[97], 1 learners";
     an_ignored_change_blocks_no_command: "true";
     a_transfer_loses_no_command_behind_a_change: "4 [97]";
 }

@@ -92,6 +92,27 @@ pub(crate) fn the_second_change_of_a_pass_is_dropped() -> String {
     program.end()
 }
 
+pub(crate) fn the_end_of_a_joint_configuration_moves_no_command() -> String {
+    let (mut program, mut joint) = (Program::of(single_voter()), ConfChangeV2::default());
+    let mut learner = ConfChangeSingle {
+        node_id: 2,
+        ..Default::default()
+    };
+    learner.set_change_type(ConfChangeType::AddLearnerNode);
+    joint.mut_changes().push(learner);
+    joint.set_transition(ConfChangeTransition::Implicit);
+    program.node.propose_conf_change(vec![], joint).unwrap();
+    program.pass();
+    program.add(3);
+    program.node.propose(vec![], b"a".to_vec()).unwrap();
+    let index = program.node.raft.raft_log.last_index();
+    (0..20).for_each(|_| program.pass());
+    let entries = program.node.raft.raft_log.all_entries();
+    let entry = entries.iter().find(|it| it.index == index).unwrap();
+    let learners = program.node.raft.prs().conf().learners().len();
+    format!("{:?}, {learners} learners", entry.get_data())
+}
+
 pub(crate) fn the_write_of_the_leader_commits_a_change() -> String {
     let mut program = Program::of(leader(&config(1)));
     let stored = |index| Message {
