@@ -34,7 +34,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::consistency::{
-    CheckResult, Checks, Clocks, Condition, Due, KindVersion, Likeness, Moment, Progress,
+    CheckResult, Checks, Checksum, Clocks, Condition, Due, KindVersion, Likeness, Moment, Progress,
 };
 pub use self::effects::{EffectId, Effects, Work};
 pub use self::envelope::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};

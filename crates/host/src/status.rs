@@ -97,13 +97,31 @@ pub struct Verification {
     pub different: Vec<String>,
     /// The members that were not compared, for example because they do not answer or are paused.
     pub unknown: Vec<String>,
+    /// The CRC-32 of the [data to verify](crate::DiskStateMachine::data_to_verify) of each member that has read it, also of this one.
+    /// Empty if the replicas compare their snapshots.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub checksums: BTreeMap<String, u32>,
+    /// The error of each member that could not read that data, also of this one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub failures: BTreeMap<String, String>,
 }
 
 impl Verification {
+    pub(crate) const fn at(index: u64) -> Self {
+        Self {
+            index,
+            same: Vec::new(),
+            different: Vec::new(),
+            unknown: Vec::new(),
+            checksums: BTreeMap::new(),
+            failures: BTreeMap::new(),
+        }
+    }
+
     /// Returns whether all members were compared, and have the same state.
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
-        self.different.is_empty() && self.unknown.is_empty()
+        self.different.is_empty() && self.unknown.is_empty() && self.failures.is_empty()
     }
 }
 
@@ -150,6 +168,9 @@ pub struct ReplicaStatus {
     /// Whether another host answers, but reports that its disk is full or does not work, or that it has handed over its groups. Its own
     /// status names the cause. Always false for the replica of this host.
     pub is_sick: bool,
+    /// Whether the other host has last run a release of this library that lacks features of this one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_older_release: bool,
     /// The index of the last entry that the replica is known to have stored. `None` if this host is not the leader, because only
     /// the leader knows this.
     pub last_entry: Option<u64>,

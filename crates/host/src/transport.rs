@@ -250,6 +250,13 @@ impl Transport {
         self.own_features.has(feature) && replicas.iter().all(|id| has(ReplicaId(id.get())))
     }
 
+    /// Returns whether a host has announced fewer features than this one has.
+    pub(crate) fn has_older_release(&self, host: NodeId) -> bool {
+        let features = self.features.get(&ReplicaId(host.get()));
+        host.get() != self.identity().replica.0
+            && features.is_some_and(|it| !it.has(self.own_features))
+    }
+
     fn host_of(&self, replica: NodeId) -> NodeId {
         known_host(replica, |it| self.peers.contains_key(it))
     }

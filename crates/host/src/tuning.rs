@@ -508,6 +508,9 @@ pub(crate) const MAX_INSPECTED: usize = 1024;
 /// The number of groups that `verify_all` compares at the same time. Each one keeps a snapshot in memory.
 pub(crate) const MAX_VERIFYING: usize = 32;
 
+/// The length of the text with which a replica tells the others why it cannot read its data.
+pub(crate) const MAX_FAILURE_CHARS: usize = 1000;
+
 /// `verify_all` gives up a group that is not ready for this number of ticks.
 pub(crate) const VERIFY_PATIENCE: u64 = 5 * ELECTION_TICKS;
 

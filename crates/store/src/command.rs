@@ -31,7 +31,7 @@ pub(crate) enum Command {
     Hold(u64),
     /// Makes the region accept writes again, if it refuses them because of the backup with this id.
     Release(u64),
-    /// Makes each replica compute a checksum of its data, for the comparison with this id.
+    /// Makes each replica compute a checksum of its data, for the comparison with this id. Only earlier releases write it.
     Compare(u64),
     /// Passes a message to all nodes through the first group. It changes no data.
     Tell(Message),

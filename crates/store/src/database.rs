@@ -9,6 +9,7 @@ mod health;
 mod holds;
 mod members;
 mod migration;
+mod notices;
 mod placed;
 mod ranges;
 mod recovery;
@@ -40,7 +41,6 @@ pub(crate) use self::ranges::{begin_empty, placed_ranges};
 use self::routes::{Group, Sources};
 pub(crate) use self::routes::{Route, Routes, SharedGroup};
 use self::upkeep::FileErrors;
-use self::verify::Comparisons;
 use crate::command::Command;
 use crate::options::Options;
 use crate::region::{Region, RegionId, gaps};
@@ -74,7 +74,6 @@ pub(crate) struct Database {
     holders: Holders,
     sources: Mutex<Sources>,
     pub(crate) placing: Placing,
-    comparisons: Comparisons,
     file_errors: FileErrors,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -93,7 +92,6 @@ impl Database {
         Arc::new(Self {
             placing: Placing::new(options, first.placement(), files),
             sources: Mutex::default(),
-            comparisons: Comparisons::default(),
             file_errors: FileErrors::default(),
             node: options.id,
             client: options.listen.clone(),

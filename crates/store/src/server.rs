@@ -175,6 +175,7 @@ impl Parts {
             directory.path(FOLDER),
             state.notices.get_or_init(|| sender).clone(),
         );
+        files.shared.get_or_init(|| Arc::downgrade(&state));
         Ok(Self {
             host: with_regions(host, &files),
             first: OnDisk(RegionMachine::new(Arc::clone(&state), RegionId::FIRST)),

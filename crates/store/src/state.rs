@@ -10,12 +10,13 @@ mod reading;
 #[cfg(test)]
 mod tests;
 mod unpacking;
+mod verifying;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use almadia_host::{Bytes, Command, DiskStateMachine};
 use serde::Serialize;
@@ -28,8 +29,9 @@ pub(crate) use self::files::{FOLDER, PlacedMachine, RegionFiles};
 pub(crate) use self::placed::content_bounds;
 pub(crate) use self::reading::{Answer, Question};
 pub(crate) use self::unpacking::{UNPACKING, Unpacked};
+pub(crate) use self::verifying::CheckedData;
 use crate::command::{Message, Reply};
-use crate::kv::{END, Filling, Key, Kv, Layers};
+use crate::kv::{Filling, Key, Kv, Layers};
 use crate::region::{KeyRange, Region, RegionId, gaps};
 
 // The first byte of a key tells the kind of the record.
@@ -114,8 +116,8 @@ fn region_of(key: &[u8]) -> RegionId {
 
 /// Work that a command leaves to the node.
 pub(crate) enum Notice {
-    /// The id of a comparison, its region, and the data at its position in the log.
-    Compare(u64, RegionId, Box<Export>),
+    /// The id of a comparison, and the data at its position in the log.
+    Compare(u64, Box<CheckedData>),
     Told(Message),
 }
 
@@ -213,18 +215,6 @@ impl State {
     /// Fails if the disk fails or is full. In this case, nothing is lost, because the log still contains the changes.
     pub(crate) fn checkpoint(&self) -> io::Result<()> {
         self.kv.checkpoint()
-    }
-
-    /// Reads the keys of a region from the file, and fails if they are damaged there.
-    pub(crate) fn check_data(&self, id: RegionId) -> io::Result<()> {
-        let bounds = self.region(id)?.map(|it| data_bounds(&it.range));
-        bounds.map_or(Ok(()), |(from, to)| self.kv.check(&from, &to))
-    }
-
-    /// Like [`check_data`](Self::check_data), for all records that are not keys of clients.
-    pub(crate) fn check_other_records(&self) -> io::Result<()> {
-        self.kv.check(&[], &[DATA])?;
-        self.kv.check(&[DATA + 1], END)
     }
 
     /// Returns whether the database is closed after an error of the disk. The state can then be neither read nor changed.
@@ -354,6 +344,8 @@ pub(crate) struct RegionMachine {
     state: Arc<State>,
     id: RegionId,
     is_placed: bool,
+    /// For a placed region, the file of the regions on all nodes.
+    shared: Option<Weak<State>>,
     /// Whether this process has applied a command to the region since it last restored a copy.
     has_begun: bool,
     /// The argument `oldest` for the next call of [`Changing::begin`].
@@ -366,6 +358,7 @@ impl RegionMachine {
             state,
             id,
             is_placed: false,
+            shared: None,
             has_begun: false,
             oldest: 0,
         }
@@ -413,7 +406,12 @@ impl DiskStateMachine for RegionMachine {
         drop(layers);
         crate::metrics::count_applied(commands.len());
         if let Some(node) = self.state.notices.get() {
-            notices.into_iter().for_each(|it| drop(node.send(it)));
+            for mut notice in notices {
+                if let Notice::Compare(_, data) = &mut notice {
+                    self.add_checks(data);
+                }
+                drop(node.send(notice));
+            }
         }
         if has_split {
             self.state.may_shrink.store(true, Ordering::Relaxed);
@@ -455,6 +453,10 @@ impl DiskStateMachine for RegionMachine {
         }
         let parts = parts_of(&layers, PARENT, self.id)?;
         Ok(Box::new(Export::new(layers, &regions).with_parts(&parts)))
+    }
+
+    fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        Ok(Some(Box::new(self.checked_data()?)))
     }
 
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {

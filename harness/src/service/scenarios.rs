@@ -4,6 +4,7 @@
 //! A scenario is a function that drives the world, with the help of `steps`. All checks of the world apply to it. `table.rs` gives
 //! each scenario its name, and a test with this name.
 
+mod checksums;
 mod checkups;
 mod damage;
 mod deceptions;

@@ -233,7 +233,7 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     /// Like [`Replicated::verify`](crate::Replicated::verify). The leader compares its state with those of the other replicas, and is the first
-    /// member in [`same`](Verification::same). The call waits while the leader runs a release without it.
+    /// member in [`same`](Verification::same), unless it cannot read its data. The call waits while the leader runs a release without it.
     ///
     /// # Errors
     ///

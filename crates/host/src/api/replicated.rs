@@ -278,7 +278,8 @@ impl<M: Machine> Replicated<M> {
     /// that differs from a majority then acts as [`on_divergence`](crate::HostBuilder::on_divergence) says.
     ///
     /// Each host takes a snapshot. A [`Service`](crate::Service) keeps it in memory, and fetches those with other bytes to compare the
-    /// decoded states. For other state machines, the bytes of the snapshots must be equal.
+    /// decoded states. For other state machines, the bytes of the snapshots must be equal, or those of the
+    /// [data to verify](crate::DiskStateMachine::data_to_verify).
     ///
     /// # Errors
     ///

@@ -111,7 +111,9 @@ impl fmt::Display for HostVerification {
         let describe = |it: &GroupVerification| {
             let (label, result) = (Label(it.group, &it.group_name), &it.result);
             let (different, unknown) = (&result.different, &result.unknown);
-            format!("{label}: different on {different:?}, not compared on {unknown:?}")
+            let failures = result.failures.iter();
+            let failures = String::from_iter(failures.map(|(name, it)| format!("; {name}: {it}")));
+            format!("{label}: different on {different:?}, not compared on {unknown:?}{failures}")
         };
         write_lines(f, doubtful().map(describe))?;
         write_lines(f, self.unready.iter())

@@ -183,6 +183,7 @@ impl Neighbors {
             let (contact, address) = (contacts.entry(id.get()).or_default(), transport.address(id));
             address.inspect(|&it| contact.address.clone_from(it));
             contact.is_reachable = self.is_reachable(id);
+            contact.has_older_release = transport.has_older_release(id);
             contact.is_sick =
                 contact.is_reachable && self.hosts.unable_to_lead().any(|it| it == id);
             let problem = address.and_then(|it| transport.problem(it));

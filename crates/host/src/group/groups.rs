@@ -40,7 +40,7 @@ use crate::jobs::Jobs;
 use crate::log::GroupId;
 use crate::machine::{Items, MachineReport, Summary};
 use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, Features, ReplicaKey, Wanted};
-use crate::service::{CheckResult, Clocks};
+use crate::service::{CheckResult, Checksum, Clocks};
 use crate::settings::Settings;
 use crate::small::IdMap;
 use crate::status::problem::Problem;
@@ -59,6 +59,7 @@ pub(crate) enum GroupDone {
     Checked(ReplicaKey, CheckResult),
     /// The state at this index was read for a comparison, or could not be read.
     State(ReplicaKey, u64, Option<Items>),
+    Checksum(ReplicaKey, u64, Checksum),
     Fetched(ReplicaKey, EntriesRequest, Result<Entries, StorageError>),
 }
 

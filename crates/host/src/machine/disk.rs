@@ -69,6 +69,24 @@ pub trait DiskStateMachine: Send + Sync + 'static {
     /// If you cannot create a snapshot now. The host asks again later.
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
 
+    /// Returns a reader for the data that [`verify`](crate::Replicated::verify) compares in place of the snapshot. Default: `None`.
+    ///
+    /// Implement this if the snapshots of equal replicas can differ, or to check your files. The result of `verify` then has the
+    /// [checksum](crate::Verification::checksums) or the [failure](crate::Verification::failures) of each replica. Only that result
+    /// shows a difference: [`on_divergence`](crate::HostBuilder::on_divergence) does not apply. A replica that returns `None`
+    /// is not compared with one that returns data.
+    ///
+    /// As with [`snapshot`](Self::snapshot), another thread uses the reader, and later commands must not change its data. Do all slow
+    /// work in the reader. A read that takes five election timeouts can count as hanging, so return
+    /// [`Interrupted`](io::ErrorKind::Interrupted) between the steps of a long check.
+    ///
+    /// # Errors
+    ///
+    /// If the data is damaged or cannot be read. The reader can also return such an error. The replica continues to run.
+    fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        Ok(None)
+    }
+
     /// Replaces the whole state with the state in a snapshot, and stores `position` together with it.
     ///
     /// Read `from` to its end before you commit the new state, because only the end shows whether the data is damaged. If the
@@ -178,6 +196,11 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     #[doc(hidden)]
+    fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        Ok(None)
+    }
+
+    #[doc(hidden)]
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
 
     /// Like `load`, with less memory. After an error, the host calls `load` with the same data.
@@ -244,6 +267,10 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
 
     fn save(&self) -> io::Result<Box<dyn Read + Send>> {
         self.0.snapshot()
+    }
+
+    fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        self.0.data_to_verify()
     }
 
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {

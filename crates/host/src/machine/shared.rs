@@ -57,6 +57,8 @@ pub(crate) struct Findings {
     pub(crate) results: Option<Items>,
     /// A copy of the state, if the last entry has requested a comparison.
     pub(crate) copy: Option<ComparedCopy>,
+    /// Whether the state machine has chosen this copy in place of its snapshot.
+    pub(crate) is_chosen: bool,
     /// Only a service has one.
     pub(crate) agenda: Option<Box<Agenda>>,
     /// The command or the snapshot that the program does not know.
@@ -163,7 +165,10 @@ impl<M: Machine> Slot<M> {
             findings.results = results.map(Items::take);
             if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
                 let inspection = Arc::<Inspection>::default();
-                let copy = guarded(|| replica.machine().save_inspected(Arc::clone(&inspection)));
+                let chosen = guarded(|| replica.machine().chosen_data()).transpose();
+                findings.is_chosen = chosen.is_some();
+                let snapshot = || replica.machine().save_inspected(Arc::clone(&inspection));
+                let copy = chosen.unwrap_or_else(|| guarded(snapshot));
                 findings.copy = Some((copy.map(|it| Box::new(Guarded(it)) as _), inspection));
             }
             findings.agenda = is_service.then(|| replica.machine().agenda().into());

@@ -7,7 +7,9 @@
 //!   rises.
 //! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees. `settling` is a
 //!   shorter way for equal results.
+//! * `checksums` takes the place of the states if a state machine chooses the data to compare.
 
+mod checksums;
 mod clocks;
 mod settling;
 mod stamps;
@@ -23,6 +25,8 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::checksums::Checksum;
+use self::checksums::Checksums;
 pub(crate) use self::clocks::{Clocks, Moment};
 use self::settling::Settling;
 pub(crate) use self::stamps::Due;
@@ -53,6 +57,8 @@ enum Note {
     Digest(Offer),
     /// All members have the same results up to this index. The flag asks for a pause before the next digest.
     Settled(u64, bool),
+    /// What the sender has read for the comparison at this index.
+    Checksum(u64, Checksum),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -222,6 +228,8 @@ pub(crate) struct Checks {
     peers: LiteMap<NodeId, Peer>,
     streams: [Stream; 2],
     settling: Settling,
+    /// Exists while a call of `verify` waits, or a checksum is computed.
+    checksums: Option<Box<Checksums>>,
     /// The tick of the last standings.
     sent: Option<u64>,
     /// The number of ticks from the last standings to the next ones.
@@ -256,6 +264,7 @@ impl Checks {
             peers: LiteMap::new(),
             streams: [&RESULT_LIMITS, &STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
             settling: Settling::default(),
+            checksums: None,
             sent: None,
             period: BUSY_STANDING_TICKS,
             unanswered: 0,
@@ -367,6 +376,7 @@ impl Checks {
         own: Condition,
         is_lost: &dyn Fn(NodeId) -> bool,
     ) -> bool {
+        self.note_lost(members, is_lost);
         let (asks_all, inquiry) = (self.asks_all(own), self.running_inquiry(tick));
         self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(tick));
         if asks_all || inquiry.is_some() {
@@ -487,6 +497,7 @@ impl Checks {
             }
             Note::Digest(offer) => self.receive_digest(from, offer, members, (tick, is_busy)),
             Note::Settled(last, pauses) => self.settle(last, pauses, tick),
+            Note::Checksum(index, checksum) => self.add_checksum(from, index, checksum),
             Note::Question(kind, question) => {
                 let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
                 self.send(from, &Note::Answer(kind, self.start, answer), None);
@@ -584,15 +595,23 @@ impl Checks {
         })
     }
 
-    /// Returns how the state of a replica compares at an index. `None` while the comparison continues.
-    pub(crate) fn likeness(&self, id: NodeId, index: u64, tick: u64) -> Option<Likeness> {
-        let verdict = self.streams[CheckKind::States as usize].verdict(id);
+    /// Returns whether a replica is silent, or will not reach an index.
+    fn is_away(&self, id: NodeId, index: u64, tick: u64) -> bool {
         let is_overdue = |since: u64| tick - since > FRESH_STANDING_TICKS;
-        let is_away = match self.fresh(id, tick) {
+        match self.fresh(id, tick) {
             // A replica pauses as soon as it knows that it differs, and this one may need longer.
             Some(peer) => peer.is_paused && peer.last_state < index,
             None => self.asks_since.is_some_and(is_overdue),
-        };
+        }
+    }
+
+    /// Returns how the state of a replica compares at an index. `None` while the comparison continues.
+    pub(crate) fn likeness(&self, id: NodeId, index: u64, tick: u64) -> Option<Likeness> {
+        if let Some(own) = self.checksum(self.me, index) {
+            return self.likeness_to(own, id, index, tick);
+        }
+        let verdict = self.streams[CheckKind::States as usize].verdict(id);
+        let is_away = self.is_away(id, index, tick);
         match verdict.differs {
             Some(_) => Some(Likeness::Different),
             None if verdict.compared >= index => Some(Likeness::Same),

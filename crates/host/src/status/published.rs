@@ -69,6 +69,7 @@ pub(crate) struct Contact {
     pub(crate) address: String,
     pub(crate) is_reachable: bool,
     pub(crate) is_sick: bool,
+    pub(crate) has_older_release: bool,
     pub(crate) problem: Option<String>,
 }
 
@@ -131,6 +132,7 @@ impl Hosts {
             is_voter: replica.is_voter,
             is_reachable: contact.is_reachable,
             is_sick: contact.is_sick,
+            has_older_release: contact.has_older_release,
             last_entry: replica.last_entry,
             problem: contact.problem,
         };

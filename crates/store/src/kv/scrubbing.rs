@@ -98,6 +98,7 @@ impl Kv {
     }
 
     /// Like [`check_part`](Self::check_part), for all these records.
+    #[cfg(test)]
     pub(crate) fn check(&self, from: &[u8], to: &[u8]) -> io::Result<()> {
         let mut next = Some(from.to_vec());
         while let Some(from) = next {

@@ -8,8 +8,8 @@ use std::io;
 
 use super::placed::Ledger;
 use super::{
-    Export, LEDGER, NODE, Notice, PARENT, REGION, REPLICAS, SESSION, SESSION_BY_AGE, YOUNG,
-    bounds_of, data_bounds, data_key, decode, encode, key_of,
+    CheckedData, LEDGER, NODE, Notice, PARENT, REGION, REPLICAS, SESSION, SESSION_BY_AGE, YOUNG,
+    bounds_of, data_key, decode, encode, key_of,
 };
 use crate::command::{Command, Outcome, Session, Write};
 use crate::kv::Layers;
@@ -120,10 +120,8 @@ impl<'a> Changing<'a> {
                 Ok(Outcome::Done)
             }
             Some(Command::Compare(id)) => {
-                let (from, to) = data_bounds(&self.region.range);
-                let data = Export::of(self.layers.excerpt(&from, &to), [(from, to)]);
-                self.notices
-                    .push(Notice::Compare(id, self.id, Box::new(data)));
+                let data = CheckedData::of(self.layers, &self.region.range);
+                self.notices.push(Notice::Compare(id, Box::new(data)));
                 Ok(Outcome::Done)
             }
             Some(Command::Tell(message)) => {

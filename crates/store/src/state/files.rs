@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
 
 use almadia_host::log::sync_name;
 use almadia_host::{Bytes, Command, DiskStateMachine, Placeable};
@@ -34,6 +34,8 @@ const CACHE_BYTES: usize = 1 << 20;
 /// The files of the placed regions on this node.
 pub(crate) struct RegionFiles {
     folder: PathBuf,
+    /// The file of the regions on all nodes, which each comparison also checks.
+    pub(crate) shared: OnceLock<Weak<State>>,
     notices: UnboundedSender<Notice>,
     /// The open files, by the ids of their groups.
     open: Mutex<BTreeMap<u64, (RegionId, Arc<State>)>>,
@@ -58,6 +60,7 @@ impl RegionFiles {
     pub(crate) fn new(folder: PathBuf, notices: UnboundedSender<Notice>) -> Arc<Self> {
         Arc::new(Self {
             folder,
+            shared: OnceLock::new(),
             notices,
             open: Mutex::default(),
             stopped: Mutex::default(),
@@ -88,6 +91,7 @@ impl RegionFiles {
         state.notices.get_or_init(|| self.notices.clone());
         let region = RegionMachine {
             is_placed: true,
+            shared: self.shared.get().cloned(),
             ..RegionMachine::new(Arc::clone(&state), id)
         };
         if region.position()?.is_none() {
@@ -189,6 +193,10 @@ impl DiskStateMachine for PlacedMachine {
         let mut bounds = needed_bounds(&view, self.region.id)?.unwrap_or_else(all);
         bounds.sort();
         Ok(Box::new(Export::of(view, bounds)))
+    }
+
+    fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        self.region.data_to_verify()
     }
 
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {

@@ -91,6 +91,8 @@ pub(crate) struct Breakdown {
     pub(crate) is_nearly_full: AtomicBool,
     /// How the program deviates from the others, and the only group in which it does.
     skew: Mutex<(Skew, Option<u64>)>,
+    /// If set, `verify` compares the snapshots followed by this byte, as data that the state machines have chosen.
+    mark: Mutex<Option<u8>>,
     /// The key, the group and the number of commands of each state machine that exists.
     instances: Mutex<Vec<[u64; 3]>>,
     /// The last agenda of the service of each group.
@@ -122,6 +124,10 @@ impl Breakdown {
 
     pub(crate) fn skew(&self) -> MutexGuard<'_, (Skew, Option<u64>)> {
         locked(&self.skew)
+    }
+
+    pub(crate) fn mark(&self) -> MutexGuard<'_, Option<u8>> {
+        locked(&self.mark)
     }
 
     pub(crate) fn agendas(&self) -> MutexGuard<'_, BTreeMap<u64, Agenda>> {

@@ -32,6 +32,7 @@ pub(crate) trait Subject: Send + Sync {
     fn position(&self) -> io::Result<Option<Bytes>>;
     fn flush(&self) -> io::Result<()>;
     fn snapshot(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>>;
+    fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>>;
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
     fn restore_stream(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
     fn rules(&self) -> Option<Rules>;
@@ -71,6 +72,10 @@ impl<M: Machine> Subject for M {
 
     fn snapshot(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
         self.save_inspected(inspection)
+    }
+
+    fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        self.chosen_data()
     }
 
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
@@ -466,6 +471,13 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         };
         let head = with_point(it.point, &vec![b'.'; it.padding as usize]);
         Ok(Box::new(Read::chain(Cursor::new(head), late)))
+    }
+
+    fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
+        let Some(mark) = *self.0.breakdown.mark() else {
+            return self.0.subject.data_to_verify();
+        };
+        Ok(Some(Box::new(self.save()?.chain(Cursor::new([mark])))))
     }
 
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {

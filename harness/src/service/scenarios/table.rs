@@ -171,6 +171,9 @@ scenarios! {
     sickness::the_log_of_a_hanging_disk_does_not_grow_with_restarts_of_others: Placement, ALL;
     sickness::the_catalog_leaves_a_host_whose_first_group_takes_no_entries: Placement, ALL;
     sickness::verify_does_not_wait_for_a_hanging_snapshot: Hosts(3), SERVICE;
+    checksums::checksums_name_each_faulty_replica: Hosts(3), DISK;
+    checksums::checksums_name_a_faulty_single_replica: Hosts(1), DISK;
+    checksums::checksums_name_each_faulty_placed_replica: Placement, DISK;
     sickness::unanswered_writes_do_not_displace_those_of_other_groups: Placement, IN_MEMORY;
     sickness::only_one_of_two_removals_succeeds: Placement, ALL;
     sickness::an_opening_that_hangs_spares_other_groups: Placement, ALL;

@@ -133,6 +133,11 @@ impl Groups {
             GroupDone::Fetched(key, request, result) => {
                 self.fetched((key, request), result, storage)
             }
+            GroupDone::Checksum(key, index, checksum) => {
+                self.unpin(key.group);
+                self.touch_run(key)?.end_checksum(index, checksum);
+                self.conclude(key.group, storage, transport);
+            }
             GroupDone::State(key, index, state) => {
                 self.unpin(key.group);
                 let group = self.touch_run(key)?;

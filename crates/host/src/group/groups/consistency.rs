@@ -7,6 +7,7 @@ use std::mem;
 use std::sync::Arc;
 
 use almadia::NodeId;
+use bytes::Buf;
 
 use super::{GroupDone, Groups, current};
 use crate::group::running::{Activity, Line, Pause};
@@ -230,6 +231,13 @@ impl Groups {
         checks.set_agenda(agenda, group.raft.now());
         self.timetable.set_timer(group, self.clocks.horizon());
         let ((copy, inspection), is_decoded) = (findings.copy?, group.is_service);
+        let is_chosen = findings.is_chosen;
+        if is_chosen {
+            group
+                .checks
+                .as_mut()?
+                .begin_checksum(last, Arc::clone(&inspection));
+        }
         group.begin_encoding(last, Arc::clone(&inspection));
         let applier = Arc::clone(&group.applier);
         self.pin(id);
@@ -239,6 +247,14 @@ impl Groups {
             let bytes = bytes.inspect_err(
                 |error| tracing::warn!(group = %id, %error, "the state cannot be verified"),
             );
+            if is_chosen {
+                let checksum = bytes.map(|it| it.as_slice().get_u32_le());
+                return Some(GroupDone::Checksum(
+                    key,
+                    last,
+                    checksum.map_err(|it| it.to_string()),
+                ));
+            }
             let items = bytes.ok().map(|it| Items::single(last, it, is_decoded));
             Some(GroupDone::State(key, last, items))
         }));

@@ -14,7 +14,7 @@ use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
 use crate::machine::{CheckKind, Inspection, Items, Lacks, Stamp};
 use crate::membership::Liveness;
-use crate::service::{Checks, Clocks, Condition, Due, Likeness, Moment, Progress};
+use crate::service::{Checks, Checksum, Clocks, Condition, Due, Likeness, Moment, Progress};
 use crate::settings::{Divergence, Settings};
 use crate::status::Verification;
 use crate::status::problem::Problem;
@@ -59,6 +59,19 @@ impl RunningGroup {
 
     pub(crate) fn end_encoding(&mut self, index: u64) {
         self.encoding.take_if(|it| it.index == index);
+    }
+
+    pub(crate) fn end_checksum(&mut self, index: u64, checksum: Checksum) -> Option<()> {
+        self.end_encoding(index);
+        let members = self.raft.node().membership();
+        let (running, inspection) = self
+            .checks
+            .as_mut()?
+            .end_checksum(index, checksum, members)?;
+        if self.encoding.is_none() {
+            self.begin_encoding(running, inspection);
+        }
+        Some(())
     }
 
     fn is_encoding_hanging(&self) -> bool {
@@ -212,11 +225,12 @@ impl RunningGroup {
             Some(Divergence::Report | Divergence::Stop) => match self.raft.verify() {
                 Some(number) => {
                     self.is_checking = true;
-                    return self.verifying.push(Verifying {
+                    self.verifying.push(Verifying {
                         number,
                         index: None,
                         caller,
                     });
+                    return self.keep_checksums();
                 }
                 None => WriteError::Busy,
             },
@@ -233,29 +247,44 @@ impl RunningGroup {
                 None => self.verifying.push(call),
             }
         }
+        self.keep_checksums();
+    }
+
+    /// Other replicas can send their checksums before a call knows its index.
+    fn keep_checksums(&mut self) {
+        let first = self.verifying.iter().map(|it| it.index.unwrap_or(0)).min();
+        self.checks
+            .iter_mut()
+            .for_each(|it| it.keep_checksums(first));
     }
 
     /// Returns `None` while the comparison at this index continues.
     fn verification(&self, index: u64) -> Option<Verification> {
         let node = self.raft.node();
         let at_once = (self.is_paused() || self.is_encoding_hanging()).then_some(Likeness::Unknown);
-        let [mut same, mut different, mut unknown] = [const { Vec::new() }; 3];
-        let members = node.membership().members();
-        for id in members.into_iter().filter(|&it| it != node.id()) {
-            let likeness = self.checks.as_ref()?.likeness(id, index, self.raft.now());
-            let names = match likeness.or(at_once)? {
-                Likeness::Same => &mut same,
-                Likeness::Different => &mut different,
-                Likeness::Unknown => &mut unknown,
-            };
-            names.push(self.raft.name(id).unwrap_or_default());
+        let (checks, mut found) = (self.checks.as_ref()?, Verification::at(index));
+        let name = |id| self.raft.name(id).unwrap_or_default();
+        if checks.computes_checksum(index) {
+            at_once?;
+            let reason = "the replica hangs or has paused".to_owned();
+            found.failures.insert(name(node.id()), reason);
         }
-        Some(Verification {
-            index,
-            same,
-            different,
-            unknown,
-        })
+        for id in node.membership().members() {
+            match checks.checksum(id, index).cloned() {
+                Some(Ok(checksum)) => drop(found.checksums.insert(name(id), checksum)),
+                Some(Err(reason)) => drop(found.failures.insert(name(id), reason)),
+                None => {}
+            }
+            if id != node.id() {
+                let names = match checks.likeness(id, index, self.raft.now()).or(at_once)? {
+                    Likeness::Same => &mut found.same,
+                    Likeness::Different => &mut found.different,
+                    Likeness::Unknown => &mut found.unknown,
+                };
+                names.push(name(id));
+            }
+        }
+        Some(found)
     }
 
     /// Stops sending the calls with a key whose callers have given up. They repeat them on another host. If this one sent them after

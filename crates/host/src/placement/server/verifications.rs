@@ -18,14 +18,23 @@ type Verified = Receiver<Result<Verification, WriteError>>;
 #[derive(Default)]
 pub(super) struct Verifications(BTreeMap<(GroupId, Asked), Verified>);
 
+/// The checksums and the failures follow as a value of their own, which earlier releases ignore.
+fn encode_verification(it: &Verification) -> Vec<u8> {
+    let mut answer = encode(&(it.index, &it.same, &it.different, &it.unknown));
+    if !it.checksums.is_empty() || !it.failures.is_empty() {
+        answer.extend(encode(&(&it.checksums, &it.failures)));
+    }
+    answer
+}
+
 pub(crate) fn decode_verification(answer: &[u8]) -> Option<Verification> {
-    let (index, same, different, unknown) = decode(answer)?;
-    Some(Verification {
-        index,
-        same,
-        different,
-        unknown,
-    })
+    let mut it = Verification::at(0);
+    (it.index, it.same, it.different, it.unknown) = decode(answer)?;
+    let rest = answer.get(encode_verification(&it).len()..)?;
+    if !rest.is_empty() {
+        (it.checksums, it.failures) = decode(rest)?;
+    }
+    Some(it)
 }
 
 impl Verifications {
@@ -66,9 +75,13 @@ impl Verifications {
                 }
                 Ok(Err(error)) => Relay::Answer(ticket, Err(error.to_string())),
                 Ok(Ok(mut it)) => {
-                    it.same.splice(..0, raft.name(raft.node().id()));
-                    let fields = (it.index, it.same, it.different, it.unknown);
-                    Relay::Answer(ticket, Ok(encode(&fields).into()))
+                    let own = raft.name(raft.node().id());
+                    let names = match own.iter().any(|own| it.failures.contains_key(own)) {
+                        true => &mut it.unknown,
+                        false => &mut it.same,
+                    };
+                    names.splice(..0, own);
+                    Relay::Answer(ticket, Ok(encode_verification(&it).into()))
                 }
             };
             outbox.push_back((host, id, relay));

@@ -1,0 +1,136 @@
+//! The scenarios about `verify` for state machines that choose the data to compare.
+
+use almadia_host::Verification;
+
+use super::placement::{begin_with_group, cast};
+use super::sickness::hang;
+use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND, name};
+use crate::service::code::{Defect, Hook, Mishap, Sort};
+use crate::service::world::World;
+
+fn choose(world: &World<'_>, at: usize, mark: Option<u8>) {
+    *world.cluster.machines[at].breakdown.mark() = mark;
+}
+
+fn verify_on(world: &mut World<'_>, at: usize, group: u64) -> Verification {
+    let handle = world.cluster.handle(at, group).expect("it is open").clone();
+    let found = world.complete_on(at, |_| async move { handle.verify().await });
+    found.expect("the replicas are compared")
+}
+
+/// Gives one replica after the other each fault. The first of them compares.
+fn check_faults(
+    world: &mut World<'_>,
+    group: u64,
+    replicas: &[usize],
+    verify: impl Fn(&mut World<'_>) -> Verification,
+) {
+    let (count, last) = (replicas.len(), replicas[replicas.len() - 1]);
+    let confirm = |world: &mut World<'_>| {
+        for &at in replicas {
+            choose(world, at, Some(0));
+            world.cluster.machines[at].breakdown.defects().clear();
+        }
+        world.pass(10 * SECOND);
+        let found = verify(world);
+        assert!(
+            found.is_confirmed() && found.checksums.len() == count,
+            "{found:?}"
+        );
+    };
+    confirm(world);
+    for &at in replicas {
+        for (mishap, text) in [
+            (Mishap::Fails, "out of order"),
+            (Mishap::Panics, "panicked"),
+        ] {
+            world.cluster.machines[at].add_defect(Defect::new(Hook::Snapshot, mishap, FOREVER));
+            let found = verify(world);
+            assert!(
+                !found.is_confirmed() && !found.same.contains(&name(at)),
+                "{found:?}"
+            );
+            assert!(found.failures[&name(at)].contains(text));
+            assert_eq!(found.checksums.len(), count - 1);
+            confirm(world);
+        }
+        hang(world, at, Hook::Snapshot, group);
+        let found = verify(world);
+        assert!(
+            !found.is_confirmed() && !found.checksums.contains_key(&name(at)),
+            "{found:?}"
+        );
+        confirm(world);
+    }
+    if count == 1 {
+        return;
+    }
+    choose(world, last, Some(1));
+    let found = verify(world);
+    assert_eq!(found.different, [name(last)]);
+    assert_ne!(
+        found.checksums[&name(last)],
+        found.checksums[&name(replicas[0])]
+    );
+    confirm(world);
+    // One program still compares its snapshot.
+    for at in [replicas[0], last] {
+        choose(world, at, None);
+        let found = verify(world);
+        assert!(
+            found.different.is_empty() && found.unknown.contains(&name(last)),
+            "{found:?}"
+        );
+        confirm(world);
+    }
+    world.stop_for_long(last);
+    let found = verify(world);
+    assert_eq!(
+        (found.unknown, found.checksums.len()),
+        (vec![name(last)], count - 1)
+    );
+}
+
+pub(super) fn checksums_name_each_faulty_replica(world: &mut World<'_>) {
+    world.cluster.climate.is_compared = true;
+    let leader = world.calm();
+    let replicas = [1, 0, 2].map(|it| (leader + it) % 3);
+    let second = world.second_group();
+    for group in [FIRST, second] {
+        check_faults(world, group, &replicas, |it| {
+            verify_on(it, replicas[0], group)
+        });
+        world.calm();
+    }
+    let call = |at| world.call_on(at, "verify", |it| async move { it.verify().await });
+    let calls = [0, 0, 0, 1, 1, 2].map(call);
+    world.wait_for_calls("verify");
+    for found in calls.map(|it| it.take()) {
+        assert!(
+            matches!(&found, Some(Ok(it)) if it.is_confirmed()),
+            "{found:?}"
+        );
+    }
+}
+
+pub(super) fn checksums_name_a_faulty_single_replica(world: &mut World<'_>) {
+    world.cluster.climate.is_compared = true;
+    world.calm();
+    check_faults(world, FIRST, &[0], |it| verify_on(it, 0, FIRST));
+}
+
+pub(super) fn checksums_name_each_faulty_placed_replica(world: &mut World<'_>) {
+    world.cluster.climate.is_compared = true;
+    let id = begin_with_group(world, 4);
+    let replicas = cast(world, id);
+    check_faults(world, id, &replicas, |world| {
+        let group = world.operator.placed.known[&id].name.clone();
+        let found = world.complete(0, |it| async move {
+            PlacedHandle::find(&it, &group, Sort::Disk)
+                .await?
+                .verify()
+                .await
+        });
+        found.expect("the replicas are compared")
+    });
+}
