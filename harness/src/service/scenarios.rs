@@ -5,6 +5,7 @@
 //! each scenario its name, and a test with this name.
 
 mod balance;
+mod checksums;
 mod checkups;
 mod damage;
 mod databases;
