@@ -360,7 +360,7 @@ fn run(
 #[must_use]
 pub fn check_world(seed: u64, selection: &Selection) -> (Totals, Pairs) {
     let mut dice = Dice::new(seed);
-    let plan = Plan::draw(&mut dice, selection);
+    let plan = Plan::draw(&mut dice, selection).or_database(seed);
     bootstrap::check(seed);
     let repetition = format!("run `{}`", selection.command(seed));
     let (mut totals, mut pairs) = run(
@@ -386,7 +386,7 @@ pub fn check_world(seed: u64, selection: &Selection) -> (Totals, Pairs) {
 #[must_use]
 pub fn check_collision(seed: u64) -> (Totals, Pairs) {
     let (mut dice, aim) = (Dice::new(seed), Aim::of(seed));
-    let plan = Plan::aimed(&mut dice, aim);
+    let plan = Plan::aimed(&mut dice, aim).or_database(seed);
     let repetition = format!("run `almadia-harness host --collisions --seeds 1 --from {seed}`");
     run(
         World::new(dice, plan, Code::Own),

@@ -105,11 +105,6 @@ impl Selection {
     }
 }
 
-/// Leaves the dice as they are, so that the other runs stay the same.
-fn draws_database(dice: &Dice) -> bool {
-    Dice::new(dice.clone().below(u64::MAX) ^ EXTRA_DICE).chance(250)
-}
-
 /// The properties of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
@@ -226,7 +221,7 @@ impl Plan {
             plan.ends_with_permanent = true;
         }
         plan.climate.is_compared |= dice.chance(250);
-        plan.climate.is_database = selection.is_database || draws_database(dice);
+        plan.climate.is_database = selection.is_database;
         plan
     }
 
@@ -261,7 +256,6 @@ impl Plan {
             ),
             _ => climate.has_residents = dice.chance(300),
         }
-        climate.is_database = draws_database(dice);
         plan
     }
 
@@ -339,6 +333,12 @@ impl Plan {
             // With the usual period, a storm would end before the first move.
             climate.limits.meter_ticks = [4, 7][dice.position(2)];
         }
+    }
+
+    /// Gives a quarter of the seeds the program of a database. This uses no dice, so the other runs do not depend on it.
+    pub(super) const fn or_database(mut self, seed: u64) -> Self {
+        self.climate.is_database |= matches!(seed % 8, 5 | 7);
+        self
     }
 
     fn any_lasting(&self, dice: &mut Dice) -> Fault {
