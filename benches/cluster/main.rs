@@ -6,8 +6,9 @@
 //! only the hosts are measured.
 //!
 //! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `rates`, `snapshots`, `state`,
-//! `many`, `tenants`, `placement` and `growth` take minutes each.
+//! `many`, `busy`, `tenants`, `placement` and `growth` take minutes each.
 
+mod busy;
 mod etcd;
 mod figure;
 mod many;
@@ -101,6 +102,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if is_named("growth") {
         placement::grow(directory.path())?;
+    }
+    if is_named("busy") {
+        busy::measure(directory.path())?;
     }
     if is_named("tenants") {
         tenants::measure(directory.path())?;

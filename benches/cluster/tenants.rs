@@ -9,7 +9,7 @@ use crate::processes::{HOSTS, Hosts, Report};
 use crate::{ROUNDS, median};
 
 /// Starts a cluster with this number of tenants. Without any, placement stays disabled.
-fn start(directory: &Path, tenants: usize) -> Result<Hosts, Box<dyn Error>> {
+pub(crate) fn start(directory: &Path, tenants: usize) -> Result<Hosts, Box<dyn Error>> {
     let mut hosts = Hosts::start_as("tenant-host", directory)?;
     for at in 0..HOSTS {
         hosts.answer(at, "read 0")?;

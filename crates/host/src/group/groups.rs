@@ -243,6 +243,12 @@ impl Groups {
         Some(group)
     }
 
+    /// Returns whether to collect the output of a touched group at once. A steady one has little to batch, and is in the cache of the
+    /// processor now.
+    pub(crate) fn take_if_steady(&mut self, id: GroupId) -> bool {
+        self.get(id).is_some_and(RunningGroup::is_steady) && self.touched.remove(&id)
+    }
+
     pub(crate) fn next_touched(&mut self) -> Option<GroupId> {
         self.touched.pop_first()
     }

@@ -358,7 +358,16 @@ impl<F: Files> Group<F> {
         is_idle.then(|| self.pace.until_due(self.now))
     }
 
-    /// Advances the clock by ticks for which the group has [rested](Self::rest).
+    /// Returns whether a few ticks can pass without the Raft node. That would end its lease, and a new leader needs them to know its peers.
+    pub(super) fn can_skip_ticks(&self) -> bool {
+        let is_established = match self.node.role() == RoleKind::Leader {
+            true => self.peers.are_known(),
+            false => self.node.leader().is_some(),
+        };
+        is_established && !self.has_to_yield() && !self.node.config().lease_reads()
+    }
+
+    /// Advances the clock by ticks that the Raft node does not get, for example during a [rest](Self::rest).
     pub(crate) fn skip(&mut self, ticks: u64) {
         self.now += ticks;
         self.miss_ticks();

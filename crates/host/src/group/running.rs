@@ -3,6 +3,7 @@
 mod activity;
 mod retention;
 mod services;
+mod steady;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -50,6 +51,12 @@ pub(crate) struct RunningGroup {
     ticked: u64,
     /// The last tick of the engine that the group has not had.
     rested: u64,
+    /// The next tick of the engine that the group gets while it is [steady].
+    steady_until: u64,
+    /// The last entry in the log when the group has last had a tick, or has fallen asleep.
+    ticked_with: LogIndex,
+    /// Whether the state machine has tasks that get their job at the next tick.
+    pub(super) has_late_tasks: bool,
     pub(super) activity: Activity,
     /// The number of ticks that the group can still do without, because it has slept until now.
     spare_ticks: u8,
@@ -123,6 +130,7 @@ impl RunningGroup {
         status: Arc<Mutex<GroupStatus>>,
     ) -> Self {
         let applied = raft.node().last_applied();
+        let ticked_with = raft.node().last_log().index;
         Self {
             raft,
             applier: Arc::new(applier),
@@ -153,6 +161,9 @@ impl RunningGroup {
             collected_as: Default::default(),
             ticked: 0,
             rested: 0,
+            steady_until: 0,
+            ticked_with,
+            has_late_tasks: false,
             activity: Activity::Asleep,
             spare_ticks: 0,
             needs_tick: false,

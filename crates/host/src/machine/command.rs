@@ -200,8 +200,8 @@ impl LogCommand {
         let unfinished = u32::try_from(id.number.saturating_sub(oldest)).unwrap_or(u32::MAX);
         let length = HEADER_BYTES + content.len();
         if chunk.capacity() < length {
-            // A single command would keep a whole block alive.
-            let least = if unfinished > 0 { CHUNK_BYTES } else { 0 };
+            // A few commands would keep a whole block alive, and large blocks are slow to allocate.
+            let least = CHUNK_BYTES.min(length.saturating_mul(unfinished as usize));
             *chunk = BytesMut::with_capacity(length.max(least));
         }
         chunk.put_u8(kind);

@@ -208,6 +208,7 @@ impl Engine {
 
     pub(super) fn follow_up_placement(&mut self) {
         let placement = &mut self.placement;
+        placement.router.deliver();
         placement.catalog.observe(&self.groups, &self.life_cycle);
         for id in mem::take(&mut placement.catalog.changed) {
             placement.reconciler.due.insert(id);
@@ -255,6 +256,7 @@ impl Engine {
         for (id, relay) in mem::take(&mut self.placement.loopback) {
             self.relayed(self.storage.me(), id, relay);
         }
+        self.placement.router.deliver();
     }
 
     pub(super) fn tick_placement(&mut self) {

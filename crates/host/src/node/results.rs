@@ -68,7 +68,12 @@ impl Engine {
         let (transport, life_cycle) = (&mut self.transport, &mut self.life_cycle);
         groups.warm(reports.get(2).and_then(Written::ready_group));
         match reports[0] {
-            Written::Ready(key, number) => groups.written(key, number),
+            Written::Ready(key, number) => {
+                groups.written(key, number);
+                if groups.take_if_steady(key.group) {
+                    self.work_of(key.group);
+                }
+            }
             Written::Compaction(id, replaced) => {
                 let group = (id, life_cycle.belongs_to_catalog(id));
                 self.compaction
@@ -116,6 +121,8 @@ impl Engine {
             members.finished(results, &self.groups, &mut self.life_cycle, catalog);
         } else if id == CATALOG {
             placement.catalog.follow(results);
+        } else if groups.take_if_steady(id) {
+            self.work_of(id);
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use almadia::NodeId;
 use bytes::Bytes;
 
-use self::route::Route;
+use self::route::{Finished, Route};
 use super::copy::CatalogCopy;
 use super::record::Record;
 use super::relay::{Outbox, Question, Relay};
@@ -15,7 +15,7 @@ use super::request::Asker;
 use crate::error::WriteError;
 use crate::group::{Groups, Writes};
 use crate::log::GroupId;
-use crate::machine::{Caller, Origin};
+use crate::machine::{Caller, Origin, answer};
 use crate::membership::{ROUTE, host_of, replica_id};
 use crate::small::IdMap;
 use crate::status::problem::Problem;
@@ -31,6 +31,7 @@ pub(crate) struct Router {
     active: VecDeque<GroupId>,
     /// The number of calls since the start.
     calls: u64,
+    finished: Finished,
 }
 
 impl Router {
@@ -42,6 +43,7 @@ impl Router {
             touched: BTreeSet::new(),
             active: VecDeque::new(),
             calls: 0,
+            finished: Vec::new(),
         }
     }
 
@@ -148,7 +150,10 @@ impl Router {
             // An earlier process of this host has used the same numbers.
             Relay::Results(results) => {
                 let own = results.into_iter().filter(|it| it.0.0 == start);
-                route.finish(own.map(|((_, number), result)| (number, result)));
+                route.finish(
+                    own.map(|((_, number), result)| (number, result)),
+                    &mut self.finished,
+                );
             }
             Relay::Answer(ticket, answer) if ticket.0 == start => route.answer(ticket.1, answer),
             Relay::Held(replica, ticket) if ticket.0 == start => route.hold(replica, ticket.1, now),
@@ -163,6 +168,11 @@ impl Router {
             | Relay::Via(..) => {}
         }
         self.touched.extend(route.may_send().then_some(id));
+    }
+
+    /// Passes the received results to their callers. Doing so for many groups at once wakes the thread of the callers less often.
+    pub(crate) fn deliver(&mut self) {
+        answer(std::mem::take(&mut self.finished), Caller::deliver_from);
     }
 
     /// Looks for the leaders again that are on this host, because frames from it or to it may be lost.

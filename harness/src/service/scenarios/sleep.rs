@@ -97,6 +97,53 @@ pub(super) fn a_single_write_costs_few_messages(world: &mut World<'_>) {
     assert!(bytes < 1200, "a single write takes {bytes} bytes");
 }
 
+/// Writes in almost every tick for five seconds. Returns the replicas like [`asleep`], and the bytes that the writes have caused.
+fn write_steadily(world: &mut World<'_>, group: u64) -> ([usize; 3], u64) {
+    let idle = bytes_while_idle(world);
+    let hosts @ [leader, follower, _] = asleep(world, group);
+    let (before, term) = (
+        world.cluster.network.delivered_bytes,
+        world.status(leader, group).term,
+    );
+    // A single write would not keep the group awake.
+    world.write(leader, group, 0);
+    for _ in 0..5 {
+        let committed = world.status(leader, group).committed;
+        for _ in 0..16 {
+            world.write(leader, group, 0);
+            world.pass(SECOND / 16);
+        }
+        let status = world.status(follower, group);
+        assert!(status.last_applied > committed, "a follower applies late");
+        assert_eq!(status.term, term, "a follower misses its leader");
+    }
+    (hosts, world.cluster.network.delivered_bytes - before - idle)
+}
+
+pub(super) fn steady_groups_send_less_and_miss_no_failure(world: &mut World<'_>) {
+    // With this limit, two awake groups are many.
+    world.cluster.climate.limits.turns = 1;
+    world.cluster.climate.has_leases = false;
+    let group = world.second_group();
+    let (_, steady) = write_steadily(world, group);
+
+    let ([leader, first, second], _) = write_steadily(world, group);
+    world.cluster.network.isolate(leader, FOREVER);
+    wait_for_leader(world, "followers miss a cut", group, [first, second]);
+    wait_for_step_down(world, "a leader misses a cut", group, leader);
+
+    // A group with leases gets all its ticks.
+    world.calm();
+    (0..3).for_each(|at| world.cluster.end_process(at, false));
+    world.cluster.climate.has_leases = true;
+    (0..3).for_each(|at| world.start(at));
+    let (_, usual) = write_steadily(world, group);
+    assert!(
+        steady < usual * 4 / 5,
+        "a steady group sends {steady} bytes, and another one {usual}"
+    );
+}
+
 pub(super) fn sleeping_groups_miss_no_failure(world: &mut World<'_>) {
     let group = world.second_group();
     let [leader, first, second] = asleep(world, group);

@@ -66,8 +66,11 @@ impl Collected {
         }
         // No further task follows those of a group that has fallen asleep.
         if group.has_time() && !restores && !group.raft.is_asleep() {
-            self.groups.extend(has_new.then_some(id));
-        } else if self.groups.remove(&id) || has_new {
+            if has_new {
+                group.has_late_tasks = group.can_apply_late();
+                self.groups.extend((!group.has_late_tasks).then_some(id));
+            }
+        } else if mem::take(&mut group.has_late_tasks) | self.groups.remove(&id) || has_new {
             let mut job = apply_job(&group.applier, false);
             job.is_inline = !restores && group.applier.is_fast();
             jobs.push(job);

@@ -34,7 +34,7 @@ fn send(
 ) -> Vec<Message> {
     let mut snapshots = Vec::new();
     for message in messages {
-        if group.raft.withholds(&message) {
+        if group.raft.withholds(&message) || group.omits(&message) {
             continue;
         }
         if !matches!(message.body, Body::InstallSnapshot(_)) {
@@ -64,8 +64,8 @@ fn forward(
 }
 
 impl Groups {
-    /// Passes a message to a group. Returns whether to call [`work`](Self::work) at once: a resting group has nothing to batch, and is
-    /// in the cache of the processor now.
+    /// Passes a message to a group. Returns whether to call [`work`](Self::work) at once: a resting group and a steady follower
+    /// have little to batch, and are in the cache of the processor now.
     pub(crate) fn step(&mut self, id: GroupId, message: Message, hosts: &Liveness) -> bool {
         let Some(group) = self.running.get_mut(&id) else {
             return false;
@@ -82,8 +82,9 @@ impl Groups {
         }
         let stepped = group.raft.step(message);
         let is_resting = group.activity == Activity::Resting && group.raft.is_idle();
-        self.touched.extend((!is_resting).then_some(id));
-        self.check(id, stepped).is_some() && is_resting
+        let is_due = is_resting || group.is_steady() && !group.is_leader();
+        self.touched.extend((!is_due).then_some(id));
+        self.check(id, stepped).is_some() && is_due
     }
 
     /// Records that a `Ready` is durable.

@@ -1,5 +1,7 @@
 //! The ticks of the groups.
 
+use std::mem;
+
 use almadia::NodeId;
 
 use super::Groups;
@@ -27,6 +29,7 @@ pub(crate) struct Ticked {
     pub(crate) lull: Option<Lull>,
     has_work: bool,
     shows: bool,
+    is_steady: bool,
 }
 
 impl Groups {
@@ -174,7 +177,7 @@ impl Groups {
     ) -> Option<Ticked> {
         let load = self.load();
         let mut group = self.running.get_mut(&id)?;
-        if load.can_spare_ticks() && group.spares_tick() {
+        if group.skips_tick(self.now) || load.can_spare_ticks() && group.spares_tick() {
             return None;
         }
         group.begin_tick(self.now).then_some(())?;
@@ -192,6 +195,10 @@ impl Groups {
             Ok(has_work) => has_work,
             Err(error) => return self.check(id, Err(error)),
         };
+        group.review_steadiness(load.can_spare_ticks() && self.timetable.may_sleep(id));
+        if mem::take(&mut group.has_late_tasks) {
+            self.jobs.push(apply_job(&group.applier, false));
+        }
         if group.takes_retry() {
             self.jobs.push(apply_job(&group.applier, true));
         }
@@ -215,13 +222,15 @@ impl Groups {
         } else if group.has_near_timer && group.has_duty() {
             self.touched.insert(id);
         }
-        let lull = has_work.then(|| self.timetable.try_sleep(group, hosts));
+        let is_steady = group.is_steady();
+        let lull = (has_work && !is_steady).then(|| self.timetable.try_sleep(group, hosts));
         let lull = lull.flatten();
         Some(Ticked {
             unsaved: group.unsaved(),
             lull,
             has_work: has_work && lull.is_none(),
             shows,
+            is_steady,
         })
     }
 
@@ -229,6 +238,7 @@ impl Groups {
     pub(crate) fn end_tick(&mut self, id: GroupId, ticked: &Ticked, hosts: &Liveness) -> bool {
         let is_resting = self.plan_next_tick(id, hosts);
         let can_wait = !is_resting
+            && !ticked.is_steady
             && self.load().is_crowded()
             && self.now.wrapping_add(id.0) % CROWDED_STATUS_TICKS != 0;
         if ticked.shows && !can_wait {

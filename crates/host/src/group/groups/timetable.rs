@@ -161,7 +161,7 @@ impl Timetable {
         if !group.raft.is_occupied() && !self.irregular.contains(&group.id()) {
             self.turns.end(group.id());
             // Most of these groups only wait until they can sleep again.
-            if self.load(turns).is_overcrowded() && group.has_just_woken() {
+            if self.load(turns).is_overcrowded() && group.has_just_woken() && !group.is_steady() {
                 group.free_buffers();
             }
         }

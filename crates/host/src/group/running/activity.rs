@@ -95,6 +95,11 @@ impl RunningGroup {
 
     /// Returns whether the group has no callers and no problems, and its state machine has no work.
     fn is_well(&self) -> bool {
+        self.applied >= self.handed.max(self.raft.node().commit_index()) && self.is_untroubled()
+    }
+
+    /// Returns whether the group has no problems, and no callers except those of writes.
+    pub(super) fn is_untroubled(&self) -> bool {
         let has_callers =
             !(self.readers.is_empty() && self.transfers.is_empty() && self.verifying.is_empty());
         let has_failed = self.save_failure.is_some()
@@ -106,10 +111,8 @@ impl RunningGroup {
         let is_alert = self.has_near_timer && self.checks.as_deref().is_some_and(has_timer)
             || self.is_checking && self.checks.as_deref().is_some_and(differs);
         let is_settled = !self.raft.is_removed() && !self.raft.declines_leadership();
-        let committed = self.raft.node().commit_index();
-        let has_applied = self.applied >= self.handed.max(committed) && !self.is_machine_stuck();
         is_settled
-            && has_applied
+            && !self.is_machine_stuck()
             && self.queries == 0
             && !(has_callers || has_failed || is_alert)
             && self.diverged.is_none()
@@ -145,6 +148,7 @@ impl RunningGroup {
     /// buffers until then.
     pub(crate) fn doze(&mut self) {
         self.spare_ticks = SPARE_TICKS;
+        (self.steady_until, self.ticked_with) = (0, self.raft.node().last_log().index);
         let (checks, now) = (self.checks.as_ref(), self.raft.now());
         if !(self.is_checking && checks.is_some_and(|it| it.is_gathering(now))) {
             self.free_buffers();

@@ -177,7 +177,7 @@ impl RunningGroup {
             encoding.watchdog.look(self.raft.now());
         }
         let own = Condition {
-            is_idle: self.raft.is_idle(),
+            is_idle: self.raft.is_idle() || self.is_steady(),
             is_paused: self.is_machine_stuck() || self.is_encoding_hanging(),
             is_verifying: !self.verifying.is_empty(),
             may_be_quiet,

@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use crate::error::WriteError;
 use crate::group::Writes;
 use crate::jobs::reply;
-use crate::machine::{Caller, LogCommand, answer};
+use crate::machine::{Caller, LogCommand};
 use crate::membership::host_of;
 use crate::placement::relay::{Question, Relay, Ticket};
 use crate::placement::request::Asker;
@@ -23,6 +23,9 @@ use crate::tuning::{
 
 /// A leader that answers fewer sleeping groups than this in a tick is probably not only busy.
 const SLOWEST_RATE: u64 = 64;
+
+/// The callers of finished writes, each with the host of its leader, and their results.
+pub(super) type Finished = Vec<((Caller, u64), Option<Bytes>)>;
 
 pub(super) struct Route {
     /// The replica that receives the calls. `None` during a search.
@@ -170,12 +173,16 @@ impl Route {
         Some(caller)
     }
 
-    pub(super) fn finish(&mut self, results: impl Iterator<Item = (u64, Option<Bytes>)>) {
+    pub(super) fn finish(
+        &mut self,
+        results: impl Iterator<Item = (u64, Option<Bytes>)>,
+        finished: &mut Finished,
+    ) {
         self.pause = 0;
         let leader = self.leader.map_or(0, host_of);
         let taken =
             results.filter_map(|(number, result)| Some(((self.take(number)?, leader), result)));
-        answer(taken.collect(), Caller::deliver_from);
+        finished.extend(taken);
     }
 
     pub(super) fn answer(&mut self, number: u64, answer: Result<Bytes, String>) {
