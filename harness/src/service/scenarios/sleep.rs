@@ -120,6 +120,7 @@ fn write_steadily(world: &mut World<'_>, group: u64) -> ([usize; 3], u64) {
     (hosts, world.cluster.network.delivered_bytes - before - idle)
 }
 
+/// Only for state machines in memory. Those on a disk fail at random and then hand over, and the commands of services vary in size.
 pub(super) fn steady_groups_send_less_and_miss_no_failure(world: &mut World<'_>) {
     // With this limit, two awake groups are many.
     world.cluster.climate.limits.turns = 1;

@@ -64,7 +64,7 @@ scenarios! {
     restores::a_new_cluster_serves_only_after_its_restore: Placement, MEMORY;
     sleep::sleeping_groups_send_nothing: Hosts(3), ALL;
     sleep::a_single_write_costs_few_messages: Hosts(3), SERVICE;
-    sleep::steady_groups_send_less_and_miss_no_failure: Hosts(3), ALL;
+    sleep::steady_groups_send_less_and_miss_no_failure: Hosts(3), MEMORY;
     sleep::sleeping_groups_miss_no_failure: Hosts(3), BOTH;
     sleep::sleeping_groups_fail_over_at_once: Hosts(3), BOTH;
     sleep::a_returning_host_wakes_its_groups: Hosts(3), BOTH;
