@@ -5,6 +5,8 @@ mod measure;
 mod range;
 mod snapshot;
 
+use std::sync::Arc;
+
 use almadia_host::WriteError;
 use tokio::sync::Mutex;
 
@@ -31,7 +33,13 @@ struct Transactions {
 }
 
 impl Transactions {
-    async fn add(&self, key: &str, amount: u64) -> Result<u64> {
+    /// Runs the transaction in a task, so that it ends even if its caller gives up.
+    async fn add(self: &Arc<Self>, key: &str, amount: u64) -> Result<u64> {
+        let (this, key) = (Arc::clone(self), key.to_owned());
+        tokio::spawn(async move { this.evaluate(&key, amount).await }).await?
+    }
+
+    async fn evaluate(&self, key: &str, amount: u64) -> Result<u64> {
         let mut in_doubt = self.lock.lock().await;
         let (old, fence) = self.range.read_fenced(|it| number(it, key)).await?;
         let new = old? + amount;
@@ -64,10 +72,10 @@ async fn show() -> Result {
             break;
         }
     }
-    let leader = Transactions {
+    let leader = Arc::new(Transactions {
         range: cluster.handle(new, "a").await?,
         lock: Mutex::new(None),
-    };
+    });
     tokio::try_join!(
         leader.add("pears", 60),
         leader.add("pears", 40),
@@ -97,6 +105,12 @@ async fn show() -> Result {
         .expect_err("the key has left");
     assert_eq!(read(follower, "a", "apples").await?, 7);
     println!("the range splits at `m` without a copy: {refusal}");
+
+    split(&left, "t").await?;
+    assert!(
+        read(follower, "t", "apples").await.is_err(),
+        "a split outside the bounds takes no key"
+    );
 
     placement.delete("a").await?;
     placement

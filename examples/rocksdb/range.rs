@@ -162,10 +162,13 @@ impl DiskStateMachine for Range {
                 let (Change::Put(key, _) | Change::DropBefore(key) | Change::DropFrom(key)) =
                     &change;
                 let key = record(key);
-                results.push(bounds.contains(&key));
+                let is_own = bounds.contains(&key);
+                results.push(is_own);
+                // A split cannot be refused. With a key outside the bounds, one range becomes empty.
+                let key = key.clamp(bounds.start.clone(), bounds.end.clone());
                 match change {
-                    _ if !bounds.contains(&key) => {}
-                    Change::Put(_, value) => batch.put(key, value),
+                    Change::Put(_, value) if is_own => batch.put(key, value),
+                    Change::Put(..) => {}
                     Change::DropBefore(_) => {
                         batch.delete_range(&bounds.start, &key);
                         bounds.start = key;

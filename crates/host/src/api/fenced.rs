@@ -21,8 +21,8 @@ use crate::service::{Served, Service, decode_reply, encode_call};
 /// An ordinary write is repeated under the next leader, where it could overwrite a newer value. A fenced write is refused instead.
 ///
 /// A fence does not order the writes under one leader, with or without a fence. Lock your keys in this process from the read until the write
-/// has returned. If the write [may still be applied](WriteError::may_be_applied), or if you drop its future, keep them locked for the rest of
-/// the [term](Self::term).
+/// has returned. If the write [may still be applied](WriteError::may_be_applied), or if you drop its future, keep them locked until a read
+/// returns a later [term](Self::term).
 ///
 /// ```
 /// # use almadia_host::{Replicated, StateMachine};

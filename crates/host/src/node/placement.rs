@@ -202,10 +202,11 @@ impl Engine {
             Relay::Quit(tickets) => server.quit((from, id), &tickets),
             Relay::Survey(ticket) => {
                 let survey = (from, ticket, self.storage.log(id));
-                surveys.answer(survey, reconciler, groups, hosts, &self.transport);
+                let others = (hosts, &self.transport, &parts.catalog);
+                surveys.answer(survey, reconciler, groups, others);
             }
             Relay::Describe(ticket) => {
-                let others = (hosts, &self.transport);
+                let others = (hosts, &self.transport, &parts.catalog);
                 surveys.describe((from, ticket, id), reconciler, groups, others, outbox);
             }
             Relay::Sightings(ticket, sightings) => {

@@ -19,7 +19,7 @@ use crate::membership::CATALOG;
 pub struct LeadershipEvent {
     /// The id of the group. The first group has the id 1.
     pub group: u64,
-    /// The name of a placed group.
+    /// The name of a placed group. An [adoption](crate::Placement::adopt) repeats the last event with the new name.
     pub name: Option<String>,
     /// The term in which this host leads the group, or `None` if it no longer does. Another host can have led between two terms.
     pub term: Option<u64>,

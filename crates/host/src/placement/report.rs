@@ -103,7 +103,8 @@ pub struct MoveReport {
     pub from: Vec<String>,
     /// The members that receive replicas.
     pub to: Vec<String>,
-    /// How much of the snapshot or of the log the slowest new replica has, in percent.
+    /// How much of the snapshot or of the log the slowest new replica has, in percent. For a stream, this is an estimate from
+    /// [`size_bytes`](crate::Placeable::size_bytes), or 0 without one.
     pub percent: u8,
     /// The remaining members that have not confirmed the end of the move. The old replicas stay until all have.
     pub waits_for: Vec<String>,

@@ -61,7 +61,10 @@ pub(crate) struct Surveys {
     pub(crate) jobs: Jobs<SurveyDone>,
 }
 
-fn sighting(group: &RunningGroup, hosts: &Liveness, transport: &Transport) -> Sighting {
+/// What a host knows about the other replicas of its groups.
+type Others<'a> = (&'a Liveness, &'a Transport, &'a CatalogCopy);
+
+fn sighting(group: &RunningGroup, (hosts, transport, catalog): Others<'_>) -> Sighting {
     let (node, members) = (group.raft.node(), group.raft.node().membership());
     let percent = |&learner: &NodeId| {
         let name = (group.id().0, learner.get());
@@ -70,7 +73,14 @@ fn sighting(group: &RunningGroup, hosts: &Liveness, transport: &Transport) -> Si
             .find(|it| (it.group, it.replica) == name);
         let stored = node.progress(learner).map_or(0, |it| it.match_index().0);
         let (done, all) = transfer.map_or((stored, node.last_log().index.0), |it| {
-            (it.done_bytes, it.size_bytes)
+            // The size of a stream is unknown, so that of the state is an estimate.
+            match (
+                it.size_bytes,
+                catalog.record(group.id()).map_or(0, |it| it.weight.bytes),
+            ) {
+                (0, estimate) => (it.done_bytes.min(estimate / 100 * 99), estimate),
+                (size, _) => (it.done_bytes, size),
+            }
         });
         (name.1, (100.0 * done as f64 / all.max(1) as f64) as u8)
     };
@@ -161,11 +171,11 @@ impl Surveys {
         (from, ticket, id): (u64, Ticket, GroupId),
         reconciler: &Reconciler,
         groups: &Groups,
-        (hosts, transport): (&Liveness, &Transport),
+        others: Others<'_>,
         outbox: &mut Outbox,
     ) {
         let leader = reconciler.running(id, groups).find(|it| it.1.is_leader());
-        let sightings = leader.map(|it| sighting(it.1, hosts, transport));
+        let sightings = leader.map(|it| sighting(it.1, others));
         let answer = Answer(from, ticket, sightings.into_iter().collect());
         let working = leader.filter(|it| !it.1.is_machine_slow() && !it.1.is_machine_stuck());
         let Some((kind, group)) = working.and_then(|it| Some((reconciler.kind_of(it.0)?, it.1)))
@@ -188,13 +198,12 @@ impl Surveys {
         (from, ticket, log): (u64, Ticket, GroupLog<AnyFiles>),
         reconciler: &Reconciler,
         groups: &Groups,
-        hosts: &Liveness,
-        transport: &Transport,
+        others: Others<'_>,
     ) {
         let of = log.id();
         let running = reconciler.running(of, groups);
         let running = running.filter(|it| of != CATALOG || it.1.is_leader());
-        let mut sightings = Vec::from_iter(running.map(|it| sighting(it.1, hosts, transport)));
+        let mut sightings = Vec::from_iter(running.map(|it| sighting(it.1, others)));
         if of == CATALOG {
             self.sizes.waiting.push(Answer(from, ticket, sightings));
             return self.measure(reconciler, groups);
