@@ -147,7 +147,7 @@ pub(crate) const MAX_CONTROL_BYTES: usize = 2048;
 /// The minimum time between the end of a lookup and the next lookup of the same name.
 pub(crate) const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time for which the file of an interrupted transfer is kept.
+/// The time for which an interrupted transfer keeps the file of its receiver, and the stream of its sender.
 pub(crate) const KEEP_PARTIAL_TIME: Duration = Duration::from_secs(60);
 
 /// The maximum number of snapshots that are sent at the same time. Further ones wait, unless these stand still at other hosts.

@@ -13,7 +13,7 @@ use crate::error::{CallError, ReadError, WriteError};
 use crate::machine::{Machine, Period, Replica};
 use crate::membership::FIRST_GROUP;
 use crate::node::event::Request;
-use crate::placement::{LeadershipEvents, Placeable, PlacementRequest};
+use crate::placement::{LeadershipEvents, Placeable};
 use crate::service::{Served, Service, decode_reply, encode_call};
 
 /// The condition for a write that was computed from a read on the leader: since that read, the group has had no other leader and no split.
@@ -69,8 +69,7 @@ impl<M: Machine> Replicated<M> {
     #[must_use]
     pub fn leadership_events(&self) -> LeadershipEvents {
         let (events, listener) = LeadershipEvents::new();
-        self.host
-            .send(Request::Place(Box::new(PlacementRequest::Listen(listener))));
+        self.host.send(Request::Listen(listener));
         events
     }
 

@@ -11,7 +11,7 @@ use crate::error::ReadError;
 use crate::log::GroupId;
 use crate::machine::{Delivery, Machine, Replica, SharedReplica};
 use crate::node::event::Request;
-use crate::placement::{LocalRead, Placeable, PlacementRequest};
+use crate::placement::{LocalRead, Placeable};
 
 /// Calls `read` unless the state may not be shown yet. With a term, the state has to be from this term.
 pub(super) fn try_read<M: Machine, R>(
@@ -56,14 +56,14 @@ impl<M: Machine + Placeable> Placed<M> {
                     (host.published.ticked.notified(), oneshot::channel());
                 let group = GroupId(self.id());
                 let request = |finder| {
-                    PlacementRequest::ReadLocal(LocalRead {
+                    Box::new(LocalRead {
                         group,
                         must_lead,
                         finder,
                         reader,
                     })
                 };
-                let found = host.ask(|it| Request::Place(Box::new(request(it))));
+                let found = host.ask(|it| Request::ReadLocal(request(it)));
                 // In this order, the caller wakes only once.
                 let confirmed = confirmed.await.ok().transpose()?.map(Delivery::accept);
                 let found = found.await.unwrap_or(Err(ReadError::STOPPED))?;

@@ -30,6 +30,7 @@ impl Engine {
         }
         let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
         let (members, transport) = (&mut self.members, &mut self.transport);
+        let parts = &mut self.placement;
         match request {
             Request::Write(_, _, caller)
                 if caller.fence.is_some() && !members.enable_fenced_writes(groups, transport) =>
@@ -38,7 +39,7 @@ impl Engine {
             }
             Request::Write(Destination::Placed(id), command, caller) => {
                 self.linger.write_arrived();
-                let (router, catalog) = (&mut self.placement.router, &self.placement.catalog);
+                let (router, catalog) = (&mut parts.router, &parts.catalog);
                 router.write(id, command, caller, catalog, groups.now());
             }
             Request::Write(Destination::Local(target), command, caller) => {
@@ -82,6 +83,8 @@ impl Engine {
             Request::Abandon(key, caller) => life_cycle.abandon(key, caller, groups),
             Request::Delete(id, caller) => members.delete_group(id, caller, groups, transport),
             Request::Place(request) => self.place(*request),
+            Request::ReadLocal(read) => self.read_local(*read),
+            Request::Listen(it) => parts.leaderships.add(it, &parts.catalog, groups),
             Request::Recover(call) => {
                 self.with_agent(|agent, host| agent.call(*call, host));
                 self.take_reports();

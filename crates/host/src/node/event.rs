@@ -12,7 +12,9 @@ use crate::jobs::{Queue, TypedJob, Worker};
 use crate::log::GroupId;
 use crate::machine::{Caller, Reader, Waiter};
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
-use crate::placement::{Answered, CoordinatorDone, Measured, PlacementRequest, SurveyDone};
+use crate::placement::{
+    Answered, CoordinatorDone, Listener, LocalRead, Measured, PlacementRequest, SurveyDone,
+};
 use crate::recovery::{AgentDone, RecoveryCall};
 use crate::status::Verification;
 use crate::storage::{About, LogReport, RestoreStage};
@@ -147,6 +149,8 @@ pub(crate) enum Request {
     KeepVoters(Option<usize>, Waiter),
     CheckUp(Box<CheckupRequest>),
     Place(Box<PlacementRequest>),
+    ReadLocal(Box<LocalRead>),
+    Listen(Listener),
     Recover(Box<RecoveryCall>),
     /// Changes what the host stores about itself. Answer when this is durable.
     Store(Box<dyn FnOnce(&mut About) + Send>, Sender<()>),

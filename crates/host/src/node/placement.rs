@@ -14,9 +14,9 @@ use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
 use crate::placement::{
-    Announcer, CatalogCopy, Coordinator, Kinds, Leaderships, Local, Meter, Order, Outbox,
-    PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Router, Server, Surveys,
-    local_replicas, read_mark, surveys,
+    Announcer, CatalogCopy, Coordinator, Kinds, Leaderships, Local, LocalRead, Meter, Order,
+    Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Router, Server,
+    Surveys, local_replicas, read_mark, surveys,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
@@ -157,14 +157,6 @@ impl Engine {
             }
             PlacementRequest::Report(about, caller) => surveys.report(about, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
-            PlacementRequest::ReadLocal(it) => {
-                // Other local reads would not move with the leader.
-                parts
-                    .meter
-                    .count_reads(it.group, it.must_lead.into(), groups);
-                it.begin(self.storage.me(), catalog, reconciler, groups)
-            }
-            PlacementRequest::Listen(it) => parts.leaderships.add(it, catalog, groups),
             PlacementRequest::Quit(id) => router.quit(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
@@ -172,6 +164,15 @@ impl Engine {
                 router.ask(id, question, caller, catalog, now)
             }
         }
+    }
+
+    pub(super) fn read_local(&mut self, read: LocalRead) {
+        let (parts, groups) = (&mut self.placement, &mut self.groups);
+        // Only a fenced read counts as load. Other local reads would not move with the leader.
+        parts
+            .meter
+            .count_reads(read.group, read.must_lead.into(), groups);
+        read.begin(self.storage.me(), &parts.catalog, &parts.reconciler, groups);
     }
 
     pub(super) fn receive_relay(&mut self, from: NodeId, id: GroupId, content: &[u8]) {

@@ -8,8 +8,6 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
 use super::inbox::Inbox;
-use super::leaderships::Listener;
-use super::local_reads::LocalRead;
 use super::orders::Order;
 use super::record::Description;
 use super::relay::Question;
@@ -71,8 +69,6 @@ pub(crate) enum PlacementRequest {
     /// Returns a number that no other call receives.
     Number(Sender<u64>),
     Ask(GroupId, Question, Asker),
-    ReadLocal(LocalRead),
-    Listen(Listener),
     /// A caller of this group has given up.
     Quit(GroupId),
     /// Adds a runner for the effects of a kind.
