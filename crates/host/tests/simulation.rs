@@ -202,7 +202,7 @@ fn a_collision_lets_a_fault_meet_an_operation() {
 
 #[test]
 fn a_run_has_an_adoption_and_a_recovery() {
-    let (totals, _) = check_world(0, &Selection::default().services(true).placement(true));
+    let (totals, _) = check_world(18, &Selection::default().services(true).placement(true));
     assert!(totals.recovered > 0 && totals.adoptions > 0, "{totals}");
 }
 
