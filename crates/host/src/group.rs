@@ -1,7 +1,8 @@
 //! The Raft groups on this host. Groups on all hosts and placed groups use the same code.
 //!
 //! * `raft` is the Raft node of one group, with its unfinished `writes` and `reads`. `pipeline` orders its output.
-//! * `running` adds the callers of the group, and the condition of its state machine.
+//! * `running` adds the callers of the group, and the condition of its state machine. Other parts reach the Raft node only through
+//!   its `facts` and `orders`.
 //! * `groups` owns all running groups. It passes messages and ticks to them, and lets idle ones sleep.
 //! * `life_cycle` opens, closes and removes groups. `opener` is its job.
 //! * `compaction` decides which groups save their state, and which writes wait for room in the log.
@@ -29,7 +30,6 @@ pub(crate) use self::compaction::{Compaction, CompactionDone};
 pub(crate) use self::groups::{GroupDone, Groups};
 pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, Opened};
 pub(crate) use self::proposals::Proposals;
-pub(crate) use self::raft::Group;
-pub(crate) use self::running::RunningGroup;
+pub(crate) use self::running::{OwnCommand, RunningGroup};
 pub(crate) use self::scrubber::{Scrubbed, Scrubber};
 pub(crate) use self::writes::Writes;

@@ -29,7 +29,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::agent::{Agent, AgentDone, RecoveryCall, Surroundings};
+pub(crate) use self::agent::{Agent, AgentDone, Errand, RecoveryCall, Replicas, describe_cluster};
 pub(crate) use self::copies::is_last_piece;
 pub(crate) use self::procedure::{apply, plan};
 #[cfg(test)]

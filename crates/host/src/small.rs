@@ -16,19 +16,6 @@ const FEW: usize = 4;
 /// The allocator of glibc is fastest up to this size, above all when many groups have fragmented the memory.
 pub(crate) const SMALL_BYTES: usize = 120;
 
-/// Asks the processor to load a value into its cache, or the beginning of a large one.
-#[inline]
-pub(crate) fn prefetch<T: ?Sized>(value: Option<&T>) {
-    const LINE_BYTES: usize = 64;
-    if let Some(value) = value {
-        let start = std::ptr::from_ref(value).cast::<u8>();
-        let end = start.addr() % LINE_BYTES + size_of_val(value).min(64 * LINE_BYTES);
-        for offset in (0..end).step_by(LINE_BYTES) {
-            branches::prefetch_read_data::<u8, 0>(start.wrapping_add(offset));
-        }
-    }
-}
-
 /// Makes room for one more element.
 pub(crate) fn grow_queue<T>(queue: &mut VecDeque<T>) -> &mut VecDeque<T> {
     if queue.len() < FEW {

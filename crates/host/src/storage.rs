@@ -89,17 +89,6 @@ pub(crate) enum Written {
     Nothing,
 }
 
-impl Written {
-    /// Returns the group of a `Ready`.
-    pub(crate) const fn ready_group(&self) -> Option<GroupId> {
-        if let Self::Ready(key, _) = self {
-            Some(key.group)
-        } else {
-            None
-        }
-    }
-}
-
 /// What the engine has to do after a [`LogReport`].
 pub(crate) enum Consequence {
     Written(Vec<Written>),

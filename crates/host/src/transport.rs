@@ -471,20 +471,6 @@ impl Transport {
         }
     }
 
-    /// Returns the groups that the next reports concern, if these are frequent frames.
-    pub(crate) fn next_groups(&self) -> [Option<GroupId>; 2] {
-        [0, 1].map(|at| match self.reports.get(at) {
-            Some(&Report::Frame(
-                _,
-                Frame::Message(id, _)
-                | Frame::Sign(id, _)
-                | Frame::Note(id, _)
-                | Frame::Relay(id, _),
-            )) => Some(id),
-            Some(_) | None => None,
-        })
-    }
-
     fn collect_outcomes(&mut self) {
         let now = self.connections.now;
         while let Some(outcome) = self.sending.outcomes.pop() {

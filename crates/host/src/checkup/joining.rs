@@ -18,7 +18,7 @@ pub(crate) fn advice(
     let first = groups
         .first()
         .filter(|_| !wanted.members.wanted.contains(name))?;
-    let is_silent = |&id: &NodeId| id != first.node().id() && !hosts.is_alive(id);
+    let is_silent = |&id: &NodeId| id != first.replica() && !hosts.is_alive(id);
     let mut silent = Vec::from_iter(groups.member_ids().into_iter().filter(is_silent));
     // A host without a configured name is named after its first address. It can have changed this address since.
     let was_there = |&id: &NodeId| transport.address(id) == Some(&candidate.address);

@@ -161,7 +161,7 @@ fn obstacle_of_running(group: &RunningGroup) -> Option<Cow<'static, str>> {
     let state = group.status.lock().state.clone();
     Some(match state {
         State::Running if !group.makes_progress() => "its replica makes no progress".into(),
-        State::Running if group.raft.node().leader().is_none() => "it has no leader".into(),
+        State::Running if group.leader().is_none() => "it has no leader".into(),
         State::Running => return None,
         State::Waiting(reason) => reason.into(),
         State::Removed | State::Outdated | State::Failed(_) | State::Closed | State::Paused(_) => {

@@ -110,36 +110,30 @@ type Caller = Sender<Result<Roll, WriteError>>;
 pub(crate) struct StopChecks(RollCalls<(), Vec<Standing>, (Roll, Caller)>);
 
 fn standing(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Standing {
-    let (node, members) = (group.raft.node(), group.raft.node().membership());
-    let has_log = |stored| {
-        stored >= node.commit_index() || !group.raft.is_asleep() && group.raft.has_caught_up(stored)
-    };
-    let has_caught_up = |&id: &NodeId| {
-        let progress = node.progress(id).filter(|_| !hosts.is_lost(id));
-        id == node.id() || progress.is_some_and(|it| has_log(it.match_index()))
-    };
+    let members = group.members();
+    let has_caught_up =
+        |&id: &NodeId| id == group.replica() || !hosts.is_lost(id) && group.has_caught_up(id);
     let lead = || Lead {
-        term: node.current_term().0,
-        voters: [members.incoming(), members.outgoing()]
-            .map(|it| it.iter().map(|it| it.get()).collect()),
+        term: group.term().0,
+        voters: group.voter_sets(),
         caught_up: Vec::from_iter(
             (members.voters().into_iter().filter(has_caught_up)).map(NodeId::get),
         ),
     };
     Standing {
         group: group.id().0,
-        replica: node.id().get(),
+        replica: group.replica().get(),
         works: is_fit
             && group.makes_progress()
             && !group.is_machine_slow()
-            && !group.raft.is_held(),
+            && !group.awaits_recovery(),
         lead: group.is_leader().then(|| Box::new(lead())),
     }
 }
 
 /// `is_fit` says whether this host works.
 fn standings(groups: &Groups, (hosts, is_fit): (&Liveness, bool)) -> Vec<Standing> {
-    let members = groups.all().filter(|it| !it.raft.is_removed());
+    let members = groups.all().filter(|it| !it.is_removed());
     members.map(|it| standing(it, hosts, is_fit)).collect()
 }
 

@@ -84,7 +84,7 @@ impl VoterKeeper {
     /// `is_fit` says whether this host works.
     fn seats(&mut self, groups: &Groups, hosts: &Liveness, is_fit: bool) -> Option<Vec<Seat>> {
         let (first, wanted, now) = (groups.first()?, groups.wanted(), groups.now());
-        let (me, members) = (first.node().id(), groups.member_ids());
+        let (me, members) = (first.replica(), groups.member_ids());
         self.zones.retain(|it, _| members.contains(it));
         self.zones.insert(me, groups.settings.zone_key());
         self.troubled.retain(|it, _| wanted.stays(it));
@@ -132,7 +132,7 @@ impl VoterKeeper {
             (self.changed_at, self.followed_at) = (now, now);
             return None;
         };
-        let is_complete = first.raft.is_complete();
+        let is_complete = first.is_complete();
         if !is_complete || groups.irregular().next().is_some() {
             self.changed_at = now;
         }

@@ -36,8 +36,8 @@ pub(crate) fn asked(
     // A voter only lacks a heartbeat. It asks for one in the group itself.
     let leader_of = |it: &RunningGroup| (it.id(), it.other_leader());
     let first = groups.get(FIRST_GROUP);
-    let on_all_hosts = || groups.all().filter(|it| !it.raft.is_placed());
-    let leaders: BTreeMap<_, _> = match first.filter(|it| it.raft.takes_part(node)) {
+    let on_all_hosts = || groups.all().filter(|it| !it.is_placed());
+    let leaders: BTreeMap<_, _> = match first.filter(|it| it.takes_part(node)) {
         Some(first) => groups.irregular().chain([first]).map(leader_of).collect(),
         None => on_all_hosts().map(leader_of).collect(),
     };
@@ -60,10 +60,10 @@ pub(crate) fn candidate(
     // Only the first group records names. Another group could never remove a replica whose name stays unknown.
     let known = groups.wanted().members.known.get(&replica).cloned();
     let member = known.or(Some(member).filter(|_| id == FIRST_GROUP));
-    let group = groups.touch(id).filter(|it| !it.raft.is_placed());
+    let group = groups.touch(id).filter(|it| !it.is_placed());
     let is_removed = group
         .zip(member)
-        .is_some_and(|(it, member)| it.raft.candidate(replica, member));
+        .is_some_and(|(it, member)| it.candidate(replica, member));
     if let Some(replica) = NodeId::new(replica.0).filter(|_| is_removed) {
         transport.send(replica, Frame::Removed(id));
     }
@@ -72,9 +72,8 @@ pub(crate) fn candidate(
 /// Names the groups that have no leader and still contain a removed replica. That replica no longer receives the log of the first
 /// group, so it may not know that they exist.
 fn report_needed(to: NodeId, groups: &Groups, storage: &Storage, transport: &mut Transport) {
-    for group in groups.all().filter(|it| !it.raft.is_placed()) {
-        let node = group.raft.node();
-        if node.leader().is_none() && node.membership().contains(to) {
+    for group in groups.all().filter(|it| !it.is_placed()) {
+        if group.leader().is_none() && group.members().contains(to) {
             if let Some(voters) = read_first_voters(&storage.log(group.id())) {
                 transport.send(to, Frame::Needed(group.id(), voters));
             }

@@ -22,8 +22,7 @@ impl HandOver {
 
     /// Answers the callers that need not wait any longer. Returns whether the host has to stop now.
     pub(crate) fn tick(&mut self, groups: &Groups) -> bool {
-        let is_led = |it: &RunningGroup| it.raft.is_led_elsewhere() && it.shows_leader();
-        let is_done = self.callers.is_empty() || groups.all().all(is_led);
+        let is_done = self.callers.is_empty() || groups.all().all(RunningGroup::has_handed_over);
         let mut stops = false;
         for (caller, since) in mem::take(&mut self.callers) {
             match caller {

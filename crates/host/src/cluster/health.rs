@@ -99,13 +99,13 @@ impl Neighbors {
         transport: &mut Transport,
     ) {
         let (now, asks) = (groups.now(), || {
-            groups.awake().any(|it| it.raft.asks_for_admission())
+            groups.awake().any(|it| it.asks_for_admission())
         });
         if now % GREET_TICKS == 0 && (is_new || asks()) {
             transport.greet();
         }
         if let Some(first) = groups.first() {
-            transport.greeting.has_leader = Some(first.node().leader().is_some());
+            transport.greeting.has_leader = Some(first.leader().is_some());
             // An idle group notices the failure of its leader only from these messages.
             let period = match groups.len() {
                 _ if has_placement => PLACEMENT_LIFE_TICKS,
@@ -210,7 +210,7 @@ impl Neighbors {
         let members = groups.member_ids().into_iter();
         let silent = members.filter(|&id| !self.is_reachable(id));
         let is_heard = |id| self.is_reachable(id) || self.hosts.is_alive(id);
-        let isolated = first.filter(|it| !it.node().membership().has_quorum(is_heard));
+        let isolated = first.filter(|it| !it.members().has_quorum(is_heard));
         let isolated = isolated.filter(|_| groups.wanted().roles().has_placement);
         let others = strangers.chain(isolated.map(|_| Problem::Isolated));
         others.chain(silent.filter_map(move |id| {

@@ -16,8 +16,7 @@ use bytes::Bytes;
 use self::completion::MemberCall;
 use self::naming::Naming;
 use crate::error::WriteError;
-use crate::files::AnyFiles;
-use crate::group::{Group, Groups, LifeCycle, Proposals};
+use crate::group::{Groups, LifeCycle, OwnCommand, Proposals, RunningGroup};
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Output, Waiter};
@@ -60,18 +59,22 @@ pub(crate) enum OwnRequest {
 
 impl OwnRequest {
     /// Returns the number of the write.
-    fn send_to(&self, first: &mut Group<AnyFiles>) -> Option<u64> {
+    fn send_to(&self, first: &mut RunningGroup) -> Option<u64> {
         match self {
-            Self::Change(change, _) => first.change_names(change),
-            Self::Recheck(..) => first.change_names(&NamesChange::default()),
-            Self::Create(group) | Self::DropResults(group) => first.create_group(*group),
-            Self::Delete(group, _) => first.delete_group(*group),
-            Self::Role(change, _) | Self::Withdraw(change, _) => {
-                first.change_cluster(&ClusterChange::Role(change.clone()))
+            Self::Change(change, _) => first.propose(OwnCommand::Names(change)),
+            Self::Recheck(..) => first.propose(OwnCommand::Names(&NamesChange::default())),
+            Self::Create(group) | Self::DropResults(group) => {
+                first.propose(OwnCommand::Create(*group))
             }
-            Self::KeepVoters(count, _) => first.change_cluster(&ClusterChange::KeepVoters(*count)),
-            Self::Enable(_) => first.change_cluster(&ClusterChange::EnablePlacement),
-            Self::Cluster(change) => first.change_cluster(change),
+            Self::Delete(group, _) => first.propose(OwnCommand::Delete(*group)),
+            Self::Role(change, _) | Self::Withdraw(change, _) => {
+                first.propose(OwnCommand::Cluster(&ClusterChange::Role(change.clone())))
+            }
+            Self::KeepVoters(count, _) => {
+                first.propose(OwnCommand::Cluster(&ClusterChange::KeepVoters(*count)))
+            }
+            Self::Enable(_) => first.propose(OwnCommand::Cluster(&ClusterChange::EnablePlacement)),
+            Self::Cluster(change) => first.propose(OwnCommand::Cluster(change)),
         }
     }
 }
@@ -226,8 +229,8 @@ impl MemberChanges {
             }
         }
         let first = groups.get(FIRST_GROUP);
-        if first.is_some_and(|it| !it.raft.is_removed() && !it.is_paused()) {
-            let send = |it: &OwnRequest| it.send_to(&mut groups.touch(FIRST_GROUP)?.raft);
+        if first.is_some_and(|it| !it.is_removed() && !it.is_paused()) {
+            let send = |it: &OwnRequest| it.send_to(groups.touch(FIRST_GROUP)?);
             return self.requests.send(MAX_OWN_REQUESTS, send);
         }
         self.unfinished.clear();

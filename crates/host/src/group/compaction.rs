@@ -181,7 +181,7 @@ impl Compaction {
                 content,
             ))
         });
-        let leads = group.is_leader() && group.raft.node().current_term() == message.term;
+        let leads = group.is_leader() && group.term() == message.term;
         if leads && transport.stream_snapshot(group.key(), message, capture) {
             groups.pin(id);
         }

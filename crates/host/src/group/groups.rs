@@ -7,7 +7,7 @@
 //!   how many wake at once.
 //! * `fetching` reads entries from the disk for the Raft nodes. `repeats` limits those for sick followers.
 //! * `consistency` stamps the time, fires timers, and compares the replicas.
-//! * `status` publishes the status of a group. `warming` prepares the cache of the processor.
+//! * `status` publishes the status of a group.
 
 mod applying;
 mod consistency;
@@ -19,7 +19,6 @@ mod status;
 mod ticks;
 mod timetable;
 mod turns;
-mod warming;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -33,9 +32,9 @@ use self::consistency::held_version;
 use self::fetching::Fetching;
 use self::repeats::Repeats;
 use self::timetable::Timetable;
-use super::raft::Group;
+
 use super::running::{Activity, Line, RunningGroup};
-use crate::files::AnyFiles;
+
 use crate::jobs::Jobs;
 use crate::log::GroupId;
 use crate::machine::{Items, MachineReport, Summary};
@@ -187,11 +186,7 @@ impl Groups {
 
     /// Returns the group that has recently been busy, unless others have been so too.
     pub(crate) fn only_busy(&self) -> Option<&RunningGroup> {
-        self.get(self.busy.0).filter(|_| !self.has_several_busy())
-    }
-
-    const fn has_several_busy(&self) -> bool {
-        self.now < self.busy.1
+        self.get(self.busy.0).filter(|_| self.now >= self.busy.1)
     }
 
     fn note_busy(&mut self, id: GroupId) {
@@ -200,14 +195,13 @@ impl Groups {
         }
     }
 
-    /// Returns the Raft node of the first group.
-    pub(crate) fn first(&self) -> Option<&Group<AnyFiles>> {
-        self.get(FIRST_GROUP).map(|it| &it.raft)
+    pub(crate) fn first(&self) -> Option<&RunningGroup> {
+        self.get(FIRST_GROUP)
     }
 
     /// Returns the replicas of the first group, including this one.
     pub(crate) fn member_ids(&self) -> Vec<NodeId> {
-        let members = self.first().map(|it| it.node().membership().members());
+        let members = self.first().map(|it| it.members().members());
         members.unwrap_or_default()
     }
 
@@ -421,7 +415,7 @@ impl Groups {
             let is_planned =
                 self.timetable.is_planned(group) && (is_due || group.may_stay_asleep());
             assert!(is_planned, "group {id} lacks the ticks that it needs");
-            let is_committed = group.handed <= group.raft.node().commit_index();
+            let is_committed = group.handed <= group.committed();
             assert!(is_committed, "group {id} applies uncommitted entries");
             group.applier.callers.check_invariants();
             group.checks.iter().for_each(|it| it.check_invariants());

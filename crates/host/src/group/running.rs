@@ -1,6 +1,8 @@
 //! One group that runs on this host: its Raft node, its callers, and the condition of its state machine.
 
 mod activity;
+mod facts;
+mod orders;
 mod retention;
 mod services;
 mod steady;
@@ -33,6 +35,7 @@ use crate::tuning::{
 };
 
 pub(crate) use self::activity::{Activity, Line, Rest, SPARE_TICKS};
+pub(crate) use self::orders::OwnCommand;
 pub(crate) use self::services::Pause;
 
 /// An operation of the state machine that has failed, and will be tried again.
@@ -112,7 +115,7 @@ pub(crate) struct RunningGroup {
     pub(super) shown: Cell<(Term, Option<NodeId>)>,
     /// The term, and whether this replica has led, when its output was last collected.
     pub(super) collected_as: (Term, bool),
-    pub(crate) raft: Group<AnyFiles>,
+    pub(super) raft: Group<AnyFiles>,
     pub(crate) applier: Arc<Applier>,
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
     waiting: VecDeque<(Bytes, Caller)>,
@@ -124,7 +127,7 @@ pub(crate) struct RunningGroup {
 }
 
 impl RunningGroup {
-    pub(crate) fn new(
+    pub(super) fn new(
         raft: Group<AnyFiles>,
         applier: Applier,
         status: Arc<Mutex<GroupStatus>>,
@@ -190,9 +193,7 @@ impl RunningGroup {
 
     /// Returns whether the group has a leader, and this replica has applied an entry of it.
     pub(crate) fn is_current(&self) -> bool {
-        let node = self.raft.node();
-        let term = node.term(self.applied).ok().flatten();
-        node.leader().is_some() && term == Some(node.current_term())
+        self.leader().is_some() && self.term_at(self.applied) == Some(self.term())
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -209,7 +210,7 @@ impl RunningGroup {
 
     /// Returns whether this is the new group of a split that its parent may still give up.
     pub(crate) fn is_unborn(&self) -> bool {
-        self.raft.frozen().is_some_and(|it| it.child == self.id().0)
+        self.split().is_some_and(|it| it.is_frozen_for(self.id().0))
     }
 
     /// Returns whether the status has the current term and leader.
@@ -226,7 +227,7 @@ impl RunningGroup {
 
     /// Returns the leader, if it is another replica.
     pub(crate) fn other_leader(&self) -> Option<NodeId> {
-        self.raft.node().leader().filter(|_| !self.is_leader())
+        self.leader().filter(|_| !self.is_leader())
     }
 
     /// Returns whether no read waits, and only the entries of the next write wait for their commit.
@@ -314,7 +315,7 @@ impl RunningGroup {
                 Some(_) if caller.is_closed() => {}
                 Some(replica) => {
                     // Across a cut, this host would never learn of its success, and the new leader would hand over again and again.
-                    if cuts.misses(self.raft.node().id().get(), [replica.get()]) == 0 {
+                    if cuts.misses(self.replica().get(), [replica.get()]) == 0 {
                         self.raft.transfer_leader(replica);
                     }
                     self.transfers.push((name, caller, since));
@@ -450,7 +451,7 @@ impl RunningGroup {
         if !self.transfers.is_empty() {
             self.continue_transfers(cuts);
         }
-        if self.raft.is_asleep() && self.raft.node().commit_index() > self.handed {
+        if self.raft.is_asleep() && self.committed() > self.handed {
             // The Raft node needs ticks to read the committed entries again.
             self.raft.wake();
         }

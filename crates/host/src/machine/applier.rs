@@ -23,7 +23,6 @@ use super::{Flaw, Inspection, Leave};
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
 use crate::membership::ReplicaKey;
-use crate::small::prefetch;
 use crate::snapshots::Snapshots;
 use crate::status::problem::Operation;
 use crate::tuning::{INLINE_APPLY_TIME, MAX_DOUBTS, SLICE_TIME};
@@ -217,8 +216,6 @@ impl Applier {
         clock: &dyn Fn() -> Instant,
         report: &dyn Fn(MachineReport),
     ) {
-        prefetch(Some(self));
-        prefetch(Some(&*self.replica));
         let mut progress = self.progress.lock();
         if progress.is_stuck && !is_retry {
             return;

@@ -85,10 +85,7 @@ impl Engine {
             Request::Place(request) => self.place(*request),
             Request::ReadLocal(read) => self.read_local(*read),
             Request::Listen(it) => parts.leaderships.add(it, &parts.catalog, groups),
-            Request::Recover(call) => {
-                self.with_agent(|agent, host| agent.call(*call, host));
-                self.take_reports();
-            }
+            Request::Recover(call) => self.recover(*call),
             Request::Store(change, caller) => self.store(change, caller),
             Request::RestoreStage(caller) => reply(caller, self.storage.about.restore_stage),
             Request::HandOver(caller) => self.leave(Some(caller)),

@@ -57,7 +57,7 @@ impl Engine {
                 Report::SnapshotRefused(id) => groups.snapshot_refused(id, storage),
                 Report::Fenced => write_fence(storage.report(Written::Nothing), transport.fence()),
                 Report::Asked(link, request) => {
-                    self.with_agent(|agent, host| agent.asked(link, &request, host))
+                    self.with_agent(|agent, _| agent.asked(link, &request))
                 }
                 Report::Replied(link, result) => self.agent.replied(link, result),
                 Report::Outdated => {}
@@ -66,7 +66,6 @@ impl Engine {
     }
 
     fn receive(&mut self, from: NodeId, frame: Frame) {
-        self.groups.warm_next(self.transport.next_groups());
         self.neighbors.hosts.heard(from);
         if let Frame::Epoch(epoch) | Frame::Sign(_, Sign::Sleep(epoch, _)) = frame {
             if self.neighbors.note_epoch(from, epoch) {
@@ -91,14 +90,14 @@ impl Engine {
             }
             Frame::Commands(id, commands) => {
                 if let Some(group) = groups.touch(id) {
-                    group.raft.forward(commands);
+                    group.forward(commands);
                 }
             }
             Frame::Candidate(id, replica, member) => {
                 admission::candidate(id, replica, member, groups, transport)
             }
             Frame::Removed(id) => {
-                if let Some(group) = groups.touch(id).filter(|it| !it.raft.is_placed()) {
+                if let Some(group) = groups.touch(id).filter(|it| !it.is_placed()) {
                     group.removed();
                 }
                 // The group has dropped its requests. The next frame can already add this replica again.
@@ -112,7 +111,7 @@ impl Engine {
             Frame::Needed(id, voters) => life_cycle.learn_needed(id, voters),
             Frame::Unfit(id) => {
                 if let Some(group) = groups.get_mut(id) {
-                    group.raft.note_unfit(group.raft.replica_on(from));
+                    group.note_unfit(from);
                 }
             }
             Frame::Alive(life) => {

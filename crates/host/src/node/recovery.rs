@@ -1,21 +1,53 @@
 //! The connections between the agent of recoveries and the other parts.
 
 use super::Engine;
-use crate::recovery::{Agent, Surroundings};
+use crate::recovery::{Agent, Errand, RecoveryCall, Replicas, describe_cluster};
 
 impl Engine {
-    pub(super) fn with_agent(&mut self, act: impl FnOnce(&mut Agent, &mut Surroundings<'_>)) {
-        let mut surroundings = Surroundings {
+    pub(super) fn recover(&mut self, call: RecoveryCall) {
+        self.agent
+            .call(call, self.groups.now(), &self.storage, &mut self.transport);
+        self.with_agent(|_, _| {});
+        self.take_reports();
+    }
+
+    /// Passes an event to the agent, and carries out what follows from it.
+    pub(super) fn with_agent(&mut self, event: impl FnOnce(&mut Agent, &mut Replicas<'_>)) {
+        let replicas = &mut Replicas {
             groups: &mut self.groups,
             life_cycle: &mut self.life_cycle,
-            compaction: &mut self.compaction,
             storage: &mut self.storage,
-            transport: &mut self.transport,
-            catalog: &mut self.placement.catalog,
-            random: &mut self.random,
             reconciler: &self.placement.reconciler,
-            hosts: &self.neighbors.hosts,
         };
-        act(&mut self.agent, &mut surroundings);
+        let (agent, transport) = (&mut self.agent, &mut self.transport);
+        let (catalog, hosts) = (&mut self.placement.catalog, &self.neighbors.hosts);
+        event(agent, replicas);
+        while let Some((number, errand)) = agent.next_errand(transport.cluster.is_some(), replicas)
+        {
+            match errand {
+                Errand::Survey(only) => {
+                    let cluster = describe_cluster(
+                        self.random.id(),
+                        replicas.groups,
+                        catalog,
+                        hosts,
+                        transport,
+                    );
+                    agent.survey(number, only, cluster, replicas);
+                }
+                Errand::Positions(pausing) => {
+                    agent.positions(number, pausing, self.random.id(), hosts, replicas)
+                }
+                Errand::Change(fence, steps) => {
+                    agent.change(number, (fence, steps), hosts, transport, replicas)
+                }
+            }
+        }
+        agent.send_replies(transport);
+        self.compaction.pause_writes(agent.backups.stops_writes());
+        catalog.delays_splits = agent.backups.delays_splits(self.groups.now());
+        if let Some(usable_from) = agent.emptied_catalog.take() {
+            catalog.begin_again(usable_from);
+        }
     }
 }

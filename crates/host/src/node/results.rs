@@ -51,7 +51,7 @@ impl Engine {
         }
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         match consequence {
-            Consequence::Written(all) => (0..all.len()).for_each(|at| self.written(&all[at..])),
+            Consequence::Written(all) => all.into_iter().for_each(|it| self.written(it)),
             Consequence::Cleaned(blocking, kept) => {
                 self.compaction.cleaned(&blocking, &kept, groups, storage)
             }
@@ -63,12 +63,10 @@ impl Engine {
         }
     }
 
-    /// Processes the first of these reports.
-    fn written(&mut self, reports: &[Written]) {
+    fn written(&mut self, report: Written) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, life_cycle) = (&mut self.transport, &mut self.life_cycle);
-        groups.warm(reports.get(2).and_then(Written::ready_group));
-        match reports[0] {
+        match report {
             Written::Ready(key, number) => {
                 groups.written(key, number);
                 if groups.take_if_steady(key.group) {
@@ -102,7 +100,6 @@ impl Engine {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, placement) = (&mut self.transport, &mut self.placement);
         if let GroupDone::Machine(key, MachineReport::Applied(writes, ..)) = &done {
-            groups.warm_for_result(key.group);
             send_results(key.group, writes, groups, &mut placement.outbox);
             placement.meter.changed(key.group, writes.len(), groups);
         }

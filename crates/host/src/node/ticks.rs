@@ -40,7 +40,7 @@ impl Engine {
     }
 
     fn tick(&mut self, ticks: u32) {
-        let takes_part = |it: &RunningGroup| it.raft.takes_part(it.raft.node().id());
+        let takes_part = |it: &RunningGroup| it.takes_part(it.replica());
         self.storage.tick(self.groups.all().any(takes_part));
         for id in self.storage.snapshots.traffic.take() {
             self.life_cycle.note_progress(id, &mut self.groups);
@@ -82,13 +82,13 @@ impl Engine {
     fn tick_groups(&mut self, ticks: u32) {
         self.neighbors.hosts.tick();
         let first = self.groups.get(FIRST_GROUP);
-        if first.is_some_and(|it| it.raft.is_removed()) {
+        if first.is_some_and(|it| it.is_removed()) {
             // A removed host gets no keepalives, but must still pass its groups to the others.
             self.neighbors.hosts.forget_conditions();
         }
         // Without the first group and the catalog, this host learns of no changes of the members. As a leader, it could not carry them out.
         let catalog = &self.placement.catalog;
-        let knows_members = first.is_some_and(|it| !it.raft.is_removed() && it.makes_progress())
+        let knows_members = first.is_some_and(|it| !it.is_removed() && it.makes_progress())
             && !catalog.has_failed(&self.groups);
         let may_lead = knows_members
             && !self.storage.is_disk_full()

@@ -87,11 +87,11 @@ fn new_roster(view: &ClusterView, groups: &Groups, storage: &Storage) -> Option<
     // Otherwise the Raft node and the state would describe different times.
     let first = groups
         .get(FIRST_GROUP)
-        .filter(|it| it.applied == it.raft.node().commit_index())?;
+        .filter(|it| it.applied == it.committed())?;
     let (version, wanted) = ((storage.cluster(), first.applied.0), groups.wanted());
     let known = Some(&view.catalog.head.roster).filter(|it| it.is_before(version))?;
     let members = groups.member_ids().into_iter();
-    let named = members.filter_map(|id| Some((id.get(), first.raft.name(id)?)));
+    let named = members.filter_map(|id| Some((id.get(), first.name(id)?)));
     let mut names: BTreeMap<u64, String> = named
         .filter(|(id, name)| wanted.members.wanted.contains(name) && host_of(*id) == *id)
         .collect();
@@ -159,7 +159,7 @@ impl Coordinator {
             self.working = view.working_hosts().copied().collect();
             let me = storage.me();
             let is_heard = |id: NodeId| id.get() == me || hosts.is_alive(id);
-            let voters = groups.first().map(|it| it.node().membership());
+            let voters = groups.first().map(|it| it.members());
             self.record_placement(
                 view,
                 groups,

@@ -23,7 +23,7 @@ use super::view::ClusterView;
 use super::weight::Weight;
 use crate::cluster::PlacedGroups;
 use crate::error::OpenError;
-use crate::group::{Groups, LifeCycle, OpenRequest, Opened, Proposals, RunningGroup};
+use crate::group::{Groups, LifeCycle, OpenRequest, Opened, OwnCommand, Proposals, RunningGroup};
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Beginning, SharedReplica};
@@ -145,9 +145,8 @@ impl CatalogCopy {
 
     /// Describes the replica of the catalog, for the report of a failed simulation.
     pub(crate) fn describe(&self, groups: &Groups) -> Option<String> {
-        let (node, health) = (groups.get(CATALOG)?.raft.node(), &self.view.health);
-        let (status, members) = (node.basic_status(), node.membership());
-        Some(format!("{status:?}, {members:?}, {health:?}"))
+        let replica = groups.get(CATALOG)?.describe();
+        Some(format!("{replica}, {:?}", self.view.health))
     }
 
     pub(crate) fn roster(&self) -> impl Iterator<Item = u64> {
@@ -180,7 +179,7 @@ impl CatalogCopy {
         if self.is_enabled() {
             let is_out = groups
                 .get(CATALOG)
-                .map(|it| it.raft.is_removed() || it.is_paused());
+                .map(|it| it.is_removed() || it.is_paused());
             let was_running = mem::replace(&mut self.is_running, is_out.is_some());
             if !was_running {
                 // A read can already succeed, so the view needs the state from the snapshot.
@@ -288,9 +287,7 @@ impl CatalogCopy {
     }
 
     pub(crate) fn adopt(&mut self, about: Description, group: &RunningGroup, caller: Orderer) {
-        let node = group.raft.node();
-        let founders = node.storage().first_members().voters.clone();
-        let lists = [founders, node.membership().voters()];
+        let lists = [group.founders(), group.members().voters()];
         let lists = lists.map(|it| it.into_iter().map(NodeId::get).collect());
         self.order(Order::Adopt(about, group.id().0, lists), caller);
     }
@@ -303,7 +300,9 @@ impl CatalogCopy {
             }
         }
         self.proposals.send(usize::MAX, |it| {
-            groups.touch(CATALOG)?.raft.write(&encode(&it.change))
+            groups
+                .touch(CATALOG)?
+                .propose(OwnCommand::Write(&encode(&it.change)))
         });
     }
 
@@ -315,7 +314,7 @@ impl CatalogCopy {
             wanted: groups.wanted(),
             versions: &self.versions,
             is_enabled: self.is_enabled(),
-            has_leader: replica.is_some_and(|it| it.raft.node().leader().is_some()),
+            has_leader: replica.is_some_and(|it| it.leader().is_some()),
             waited: groups.now() - since,
         };
         let is_done = self.is_lost || (!self.is_enabled() || self.is_usable()) && watcher(&outlook);

@@ -111,10 +111,10 @@ fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &Groups) -> Option<Lea
     let group = groups.get(id).filter(|it| it.is_leader())?;
     let name = match catalog.record(id).map(|it| &it.about.name) {
         Some(name) => Some(catalog.view.find(name).ok().map(|_| name.clone())?),
-        None if group.raft.is_placed() || id == CATALOG && catalog.is_enabled() => return None,
+        None if group.is_placed() || id == CATALOG && catalog.is_enabled() => return None,
         None => None,
     };
-    let term = Some(group.raft.node().current_term().0);
+    let term = Some(group.term().0);
     Some(LeadershipEvent {
         group: id.0,
         name,

@@ -35,10 +35,10 @@ impl LocalRead {
         let (id, record) = (self.group, catalog.record(self.group));
         let votes_here = record.is_some_and(|it| it.voters.iter().any(|&it| host_of(it) == host));
         let serves = |it: &&RunningGroup| {
-            let node = it.raft.node();
+            let (own, members) = (it.replica(), it.members());
             // A recovery can have replaced this replica. A new one may need a long transfer before it votes.
-            record.is_some_and(|it| it.replicas.contains(&node.id().get()))
-                && (votes_here || node.membership().is_voter(node.id()))
+            record.is_some_and(|it| it.replicas.contains(&own.get()))
+                && (votes_here || members.is_voter(own))
                 && (it.is_leader() || !self.must_lead)
         };
         let key = groups.get(id).filter(serves).map(RunningGroup::key);
@@ -50,7 +50,7 @@ impl LocalRead {
                     true => reply(self.reader, Ok(Delivery::default())),
                     false => group.read(false, self.reader),
                 }
-                let term = self.must_lead.then(|| group.raft.node().current_term().0);
+                let term = self.must_lead.then(|| group.term().0);
                 Ok(Some((Arc::clone(&group.applier.replica), term)))
             }
             None if self.must_lead => Err(ReadError::NOT_LEADER),

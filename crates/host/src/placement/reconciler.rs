@@ -515,8 +515,8 @@ impl Reconciler {
 
     /// Asserts that only marked replicas run, and that no replica loses its data while it runs.
     pub(crate) fn check_invariants(&self, groups: &Groups) {
-        for group in groups.all().filter(|it| it.raft.is_placed()) {
-            let (id, replica) = (group.id(), group.raft.node().id().get());
+        for group in groups.all().filter(|it| it.is_placed()) {
+            let (id, replica) = (group.id(), group.replica().get());
             // An adopted group can apply a directive before its host has taken it over.
             if !RESERVED.contains(&id.0) && !self.incarnations.contains_key(&id) {
                 continue;

@@ -122,7 +122,7 @@ fn reply_of(replica: u64, ticket: Ticket, answer: Option<Result<Bytes, String>>)
 
 fn leading_term(id: GroupId, groups: &Groups) -> Option<Term> {
     let leader = groups.get(id).filter(|it| it.is_leader())?;
-    Some(leader.raft.node().current_term())
+    Some(leader.term())
 }
 
 /// Sends the results of routed writes to their hosts, if this replica leads.
@@ -153,7 +153,6 @@ impl Server {
         groups: &mut Groups,
         outbox: &mut Outbox,
     ) -> Option<()> {
-        groups.warm(Some(id));
         let mark = reconciler.mark_of(id).filter(|it| it.replica == replica);
         let term = mark.and_then(|_| leading_term(id, groups));
         if mark.is_some() {
@@ -190,7 +189,7 @@ impl Server {
         }
         questions.retain(|it| !matches!(it.1, Question::Verify));
         if !commands.is_empty() {
-            group.raft.forward(commands);
+            group.forward(commands);
         }
         if !questions.is_empty() {
             let ((reader, read), kind) = (oneshot::channel(), reconciler.kind_of(mark?)?);
@@ -369,10 +368,7 @@ impl Guests {
         }
         let (id, replica) = (group.id(), Arc::clone(&group.applier.replica));
         let (copies, own) = (self.copies.clone(), self.replica);
-        let (size, term) = (
-            groups.settings.max_message_bytes(),
-            group.raft.node().current_term(),
-        );
+        let (size, term) = (groups.settings.max_message_bytes(), group.term());
         // The state machine is dropped in the same queue, and so only afterwards.
         TypedJob::new(Queue::Apply(id.0), move |worker| {
             let last = waiting

@@ -64,35 +64,37 @@ pub(crate) struct Surveys {
 /// What a host knows about the other replicas of its groups.
 type Others<'a> = (&'a Liveness, &'a Transport, &'a CatalogCopy);
 
+/// The size of a stream is unknown, and `all` is 0. The size of the state is then an estimate.
+fn percent_of(done: u64, all: u64, estimate: u64) -> u8 {
+    let (done, all) = match all {
+        0 => (done.min(estimate / 100 * 99), estimate),
+        _ => (done, all),
+    };
+    (100.0 * done as f64 / all.max(1) as f64) as u8
+}
+
 fn sighting(group: &RunningGroup, (hosts, transport, catalog): Others<'_>) -> Sighting {
-    let (node, members) = (group.raft.node(), group.raft.node().membership());
     let percent = |&learner: &NodeId| {
         let name = (group.id().0, learner.get());
         let transfer = transport
             .transfers()
             .find(|it| (it.group, it.replica) == name);
-        let stored = node.progress(learner).map_or(0, |it| it.match_index().0);
-        let (done, all) = transfer.map_or((stored, node.last_log().index.0), |it| {
-            // The size of a stream is unknown, so that of the state is an estimate.
-            match (
-                it.size_bytes,
-                catalog.record(group.id()).map_or(0, |it| it.weight.bytes),
-            ) {
-                (0, estimate) => (it.done_bytes.min(estimate / 100 * 99), estimate),
-                (size, _) => (it.done_bytes, size),
-            }
-        });
-        (name.1, (100.0 * done as f64 / all.max(1) as f64) as u8)
+        let stored = group.stored_by(learner).map_or(0, |it| it.0);
+        let estimate = catalog.record(group.id()).map_or(0, |it| it.weight.bytes);
+        let percent = match transfer {
+            Some(it) => percent_of(it.done_bytes, it.size_bytes, estimate),
+            None => percent_of(stored, group.last_entry().index.0, 0),
+        };
+        (name.1, percent)
     };
     let is_there = |leader| group.is_leader() || !hosts.is_lost(leader);
     Sighting {
         group: group.id().0,
-        replica: node.id().get(),
-        term: node.current_term().0,
-        has_leader: node.leader().is_some_and(is_there),
-        voters: [members.incoming(), members.outgoing()]
-            .map(|it| it.iter().map(|it| it.get()).collect()),
-        learners: members.learners().iter().map(percent).collect(),
+        replica: group.replica().get(),
+        term: group.term().0,
+        has_leader: group.leader().is_some_and(is_there),
+        voters: group.voter_sets(),
+        learners: group.members().learners().iter().map(percent).collect(),
         size_bytes: None,
         reach: None,
     }
@@ -295,9 +297,21 @@ pub(crate) fn placed_replicas<'a>(
         replica: mark.replica,
         host: storage.me(),
         is_leader: group.is_leader(),
-        members: group.raft.node().membership().to_conf_state(),
+        members: group.members().to_conf_state(),
         handed: group.handed.0,
         hard_state: storage.log(group.id()).hard_state(),
         last_index: storage.log(group.id()).last_index().0,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::percent_of;
+
+    #[test]
+    fn a_stream_never_looks_complete() {
+        assert_eq!(percent_of(500, 500, 9000), 100);
+        assert_eq!([500, 3000].map(|it| percent_of(it, 0, 1000)), [50, 99]);
+        assert_eq!(percent_of(500, 0, 0), 0);
+    }
 }

@@ -183,9 +183,9 @@ impl ClusterView {
         group: Option<&RunningGroup>,
         counts: impl Fn(u64) -> bool,
     ) -> Option<u64> {
-        let node = record.moving.as_ref().and(group)?.raft.node();
-        let (own, members) = (node.id(), node.membership());
-        let is_waiting = node.leader().is_none() && members.is_voter(own);
+        let group = record.moving.as_ref().and(group)?;
+        let (own, members) = (group.replica(), group.members());
+        let is_waiting = group.leader().is_none() && members.is_voter(own);
         (is_waiting && !members.has_quorum(|it| counts(it.get()))).then_some(own.get())
     }
 

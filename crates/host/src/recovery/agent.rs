@@ -7,7 +7,7 @@ mod changing;
 mod knowing;
 mod pausing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
@@ -17,21 +17,23 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
 use self::changing::Changing;
+pub(crate) use self::knowing::describe_cluster;
 use self::pausing::Pauses;
 use super::copies::Fetch;
 use super::inventory::Disk;
 use super::protocol::{
-    Failure, Outcome, Question, Reply, Request, Step, Wanted, decode_outcome, encode, failed,
+    Failure, Inventory, Outcome, Pausing, Positions, Question, Reply, Request, Step, Wanted,
+    decode_outcome, encode, failed,
 };
 use crate::cluster::roll_calls::{RollCalls, Ticket};
-use crate::group::{Compaction, Groups, LifeCycle};
+use crate::group::{Groups, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
 use crate::log::{Batch, GroupId};
-use crate::membership::{CATALOG, FIRST_GROUP, Liveness, Member};
-use crate::placement::{CatalogCopy, Reconciler};
+use crate::membership::{CATALOG, FIRST_GROUP, Fence, Liveness, Member};
+use crate::placement::Reconciler;
 use crate::service::format::decode_own;
 use crate::status::State;
-use crate::storage::{Random, Storage};
+use crate::storage::Storage;
 use crate::transport::{Link, NoReply, Transport};
 use crate::tuning::REQUEST_TICKS;
 
@@ -41,17 +43,19 @@ pub(crate) enum RecoveryCall {
     Pause(u64, Sender<()>),
 }
 
-/// The parts that the agent reads and directs.
-pub(crate) struct Surroundings<'a> {
+/// The replicas of this host, which a recovery describes and changes.
+pub(crate) struct Replicas<'a> {
     pub(crate) groups: &'a mut Groups,
     pub(crate) life_cycle: &'a mut LifeCycle,
-    pub(crate) compaction: &'a mut Compaction,
     pub(crate) storage: &'a mut Storage,
-    pub(crate) transport: &'a mut Transport,
-    pub(crate) catalog: &'a mut CatalogCopy,
-    pub(crate) random: &'a mut Random,
     pub(crate) reconciler: &'a Reconciler,
-    pub(crate) hosts: &'a Liveness,
+}
+
+/// A request that needs more than the replicas. Each has a method of [`Agent`] with the same name.
+pub(crate) enum Errand {
+    Survey(Option<u64>),
+    Positions(Pausing),
+    Change(Option<Fence>, Vec<Step>),
 }
 
 /// The result of a job for the request with this number.
@@ -72,6 +76,8 @@ enum Asker {
 
 #[derive(Default)]
 pub(crate) struct Agent {
+    inbox: VecDeque<(Asker, Request)>,
+    outbox: Vec<(Link, Outcome)>,
     /// The requests that this host serves, by their numbers.
     askers: BTreeMap<u64, Asker>,
     changes: BTreeMap<u64, Changing>,
@@ -83,11 +89,13 @@ pub(crate) struct Agent {
     pauses: Vec<(u64, Sender<()>)>,
     /// The state that each caller is fetching, by its ticket, and the tick at which it is given up.
     fetches: BTreeMap<u64, (SharedFetch, u64)>,
-    write_pauses: Pauses,
+    pub(crate) backups: Pauses,
+    /// The index from which the catalog is usable again, after a change has emptied its copy.
+    pub(crate) emptied_catalog: Option<u64>,
     pub(crate) jobs: Jobs<AgentDone>,
 }
 
-impl Surroundings<'_> {
+impl Replicas<'_> {
     fn disk(&self) -> Disk {
         Disk {
             me: self.storage.me(),
@@ -103,25 +111,30 @@ impl Surroundings<'_> {
 }
 
 impl Agent {
-    pub(crate) fn call(&mut self, call: RecoveryCall, host: &mut Surroundings<'_>) {
+    pub(crate) fn call(
+        &mut self,
+        call: RecoveryCall,
+        now: u64,
+        storage: &Storage,
+        transport: &mut Transport,
+    ) {
         let (questions, caller) = match call {
             RecoveryCall::Ask(questions, caller) => (questions, caller),
             RecoveryCall::Pause(ticks, caller) => {
-                return self.pauses.push((host.groups.now() + ticks, caller));
+                return self.pauses.push((now + ticks, caller));
             }
         };
         let questions = questions
             .into_iter()
             .map(|it| (it.to, (it.member, it.request)));
-        self.calls
-            .begin(host.storage.about.starts, questions, caller);
+        self.calls.begin(storage.about.starts, questions, caller);
         while let Some((to, ticket, (member, request))) = self.calls.next_question() {
-            match NodeId::new(to).filter(|_| to != host.storage.me()) {
+            match NodeId::new(to).filter(|_| to != storage.me()) {
                 Some(to) => {
-                    let link = host.transport.ask(to, member, &encode(&request));
+                    let link = transport.ask(to, member, &encode(&request));
                     self.sent.insert(link, ticket);
                 }
-                None => self.serve(request, Asker::Own(ticket), host),
+                None => self.inbox.push_back((Asker::Own(ticket), request)),
             }
         }
         self.answer_callers();
@@ -147,32 +160,40 @@ impl Agent {
         }
     }
 
-    pub(crate) fn asked(&mut self, link: Link, request: &[u8], host: &mut Surroundings<'_>) {
+    pub(crate) fn asked(&mut self, link: Link, request: &[u8]) {
         match decode_own(request) {
-            Ok(request) => self.serve(request, Asker::Other(link), host),
-            Err(_) => host
-                .transport
-                .reply(link, &encode(&Outcome::Err(Failure::OldRelease))),
+            Ok(request) => self.inbox.push_back((Asker::Other(link), request)),
+            Err(_) => self.outbox.push((link, Err(Failure::OldRelease))),
         }
     }
 
-    fn serve(&mut self, request: Request, asker: Asker, host: &mut Surroundings<'_>) {
-        self.requests += 1;
-        let (number, disk) = (self.requests, host.disk());
-        self.askers.insert(number, asker);
-        if host.transport.cluster.is_none() || host.life_cycle.failure() == Some(&State::Outdated) {
-            return self.answer(number, Err(Failure::Silence), host.transport);
+    /// Serves the new requests, until one of them is an errand. Returns that with its number.
+    pub(crate) fn next_errand(
+        &mut self,
+        has_cluster: bool,
+        host: &Replicas<'_>,
+    ) -> Option<(u64, Errand)> {
+        loop {
+            let (asker, request) = self.inbox.pop_front()?;
+            self.requests += 1;
+            let number = self.requests;
+            self.askers.insert(number, asker);
+            if !has_cluster || host.life_cycle.failure() == Some(&State::Outdated) {
+                self.answer(number, Err(Failure::Silence));
+            } else if let Some(errand) = self.serve(number, request, host) {
+                return Some((number, errand));
+            }
         }
+    }
+
+    fn serve(&mut self, number: u64, request: Request, host: &Replicas<'_>) -> Option<Errand> {
+        let disk = host.disk();
         let open = |id| {
             host.groups
                 .get(id)
                 .map(|it| Arc::clone(&it.applier.replica))
         };
         let read: Box<dyn FnOnce() -> Outcome + Send> = match request {
-            Request::Survey(only) => {
-                let knowledge = host.knowledge(only);
-                Box::new(move || Ok(Reply::Inventory(Box::new(disk.inventory(knowledge, only)?))))
-            }
             Request::Catalog => {
                 let catalog = open(CATALOG);
                 Box::new(move || disk.catalog(catalog.as_ref()))
@@ -200,21 +221,74 @@ impl Agent {
                 let fetch = self.fetch(ticket, host.groups);
                 Box::new(move || Ok(Reply::Copies(disk.copies(&mut fetch.lock(), wanted))))
             }
-            Request::Positions(pausing) => {
-                let positions = self.write_pauses.answer(pausing, host);
-                return self.answer(number, Ok(Reply::Positions(positions)), host.transport);
-            }
-            Request::Change(fence, steps) => {
-                match Changing::begin(fence, steps, host) {
-                    Ok(changing) => drop(self.changes.insert(number, changing)),
-                    Err(failure) => self.answer(number, Err(failure), host.transport),
-                }
-                return self.advance(number, host);
-            }
+            Request::Survey(only) => return Some(Errand::Survey(only)),
+            Request::Positions(pausing) => return Some(Errand::Positions(pausing)),
+            Request::Change(fence, steps) => return Some(Errand::Change(fence, steps)),
         };
+        self.read(number, read);
+        None
+    }
+
+    fn read(&mut self, number: u64, read: Box<dyn FnOnce() -> Outcome + Send>) {
         self.jobs.push(TypedJob::background(move || {
             Some(AgentDone(number, Finding::Read(read())))
         }));
+    }
+
+    /// Adds the replicas to what this host knows about its cluster.
+    pub(crate) fn survey(
+        &mut self,
+        number: u64,
+        only: Option<u64>,
+        cluster: Inventory,
+        host: &Replicas<'_>,
+    ) {
+        let (knowledge, disk) = (host.knowledge(cluster, only), host.disk());
+        self.read(
+            number,
+            Box::new(move || Ok(Reply::Inventory(Box::new(disk.inventory(knowledge, only)?)))),
+        );
+    }
+
+    pub(crate) fn positions(
+        &mut self,
+        number: u64,
+        pausing: Pausing,
+        nonce: u64,
+        hosts: &Liveness,
+        host: &Replicas<'_>,
+    ) {
+        let positions = Positions {
+            nonce,
+            cluster: host.storage.cluster(),
+            members: pausing::running_members(host.groups, hosts),
+            replicas: self.backups.answer(pausing, host.groups),
+        };
+        self.answer(number, Ok(Reply::Positions(positions)));
+    }
+
+    pub(crate) fn change(
+        &mut self,
+        number: u64,
+        (fence, steps): (Option<Fence>, Vec<Step>),
+        hosts: &Liveness,
+        transport: &mut Transport,
+        host: &mut Replicas<'_>,
+    ) {
+        match fence.map_or(Ok(()), |it| host.accept(it, hosts, transport)) {
+            Ok(()) => drop(
+                self.changes
+                    .insert(number, Changing::new(steps, host.groups.now())),
+            ),
+            Err(failure) => self.answer(number, Err(failure)),
+        }
+        self.advance(number, host);
+    }
+
+    pub(crate) fn send_replies(&mut self, transport: &mut Transport) {
+        for (link, outcome) in self.outbox.drain(..) {
+            transport.reply(link, &encode(&outcome));
+        }
     }
 
     fn fetch(&mut self, ticket: u64, groups: &Groups) -> SharedFetch {
@@ -223,55 +297,51 @@ impl Agent {
         Arc::clone(fetch)
     }
 
-    fn answer(&mut self, number: u64, outcome: Outcome, transport: &mut Transport) {
+    fn answer(&mut self, number: u64, outcome: Outcome) {
         match self.askers.remove(&number) {
-            Some(Asker::Other(link)) => transport.reply(link, &encode(&outcome)),
+            Some(Asker::Other(link)) => self.outbox.push((link, outcome)),
             Some(Asker::Own(ticket)) => self.collect(ticket, outcome),
             None => {}
         }
     }
 
     /// Takes the next steps of a change, unless it waits for the log or for a job.
-    fn advance(&mut self, number: u64, host: &mut Surroundings<'_>) {
+    fn advance(&mut self, number: u64, host: &mut Replicas<'_>) {
         let outcome = self
             .changes
             .get_mut(&number)
             .and_then(|it| it.advance(number, host, &mut self.jobs));
         if let Some(outcome) = outcome {
             self.changes.remove(&number);
-            self.answer(number, outcome, host.transport);
+            self.answer(number, outcome);
         }
         host.life_cycle.is_suspended = self.changes.values().any(Changing::needs_closed_groups);
     }
 
     /// Continues a request whose changes have become durable.
-    pub(crate) fn written(&mut self, number: u64, host: &mut Surroundings<'_>) {
+    pub(crate) fn written(&mut self, number: u64, host: &mut Replicas<'_>) {
         self.changes.get_mut(&number).map(Changing::written);
         self.advance(number, host);
     }
 
-    pub(crate) fn done(
-        &mut self,
-        AgentDone(number, finding): AgentDone,
-        host: &mut Surroundings<'_>,
-    ) {
+    pub(crate) fn done(&mut self, AgentDone(number, finding): AgentDone, host: &mut Replicas<'_>) {
         match (finding, self.changes.get_mut(&number)) {
-            (Finding::Read(outcome), _) => self.answer(number, outcome, host.transport),
+            (Finding::Read(outcome), _) => self.answer(number, outcome),
             (Finding::Prepared(batches), Some(changing)) => {
-                changing.prepared(number, batches, host)
+                self.emptied_catalog = changing.prepared(number, batches, host)
             }
             (Finding::Prepared(_), None) => {}
         }
     }
 
-    pub(crate) fn tick(&mut self, host: &mut Surroundings<'_>) {
+    pub(crate) fn tick(&mut self, host: &mut Replicas<'_>) {
         let now = host.groups.now();
         let (over, others): (Vec<_>, _) = mem::take(&mut self.pauses)
             .into_iter()
             .partition(|it| it.0 <= now);
         self.pauses = others;
         over.into_iter().for_each(|it| reply(it.1, ()));
-        self.write_pauses.tick(host);
+        self.backups.tick(host.groups);
         let expired = self.fetches.iter().find(|it| it.1.1 <= now).map(|it| *it.0);
         if let Some(fetch) = expired.and_then(|it| self.fetches.remove(&it)) {
             self.jobs.push(TypedJob::background(move || {
@@ -282,11 +352,7 @@ impl Agent {
         for number in Vec::from_iter(self.changes.keys().copied()) {
             if self.changes[&number].is_late(now) && host.storage.is_failing() {
                 // The change stays, because its batches may still be written.
-                self.answer(
-                    number,
-                    Err(failed("its log cannot be written")),
-                    host.transport,
-                );
+                self.answer(number, Err(failed("its log cannot be written")));
             }
             self.advance(number, host);
         }

@@ -8,8 +8,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::{PlacedGroups, withdrawal};
 use crate::error::{ReadError, WriteError};
-use crate::files::AnyFiles;
-use crate::group::{Group, Groups, LifeCycle, RunningGroup};
+use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Delivery;
 use crate::machine::Waiter;
@@ -70,9 +69,7 @@ impl MemberCall {
         life_cycle: &LifeCycle,
         placed: &dyn PlacedGroups,
     ) -> Option<Result<(), WriteError>> {
-        let is_out = |it: &RunningGroup| {
-            it.is_paused() || it.raft.is_removed() && !self.is_complete(&it.raft)
-        };
+        let is_out = |it: &RunningGroup| it.is_paused() || it.is_removed() && !self.is_complete(it);
         if groups.get(FIRST_GROUP).is_none_or(is_out) {
             return Some(Err(WriteError::Stopped));
         }
@@ -97,9 +94,8 @@ impl MemberCall {
                 continue;
             };
             if !self.is_served_by(group) {
-                let node = group.raft.node();
                 has_no_news |=
-                    node.leader().is_none() || node.membership().members() == [node.id()];
+                    group.leader().is_none() || group.members().members() == [group.replica()];
                 groups.line_up(id);
                 incomplete.push(id.0);
             }
@@ -139,18 +135,18 @@ impl MemberCall {
     }
 
     /// Returns whether a group has completed the change, as far as this host knows.
-    fn is_complete(&self, raft: &Group<AnyFiles>) -> bool {
-        let (NamesChange { add, remove }, members) = (&self.change, raft.node().membership());
-        if raft.is_removed() {
-            return remove.is_some() && raft.name(raft.node().id()) == *remove;
+    fn is_complete(&self, group: &RunningGroup) -> bool {
+        let (NamesChange { add, remove }, members) = (&self.change, group.members());
+        if group.is_removed() {
+            return remove.is_some() && group.name(group.replica()) == *remove;
         }
         let replicas = match self.is_learner {
             true => members.learners(),
             false => members.incoming(),
         };
-        let has_name = |id, name| raft.name(id).as_ref() == Some(name);
+        let has_name = |id, name| group.name(id).as_ref() == Some(name);
         let is_added = |name| replicas.iter().any(|&id| has_name(id, name));
-        let is_other = |id, name: &String| raft.name(id).is_some_and(|it| it != *name);
+        let is_other = |id, name: &String| group.name(id).is_some_and(|it| it != *name);
         let is_gone = |name| members.members().into_iter().all(|id| is_other(id, name));
         !members.is_joint() && add.iter().all(is_added) && remove.iter().all(is_gone)
     }
@@ -158,11 +154,11 @@ impl MemberCall {
     /// Returns whether a group has completed the change, and this host knows all that this depends on.
     fn is_served_by(&mut self, group: &mut RunningGroup) -> bool {
         // The others may still need the vote of this replica, until they too know that its removal is committed.
-        let is_confirmed = group.raft.is_member() || group.raft.is_removed();
+        let is_confirmed = group.is_member() || group.is_removed();
         let is_confirmed = is_confirmed || planted!(RemovalUnconfirmed);
-        let is_complete = self.is_complete(&group.raft) && is_confirmed;
+        let is_complete = self.is_complete(group) && is_confirmed;
         if group.id() != FIRST_GROUP {
-            return (group.raft.is_removed() || self.has_read(group)) && is_complete;
+            return (group.is_removed() || self.has_read(group)) && is_complete;
         }
         self.completed_at = is_complete.then(|| self.completed_at.unwrap_or(group.handed));
         self.completed_at

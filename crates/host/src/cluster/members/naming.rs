@@ -27,7 +27,7 @@ impl MemberChanges {
         let first = groups
             .get(FIRST_GROUP)
             .filter(|it| self.naming != Naming::Correct && it.is_current())?;
-        let (first, wanted, me) = (&first.raft, groups.wanted(), first.raft.node().id());
+        let (wanted, me) = (groups.wanted(), first.replica());
         let old = first.name(me).filter(|_| first.takes_part(me))?;
         let address = transport.address(me).cloned().unwrap_or_default();
         let name = configured
@@ -35,13 +35,13 @@ impl MemberChanges {
             .clone();
         let is_taken = first.voters().any(|(voter, _)| voter == name);
         let has_begun = wanted.stays(&name) && !wanted.stays(&old);
-        let is_alone = first.node().membership().members().len() == 1;
-        let first = &mut groups.get_mut(FIRST_GROUP)?.raft;
+        let is_alone = first.members().members().len() == 1;
+        let first = groups.get_mut(FIRST_GROUP)?;
         if name == old {
             self.naming = Naming::Correct;
         } else if self.naming == Naming::Changing {
             // Only a leader can record its name.
-            first.transfer_leader(me);
+            first.ask_to_lead();
         } else if !is_taken && (old.is_empty() || is_alone || has_begun) {
             self.naming = Naming::Changing;
             let (add, remove) = (Some(name.clone()), Some(old));

@@ -6,8 +6,7 @@ use almadia::NodeId;
 
 use super::{MemberChanges, PlacedGroups};
 use crate::cluster::health::Neighbors;
-use crate::files::AnyFiles;
-use crate::group::{Group, Groups, LifeCycle};
+use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, Wanted};
 use crate::status::PendingChange;
@@ -63,15 +62,15 @@ impl MemberChanges {
 /// Compares the voters of the other groups with those of the first group. No call waits for the replacement of a lost
 /// directory, so only this comparison shows that a group has not completed it.
 fn of_other_groups(
-    first: &Group<AnyFiles>,
+    first: &RunningGroup,
     groups: &Groups,
     life_cycle: &LifeCycle,
     storage: &Storage,
 ) -> Vec<PendingChange> {
-    let (me, voters) = (first.node().id(), first.node().membership().incoming());
+    let (me, voters) = (first.replica(), first.members().incoming());
     let mut differences: BTreeMap<(bool, NodeId), Vec<u64>> = BTreeMap::new();
-    for group in groups.irregular().filter(|it| !it.raft.is_removed()) {
-        let own = group.raft.node().membership().incoming();
+    for group in groups.irregular().filter(|it| !it.is_removed()) {
+        let own = group.members().incoming();
         let lacking = voters.iter().filter(|it| !own.contains(it));
         let surplus = own.iter().filter(|it| !voters.contains(it));
         let all = lacking
@@ -105,13 +104,13 @@ fn of_other_groups(
 }
 
 fn of_first_group(
-    first: &Group<AnyFiles>,
+    first: &RunningGroup,
     wanted: &Wanted,
     neighbors: &Neighbors,
     placed: &dyn PlacedGroups,
 ) -> Vec<PendingChange> {
     let (roles, mut all) = (wanted.roles(), Vec::new());
-    let members = first.node().membership().members().into_iter();
+    let members = first.members().members().into_iter();
     let joined: BTreeSet<String> = members.filter_map(|id| first.name(id)).collect();
     for name in roles.draining.keys() {
         let replicas = placed.replicas_of(name, &wanted.members);

@@ -104,7 +104,7 @@ impl Compaction {
             return true;
         };
         // A group that has only uncommitted entries needs further ones to commit them. Its leader limits their size.
-        let room = match group.raft.node().commit_index().0 > group.raft.log_start() {
+        let room = match group.committed().0 > group.raft.log_start() {
             true => self.room_of(id, groups, storage),
             false => storage.room_of(id),
         };

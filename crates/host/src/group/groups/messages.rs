@@ -70,8 +70,7 @@ impl Groups {
         let Some(group) = self.running.get_mut(&id) else {
             return false;
         };
-        let is_for_other_incarnation =
-            group.raft.is_placed() && message.to != group.raft.node().id();
+        let is_for_other_incarnation = group.raft.is_placed() && message.to != group.replica();
         if is_for_other_incarnation || group.raft.ignores(&message) {
             return false;
         }
@@ -180,7 +179,7 @@ impl Groups {
         }
         let is_busy =
             work.written.is_some() || !(work.reads.is_empty() && work.forwarded.is_empty());
-        let role = (group.raft.node().current_term(), group.is_leader());
+        let role = (group.term(), group.is_leader());
         let has_new_role = mem::replace(&mut group.collected_as, role) != role;
         group.answer_reads(&work.reads);
         self.collected.hand_out(group, work.tasks, &mut self.jobs);

@@ -26,7 +26,7 @@ pub(super) struct Leaders {
 impl Leaders {
     fn add(&mut self, group: &RunningGroup) {
         if group.is_leader() {
-            let (node, last) = (group.raft.node(), group.raft.node().last_log().index.0);
+            let (node, last) = (group.raft.node(), group.last_entry().index.0);
             self.led += 1;
             for (&id, lag) in &mut self.lags {
                 let progress = node.progress(group.raft.replica_on(id));
@@ -45,7 +45,7 @@ fn members_of(membership: &Membership) -> Cow<'_, [NodeId]> {
 }
 
 fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
-    let (members, me) = (group.raft.node().membership(), group.raft.node().id());
+    let (members, me) = (group.raft.node().membership(), group.replica());
     let describe = |it: Problem| format!("{it}. {}", it.remedy());
     match (group.raft.is_removed(), members.contains(me)) {
         (true, _) => State::Removed,
@@ -178,7 +178,7 @@ impl Groups {
             known.into_iter().for_each(|it| *it = lag.max(*it));
         }
         first
-            .name(first.node().id())
+            .name(first.replica())
             .and_then(|it| by_name.remove(&*it));
         for (name, lag) in by_name {
             gauge!("almadia_peer_lag_entries", "peer" => name.to_owned()).set(lag as f64);

@@ -8,7 +8,7 @@ use super::Groups;
 use super::applying::apply_job;
 use super::timetable::{Conditions, Timetable};
 use super::turns::Load;
-use crate::group::raft::Group;
+
 use crate::group::running::{Activity, Line, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Purpose;
@@ -137,13 +137,13 @@ impl Groups {
         let own = self.first().filter(|it| it.is_member());
         let complete = own.filter(|it| it.is_complete());
         let watched = if has_placement { own } else { complete };
-        let hosts = watched.map(|it| it.node().membership().members());
+        let hosts = watched.map(|it| it.members().members());
         let can_sleep = |it: &Vec<NodeId>| transport.all_have(it, Features::SLEEP);
         let conditions = Conditions {
-            is_removed: self.first().is_some_and(Group::is_removed),
+            is_removed: self.first().is_some_and(RunningGroup::is_removed),
             may_lead,
             member_changes: self.member_changes,
-            members: complete.map(|it| it.node().membership().clone()),
+            members: complete.map(|it| it.members().clone()),
             can_sleep: hosts.as_ref().is_some_and(can_sleep),
             can_be_quiet: self.all_members_have(Features::QUIET, transport),
             hosts: hosts.unwrap_or_default(),

@@ -13,7 +13,6 @@ use bytes::BytesMut;
 use super::Group;
 use crate::log::Files;
 use crate::membership::Liveness;
-use crate::small::prefetch;
 use crate::transport::Lull;
 use crate::tuning::{
     ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, MOMENT, OVERTAKEN_TICKS, PRECEDENCE, SEARCH_TICKS,
@@ -159,13 +158,6 @@ impl<F: Files> Group<F> {
         self.reads.shrink_to_fit();
         self.pipeline.shrink_to_fit();
         self.forwarded.take_if(|it| it.is_empty());
-    }
-
-    /// Loads what each call of `work` needs into the cache of the processor.
-    pub(crate) fn warm(&self) {
-        prefetch(self.placed.as_deref());
-        prefetch(self.forwarded.as_deref());
-        prefetch(Some(self.node.membership().incoming()));
     }
 
     fn has_quorum(&self, supporters: &[NodeId]) -> bool {

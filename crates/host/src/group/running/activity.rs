@@ -90,12 +90,12 @@ impl RunningGroup {
 
     /// Returns whether the group sleeps, and has applied its whole log.
     pub(crate) fn is_at_rest(&self) -> bool {
-        self.raft.is_asleep() && self.applied >= self.raft.node().last_log().index
+        self.raft.is_asleep() && self.applied >= self.last_entry().index
     }
 
     /// Returns whether the group has no callers and no problems, and its state machine has no work.
     fn is_well(&self) -> bool {
-        self.applied >= self.handed.max(self.raft.node().commit_index()) && self.is_untroubled()
+        self.applied >= self.handed.max(self.committed()) && self.is_untroubled()
     }
 
     /// Returns whether the group has no problems, and no callers except those of writes.
@@ -148,7 +148,7 @@ impl RunningGroup {
     /// buffers until then.
     pub(crate) fn doze(&mut self) {
         self.spare_ticks = SPARE_TICKS;
-        (self.steady_until, self.ticked_with) = (0, self.raft.node().last_log().index);
+        (self.steady_until, self.ticked_with) = (0, self.last_entry().index);
         let (checks, now) = (self.checks.as_ref(), self.raft.now());
         if !(self.is_checking && checks.is_some_and(|it| it.is_gathering(now))) {
             self.free_buffers();

@@ -42,7 +42,7 @@ impl RunningGroup {
             size_bytes: 0,
             done_bytes: 0,
             progressed: self.raft.now(),
-            committed: self.raft.node().commit_index(),
+            committed: self.committed(),
         };
         let retention = self.retentions.entry(to).or_insert(new);
         retention.after = after;

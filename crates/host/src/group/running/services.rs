@@ -102,7 +102,7 @@ impl RunningGroup {
     /// Returns whether the program has applied all entries that this replica had when it was opened.
     pub(crate) fn has_read(&self) -> bool {
         let opened_with = self.checks.as_ref().map_or(0, |it| it.opened_with);
-        !self.is_paused() && self.applied.0 >= opened_with.min(self.raft.node().last_log().index.0)
+        !self.is_paused() && self.applied.0 >= opened_with.min(self.last_entry().index.0)
     }
 
     /// Returns the names of the members for which the next version waits.
@@ -153,7 +153,7 @@ impl RunningGroup {
             is_complete: !self.raft.is_placed() && self.raft.is_complete(),
             has_read: self.has_read(),
             applied: self.applied.0,
-            last_entry: self.raft.node().last_log().index.0,
+            last_entry: self.last_entry().index.0,
         });
         let Some(checks) = &mut self.checks else {
             return;
@@ -172,7 +172,7 @@ impl RunningGroup {
                     .take_if(|it| it.number.is_none() && it.tick < tick),
             ),
         }
-        let reign = (settings.seed, self.id(), self.raft.node().current_term());
+        let reign = (settings.seed, self.id(), self.term());
         let lineage = BuildHasherDefault::<DefaultHasher>::default().hash_one(reign);
         let lineage = if planted!(ServiceLineage) { 0 } else { lineage };
         let stamp = stamp.map(|it| Stamp { lineage, ..it });

@@ -57,7 +57,7 @@ impl RunningGroup {
 
     /// Returns whether this is a heartbeat for which no read waits, to a follower that keeps up with a steady leader.
     pub(crate) fn omits(&self, message: &Message) -> bool {
-        let committed = self.raft.node().commit_index();
+        let committed = self.committed();
         matches!(&message.body, Body::Heartbeat(it) if it.token == Token::None && it.leader_commit == committed)
             && self.is_steady()
     }

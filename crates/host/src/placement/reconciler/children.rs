@@ -27,19 +27,19 @@ pub(super) struct Refusals {
 
 /// Returns the term of a recovery whose end this replica has not applied yet.
 fn interruption(group: &RunningGroup, storage: &Storage) -> Option<u64> {
-    let applied = group.raft.node().term(group.applied).ok().flatten();
+    let applied = group.term_at(group.applied);
     let recovery = storage.hold(group.id()).map(|it| it.term);
     recovery.filter(|&it| it > applied.map_or(0, |it| it.0))
 }
 
 fn has_other_copies(group: &RunningGroup, storage: &Storage) -> bool {
-    group.raft.node().leader().is_some() && interruption(group, storage).is_none()
+    group.leader().is_some() && interruption(group, storage).is_none()
 }
 
 /// A replica that applies an old split again after a start soon hears its leader.
 fn is_alone(group: &RunningGroup, storage: &Storage) -> bool {
     interruption(group, storage).is_some()
-        || !has_other_copies(group, storage) && group.raft.now() > 2 * ELECTION_TICKS
+        || !has_other_copies(group, storage) && group.age() > 2 * ELECTION_TICKS
 }
 
 /// Returns whether a frozen parent may give its state to the child. After a rollback, the copy of a newer program could be unreadable. So
@@ -111,7 +111,7 @@ impl Reconciler {
         };
         incarnation.parent = Some(parent);
         let running = local.groups.get(child);
-        let is_blank = running.is_some_and(|it| it.raft.node().last_log().index.0 == 0);
+        let is_blank = running.is_some_and(|it| it.last_entry().index.0 == 0);
         if is_blank && matches!(incarnation.stage, Stage::Running) {
             local.life_cycle.close_at_once(child, local.groups);
             incarnation.stage = Stage::Closing;
@@ -156,7 +156,10 @@ impl Reconciler {
         };
         // A child has a higher id than its parent, so no two snapshots wait for each other.
         let own = Some(id.0).filter(|it| RESERVED.contains(it));
-        let known = group.raft.last_child().max(own.unwrap_or(RESERVED.start));
+        let known = group
+            .split()
+            .map_or(0, |it| it.last_child())
+            .max(own.unwrap_or(RESERVED.start));
         let begins_here = |it: &Record| it.begins_on(storage.me());
         // An empty founder stands for its own parent, which has waited for it.
         let waits = snapshot.last_child > known

@@ -3,7 +3,7 @@
 use super::{Local, Reconciler, Stage};
 use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::log::GroupId;
-use crate::membership::RESERVED;
+use crate::membership::{RESERVED, era_of};
 use crate::placement::catalog::GroupChange;
 use crate::placement::copy::CatalogCopy;
 use crate::placement::record::Record;
@@ -31,24 +31,23 @@ impl Reconciler {
             return true;
         };
         // A replica that has missed the end of this recovery would otherwise wait for it forever.
-        let era = group.raft.era();
+        let era = era_of(group.term().0);
         let is_unrecorded = !RESERVED.contains(&id.0) && era > record.recovery_term();
         if is_unrecorded && group.is_current() {
             local.catalog.propose_for(id, GroupChange::Recovered(era));
         }
-        let (is_leader, raft) = (group.is_leader(), &mut group.raft);
-        let (own, moving) = (raft.node().id().get(), record.moving.as_deref());
-        let is_frozen = raft.frozen().is_some();
+
+        let (own, moving) = (group.replica().get(), record.moving.as_deref());
+        let is_frozen = group.is_frozen();
         let unconfirmed =
             moving.filter(|it| it.target.voters.contains(&own) && !it.confirmed.contains(&own));
-        if let Some(reached) = unconfirmed.filter(|it| raft.has_reached(&it.target)) {
+        if let Some(reached) = unconfirmed.filter(|it| group.has_reached(&it.target)) {
             local
                 .catalog
                 .propose_for(id, GroupChange::Confirm(own, reached.target.epoch));
         }
         let leader = record.replica_on(record.leader).unwrap_or(0);
-        if raft.set_goal(moving.map(|it| &it.target), leader) && is_leader {
-            raft.wake();
+        if group.set_goal(moving.map(|it| &it.target), leader) {
             local.groups.line_up(id);
         }
         self.advance_split(id, record, local);

@@ -110,7 +110,7 @@ impl Reconciler {
         let offered = offered.filter(|_| record.begins_on(local.storage.me()));
         let parent = record.parent().map(GroupId).or(offered);
         let parent = parent.and_then(|it| local.groups.get(it));
-        let split = parent.and_then(|it| it.raft.split().filter(|it| it.child == id.0));
+        let split = parent.and_then(|it| it.split().filter(|it| it.child == id.0));
         let stage = split.map(|it| it.stage);
         if let Some(parent) =
             parent.filter(|it| stage == Some(SplitStage::Frozen) && may_copy(it, local.storage))
@@ -146,11 +146,8 @@ impl Reconciler {
             Some(Seed::LostSplit) => {
                 // A recovery cannot see what a closed state machine has applied.
                 let is_over = |it: Split| it.child == id.0 && it.stage != SplitStage::Frozen;
-                let has_parent_continued = local
-                    .groups
-                    .all()
-                    .filter_map(|it| it.raft.split())
-                    .any(is_over);
+                let has_parent_continued =
+                    local.groups.all().filter_map(|it| it.split()).any(is_over);
                 if has_parent_continued && record.recovery_term() == 0 {
                     local.catalog.propose_for(id, GroupChange::Delete);
                 }

@@ -24,20 +24,20 @@ fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut L
     let stage = |split: Option<Split>| split.filter(|it| it.child == id.0).map(|it| it.stage);
     let is_done = |parent| {
         let parent = local.groups.get(GroupId(parent));
-        parent.is_some_and(|it| stage(it.raft.split()) == Some(SplitStage::Done))
+        parent.is_some_and(|it| stage(it.split()) == Some(SplitStage::Done))
     };
     match (record.seed.as_deref(), stage(split)) {
         (Some(Seed::Split(parent, [_, command])), Some(SplitStage::Frozen))
             if parent.is_none_or(is_done) =>
         {
             if let Some(group) = local.groups.touch(id) {
-                group.raft.thaw(id.0, command);
+                group.thaw(id.0, command);
             }
         }
         // The command or the parent is lost, so the group keeps all data.
         (None | Some(Seed::LostSplit), Some(SplitStage::Frozen)) => {
             if let Some(group) = local.groups.touch(id) {
-                group.raft.direct(&Directive::Abort(id.0));
+                group.direct(&Directive::Abort(id.0));
             }
         }
         (Some(Seed::Backup(_)), _)
@@ -67,7 +67,7 @@ fn first_directive(
     // Otherwise a group would refuse its command, and keep both halves.
     if let Some((service, Seed::Split(_, commands))) = group.service().zip(seed) {
         let has_version = commands.iter().all(|it| service.accepts(it));
-        let is_new = service.agenda().time == 0 && group.raft.now() < SPLIT_TICKS;
+        let is_new = service.agenda().time == 0 && group.age() < SPLIT_TICKS;
         if !has_version && is_new {
             return None;
         }
@@ -84,15 +84,14 @@ impl Reconciler {
         let Some(group) = local.groups.get(id) else {
             return;
         };
-        let (is_leader, split, frozen) =
-            (group.is_leader(), group.raft.split(), group.raft.frozen());
+        let (is_leader, split, is_frozen) = (group.is_leader(), group.split(), group.is_frozen());
         self.copy_for_child(id, record, local);
         if is_leader {
             begin_group(id, record, split, local);
             self.split_group(id, record, split, local);
         }
         let incarnation = self.incarnations.get_mut(&id);
-        if let Some(incarnation) = incarnation.filter(|_| frozen.is_none() || !is_leader) {
+        if let Some(incarnation) = incarnation.filter(|_| !is_frozen || !is_leader) {
             incarnation.frozen_since = None;
         }
     }
@@ -121,7 +120,7 @@ impl Reconciler {
         if let Some((directive, group)) =
             directive.and_then(|it| Some((it, local.groups.touch(id)?)))
         {
-            group.raft.direct(&directive);
+            group.direct(&directive);
         }
     }
 
@@ -129,13 +128,13 @@ impl Reconciler {
     fn continue_split(&mut self, id: GroupId, split: Split, local: &mut Local<'_>) -> bool {
         let (child, now) = (GroupId(split.child), local.groups.now());
         let (replica, record) = (local.groups.get(child), local.catalog.record(child));
-        let committed = replica.map(|it| it.raft.node().commit_index().0);
+        let committed = replica.map(|it| it.committed().0);
         let has_begun =
             committed > Some(split.index) || planted!(PlacedEarlyThaw) && committed.is_some();
         let seed = record.and_then(|it| it.seed.as_deref());
         if let Some(Seed::Split(_, [command, _])) = seed.filter(|_| has_begun) {
             if let Some(group) = local.groups.touch(id) {
-                group.raft.thaw(child.0, command);
+                group.thaw(child.0, command);
             }
             return false;
         }
@@ -151,7 +150,7 @@ impl Reconciler {
 
     /// Reviews both groups of a split that has reached another stage.
     pub(crate) fn split_changed(&mut self, id: GroupId, groups: &Groups) {
-        let split = groups.get(id).and_then(|it| it.raft.split());
+        let split = groups.get(id).and_then(|it| it.split());
         self.parents.entry(id).or_default();
         self.due
             .extend(split.map(|it| GroupId(it.child)).into_iter().chain([id]));

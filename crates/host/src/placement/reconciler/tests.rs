@@ -264,8 +264,8 @@ fn a_lost_split_is_deleted_only_if_its_parent_has_dropped_the_data() {
         index: 1,
         stage: SplitStage::Done,
     });
-    let raft = &mut subject.parts.groups.get_mut(parent).unwrap().raft;
-    raft.set_directed(Arc::new(Directed {
+    let group = subject.parts.groups.get_mut(parent).unwrap();
+    group.set_directed(Arc::new(Directed {
         target: None,
         split,
     }));

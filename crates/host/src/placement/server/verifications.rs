@@ -64,18 +64,18 @@ impl Verifications {
     /// Sends the results of the comparisons that have ended.
     pub(super) fn tick(&mut self, groups: &Groups, outbox: &mut Outbox) {
         self.0.retain(|&(id, (host, ticket)), verified| {
-            let Some(raft) = groups.get(id).map(|it| &it.raft) else {
+            let Some(group) = groups.get(id) else {
                 return false;
             };
             let relay = match verified.try_recv() {
                 Err(TryRecvError::Empty) => return true,
                 // Another replica will lead.
                 Err(TryRecvError::Closed) | Ok(Err(WriteError::Paused)) => {
-                    Relay::Dropped(raft.node().id().get())
+                    Relay::Dropped(group.replica().get())
                 }
                 Ok(Err(error)) => Relay::Answer(ticket, Err(error.to_string())),
                 Ok(Ok(mut it)) => {
-                    let own = raft.name(raft.node().id());
+                    let own = group.name(group.replica());
                     let names = match own.iter().any(|own| it.failures.contains_key(own)) {
                         true => &mut it.unknown,
                         false => &mut it.same,

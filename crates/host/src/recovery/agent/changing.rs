@@ -4,12 +4,13 @@ use std::mem;
 
 use almadia::{LogId, Term};
 
-use super::{AgentDone, Finding, Surroundings};
+use super::{AgentDone, Finding, Replicas};
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::{Batch, GroupId};
-use crate::membership::{CATALOG, Fence, RESERVED};
+use crate::membership::{CATALOG, Fence, Liveness, RESERVED};
 use crate::recovery::protocol::{Action, Failure, Outcome, Reply, Step, failed};
 use crate::storage::{Written, write_diverged, write_fence};
+use crate::transport::Transport;
 use crate::tuning::REQUEST_TICKS;
 
 pub(super) struct Changing {
@@ -26,12 +27,30 @@ pub(super) struct Changing {
     failure: Option<Failure>,
 }
 
-impl Surroundings<'_> {
+impl Replicas<'_> {
     /// Returns whether a host has joined since the survey. The fence would exclude it.
-    fn has_member_beyond(&self, fence: &Fence) -> bool {
-        let (members, mut running) = (self.groups.member_ids(), self.hosts.running());
+    fn has_member_beyond(&self, fence: &Fence, hosts: &Liveness) -> bool {
+        let (members, mut running) = (self.groups.member_ids(), hosts.running());
         let is_known = |id: &u64| fence.remaining.contains(id) || fence.lost.contains(id);
         running.any(|it| members.contains(&it) && !is_known(&it.get()))
+    }
+
+    /// Excludes the lost hosts, unless another recovery has come first.
+    pub(super) fn accept(
+        &mut self,
+        fence: Fence,
+        hosts: &Liveness,
+        transport: &mut Transport,
+    ) -> Result<(), Failure> {
+        if transport.fence() != Some(&fence) {
+            if !fence.follows(transport.fence()) || self.has_member_beyond(&fence, hosts) {
+                return Err(Failure::Superseded);
+            }
+            tracing::warn!(lost = ?fence.lost, "a recovery excludes the lost hosts");
+            write_fence(self.storage.report(Written::Nothing), Some(&fence));
+            transport.set_fence(fence);
+        }
+        Ok(())
     }
 
     /// Returns whether a replica is gone, so that a step would only leave garbage.
@@ -43,29 +62,17 @@ impl Surroundings<'_> {
 }
 
 impl Changing {
-    pub(super) fn begin(
-        fence: Option<Fence>,
-        steps: Vec<Step>,
-        host: &mut Surroundings<'_>,
-    ) -> Result<Self, Failure> {
-        if let Some(fence) = fence.filter(|it| host.transport.fence() != Some(it)) {
-            if !fence.follows(host.transport.fence()) || host.has_member_beyond(&fence) {
-                return Err(Failure::Superseded);
-            }
-            tracing::warn!(lost = ?fence.lost, "a recovery excludes the lost hosts");
-            write_fence(host.storage.report(Written::Nothing), Some(&fence));
-            host.transport.set_fence(fence);
-        }
-        Ok(Self {
+    pub(super) fn new(steps: Vec<Step>, now: u64) -> Self {
+        Self {
             changes_logs: steps.iter().any(Step::changes_log),
             pending: steps,
             closed: Vec::new(),
             expected: Vec::new(),
             needs_write: true,
             is_waiting: false,
-            since: host.groups.now(),
+            since: now,
             failure: None,
-        })
+        }
     }
 
     pub(super) const fn needs_closed_groups(&self) -> bool {
@@ -88,7 +95,7 @@ impl Changing {
     pub(super) fn advance(
         &mut self,
         number: u64,
-        host: &mut Surroundings<'_>,
+        host: &mut Replicas<'_>,
         jobs: &mut Jobs<AgentDone>,
     ) -> Option<Outcome> {
         if self.is_waiting {
@@ -141,10 +148,9 @@ impl Changing {
         }
     }
 
-    fn take(&mut self, step: Step, host: &mut Surroundings<'_>) -> Result<(), Failure> {
+    fn take(&mut self, step: Step, host: &mut Replicas<'_>) -> Result<(), Failure> {
         let id = step.id();
-        let node = host.groups.get(id).map(|it| it.raft.node());
-        let open = node.map(|it| (it.current_term(), it.last_log()));
+        let open = host.groups.get(id).map(|it| (it.term(), it.last_entry()));
         if matches!(step.action, Action::Forget) && open.is_none_or(|it| it.1 == LogId::ZERO) {
             host.life_cycle.close_at_once(id, host.groups);
         }
@@ -167,7 +173,7 @@ impl Changing {
         hold.into_iter()
             .for_each(|it| host.storage.store_hold(id, it));
         if let Some(group) = host.groups.touch(id) {
-            group.raft.hold(Term(step.term));
+            group.await_recovery(Term(step.term));
         }
         if let Some(entries) = step.entries(last)? {
             self.expected
@@ -182,13 +188,14 @@ impl Changing {
         Ok(())
     }
 
-    /// Writes the changes of closed replicas, unless another recovery has come first.
+    /// Writes the changes of closed replicas, unless another recovery has come first. Returns the first usable index of an emptied catalog.
     pub(super) fn prepared(
         &mut self,
         number: u64,
         batches: Vec<(Step, Result<Batch, Failure>)>,
-        host: &mut Surroundings<'_>,
-    ) {
+        host: &mut Replicas<'_>,
+    ) -> Option<u64> {
+        let mut emptied_catalog = None;
         for (step, batch) in batches
             .into_iter()
             .filter(|it| !host.lacks(it.0.id()))
@@ -205,9 +212,10 @@ impl Changing {
             } else if let (Action::SetAside { usable_from, .. }, CATALOG) =
                 (&step.action, step.id())
             {
-                host.catalog.begin_again(*usable_from);
+                emptied_catalog = Some(*usable_from);
             }
         }
         host.storage.report(Written::Recovery(number));
+        emptied_catalog
     }
 }

@@ -2,57 +2,65 @@
 
 use almadia::NodeId;
 
-use super::Surroundings;
-use crate::group::RunningGroup;
-use crate::membership::{FIRST_GROUP, Features, ReplicaId};
+use super::Replicas;
+use crate::group::{Groups, RunningGroup};
+use crate::membership::{FIRST_GROUP, Features, Liveness, ReplicaId};
+use crate::placement::CatalogCopy;
 use crate::recovery::inventory::{Knowledge, Open};
 use crate::recovery::protocol::Inventory;
 use crate::recovery::survey::own_member;
+use crate::transport::Transport;
 
 fn open(group: &RunningGroup) -> Open {
-    let node = group.raft.node();
     Open {
-        members: (
-            group.handed.max(group.raft.restored()),
-            node.membership().to_conf_state(),
-        ),
-        commit: node.commit_index(),
+        members: (group.members_index(), group.members().to_conf_state()),
+        commit: group.committed(),
         applied: group.applied,
         has_disk: group.applier.replica.has_disk(),
         is_working: !group.is_machine_stuck(),
     }
 }
 
-impl Surroundings<'_> {
-    pub(super) fn knowledge(&mut self, only: Option<u64>) -> Knowledge {
-        let (groups, storage, transport) = (&*self.groups, &*self.storage, &*self.transport);
-        let is_old = |id: &NodeId| {
-            transport
-                .features
-                .get(&ReplicaId(id.get()))
-                .is_some_and(|it| !it.has(Features::RECOVERY))
-        };
-        let mut inventory = Inventory {
-            nonce: self.random.id(),
-            fence: transport.fence().cloned(),
-            names: groups
-                .wanted()
-                .members
-                .known
-                .iter()
-                .map(|(id, it)| (id.0, it.clone()))
-                .collect(),
-            roster: self.catalog.roster().collect(),
-            heard: self.hosts.running().map(NodeId::get).collect(),
-            outdated: groups
-                .member_ids()
-                .into_iter()
-                .filter(is_old)
-                .map(NodeId::get)
-                .collect(),
-            has_leases: groups.settings.has_leases,
-            ..Inventory::default()
-        };
+/// Returns an inventory without replicas.
+pub(crate) fn describe_cluster(
+    nonce: u64,
+    groups: &Groups,
+    catalog: &CatalogCopy,
+    hosts: &Liveness,
+    transport: &Transport,
+) -> Inventory {
+    let is_old = |id: &NodeId| {
+        transport
+            .features
+            .get(&ReplicaId(id.get()))
+            .is_some_and(|it| !it.has(Features::RECOVERY))
+    };
+    Inventory {
+        nonce,
+        fence: transport.fence().cloned(),
+        names: groups
+            .wanted()
+            .members
+            .known
+            .iter()
+            .map(|(id, it)| (id.0, it.clone()))
+            .collect(),
+        roster: catalog.roster().collect(),
+        heard: hosts.running().map(NodeId::get).collect(),
+        outdated: groups
+            .member_ids()
+            .into_iter()
+            .filter(is_old)
+            .map(NodeId::get)
+            .collect(),
+        has_leases: groups.settings.has_leases,
+        ..Inventory::default()
+    }
+}
+
+impl Replicas<'_> {
+    pub(super) fn knowledge(&self, mut inventory: Inventory, only: Option<u64>) -> Knowledge {
+        let (groups, storage) = (&*self.groups, &*self.storage);
         inventory
             .names
             .entry(storage.me())

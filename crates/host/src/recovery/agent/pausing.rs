@@ -5,15 +5,15 @@ use std::time::Instant;
 
 use almadia::{NodeId, Term};
 
-use super::Surroundings;
-use crate::group::RunningGroup;
+use crate::group::{Groups, RunningGroup};
 use crate::log::GroupId;
-use crate::recovery::protocol::{Lead, Pausing, Positions, ReplicaPosition};
+use crate::membership::Liveness;
+use crate::recovery::protocol::{Lead, Pausing, ReplicaPosition};
 use crate::tuning::{BACKUP_SPLIT_TICKS, MAX_WRITE_PAUSE, SPLIT_DELAY_TICKS};
 
 /// The pauses by their tickets.
 #[derive(Default)]
-pub(super) struct Pauses {
+pub(crate) struct Pauses {
     /// Each has the time at which it ends by itself, and the terms of the groups that this host has led since.
     writes: BTreeMap<u64, (Instant, BTreeMap<GroupId, Term>)>,
     /// Each has the tick at which it ends by itself.
@@ -23,35 +23,44 @@ pub(super) struct Pauses {
 }
 
 fn position(group: &RunningGroup, led: Option<&BTreeMap<GroupId, Term>>) -> ReplicaPosition {
-    let node = group.raft.node();
-    let (term, commit, members) = (node.current_term(), node.commit_index(), node.membership());
+    let (term, commit) = (group.term(), group.committed());
     // Before its first commit, a leader may not know those of earlier terms.
-    let is_informed = || node.term(commit).is_ok_and(|it| it == Some(term));
+    let is_informed = || group.term_at(commit) == Some(term);
     ReplicaPosition {
         group: group.id().0,
-        replica: node.id().get(),
+        replica: group.replica().get(),
         term: term.0,
         lead: (group.is_leader() && is_informed()).then(|| Lead {
             commit: (term.0, commit.0),
-            voters: [members.incoming(), members.outgoing()]
-                .map(|it| it.iter().copied().map(NodeId::get).collect()),
+            voters: group.voter_sets(),
             is_steady: led.is_some_and(|it| it.get(&group.id()) == Some(&term)),
         }),
     }
 }
 
+pub(super) fn running_members(groups: &Groups, hosts: &Liveness) -> BTreeMap<u64, String> {
+    let name = |id: NodeId| {
+        groups
+            .first()
+            .and_then(|it| it.name(id))
+            .unwrap_or_default()
+    };
+    let running = groups
+        .member_ids()
+        .into_iter()
+        .filter(|&it| !hosts.is_lost(it));
+    running.map(|id| (id.get(), name(id))).collect()
+}
+
 impl Pauses {
-    pub(super) fn answer(&mut self, pausing: Pausing, host: &mut Surroundings<'_>) -> Positions {
-        let groups = &*host.groups;
+    pub(super) fn answer(&mut self, pausing: Pausing, groups: &Groups) -> Vec<ReplicaPosition> {
         let positions = |led| groups.all().map(|it| position(it, led)).collect();
-        let replicas = match pausing {
+        match pausing {
             Pausing::OnlyMembers => Vec::new(),
             Pausing::No => positions(None),
             Pausing::Begin(ticket) => {
                 let led = groups.all().filter(|it| it.is_leader());
-                let terms = led
-                    .map(|it| (it.id(), it.raft.node().current_term()))
-                    .collect();
+                let terms = led.map(|it| (it.id(), it.term())).collect();
                 // Backups that follow each other must not add up their pauses.
                 let until = self
                     .writes
@@ -74,46 +83,24 @@ impl Pauses {
                 };
                 Vec::new()
             }
-        };
-        let name = |id: NodeId| {
-            (
-                id.get(),
-                groups
-                    .first()
-                    .and_then(|it| it.name(id))
-                    .unwrap_or_default(),
-            )
-        };
-        let members = groups
-            .member_ids()
-            .into_iter()
-            .filter(|&it| !host.hosts.is_lost(it))
-            .map(name)
-            .collect();
-        self.enforce(host);
-        Positions {
-            nonce: host.random.id(),
-            cluster: host.storage.cluster(),
-            members,
-            replicas,
         }
     }
 
-    fn enforce(&self, host: &mut Surroundings<'_>) {
-        host.compaction
-            .pause_writes(!self.writes.is_empty() && !planted!(CutUnpaused));
-        // Backups that overlap must not keep the groups from splitting.
-        let is_bearable = host.groups.now() - self.splits_free_at <= BACKUP_SPLIT_TICKS;
-        host.catalog.delays_splits = !self.splits.is_empty() && is_bearable;
+    pub(crate) fn stops_writes(&self) -> bool {
+        !self.writes.is_empty() && !planted!(CutUnpaused)
     }
 
-    pub(super) fn tick(&mut self, host: &mut Surroundings<'_>) {
-        let now = host.groups.now();
-        self.writes.retain(|_, it| it.0 > host.groups.instant);
+    /// Backups that overlap must not keep the groups from splitting.
+    pub(crate) fn delays_splits(&self, now: u64) -> bool {
+        !self.splits.is_empty() && now - self.splits_free_at <= BACKUP_SPLIT_TICKS
+    }
+
+    pub(super) fn tick(&mut self, groups: &Groups) {
+        let now = groups.now();
+        self.writes.retain(|_, it| it.0 > groups.instant);
         self.splits.retain(|_, until| *until > now);
         if self.splits.is_empty() {
             self.splits_free_at = now;
         }
-        self.enforce(host);
     }
 }

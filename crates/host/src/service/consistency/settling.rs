@@ -10,7 +10,6 @@ use almadia::{Membership, NodeId};
 use super::stream::Offer;
 use super::{Checks, Note};
 use crate::machine::CheckKind;
-use crate::small::prefetch;
 use crate::tuning::{ELECTION_TICKS, SETTLING_TICKS};
 
 const RESULTS: usize = CheckKind::Results as usize;
@@ -56,13 +55,6 @@ impl Checks {
     /// Returns whether several results have gathered in the current pause. Further ones are then likely.
     pub(crate) fn is_gathering(&self, tick: u64) -> bool {
         tick < self.settling.pause_end && self.streams[RESULTS].len() > 1
-    }
-
-    /// Loads what new results need into the cache of the processor.
-    pub(crate) fn warm(&self) {
-        prefetch(self.rules.as_deref());
-        prefetch(self.schedule.as_deref());
-        self.streams[RESULTS].warm();
     }
 
     /// Sends the digest of a follower that has applied its whole log.

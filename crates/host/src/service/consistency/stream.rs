@@ -11,7 +11,7 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::{Contents, Items};
-use crate::small::{grow_map, prefetch};
+use crate::small::grow_map;
 use crate::tuning::QUESTION_TICKS;
 
 /// The indexes after the first number, up to the second one.
@@ -148,12 +148,6 @@ impl Stream {
 
     pub(super) fn len(&self) -> usize {
         self.items.len()
-    }
-
-    pub(super) fn warm(&self) {
-        prefetch(self.items.back());
-        prefetch(self.arrivals.back());
-        prefetch(self.contents.as_deref());
     }
 
     pub(super) fn size_bytes(&self) -> usize {

@@ -1,0 +1,152 @@
+//! What other parts can learn about the Raft node of a group. Only `group` has the node itself.
+
+use almadia::{LogId, LogIndex, Membership, NodeId, Progress, Term};
+
+use super::RunningGroup;
+use crate::membership::{Split, Target};
+
+/// The leader and the log.
+impl RunningGroup {
+    pub(crate) fn term(&self) -> Term {
+        self.raft.node().current_term()
+    }
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.raft.node().leader()
+    }
+
+    pub(crate) fn committed(&self) -> LogIndex {
+        self.raft.node().commit_index()
+    }
+
+    pub(crate) fn last_entry(&self) -> LogId {
+        self.raft.node().last_log()
+    }
+
+    pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
+        self.raft.node().term(index).ok().flatten()
+    }
+
+    /// Returns the last entry that another replica has acknowledged. Only the leader knows this.
+    pub(crate) fn stored_by(&self, replica: NodeId) -> Option<LogIndex> {
+        self.raft
+            .node()
+            .progress(replica)
+            .map(Progress::match_index)
+    }
+
+    /// Returns whether this leader knows that another replica lacks at most the commits of the last few ticks.
+    pub(crate) fn has_caught_up(&self, replica: NodeId) -> bool {
+        self.stored_by(replica).is_some_and(|it| {
+            it >= self.committed() || !self.raft.is_asleep() && self.raft.has_caught_up(it)
+        })
+    }
+
+    /// Returns whether this host can stop without an election, and the status shows this.
+    pub(crate) fn has_handed_over(&self) -> bool {
+        self.raft.is_led_elsewhere() && self.shows_leader()
+    }
+
+    /// Returns whether this replica still has the members from before the last recovery.
+    pub(crate) fn awaits_recovery(&self) -> bool {
+        self.raft.is_held()
+    }
+
+    /// Returns the number of ticks since the group was opened.
+    pub(crate) const fn age(&self) -> u64 {
+        self.raft.now()
+    }
+
+    /// Describes the Raft node for the report of a failed simulation.
+    pub(crate) fn describe(&self) -> String {
+        format!(
+            "{:?}, {:?}",
+            self.raft.node().basic_status(),
+            self.members()
+        )
+    }
+}
+
+/// The members.
+impl RunningGroup {
+    /// Returns the id of the replica on this host.
+    pub(crate) fn replica(&self) -> NodeId {
+        self.raft.node().id()
+    }
+
+    pub(crate) fn members(&self) -> &Membership {
+        self.raft.node().membership()
+    }
+
+    /// Returns the last entry whose changes [`members`](Self::members) contains.
+    pub(crate) fn members_index(&self) -> LogIndex {
+        self.handed.max(self.raft.restored())
+    }
+
+    /// Returns the incoming and the outgoing voters.
+    pub(crate) fn voter_sets(&self) -> [Vec<u64>; 2] {
+        [self.members().incoming(), self.members().outgoing()]
+            .map(|it| it.iter().copied().map(NodeId::get).collect())
+    }
+
+    pub(crate) fn founders(&self) -> Vec<NodeId> {
+        self.raft.node().storage().first_members().voters.clone()
+    }
+
+    /// Returns the name of the host of a replica.
+    pub(crate) fn name(&self, of: NodeId) -> Option<String> {
+        self.raft.name(of)
+    }
+
+    /// Returns the name and the replica of each voter.
+    pub(crate) fn voters(&self) -> impl Iterator<Item = (String, u64)> {
+        self.raft.voters()
+    }
+
+    /// Returns whether a replica votes, or follows as a member that is not meant to vote.
+    pub(crate) fn takes_part(&self, replica: NodeId) -> bool {
+        self.raft.takes_part(replica)
+    }
+
+    /// Returns whether no change of the members is left to do.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.raft.is_complete()
+    }
+
+    pub(crate) fn is_member(&self) -> bool {
+        self.raft.is_member()
+    }
+
+    pub(crate) fn was_member(&self) -> bool {
+        self.raft.was_member()
+    }
+
+    pub(crate) const fn is_removed(&self) -> bool {
+        self.raft.is_removed()
+    }
+
+    pub(crate) fn asks_for_admission(&self) -> bool {
+        self.raft.asks_for_admission()
+    }
+}
+
+/// Moves and splits.
+impl RunningGroup {
+    pub(crate) const fn is_placed(&self) -> bool {
+        self.raft.is_placed()
+    }
+
+    /// Returns whether this replica would know even after a crash that the group has reached a target.
+    pub(crate) fn has_reached(&self, target: &Target) -> bool {
+        self.raft.has_reached(target)
+    }
+
+    /// Returns the last split that this replica has applied.
+    pub(crate) fn split(&self) -> Option<Split> {
+        self.raft.split()
+    }
+
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.raft.frozen().is_some()
+    }
+}

@@ -1,0 +1,83 @@
+//! What other parts can ask of the Raft node of a group. The output follows only if the group is touched.
+
+use almadia::{NodeId, Term};
+use bytes::Bytes;
+
+use super::RunningGroup;
+use crate::log::GroupId;
+use crate::membership::{ClusterChange, Directive, Member, NamesChange, ReplicaId, Target};
+
+/// A command of the engine itself.
+pub(crate) enum OwnCommand<'a> {
+    Write(&'a [u8]),
+    Names(&'a NamesChange),
+    Cluster(&'a ClusterChange),
+    Create(GroupId),
+    Delete(GroupId),
+}
+
+impl RunningGroup {
+    /// Returns the number of the write, or `None` if too many earlier ones are unfinished.
+    pub(crate) fn propose(&mut self, command: OwnCommand<'_>) -> Option<u64> {
+        match command {
+            OwnCommand::Write(data) => self.raft.write(data),
+            OwnCommand::Names(change) => self.raft.change_names(change),
+            OwnCommand::Cluster(change) => self.raft.change_cluster(change),
+            OwnCommand::Create(group) => self.raft.create_group(group),
+            OwnCommand::Delete(group) => self.raft.delete_group(group),
+        }
+    }
+
+    /// Takes commands from another host, which repeats them if necessary.
+    pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
+        self.raft.forward(commands);
+    }
+
+    /// Appends a directive if this is possible now. Repeat the call until the state shows its effect.
+    pub(crate) fn direct(&mut self, directive: &Directive) {
+        self.raft.direct(directive);
+    }
+
+    /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split.
+    pub(crate) fn thaw(&mut self, child: u64, command: &[u8]) {
+        self.raft.thaw(child, command);
+    }
+
+    /// Passes on the move and the leader that the catalog wants. Returns whether the group needs ticks for them.
+    pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: u64) -> bool {
+        let has_work = self.raft.set_goal(target, leader) && self.is_leader();
+        if has_work {
+            self.raft.wake();
+        }
+        has_work
+    }
+
+    /// Records that a replica wants to be a member. Returns true if it has to learn that it was removed.
+    pub(crate) fn candidate(&mut self, replica: ReplicaId, member: Member) -> bool {
+        self.raft.candidate(replica, member)
+    }
+
+    /// Records that the replica on a host would pass the leadership on.
+    pub(crate) fn note_unfit(&mut self, host: NodeId) {
+        self.raft.note_unfit(self.raft.replica_on(host));
+    }
+
+    pub(crate) fn ask_to_lead(&mut self) {
+        self.raft.transfer_leader(self.replica());
+    }
+
+    /// Makes this replica record a new name for itself as soon as it leads.
+    pub(crate) fn rename(&mut self, member: Member) {
+        self.raft.rename(member);
+    }
+
+    /// Makes this replica wait for the recovery with this term.
+    pub(crate) fn await_recovery(&mut self, term: Term) {
+        self.raft.hold(term);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_directed(&mut self, directed: std::sync::Arc<crate::membership::Directed>) {
+        self.raft.set_directed(directed);
+    }
+}
