@@ -22,6 +22,7 @@ pub use crate::recovery::offline::{RecoveredGroup, recover};
 pub use crate::runtime::mailbox::Mailbox;
 pub use crate::service::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
 pub use crate::settings::{Divergence, Limits, Settings, WallClock};
+pub use crate::situations::{situation, with_situations};
 pub use crate::transport::net::{ConnectionId, NetEffect, NetEvent};
 
 /// The decisions of a bootstrap.

@@ -38,6 +38,7 @@ mod recovery;
 mod runtime;
 mod service;
 mod settings;
+mod situations;
 mod small;
 pub mod snapshots;
 mod status;

@@ -88,6 +88,8 @@ pub(crate) enum Fault {
     CopiesDropped,
     ReplacedDestroyed,
     PathUntested,
+    TransferPathUntested,
+    ServiceOtherReplica,
     StrangersIgnored,
     ServiceGroupClocks,
     CutUnpaused,

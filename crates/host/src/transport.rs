@@ -541,7 +541,13 @@ impl Transport {
                 self.lane(peer, kind).failed(now);
                 self.lose(peer, kind);
             }
-            Some(Role::Sending(_)) => self.sending.ended(link, &mut self.connections),
+            Some(Role::Sending(to)) => {
+                // An idle group sends nothing large on the lanes, so these would never stall.
+                if self.sending.has_stalled(link, now) && !planted!(TransferPathUntested) {
+                    self.test_path(to);
+                }
+                self.sending.ended(link, &mut self.connections);
+            }
             Some(Role::Receiving) => self.receiving.ended(link, now),
             Some(Role::Comparing) => self.comparing.ended(link),
             Some(Role::Asking(..)) => self

@@ -25,8 +25,9 @@ const OUTSIDE_WORLD: [&str; 13] = [
 ];
 
 /// The modules at the top of the crate. Each one uses only those before it.
-const LAYERS: [&str; 27] = [
+const LAYERS: [&str; 28] = [
     "planted",
+    "situations",
     "small",
     "clock",
     "jobs",

@@ -4,6 +4,7 @@
 //! `almadia_harness::service`.
 
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::num::NonZero;
 use std::ops::Range;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 use almadia_harness::service::{
     Pairs, SCENARIOS, Selection, Totals, check_collision, check_large_cluster, check_world,
 };
+use almadia_host::host_engine::with_situations;
 use clap::builder::PossibleValuesParser;
 
 /// Tests almadia-host with random runs of simulated clusters.
@@ -78,6 +80,9 @@ pub(crate) struct Arguments {
     /// List each pair of a fault and an operation with the number of runs in which they have overlapped.
     #[arg(long, conflicts_with_all = ["scenario", "large"])]
     pairs: bool,
+    /// List the rare situations that the runs have reached, each with the number of these runs and their first seeds.
+    #[arg(long)]
+    situations: bool,
 }
 
 impl Arguments {
@@ -125,6 +130,8 @@ impl Arguments {
 }
 
 type Summary = (Totals, Pairs);
+/// The summary and the situations of a run, or the reason for its failure.
+type Outcome = Result<(Summary, BTreeSet<&'static str>), String>;
 
 /// The time between two progress reports.
 const REPORT: Duration = Duration::from_secs(10);
@@ -154,6 +161,7 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
     drop(std::hint::black_box(vec![0_u8; 30 << 20]));
     let (mut passed, mut failed) = (0_u64, 0_u64);
     let (mut totals, mut pairs) = Summary::default();
+    let mut situations: BTreeMap<_, Vec<u64>> = BTreeMap::new();
     let mut reported = Instant::now();
     let mut next = arguments.from;
     while next < end && !(arguments.quick && failed > 0) {
@@ -161,7 +169,10 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
         next = block.end;
         for (seed, outcome) in run_all(&block, arguments) {
             match outcome {
-                Ok(run) => {
+                Ok((run, reached)) => {
+                    reached
+                        .into_iter()
+                        .for_each(|it| situations.entry(it).or_default().push(seed));
                     totals.add(run.0);
                     pairs.add(&run.1);
                     passed += 1;
@@ -184,6 +195,14 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
             false => writeln!(out, "{pairs}")?,
         }
     }
+    for (name, seeds) in situations.iter().filter(|_| arguments.situations) {
+        writeln!(
+            out,
+            "{name}: {} runs, first {:?}",
+            seeds.len(),
+            &seeds[..seeds.len().min(5)]
+        )?;
+    }
     writeln!(out, "{totals}")?;
     writeln!(out, "{passed} passed, {failed} failed")?;
     Ok(match failed {
@@ -193,7 +212,7 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
 }
 
 /// Makes one run for each seed, and uses all processors. Returns the results in the order of the seeds.
-fn run_all(seeds: &Range<u64>, arguments: &Arguments) -> Vec<(u64, Result<Summary, String>)> {
+fn run_all(seeds: &Range<u64>, arguments: &Arguments) -> Vec<(u64, Outcome)> {
     let threads = thread::available_parallelism().map_or(1, NonZero::get);
     let next = AtomicU64::new(seeds.start);
     let mut outcomes = thread::scope(|scope| {
@@ -213,7 +232,9 @@ fn run_all(seeds: &Range<u64>, arguments: &Arguments) -> Vec<(u64, Result<Summar
     outcomes
 }
 
-fn run_one(seed: u64, arguments: &Arguments) -> Result<Summary, String> {
-    let run = panic::catch_unwind(AssertUnwindSafe(|| arguments.check(seed)));
+fn run_one(seed: u64, arguments: &Arguments) -> Outcome {
+    let run = panic::catch_unwind(AssertUnwindSafe(|| {
+        with_situations(|| arguments.check(seed))
+    }));
     run.map_err(|_| REASON.take())
 }

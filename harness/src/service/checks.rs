@@ -240,7 +240,9 @@ impl Checks {
                 self.calls.splits.clear();
             }
             Record::NotRecovered => recoveries.give_up(view),
-            Record::RecoveringGroup(group) => recoveries.begin_group(view, group),
+            Record::RecoveringGroup(group) => {
+                recoveries.begin_group(view, group, &self.calls.left_behind)
+            }
             Record::RecoveredGroup(group, result) => recoveries::end_group(view, group, &result),
             Record::Restoring(points) => {
                 self.check_history(view);

@@ -85,6 +85,8 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("copies-dropped", "a recovery drops the other copies of a group at once", Scenario("a_recovery_keeps_the_other_copies")),
     ("replaced-destroyed", "a replica with writes that a recovery has dropped is destroyed", Scenario("a_replaced_majority_sets_its_writes_aside")),
     ("path-untested", "a host that loses large packets counts as working", Scenario("a_host_that_loses_large_packets_is_replaced")),
+    ("transfer-path-untested", "a snapshot waits forever for a host that loses large packets", Scenario("a_stalled_snapshot_tests_its_path")),
+    ("service-other-replica", "a replica that a recovery has replaced counts as diverged", Scenario("a_replaced_replica_is_compared_with_no_other")),
     ("strangers-ignored", "empty hosts form a cluster beside the survivors of theirs", Scenario("empty_founders_notice_the_survivors")),
     ("service-group-clocks", "a minority of the clocks moves the time of a group", Scenario("a_minority_of_the_clocks_moves_no_time")),
     // A backup shows one moment.

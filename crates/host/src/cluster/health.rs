@@ -206,7 +206,7 @@ impl Neighbors {
         let strangers = strangers.into_iter().map(other);
         let first = groups
             .first()
-            .filter(|it| it.is_member() && it.now() >= REACHABLE_TICKS);
+            .filter(|it| it.is_member() && it.age() >= REACHABLE_TICKS);
         let members = groups.member_ids().into_iter();
         let silent = members.filter(|&id| !self.is_reachable(id));
         let is_heard = |id| self.is_reachable(id) || self.hosts.is_alive(id);

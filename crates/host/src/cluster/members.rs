@@ -23,6 +23,7 @@ use crate::machine::{Output, Waiter};
 use crate::membership::{
     ClusterChange, FIRST_GROUP, Features, Members, NamesChange, RoleChange, Wanted,
 };
+use crate::situations::situation;
 use crate::transport::Transport;
 use crate::tuning::{FEW_RESULTS, MAX_OWN_REQUESTS};
 
@@ -268,6 +269,10 @@ impl MemberChanges {
                         true => WriteError::Cancelled,
                         false => WriteError::NoSuchMember,
                     };
+                    situation(
+                        "a refused change has become possible",
+                        error == WriteError::Cancelled,
+                    );
                     reply(caller, Err(error));
                 }
                 OwnRequest::Withdraw(_, caller) => reply(caller, Err(WriteError::TooFewHosts)),

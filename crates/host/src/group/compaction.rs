@@ -37,6 +37,7 @@ use crate::log::{GroupId, Need};
 use crate::machine::{Purpose, SaveReport, Trial};
 use crate::membership::{ReplicaKey, Split};
 use crate::settings::Settings;
+use crate::situations::situation;
 use crate::status::problem::Problem;
 use crate::storage::group::PLACEHOLDER;
 use crate::storage::{Replacement, Storage, Written};
@@ -296,7 +297,10 @@ impl Compaction {
                     since: unmet.map_or(now, |it| it.since),
                     kept_bytes: 0,
                     retained_bytes: unmet.map_or(0, |it| it.retained_bytes),
-                    is_urgent: is_overfull && !groups.contains(group),
+                    is_urgent: situation(
+                        "a stopped group fills the log",
+                        is_overfull && !groups.contains(group),
+                    ),
                 }
             });
             demand.kept_bytes += kept_bytes;

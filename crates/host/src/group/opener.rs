@@ -75,7 +75,7 @@ impl Opener {
         let (own, applied) = ((me, key.start), summary.last_applied.index.0);
         group.checks = Checks::new(own, rules, (settings, divergence), applied).map(Box::new);
         if let Some(checks) = &mut group.checks {
-            checks.opened_with = group.last_entry().index.0;
+            checks.opened_with = group.raft.node().last_log().index.0;
             if campaigns.is_some() {
                 checks.set_kind(KindVersion::UNKNOWN, 0);
             }

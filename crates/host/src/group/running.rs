@@ -26,6 +26,7 @@ use crate::log::GroupId;
 use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
 use crate::membership::{CATALOG, Cuts, ReplicaKey};
 use crate::service::Checks;
+use crate::situations::situation;
 use crate::status::State;
 use crate::status::problem::{Operation, Problem};
 use crate::status::published::GroupStatus;
@@ -532,6 +533,10 @@ impl RunningGroup {
                 .is_some_and(|it| now - it.get() > LOADING_TICKS);
         let stays_learner =
             (self.cannot_save() || is_barred) && !node.membership().is_voter(node.id());
+        situation(
+            "a learner stays barred from leading",
+            stays_learner && is_barred,
+        );
         has_failed
             || hangs
             || stays_learner

@@ -10,6 +10,7 @@ use super::record::Record;
 use crate::group::RunningGroup;
 use crate::membership::host_of;
 use crate::settings::zone_key;
+use crate::situations::situation;
 use crate::storage::Reach;
 
 #[derive(Clone, Default)]
@@ -219,8 +220,14 @@ impl ClusterView {
                     .any(|(&host, it)| it == name && !self.lacks_kind(host, &record.about.kind))
             };
             let target = record.target();
-            (target.iter().any(is_here) || target.iter().any(is_leaving) && can_receive())
-                && needed() > remaining.len()
+            let is_short = || needed() > remaining.len();
+            match target.iter().any(is_here) {
+                true => is_short(),
+                false => situation(
+                    "a drain needs its last receiver",
+                    target.iter().any(is_leaving) && can_receive() && is_short(),
+                ),
+            }
         })
     }
 

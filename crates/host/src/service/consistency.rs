@@ -35,8 +35,9 @@ pub(crate) use self::versions::{KindVersion, Progress};
 use super::format::decode_own;
 use super::value::Value;
 use crate::machine::{Agenda, CheckKind, IsSame, Items, Losses, Rules};
-use crate::membership::Features;
+use crate::membership::{Features, host_of};
 use crate::settings::{Divergence, Settings};
+use crate::situations::situation;
 use crate::small::{SMALL_BYTES, grow_map};
 use crate::tuning::{
     BUSY_STANDING_TICKS, ELECTION_TICKS, FRESH_STANDING_TICKS, IDLE_STANDING_TICKS, RESULT_LIMITS,
@@ -72,8 +73,17 @@ struct Standing {
     /// Whether the sender waits for a standing of the receiver.
     asks: bool,
     offers: [Offer; 2],
-    /// The comparisons of the sender with each other replica.
+    /// The comparisons of the sender with each other replica. A placed sender also lists itself, unless it runs an earlier release.
     verdicts: LiteMap<u64, [Verdict; 2]>,
+}
+
+impl Standing {
+    /// Returns whether this standing is from or for another replica on the host of `replica`. A frame names only hosts, and a replica that
+    /// a recovery has replaced can still run there, with another history.
+    fn mistakes(&self, replica: NodeId) -> bool {
+        let is_beside = |&it: &u64| host_of(it) == host_of(replica.get());
+        !self.verdicts.contains_key(&replica.get()) && self.verdicts.keys().any(is_beside)
+    }
 }
 
 /// What follows the [`Note`] with a standing of a service. Earlier releases neither send nor read it.
@@ -177,6 +187,7 @@ impl DecodedCheck {
 #[derive(Clone, Copy)]
 pub(crate) struct Condition {
     pub(crate) is_idle: bool,
+    pub(crate) is_placed: bool,
     /// Whether it offers no further state, because it has paused, fails or hangs.
     pub(crate) is_paused: bool,
     /// Whether a call of `verify` waits.
@@ -407,7 +418,8 @@ impl Checks {
             .iter_mut()
             .for_each(|it| it.trim(&others, tick));
         let verdicts = |&id: &NodeId| (id.get(), self.streams.each_ref().map(|it| it.verdict(id)));
-        let verdicts: LiteMap<_, _> = others.iter().map(verdicts).collect();
+        let own_id = own.is_placed.then_some(&self.me);
+        let verdicts: LiteMap<_, _> = others.iter().chain(own_id).map(verdicts).collect();
         if self.is_service() {
             self.watch_programs(&others, tick);
         }
@@ -480,6 +492,12 @@ impl Checks {
         match decode_own(note).ok()? {
             Note::Standing(standing) => {
                 note_clock(standing.clock);
+                let is_foreign = standing.mistakes(from) || standing.mistakes(self.me);
+                if situation("a standing concerns another replica", is_foreign)
+                    && !planted!(ServiceOtherReplica)
+                {
+                    return None;
+                }
                 self.settling.until = 0;
                 let is_new = self.start_of(from) != Some(standing.start);
                 let more = Value::split(note)

@@ -4,7 +4,7 @@
 //! stalls too, the path is *blocked*. This host then exchanges no frames with the peer until padding gets through. So all other parts see
 //! a silent host, and elect other leaders, route around it and replace its replicas.
 //!
-//! The padding consists of pings, which each host that confirms bytes knows.
+//! A snapshot that stalls also begins a test. The padding consists of pings, which each host that confirms bytes knows.
 
 use std::mem;
 use std::time::Duration;

@@ -373,6 +373,12 @@ impl Sending {
         }
     }
 
+    pub(super) fn has_stalled(&self, link: Link, now: Duration) -> bool {
+        self.transfers
+            .get(&link)
+            .is_some_and(|it| now > it.deadline)
+    }
+
     pub(super) fn ended(&mut self, link: Link, connections: &mut Connections) {
         let source = self.transfers.get(&link).and_then(|it| it.source.as_ref());
         let error = match source.is_some_and(|it| it.is_damaged) {

@@ -106,8 +106,19 @@ fn supply(log: &GroupLog<SimDisk>, order: &Order) -> u64 {
     stored.last().map_or(base.count, |it| it.after.count)
 }
 
+/// Returns the number of the recoveries that the entries of a log have gone through.
+fn era(log: &GroupLog<SimDisk>) -> u64 {
+    log.term(log.last_index())
+        .map_or(0, |it| it.0 / RECOVERED_TERM)
+}
+
 /// Lets these groups go back to what the remaining machines have.
-fn begin(view: View<'_, '_>, groups: &[u64], is_lost: impl Fn(usize) -> bool) {
+fn begin(
+    view: View<'_, '_>,
+    groups: &[u64],
+    returning: &BTreeSet<usize>,
+    is_lost: impl Fn(usize) -> bool,
+) {
     let machines = view.cluster.machines.iter().enumerate();
     let remaining = machines
         .filter(|(at, it)| !is_lost(*at) && !it.is_damaged && view.operator.members.contains(at));
@@ -122,8 +133,11 @@ fn begin(view: View<'_, '_>, groups: &[u64], is_lost: impl Fn(usize) -> bool) {
         let logs = logs
             .iter()
             .map(|(at, log)| (*at, log.group(GroupId(group))));
+        // A returning host can have a replica that an earlier recovery has replaced. `check_set_aside` looks for its further writes.
+        let newest = logs.clone().map(|it| era(&it.1)).max();
+        let is_replaced = |at, log: &_| returning.contains(&at) && Some(era(log)) < newest;
         let best = logs
-            .filter(|it| it.1.last_index() > LogIndex::ZERO)
+            .filter(|it| it.1.last_index() > LogIndex::ZERO && !is_replaced(it.0, &it.1))
             .map(|(at, log)| (supply(&log, order), at))
             .max();
 
@@ -197,7 +211,9 @@ impl Recoveries {
         self.empty.retain(|it| self.former.contains(it));
         self.empty.extend(empty.map(|it| it.directory));
         groups.retain(|&it| self.groups.insert(it));
-        begin(view, &groups, |at| self.is_former(view, at));
+        begin(view, &groups, &BTreeSet::new(), |at| {
+            self.is_former(view, at)
+        });
         self.has_happened = true;
     }
 
@@ -232,7 +248,7 @@ impl Recoveries {
             .into_iter()
             .filter(|it| !kept.contains(it) && !self.groups.contains(it));
         let dropped = Vec::from_iter(dropped);
-        begin(view, &dropped, |it| {
+        begin(view, &dropped, &BTreeSet::new(), |it| {
             lost.contains(&it) || self.is_former(view, it)
         });
         let mut facts = view.cluster.history.lock();
@@ -248,8 +264,13 @@ impl Recoveries {
         (self.recovered, self.servers, self.has_happened) = (Some(at), BTreeMap::new(), true);
     }
 
-    pub(super) fn begin_group(&mut self, view: View<'_, '_>, group: u64) {
-        begin(view, &[group], |at| {
+    pub(super) fn begin_group(
+        &mut self,
+        view: View<'_, '_>,
+        group: u64,
+        returning: &BTreeSet<usize>,
+    ) {
+        begin(view, &[group], returning, |at| {
             view.operator.placed.lost.contains(&name(at)) || self.is_former(view, at)
         });
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::{ConfState, HardState, NodeId};
-use almadia_host::host_engine::PlacedReplica;
+use almadia_host::host_engine::{PlacedReplica, situation};
 
 use super::{View, describe};
 use crate::service::cluster::{Cluster, name};
@@ -21,6 +21,8 @@ pub(crate) struct Replicas {
     /// The last replica of each group in each directory.
     incarnations: BTreeMap<(u64, u64), u64>,
     destroyed: BTreeSet<Key>,
+    /// Those of them that a program without their kind has destroyed.
+    vanished: BTreeSet<Key>,
     /// What each replica has made durable.
     stored: BTreeMap<Key, HardState>,
     /// The newest members of each group that any replica has applied, and their index.
@@ -195,6 +197,10 @@ impl Replicas {
             // Such a copy has replaced the directory with the later replica.
             let is_gone = is_gone || view.cluster.machines[*machine].is_old_copy;
             assert!(is_gone, "a host has two replicas of {group:?}");
+            situation(
+                "a group returns after its kind",
+                self.vanished.contains(&(group.id, earlier)),
+            );
             totals.returns += 1;
         }
     }
@@ -213,8 +219,9 @@ impl Replicas {
             view.operator.sort_of(group) != Some(Sort::Disk)
                 && host.engine.stored_replica(group) != Some(replica)
         };
-        self.destroyed
-            .extend(own.map(|it| (it.0.0, *it.1)).filter(is_gone));
+        let gone = own.map(|it| (it.0.0, *it.1)).filter(is_gone);
+        self.vanished
+            .extend(gone.filter(|&it| self.destroyed.insert(it)));
     }
 
     fn check_removal(&mut self, view: View<'_, '_>, Visit { machine, group, .. }: &Visit) {

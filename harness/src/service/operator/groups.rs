@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
+use almadia_host::host_engine::situation;
 use almadia_host::{OpenError, ReplicaError, WriteError};
 
 use super::{Operator, Task};
@@ -215,7 +216,8 @@ impl Operator {
                 // A recovery forgets a group without data.
                 if result == Err(WriteError::NoSuchGroup) && operator.has_begun_recovery {
                     // A host that is still opening it creates it again.
-                    if console.callers(("open", group)).next().is_none() {
+                    let is_opening = console.callers(("open", group)).next().is_some();
+                    if !situation("a forgotten group is being opened", is_opening) {
                         operator.groups.remove(&group);
                     }
                     return;

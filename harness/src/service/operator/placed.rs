@@ -510,7 +510,7 @@ impl Operator {
     }
 
     /// Adopts a further group on all hosts.
-    fn adopt(&mut self, console: &mut Console<'_, '_>, at: usize) {
+    pub(crate) fn adopt(&mut self, console: &mut Console<'_, '_>, at: usize) {
         let mut groups = self.groups.iter().filter(|it| !it.1.is_to_delete);
         let Some((id, sort, group)) =
             groups.find_map(|(&id, it)| Some((id, it.sort, console.handle(at, id)?.clone())))

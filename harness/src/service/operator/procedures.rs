@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use almadia_host::host_engine::situation;
 use almadia_host::{OpenError, State, Status};
 
 use super::groups::Group;
@@ -182,6 +183,7 @@ impl Operator {
     }
 
     fn open_instead(at: usize, id: u64) -> Signal {
+        situation("a failed restore has stored its backup", true);
         Signal::then(move |operator, console| {
             if let Some(Procedure::Restore(_, further)) = &mut operator.procedure {
                 further.entry(id).and_modify(|it| it.0 = None);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use almadia_host::host_engine::situation;
 use almadia_host::{
     OpenError, RecoveredGroup, RecoveryError, RecoveryOutcome, RecoveryPlan, State,
 };
@@ -138,6 +139,10 @@ impl Operator {
             .filter_map(|&at| console.handle(at, FIRST));
         for change in hosts.flat_map(|it| it.status().pending_changes) {
             if let almadia_host::Obstacle::ClosedGroups(ids) = change.obstacle {
+                situation(
+                    "a recovery has lost an adoption",
+                    ids.iter().any(|it| self.placed.closed.contains_key(it)),
+                );
                 self.groups.extend(
                     ids.iter()
                         .filter_map(|id| self.placed.closed.remove_entry(id)),
@@ -156,10 +161,14 @@ impl Operator {
             .iter()
             .filter_map(|&at| Some(console.handle(at, FIRST)?.status()));
         // A follower can apply a change of a role before the leader does.
-        if let Some(status) = statuses
-            .max_by_key(|it| (it.term, it.last_applied, it.is_leader))
-            .filter(|it| it.is_leader)
-        {
+        let newest = statuses.max_by_key(|it| (it.term, it.last_applied, it.is_leader));
+        situation(
+            "a follower is ahead after a recovery",
+            newest
+                .as_ref()
+                .is_some_and(|it| !it.is_leader && it.leader.is_some()),
+        );
+        if let Some(status) = newest.filter(|it| it.is_leader) {
             self.learners.retain(|&it| {
                 status.learners.contains(&name(it)) || !status.members.contains_key(&name(it))
             });
@@ -175,7 +184,12 @@ impl Operator {
                     .is_some_and(|it| it.status().state == State::Running)
         };
         if console.machines().any(runs_on) {
-            let new = console.machines().filter(|&at| is_waiting(console, at));
+            let new = console.machines().filter(|&at| {
+                situation(
+                    "an excluded host runs beside an emptied one",
+                    is_waiting(console, at),
+                )
+            });
             self.unsurveyed.extend(new.map(|it| console.directory(it)));
         }
     }

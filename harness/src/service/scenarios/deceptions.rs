@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::{Notice, Policy, Problem};
 
-use super::placement::{begin_with_group, cast, recover_placed, restart, set_paused, use_group};
+use super::placement::{
+    begin_with_group, cast, recover_placed, restart, set_paused, split_now, use_group,
+};
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SECOND};
 use crate::service::world::{World, check_set_aside, cut_off};
@@ -217,4 +219,37 @@ pub(super) fn a_plan_names_the_hosts_that_came_back_empty(world: &mut World<'_>)
         it.plan_recovery(vec!["b".to_owned(), "c".to_owned()]).await
     });
     assert_eq!(plan.expect("the remaining host runs").lost, ["b", "c"]);
+}
+
+/// The group is idle, so its snapshot has the only large packets.
+pub(super) fn a_stalled_snapshot_tests_its_path(world: &mut World<'_>) {
+    world.cluster.climate.snapshot_padding = 3 << 10;
+    let parent = begin_with_group(world, 5);
+    let id = split_now(world, parent);
+    let [leader, follower, _] = cast(world, id);
+    world.cluster.network.narrow_until[4] = [FOREVER; 2];
+    world.move_placed(0, id, follower, 4);
+    wait_for_problem(world, leader, |it| {
+        matches!(it, Problem::LargePacketsLost { .. })
+    });
+}
+
+/// The lost hosts reach the survivor again, but not the catalog. So their old replicas run on beside the recovered group.
+pub(super) fn a_replaced_replica_is_compared_with_no_other(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, follower, survivor] = cast(world, id);
+    cut_off(world, &[leader, follower].into());
+    world.pass(3 * SECOND);
+    assert_eq!(recover_placed(world, 0, id, &[leader, follower]), Ok(()));
+    for at in [leader, follower] {
+        let cuts = &mut world.cluster.network.cut_until;
+        (cuts[at][survivor], cuts[survivor][at], cuts[at][0]) = (0, 0, 0);
+    }
+    set_paused(world, false);
+    for at in [leader, survivor].repeat(40) {
+        world.write(at, id, 0);
+        world.pass(SECOND / 8);
+    }
+    world.heal();
+    check_set_aside(world);
 }

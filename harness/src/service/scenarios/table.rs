@@ -122,6 +122,12 @@ scenarios! {
     deceptions::a_replaced_majority_sets_its_writes_aside: Placement, ALL;
     deceptions::a_replaced_replica_without_further_writes_leaves_no_file: Placement, BOTH;
     deceptions::a_plan_names_the_hosts_that_came_back_empty: Services(Upgrade::None), MEMORY;
+    deceptions::a_stalled_snapshot_tests_its_path: Placement, BOTH;
+    deceptions::a_replaced_replica_is_compared_with_no_other: Placement, SERVICE;
+    rarities::a_leader_that_cannot_read_its_last_entry_steps_down: Hosts(3), BOTH;
+    rarities::a_removal_that_a_later_entry_takes_back_is_cancelled: Hosts(3), DISK;
+    rarities::a_group_whose_adoption_is_lost_continues_on_all_hosts: Placement, MEMORY;
+    rarities::a_group_whose_restore_has_failed_late_opens_with_its_backup: Hosts(1), BOTH;
     damage::a_read_that_hangs_stops_no_heartbeats: Hosts(3), MEMORY;
     transport::large_commands_cause_no_election: Hosts(3), BOTH;
     transport::waiting_writes_are_not_multiplied: Hosts(3), BOTH;

@@ -202,7 +202,7 @@ pub(super) fn lose_majority(world: &mut World<'_>) -> bool {
 }
 
 /// Loses all hosts. The operator starts a new cluster with the last backups.
-pub(super) fn begin_restore(world: &mut World<'_>) -> bool {
+pub(crate) fn begin_restore(world: &mut World<'_>) -> bool {
     let has_whole = world.operator.cluster_backup.is_some();
     if !has_whole && !world.operator.backups.contains_key(&FIRST) {
         return false;

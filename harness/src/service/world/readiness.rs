@@ -12,6 +12,7 @@ use super::World;
 use super::random::{all_groups, is_stable};
 use crate::service::checks::{describe, running_replicas};
 use crate::service::cluster::{Console, FIRST, PlacedHandle, SECOND, Signal, Time, name};
+use crate::service::code::Sort;
 use crate::service::faults::{Fault, Hit};
 
 /// A probe needs two seconds, and the clocks of the machines differ.
@@ -26,6 +27,7 @@ struct Experience {
 }
 
 type Experiences = BTreeMap<usize, Experience>;
+type PlacedGroups = BTreeMap<u64, (String, Sort)>;
 
 /// Compares in a cluster that has healed. In some runs, compares again with lasting faults, which can cost majorities.
 pub(super) fn probe(world: &mut World<'_>) {
@@ -56,9 +58,28 @@ pub(super) fn probe(world: &mut World<'_>) {
     world.heal();
 }
 
+/// Returns the placed groups. The operator does not know a group whose creation has ended with its host, but the hosts count it.
+fn placed_groups(world: &World<'_>) -> PlacedGroups {
+    let placed = &world.operator.placed;
+    let lasting = placed
+        .known
+        .iter()
+        .filter(|it| !placed.doomed.contains(&it.1.name));
+    let known =
+        lasting.filter_map(|(&id, it)| Some((id, (it.name.clone(), world.operator.sort_of(id)?))));
+    let sort = |kind: &str| Sort::ALL.into_iter().find(|it| it.kind() == kind);
+    let reported = placed.report.iter().flat_map(|it| &it.0.groups);
+    let reported = reported.filter_map(|it| Some((it.id, (it.name.clone(), sort(&it.kind)?))));
+    known.chain(reported).collect()
+}
+
 fn compare_readiness(world: &mut World<'_>) {
     for round in 1..=ROUNDS {
-        let groups = all_groups(world);
+        let groups = Vec::from_iter(
+            placed_groups(world)
+                .into_keys()
+                .chain(world.operator.group_ids()),
+        );
         let all = experience(world, &groups);
         let Some((at, text)) = all
             .keys()
@@ -82,7 +103,7 @@ fn experience(world: &mut World<'_>, groups: &[u64]) -> Experiences {
         Rc::new(RefCell::new(Experiences::new())),
         world.now() + CALL_TIME,
     );
-    let mut members = world.operator.members.clone();
+    let (mut members, placed) = (world.operator.members.clone(), placed_groups(world));
     members.retain(|&at| world.cluster.machines[at].paused_until <= world.now());
     let mut console = Console::new(&mut world.cluster);
     for at in members {
@@ -91,15 +112,15 @@ fn experience(world: &mut World<'_>, groups: &[u64]) -> Experiences {
         };
         for &group in groups {
             let (placed, local) = (
-                world.operator.placed.known.get(&group).cloned(),
+                placed.get(&group).cloned(),
                 console.handle(at, group).cloned(),
             );
-            let placed = placed.zip(world.operator.sort_of(group));
+
             let (all, placement) = (Rc::clone(&all), host.placement());
             console.call_until(limit, at, ("probe", group), async move {
                 let is_answered = match (placed, local) {
-                    (Some((it, sort)), _) => {
-                        match PlacedHandle::find(&placement, &it.name, sort).await {
+                    (Some((name, sort)), _) => {
+                        match PlacedHandle::find(&placement, &name, sort).await {
                             Ok(it) => matches!(
                                 it.query(None).await,
                                 Ok(_) | Err(PlacementError::Machine(_))
@@ -139,7 +160,8 @@ fn disagreement(
     groups: &[u64],
 ) -> Option<&'static str> {
     let (own, hits) = (&all[&at], world.faults.permanent());
-    let is_placed = |id: &&u64| world.operator.placed.known.contains_key(id);
+    let placed = placed_groups(world);
+    let is_placed = |id: &&u64| placed.contains_key(id);
     let has_answer = own
         .answered
         .iter()

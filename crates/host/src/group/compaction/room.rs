@@ -11,6 +11,7 @@ use crate::group::raft::write_bytes;
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
 use crate::membership::CATALOG;
+use crate::situations::situation;
 use crate::storage::Storage;
 use crate::tuning::{ELECTION_TICKS, GROUP_BYTES};
 
@@ -63,7 +64,12 @@ impl Compaction {
     fn room_of(&self, id: GroupId, groups: &Groups, storage: &Storage) -> u64 {
         let stuck = self.demands.get(&id).filter(|it| it.is_stuck(groups.now()));
         let charged = stuck.map_or(0, |it| {
-            self.charged_bytes(id) + self.uncommitted_history(id, it.kept_bytes, groups)
+            let ahead = self.uncommitted_history(id, it.kept_bytes, groups);
+            situation(
+                "uncommitted history takes the last room",
+                (1..=ahead).contains(&storage.room_of(id)),
+            );
+            self.charged_bytes(id) + ahead
         });
         storage.room_of(id).saturating_sub(charged)
     }

@@ -17,6 +17,7 @@ use crate::machine::{CheckKind, Items, Summary};
 use crate::membership::{FIRST_GROUP, Liveness, ReplicaKey};
 use crate::service::{Checks, KindVersion, Moment};
 use crate::settings::{Divergence, Settings};
+use crate::situations::situation;
 use crate::status::problem::Problem;
 use crate::storage::{Storage, Written, read_version, write_diverged, write_version};
 use crate::transport::{Frame, Transport};
@@ -100,6 +101,10 @@ impl Groups {
         let group = current(&mut self.running, id, self.now)?;
         let is_news = group.checks.as_mut()?.set_kind(kind, group.raft.now());
         if is_news && group.is_leader() {
+            situation(
+                "a kind rises before its leader sleeps",
+                group.activity == Activity::Awake && !group.is_checking,
+            );
             // A group that is awake gets no turn, and its next tick could otherwise let it sleep.
             group.is_checking = true;
             self.timetable.line_up(group, Line::Host);

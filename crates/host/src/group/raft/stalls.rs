@@ -7,6 +7,7 @@ use almadia::{LogIndex, NodeId, RoleKind};
 
 use super::Group;
 use crate::log::Files;
+use crate::situations::situation;
 use crate::tuning::ELECTION_TICKS;
 
 /// The leader steps down after this number of ticks, in which at least one transfer has failed.
@@ -42,6 +43,7 @@ impl<F: Files> Group<F> {
                 }))
             }
             Some(it) if now - it.since >= STALL_TICKS => {
+                situation("a stalled leader steps down", true);
                 self.node.step_down(self.node.current_term())
             }
             Some(_) => {}

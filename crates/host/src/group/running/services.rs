@@ -16,6 +16,7 @@ use crate::machine::{CheckKind, Inspection, Items, Lacks, Stamp};
 use crate::membership::Liveness;
 use crate::service::{Checks, Checksum, Clocks, Condition, Due, Likeness, Moment, Progress};
 use crate::settings::{Divergence, Settings};
+use crate::situations::situation;
 use crate::status::Verification;
 use crate::status::problem::Problem;
 use crate::tuning::MAX_TIMERS;
@@ -148,6 +149,10 @@ impl RunningGroup {
             return;
         }
         let tick = self.raft.now();
+        situation(
+            "an adopted leader lacks its kind",
+            is_ahead && self.is_placed() && self.service().is_some_and(Checks::lacks_kind),
+        );
         let own = is_ahead.then(|| Progress {
             // An adopted group can shrink before its host has taken it over, and so before it follows its kind.
             is_complete: !self.raft.is_placed() && self.raft.is_complete(),
@@ -190,6 +195,7 @@ impl RunningGroup {
             encoding.watchdog.look(self.raft.now());
         }
         let own = Condition {
+            is_placed: self.is_placed() && std::env::var_os("OLD").is_none(),
             is_idle: self.raft.is_idle() || self.is_steady(),
             is_paused: self.is_machine_stuck() || self.is_encoding_hanging(),
             is_verifying: !self.verifying.is_empty(),

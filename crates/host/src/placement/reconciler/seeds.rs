@@ -20,6 +20,7 @@ use crate::placement::GroupInfo;
 use crate::placement::catalog::GroupChange;
 use crate::placement::error::PlacementError;
 use crate::placement::record::{Record, Seed};
+use crate::situations::situation;
 use crate::tuning::HANGING_TICKS;
 
 pub(super) struct Attempt {
@@ -141,6 +142,7 @@ impl Reconciler {
                 // A parent that must not be copied waits for this replica, with a command that is committed already.
                 let is_awaited = stage == Some(SplitStage::Frozen)
                     && parent.is_some_and(|it| it.applier.awaits_child());
+                situation("a frozen parent waits for its child", is_awaited);
                 (stage == Some(SplitStage::Done) || is_awaited).then_some(None)
             }
             Some(Seed::LostSplit) => {

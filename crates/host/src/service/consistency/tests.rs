@@ -49,6 +49,7 @@ fn deliver(from: &mut Checks, to: &mut Checks) -> Option<DecodedCheck> {
 fn pieces_from_two_starts_of_a_replica_are_not_joined() {
     let members = members();
     let own = Condition {
+        is_placed: true,
         is_idle: false,
         is_paused: false,
         is_verifying: false,
@@ -92,6 +93,7 @@ fn a_returning_host_is_asked_once_and_then_rarely() {
     checks.rules = None;
     let members = members();
     let own = Condition {
+        is_placed: true,
         is_idle: true,
         is_paused: false,
         is_verifying: false,
