@@ -7,9 +7,10 @@ use std::rc::Rc;
 
 use almadia_etcd::{Servers, connect, put};
 use almadia_host::Bytes;
+use almadia_processes::thread_seconds;
 use tokio::runtime::Runtime;
 
-use crate::processes::{Load, Report, addresses, cpu_time, cpu_time_since};
+use crate::processes::{Load, Report, addresses, cpu_time_since};
 use crate::service::KEYS;
 use crate::writers;
 
@@ -36,7 +37,7 @@ impl Etcd {
     pub(crate) fn measure(&mut self, load: Load) -> Result<Report, Box<dyn Error>> {
         let leader = self.runtime.block_on(self.servers.leader())?;
         let processes = self.servers.ids().chain([std::process::id()]);
-        let before = cpu_time(processes.clone())?;
+        let before = thread_seconds(processes.clone())?;
         let latencies = self.runtime.block_on(async {
             let mut clients = Vec::new();
             for _ in 0..load.writers.div_ceil(WRITERS_PER_CONNECTION) {
@@ -58,7 +59,7 @@ impl Etcd {
             let writers = (0..load.writers).map(writer).collect();
             Ok::<_, Box<dyn Error>>(writers::run(writers).await)
         })?;
-        let mut threads = cpu_time_since(&before, cpu_time(processes)?);
+        let mut threads = cpu_time_since(&before, thread_seconds(processes)?);
         let all = threads.values().sum();
         threads.clear();
         threads.insert("servers and clients".to_owned(), all);

@@ -48,8 +48,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = arguments.collect();
     if let [first, directory, address, cluster @ ..] = &*arguments {
         match &**first {
-            "host" => return service::serve(directory, address, cluster, true),
-            "sleeping host" => return service::serve(directory, address, cluster, false),
+            "polling host" => return service::serve(directory, address, cluster, true),
+            "host" => return service::serve(directory, address, cluster, false),
             "large-state" => return state::serve(directory, address, cluster),
             "many-groups" => return many::serve(directory, address, cluster),
             "placed" => return placed_host::serve(directory, address, cluster),

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
+
+use almadia_processes::{Dialogue, free_address, memory_bytes, thread_seconds};
 
 use crate::writers::{Latencies, ROUND};
 
@@ -103,25 +103,6 @@ impl fmt::Display for Report {
     }
 }
 
-/// Returns the processor time of all threads so far.
-pub(crate) fn cpu_time(
-    processes: impl Iterator<Item = u32>,
-) -> Result<BTreeMap<String, f64>, Box<dyn Error>> {
-    let mut threads = BTreeMap::new();
-    for process in processes {
-        for task in std::fs::read_dir(format!("/proc/{process}/task"))? {
-            let stat = std::fs::read_to_string(task?.path().join("stat"))?;
-            let (name, rest) = stat.rsplit_once(") ").ok_or("an unknown format")?;
-            let name = name.split_once('(').map_or(name, |(_, name)| name);
-            // `utime` and `stime` are the 14th and the 15th field.
-            let fields: Vec<&str> = rest.split(' ').collect();
-            let ticks = fields[11].parse::<u64>()? + fields[12].parse::<u64>()?;
-            *threads.entry(name.to_owned()).or_default() += ticks as f64 / 100.0;
-        }
-    }
-    Ok(threads)
-}
-
 /// Returns what the threads have used since then.
 pub(crate) fn cpu_time_since(
     before: &BTreeMap<String, f64>,
@@ -135,10 +116,7 @@ pub(crate) fn cpu_time_since(
 
 /// Returns free addresses of this machine.
 pub(crate) fn addresses(count: usize) -> Result<Vec<String>, Box<dyn Error>> {
-    let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0"));
-    let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
-    let addresses = listeners.iter().map(|it| Ok(it.local_addr()?.to_string()));
-    addresses.collect()
+    (0..count).map(|_| Ok(free_address()?)).collect()
 }
 
 /// Processes that run a host each.
@@ -147,13 +125,7 @@ pub(crate) struct Hosts {
     kind: &'static str,
     directory: PathBuf,
     addresses: Vec<String>,
-    running: Vec<Running>,
-}
-
-struct Running {
-    process: Child,
-    input: ChildStdin,
-    output: Receiver<String>,
+    running: Vec<Dialogue>,
 }
 
 impl Hosts {
@@ -202,7 +174,7 @@ impl Hosts {
         let (at, mut command) = (self.running.len(), Command::new(&self.program));
         command.arg(self.kind).arg(self.directory_of(at));
         command.arg(&self.addresses[at]).args(&self.addresses);
-        self.running.push(Running::start(command)?);
+        self.running.push(Dialogue::start(&mut command)?);
         Ok(())
     }
 
@@ -212,8 +184,8 @@ impl Hosts {
 
     /// Sends a line to one host, and returns its answer.
     pub(crate) fn answer(&mut self, at: usize, line: &str) -> Result<String, Box<dyn Error>> {
-        writeln!(self.running[at].input, "{line}")?;
-        Ok(self.running[at].output.recv().map_err(|_| ENDED)?)
+        self.running[at].send(line)?;
+        Ok(self.running[at].receive(Duration::MAX).map_err(|_| ENDED)?)
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -232,14 +204,9 @@ impl Hosts {
         limit: Duration,
     ) -> Result<bool, Box<dyn Error>> {
         let (hosts, end) = (&mut self.running[hosts], Instant::now() + limit);
-        hosts
-            .iter_mut()
-            .try_for_each(|it| writeln!(it.input, "{line}"))?;
+        hosts.iter_mut().try_for_each(|it| it.send(line))?;
         for host in hosts {
-            match host
-                .output
-                .recv_timeout(end.saturating_duration_since(Instant::now()))
-            {
+            match host.receive(end.saturating_duration_since(Instant::now())) {
                 Ok(_) => {}
                 Err(RecvTimeoutError::Timeout) => return Ok(false),
                 Err(RecvTimeoutError::Disconnected) => return Err(ENDED.into()),
@@ -254,18 +221,12 @@ impl Hosts {
 
     /// Returns the processor time of all hosts so far.
     pub(crate) fn cpu_seconds(&self) -> Result<f64, Box<dyn Error>> {
-        Ok(cpu_time(self.ids())?.values().sum())
+        Ok(thread_seconds(self.ids())?.values().sum())
     }
 
     /// Returns a value from the status of each process, in bytes.
     pub(crate) fn memory(&self, field: &str) -> Result<Vec<u64>, Box<dyn Error>> {
-        let of = |id| {
-            let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
-            let mut words = status.split_whitespace().skip_while(|&it| it != field);
-            let kibibytes: u64 = words.nth(1).ok_or("an unknown format")?.parse()?;
-            Ok(kibibytes << 10)
-        };
-        self.ids().map(of).collect()
+        self.ids().map(|id| Ok(memory_bytes(id, field)?)).collect()
     }
 
     /// Writes for one round, on all hosts at once.
@@ -276,45 +237,16 @@ impl Hosts {
     /// Sends a line to all hosts, which answer with the latencies of one round.
     pub(crate) fn measure_line(&mut self, line: &str) -> Result<Report, Box<dyn Error>> {
         let mut latencies = Latencies::new();
-        let before = cpu_time(self.ids())?;
+        let before = thread_seconds(self.ids())?;
         for host in &mut self.running {
-            writeln!(host.input, "{line}")?;
+            host.send(line)?;
         }
         for host in &mut self.running {
-            let line = host.output.recv().map_err(|_| ENDED)?;
+            let line = host.receive(Duration::MAX).map_err(|_| ENDED)?;
             let numbers = line.split_whitespace().map(str::parse);
             latencies.extend(numbers.collect::<Result<Latencies, _>>()?);
         }
-        let threads = cpu_time_since(&before, cpu_time(self.ids())?);
+        let threads = cpu_time_since(&before, thread_seconds(self.ids())?);
         Ok(Report::new(latencies, threads))
-    }
-}
-
-impl Running {
-    fn start(mut command: Command) -> Result<Self, Box<dyn Error>> {
-        let mut process = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let input = process.stdin.take().ok_or("no input")?;
-        let lines = BufReader::new(process.stdout.take().ok_or("no output")?).lines();
-        let (sender, output) = channel();
-        std::thread::spawn(move || {
-            lines
-                .map_while(Result::ok)
-                .try_for_each(|it| sender.send(it))
-        });
-        Ok(Self {
-            process,
-            input,
-            output,
-        })
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
     }
 }

@@ -18,8 +18,8 @@ pub(crate) fn measure(directory: &Path) -> Result<(), Box<dyn Error>> {
             bytes: BYTES,
         };
         let mut clusters = [
-            ("polling", Hosts::start(directory)?),
-            ("sleeping", Hosts::start_as("sleeping host", directory)?),
+            ("polling", Hosts::start_as("polling host", directory)?),
+            ("sleeping", Hosts::start(directory)?),
             ("openraft", openraft::start(directory, load)?),
         ];
         let mut reports = [const { Vec::new() }; 3];

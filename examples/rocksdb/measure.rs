@@ -28,16 +28,16 @@ fn counters() -> Result<[f64; 2]> {
     Ok([find("rchar: ")?.parse()?, find("write_bytes: ")?.parse()?])
 }
 
-/// Prints the costs of `work`, and the longest write of a client meanwhile.
+/// Prints the costs of `work`, and the longest write of a client of `range` meanwhile.
 async fn measure(
     name: &str,
-    range: &Handle,
+    range: Option<&Handle>,
     mib: u64,
     work: impl Future<Output = Result>,
 ) -> Result {
     let (before, is_done, mut longest) = (counters()?, Cell::new(false), Duration::ZERO);
     let client = async {
-        while !is_done.get() {
+        while let Some(range) = range.filter(|_| !is_done.get()) {
             let start = Instant::now();
             range
                 .write(Change::Put("a".to_owned(), Bytes::new()))
@@ -57,8 +57,11 @@ async fn measure(
     tokio::try_join!(client, work)?;
     let after = counters()?;
     let [read, written] = [0, 1].map(|at| (after[at] - before[at]) / (mib << 20) as f64);
+    let longest = range
+        .map(|_| format!("; longest write: {longest:.0?}"))
+        .unwrap_or_default();
     println!(
-        "{name} of {mib} MiB: reads {read:.3} and writes {written:.3} times the data; longest write: {longest:.0?}"
+        "{name} of {mib} MiB: reads {read:.3} and writes {written:.3} times the data{longest}"
     );
     Ok(())
 }
@@ -100,12 +103,13 @@ pub async fn run() -> Result {
                 .read_local(|it| it.flush())
                 .await??)
         };
-        measure("move", &range, mib, moving).await?;
+        // The writes of a client would count as part of the move.
+        measure("move", None, mib, moving).await?;
         // The hosts remove the old replica, and the received file.
         sleep(Duration::from_secs(10)).await;
         // The parent keeps all its tables, so each split has the same amount of data.
         for round in 1..=SPLITS {
-            measure("split", &range, mib, async {
+            measure("split", Some(&range), mib, async {
                 split(&range, &key(count >> round)).await.map(drop)
             })
             .await?;

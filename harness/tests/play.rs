@@ -2,29 +2,31 @@
 #![cfg(feature = "cli")]
 
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
+use std::time::Duration;
 
+use almadia_processes::{Dialogue, Process};
 use serde_json::{Value, json};
 
 /// A running program.
 struct Play {
-    child: Child,
+    _process: Process,
     address: String,
 }
 
 impl Play {
     fn start() -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_almadia-harness"));
-        command.args(["play", "--port", "0"]).stdout(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        let mut line = String::new();
-        let output = child.stdout.take().unwrap();
-        BufReader::new(output).read_line(&mut line).unwrap();
+        let program = Dialogue::start(command.args(["play", "--port", "0"])).unwrap();
+        let line = program.receive(Duration::MAX).unwrap();
         let address = line.split("http://").nth(1).unwrap();
         let address = address.split('/').next().unwrap().to_owned();
-        Self { child, address }
+        Self {
+            _process: program.process,
+            address,
+        }
     }
 
     /// Sends a request. Returns the status and the body.
@@ -51,13 +53,6 @@ impl Play {
 
     fn at(&self, time: u32) -> Value {
         self.ask(&json!({ "time": time }))
-    }
-}
-
-impl Drop for Play {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
     }
 }
 

@@ -1,25 +1,9 @@
 //! Runs the examples, which `cargo test` builds before it runs the tests.
 
 use std::io::Write;
-use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-/// The built example of this name, in the profile of this test.
-fn example(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("a running test knows where it is");
-    let profile = test
-        .ancestors()
-        .nth(2)
-        .expect("tests run in PROFILE/deps below the target directory");
-    let file = format!("{name}{}", std::env::consts::EXE_SUFFIX);
-    let path = profile.join("examples").join(file);
-    assert!(
-        path.is_file(),
-        "{} is missing; `cargo build --examples` makes it, and `cargo test` without `--test` too",
-        path.display()
-    );
-    path
-}
+use almadia_processes::example;
 
 /// Runs an example with these arguments and this standard input.
 pub(crate) fn run(name: &str, arguments: &[&str], input: &[u8]) -> Output {

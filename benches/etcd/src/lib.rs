@@ -6,9 +6,10 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use almadia_processes::Process;
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::Request;
@@ -45,15 +46,8 @@ struct Header {
 pub struct Servers(Vec<Server>);
 
 struct Server {
-    process: Child,
+    process: Process,
     address: String,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
-    }
 }
 
 impl Servers {
@@ -72,7 +66,8 @@ impl Servers {
         let mut servers = Vec::new();
         for (at, (client, peer)) in addresses.into_iter().enumerate() {
             let (url, peer) = (format!("http://{client}"), format!("http://{peer}"));
-            let process = Command::new("etcd")
+            let mut command = Command::new("etcd");
+            command
                 .args(["--name", &at.to_string()])
                 .arg("--data-dir")
                 .arg(directory.join(format!("etcd-{at}")))
@@ -85,10 +80,9 @@ impl Servers {
                 .args(["--auto-compaction-mode", "revision"])
                 .args(["--auto-compaction-retention", "10000"])
                 .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()?;
+                .stderr(Stdio::null());
             servers.push(Server {
-                process,
+                process: Process::start(&mut command)?,
                 address: client,
             });
         }

@@ -42,6 +42,7 @@ mod waiting;
 mod watch;
 mod writing;
 
+use std::any::TypeId;
 use std::fmt;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -70,9 +71,10 @@ pub use self::service::ServiceHandle;
 pub use self::watch::Watch;
 use crate::error::WriteError;
 use crate::membership::CATALOG;
+use crate::node::Engine;
 use crate::node::event::{Call, Event, Request};
 use crate::placement::Kinds;
-use crate::runtime::mailbox::Address;
+use crate::runtime::mailbox::{Address, Mailbox};
 use crate::status::published::Published;
 
 /// The number of calls of [`Placement::create`] that run at the same time on one host.
@@ -103,6 +105,20 @@ pub struct Host {
 pub struct Admin(client::Client);
 
 impl Host {
+    /// `first` is the type of the state machine of the first group.
+    fn of_engine(engine: &Engine, first: TypeId) -> (Self, Mailbox) {
+        let mailbox = Mailbox::new();
+        let host = Self {
+            engine: mailbox.address(),
+            published: engine.published(),
+            kinds: engine.kinds(),
+            creations: Semaphore::new(MAX_CREATIONS),
+            has_first_state: first != TypeId::of::<()>(),
+            thread: Mutex::default(),
+        };
+        (host, mailbox)
+    }
+
     fn runs_on(&self, thread: JoinHandle<()>) {
         *self.thread.lock() = Some(thread);
     }

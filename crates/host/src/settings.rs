@@ -181,7 +181,7 @@ impl Settings {
             snapshot_bytes_per_second: 128 << 20,
             scrub_bytes_per_second: 1 << 20,
             has_leases: false,
-            may_poll: true,
+            may_poll: false,
             apply_threads: None,
             zone: String::new(),
             repair_after: Duration::from_secs(300),

@@ -264,11 +264,10 @@ impl Transport {
         self.own_features.has(feature) && replicas.iter().all(|id| has(ReplicaId(id.get())))
     }
 
-    /// Returns whether a host has announced fewer features than this one has.
-    pub(crate) fn has_older_release(&self, host: NodeId) -> bool {
+    /// Returns whether another host has announced its features without this one.
+    pub(crate) fn is_known_to_lack(&self, host: NodeId, feature: Features) -> bool {
         let features = self.features.get(&ReplicaId(host.get()));
-        host.get() != self.identity().replica.0
-            && features.is_some_and(|it| !it.has(self.own_features))
+        host.get() != self.identity().replica.0 && features.is_some_and(|it| !it.has(feature))
     }
 
     fn host_of(&self, replica: NodeId) -> NodeId {

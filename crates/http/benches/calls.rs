@@ -7,13 +7,13 @@
 #[expect(dead_code, reason = "the benchmark makes no transfers")]
 mod wallet;
 
-use std::net::TcpListener;
-use std::process::{self, Child, Stdio};
+use std::env;
+use std::process::{self, Stdio};
 use std::time::{Duration, Instant};
-use std::{env, fs};
 
 use almadia_host::{Host, Policy, Served};
 use almadia_http::{Access, Api, Client, Limits};
+use almadia_processes::{Process, free_address, thread_seconds};
 use axum::routing::post;
 use axum::serve::ListenerExt;
 use futures_util::{StreamExt, stream};
@@ -90,19 +90,12 @@ async fn calls_per_second(clients: &[Client], group: impl Fn(usize) -> String) -
     f64::from(callers.join_all().await.into_iter().sum::<u32>()) / start.elapsed().as_secs_f64()
 }
 
-fn processor_seconds(process: &Child) -> f64 {
-    let text = fs::read_to_string(format!("/proc/{}/stat", process.id())).unwrap();
-    let fields = text.rsplit(')').next().unwrap().split_whitespace();
-    let ticks: f64 = fields
-        .skip(11)
-        .take(2)
-        .map(|it| it.parse::<f64>().unwrap())
-        .sum();
-    ticks / rustix::param::clock_ticks_per_second() as f64
+fn processor_seconds(process: &Process) -> f64 {
+    thread_seconds([process.id()]).unwrap().values().sum()
 }
 
 /// Returns the share of a processor that each host uses, in percent.
-async fn idle_use(hosts: &[Child]) -> Vec<f64> {
+async fn idle_use(hosts: &[Process]) -> Vec<f64> {
     eprintln!("waiting for {} s", IDLE_TIME.as_secs() + 10);
     tokio::time::sleep(Duration::from_secs(10)).await;
     let before = Vec::from_iter(hosts.iter().map(processor_seconds));
@@ -115,7 +108,7 @@ async fn idle_use(hosts: &[Child]) -> Vec<f64> {
         .collect()
 }
 
-async fn measure(urls: &[String], hosts: &[Child]) {
+async fn measure(urls: &[String], hosts: &[Process]) {
     let is_wanted = |name| {
         env::args().all(|it| it != "calls" && it != "watches") || env::args().any(|it| it == name)
     };
@@ -177,18 +170,16 @@ async fn main() {
     } else if !arguments.iter().any(|it| it == "--bench") {
         return;
     }
-    let sockets = [(); 6].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let addresses = sockets.map(|it| it.local_addr().unwrap().to_string());
+    let addresses = [(); 6].map(|()| free_address().unwrap());
     let (folder, (cluster, http)) = (tempfile::tempdir().unwrap(), addresses.split_at(3));
-    let mut hosts = [0, 1, 2].map(|at| {
+    let hosts = [0, 1, 2].map(|at| {
         let mut command = process::Command::new(env::current_exe().unwrap());
         command
             .arg("--host")
             .arg(folder.path().join(at.to_string()))
             .args([&cluster[at], &http[at]]);
-        command.args(cluster).stdin(Stdio::piped()).spawn().unwrap()
+        Process::start(command.args(cluster).stdin(Stdio::piped())).unwrap()
     });
     let urls = Vec::from_iter(http.iter().map(|it| format!("http://{it}")));
     measure(&urls, &hosts).await;
-    hosts.iter_mut().for_each(|it| drop(it.wait()));
 }

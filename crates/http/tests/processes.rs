@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::{Path, PathBuf};
-use std::process::{self, Child, Stdio};
+use std::path::PathBuf;
+use std::process::{self, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fs};
 
 use almadia_host::{Context, EffectId, Effects, Placeable, Placement, Served, Service, Work};
 use almadia_http::{Api, Client, Settings};
+use almadia_processes::{Process, example};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -111,21 +112,13 @@ async fn host() {
 struct Machine {
     peers: String,
     url: String,
-    process: Option<Child>,
+    process: Option<Process>,
 }
 
 /// Hosts with one letter as their names. The first three form the cluster, and the others join it.
 pub(crate) struct Cluster {
-    folder: TempDir,
     machines: BTreeMap<char, Machine>,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        Vec::from_iter(self.machines.keys().copied())
-            .into_iter()
-            .for_each(|it| self.kill(it));
-    }
+    folder: TempDir,
 }
 
 impl Cluster {
@@ -201,17 +194,12 @@ impl Cluster {
             .envs(is_new.then_some((IS_NEW, "1")))
             .stdin(Stdio::piped())
             .stdout(Stdio::null());
-        self.machines.get_mut(&name).unwrap().process = Some(command.spawn().unwrap());
+        self.machines.get_mut(&name).unwrap().process = Some(Process::start(&mut command).unwrap());
     }
 
     /// Returns the command that runs the example itself with the settings of a host.
     pub(crate) fn example(&self, name: char, arguments: &str) -> process::Command {
-        let program = Path::new(env!("CARGO_BIN_EXE_almadiactl")).with_file_name("examples/wallet");
-        assert!(
-            program.exists(),
-            "run `cargo test`, which builds the examples"
-        );
-        let mut command = process::Command::new(program);
+        let mut command = process::Command::new(example("wallet"));
         command
             .arg(format!("{name}.toml"))
             .args(arguments.split(' '));
@@ -220,15 +208,12 @@ impl Cluster {
     }
 
     pub(crate) fn start_example(&mut self, name: char, arguments: &str) {
-        let process = self.example(name, arguments).spawn().unwrap();
+        let process = Process::start(&mut self.example(name, arguments)).unwrap();
         self.machines.get_mut(&name).unwrap().process = Some(process);
     }
 
     pub(crate) fn kill(&mut self, name: char) {
-        if let Some(mut process) = self.machines.get_mut(&name).unwrap().process.take() {
-            drop(process.kill());
-            process.wait().unwrap();
-        }
+        self.machines.get_mut(&name).unwrap().process = None;
     }
 
     /// Waits until a host has ended by itself.

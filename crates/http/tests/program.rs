@@ -2,10 +2,11 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use almadia_http::{Client, ErrorKind};
+use almadia_processes::{Process, example};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -19,24 +20,17 @@ const SETTINGS: &str = "[host]\ndirectory = 'data'\nmin_free_bytes = 0\nmax_log_
 
 /// The wallet on one host, with the group "acme".
 pub(crate) struct Program {
-    pub(crate) process: Child,
+    pub(crate) process: Process,
     pub(crate) at: Address,
     folder: TempDir,
 }
 
-impl Drop for Program {
-    fn drop(&mut self) {
-        drop((self.process.kill(), self.process.wait()));
-    }
-}
-
 /// `shell` runs before the program, and can set limits and variables.
 fn command(shell: &str, folder: &Path) -> Command {
-    let program = Path::new(env!("CARGO_BIN_EXE_almadiactl")).with_file_name("examples/wallet");
     let mut command = Command::new("sh");
     command
         .args(["-ec", &format!("{shell}\nexec \"$0\" \"$@\"")])
-        .arg(program);
+        .arg(example("wallet"));
     command.current_dir(folder).env_remove("RUST_LOG");
     command
 }
@@ -54,12 +48,9 @@ impl Program {
         command
             .arg("host.toml")
             .env("ALMADIA_HTTP_LISTEN", &address);
-        let process = command
-            .stderr(File::create(folder.path().join("log")).unwrap())
-            .spawn()
-            .unwrap();
+        command.stderr(File::create(folder.path().join("log")).unwrap());
         Self {
-            process,
+            process: Process::start(&mut command).unwrap(),
             at: Address { address },
             folder,
         }

@@ -1,7 +1,5 @@
 //! One host in the process of the test, and requests as bytes.
 
-use std::net::TcpListener;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use almadia_host::{Host, Machine, Policy, Replicated, Served};
@@ -16,12 +14,8 @@ use crate::wallet::{Command, Wallet};
 
 pub(crate) const JSON: &str = "content-type: application/json";
 
-/// The port is below those that the system uses for outgoing connections, so it stays free while a host restarts.
 pub(crate) fn free_address() -> String {
-    static TAKEN: AtomicU32 = AtomicU32::new(0);
-    let next = || 24_000 + (std::process::id() * 200 + TAKEN.fetch_add(1, Relaxed)) % 8000;
-    let mut addresses = (0..8000).map(|_| format!("127.0.0.1:{}", next()));
-    addresses.find(|it| TcpListener::bind(it).is_ok()).unwrap()
+    almadia_processes::free_address().unwrap()
 }
 
 /// A host with the group "acme" of the kind "wallet", and the group "secret" of a kind that the API does not name.

@@ -15,7 +15,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value as Json, json};
 use thiserror::Error;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::clients::{Records, Worker, key};
 use self::faults::Faults;
@@ -143,7 +143,11 @@ async fn check(data: &Path, size: u64, plan: &Plan, report: &mut Report) -> Resu
 
     let of_faults = SmallRng::from_rng(&mut dice);
     let mut faults = Faults::start(data, size, plan, of_faults).await?;
-    let mut clients = Clients::start(faults.clients(), plan, &mut dice);
+    let records = Arc::default();
+    if size >= 3 {
+        read_behind(&mut faults, plan, &records).await?;
+    }
+    let mut clients = Clients::start(faults.clients(), plan, records, &mut dice);
     let start = Instant::now();
     let mut deadline = start + plan.each;
     while Instant::now() < deadline || faults.owes_kinds() {
@@ -191,6 +195,28 @@ async fn check(data: &Path, size: u64, plan: &Plan, report: &mut Report) -> Resu
     faults.stop().await
 }
 
+/// Reads from a node that has missed a write. Random faults do not reach this case in each run.
+async fn read_behind(
+    faults: &mut Faults,
+    plan: &Plan,
+    records: &Arc<Records>,
+) -> Result<(), CheckError> {
+    let (nodes, dice) = (faults.clients(), SmallRng::seed_from_u64(plan.seed));
+    let mut client = Worker::new(
+        "first".to_owned(),
+        &nodes[1..3],
+        &plan.reads,
+        dice,
+        Arc::clone(records),
+    );
+    faults.heal().await?;
+    faults.isolate_first();
+    let read = timeout(RECOVERY, client.read_behind(nodes[0].clone())).await;
+    read.map_err(|_| CheckError::Unwell("it accepts no write without its first node".to_owned()))?
+        .map_err(CheckError::Nonsense)?;
+    faults.heal().await
+}
+
 /// Clients that write and read until they are stopped.
 struct Clients {
     nodes: Vec<String>,
@@ -199,8 +225,7 @@ struct Clients {
 }
 
 impl Clients {
-    fn start(nodes: Vec<String>, plan: &Plan, dice: &mut SmallRng) -> Self {
-        let records = Arc::new(Records::default());
+    fn start(nodes: Vec<String>, plan: &Plan, records: Arc<Records>, dice: &mut SmallRng) -> Self {
         let start = |number| {
             let name = format!("client-{number}-{:x}", plan.seed);
             let (dice, records) = (SmallRng::from_rng(dice), Arc::clone(&records));

@@ -10,15 +10,14 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::net::{TcpListener, UdpSocket};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::LazyLock;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use almadia_processes::Process;
+pub use almadia_processes::free_address;
 use nix::sys::signal::Signal;
-use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -48,45 +47,8 @@ pub struct Processes {
     tls: Option<ClientTls>,
     /// The nodes of the cluster. The methods refer to a node by its position in this list.
     pub nodes: Vec<Node>,
-    children: Vec<Option<Child>>,
+    children: Vec<Option<Process>>,
     own: BTreeMap<usize, Vec<String>>,
-}
-
-/// A process claims this number of ports at once.
-const CLAIMED_PORTS: u16 = 50;
-
-/// The ports of this process. A UDP socket on the first port of each range tells other processes that the range is taken.
-#[derive(Default)]
-struct Ports {
-    claims: Vec<UdpSocket>,
-    unused: Range<u16>,
-}
-
-impl Ports {
-    fn take(&mut self) -> io::Result<String> {
-        if self.unused.is_empty() {
-            let first = rand::random_range(10_000..32_000) / CLAIMED_PORTS * CLAIMED_PORTS;
-            self.claims.push(UdpSocket::bind(("127.0.0.1", first))?);
-            self.unused = first..first + CLAIMED_PORTS;
-        }
-        self.unused.end -= 1;
-        Ok(TcpListener::bind(("127.0.0.1", self.unused.end))?
-            .local_addr()?
-            .to_string())
-    }
-
-    fn find(&mut self) -> io::Result<String> {
-        (0..100)
-            .find_map(|_| self.take().ok())
-            .map_or_else(|| self.take(), Ok)
-    }
-}
-
-/// Returns a free address of this machine. No address is returned twice, or to two running processes. The port is outside of the range for
-/// outgoing connections. Otherwise such a connection could take the port while a node is restarted. Fails if no address is free.
-pub fn free_address() -> io::Result<String> {
-    static PORTS: LazyLock<Mutex<Ports>> = LazyLock::new(Mutex::default);
-    PORTS.lock().find()
 }
 
 impl Processes {
@@ -176,7 +138,7 @@ impl Processes {
         if self.nodes[at].join {
             command.arg("--join");
         }
-        self.children[at] = Some(command.spawn()?);
+        self.children[at] = Some(Process::start(&mut command)?);
         Ok(())
     }
 
@@ -253,16 +215,14 @@ impl Processes {
     /// Returns the exit status of a node that has ended by itself. Returns `None` if the node still runs. Fails if the operating
     /// system cannot report the status.
     pub fn ended(&mut self, at: usize) -> io::Result<Option<std::process::ExitStatus>> {
-        self.children[at].as_mut().map_or(Ok(None), Child::try_wait)
+        self.children[at]
+            .as_mut()
+            .map_or(Ok(None), |it| it.try_wait())
     }
 
     /// Kills the process of a node.
     pub fn kill(&mut self, at: usize) {
-        if let Some(mut child) = self.children[at].take() {
-            // The process may have ended by itself.
-            drop(child.kill());
-            drop(child.wait());
-        }
+        self.children[at] = None;
     }
 
     /// Sends a signal to a node. Fails if the node does not run.
@@ -297,33 +257,5 @@ impl Processes {
             sleep(Duration::from_millis(20)).await;
         }
         self.kill(at);
-    }
-}
-
-impl Drop for Processes {
-    fn drop(&mut self) {
-        for at in 0..self.nodes.len() {
-            self.kill(at);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::{Ports, free_address};
-
-    #[test]
-    fn no_address_is_returned_to_two_processes() {
-        let mut processes: Vec<_> = (0..100).map(|_| Ports::default()).collect();
-        let addresses: BTreeSet<_> = processes.iter_mut().map(|it| it.find().unwrap()).collect();
-        assert_eq!(addresses.len(), 100);
-    }
-
-    #[test]
-    fn no_address_is_returned_twice() {
-        let addresses = (0..1000).map(|_| free_address().unwrap());
-        assert_eq!(addresses.collect::<BTreeSet<_>>().len(), 1000);
     }
 }

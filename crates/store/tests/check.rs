@@ -2,6 +2,8 @@
 
 use std::process::{Command, Output};
 
+use almadia_processes::skip;
+
 fn check(more: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_almadia-store"))
         .arg("check")
@@ -25,31 +27,24 @@ fn clients_see_one_copy() {
         last.starts_with("ok: ") && last.ends_with("0 lost, linearizable"),
         "{last}\n{said}"
     );
+    let text = String::from_utf8_lossy(&output.stdout);
+    if let Some(line) = text
+        .lines()
+        .find(|it| it.starts_with("skipped: faults of disks"))
+    {
+        skip(line);
+    }
 }
 
-/// Reads of what a node happens to have applied are not linearizable, and that is found out.
+/// Without any random fault, the check reads from a node that has missed a write.
 #[test]
 fn stale_reads_are_noticed() {
-    // Links that are slow or cut make them stale; which ones there are is left to chance.
-    for seed in 1..=12 {
-        let seed = seed.to_string();
-        let output = check(&[
-            "--seconds",
-            "8",
-            "--nodes",
-            "3",
-            "--reads",
-            "stale",
-            "--seed",
-            &seed,
-        ]);
-        if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert!(said.contains("is not linearizable"), "{said}");
-            return;
-        }
-    }
-    panic!("nobody noticed");
+    let output = check(&["--seconds", "0", "--nodes", "3", "--reads", "stale"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && said.contains("key 00 is not linearizable"),
+        "{output:?}"
+    );
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use almadia_processes::skip;
 use almadia_store::client::Client;
 use almadia_store::processes::Processes;
 use serde_json::{Value, json};
@@ -157,8 +158,7 @@ async fn the_dashboard_loads_nothing_else() {
 #[tokio::test]
 async fn the_dashboard_shows_regions_and_their_leaders() {
     let Some(browser) = browser() else {
-        eprintln!("skipped: no Chromium is installed, so nothing renders the dashboard");
-        return;
+        return skip("no Chromium is installed, so nothing renders the dashboard");
     };
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = cluster(dir.path(), 3).await;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use almadia_processes::skip;
 use almadia_store::client::{CallError, Client};
 use almadia_store::processes::Processes;
 use nix::sys::statvfs::statvfs;
@@ -126,13 +127,13 @@ fn is_in_own_namespace(test: &str) -> bool {
         Ok(again) if !again.status.success() => {
             let said = String::from_utf8_lossy(&again.stderr);
             assert!(said.contains("unshare:"), "{said}");
-            eprintln!("not tested: {said}");
+            skip(&said);
         }
         Ok(again) => {
             let said = String::from_utf8_lossy(&again.stdout);
             assert!(said.contains(" 1 passed"), "the test is not found: {said}");
         }
-        Err(error) => eprintln!("not tested: there is no `unshare`: {error}"),
+        Err(error) => skip(&format!("there is no `unshare`: {error}")),
     }
     false
 }
@@ -145,8 +146,7 @@ async fn writes_go_on_when_there_is_room_again() {
     let dir = TempDir::new().unwrap();
     let mut cluster = cluster(dir.path(), 1, 24 << 20);
     let Some(disk) = SmallDisk::mount(&cluster.dir(0), "48m") else {
-        eprintln!("not tested: nothing can be mounted here");
-        return;
+        return skip("no disk can be mounted here");
     };
     cluster.start_all().await.unwrap();
     let mut client = cluster.client(0, PATIENCE);
@@ -212,8 +212,7 @@ async fn writes_wait_until_the_state_can_be_written() {
     let dir = TempDir::new().unwrap();
     let mut cluster = cluster(dir.path(), 1, 0);
     let Some(disk) = SmallDisk::mount(&cluster.dir(0), "64m") else {
-        eprintln!("not tested: no disk can be mounted here");
-        return;
+        return skip("no disk can be mounted here");
     };
     cluster.start_all().await.unwrap();
     let mut client = cluster.client(0, PATIENCE);
@@ -255,8 +254,7 @@ async fn a_node_whose_log_has_filled_the_disk_recovers_at_its_start() {
     let dir = TempDir::new().unwrap();
     let mut cluster = cluster(dir.path(), 1, 0);
     let Some(disk) = SmallDisk::mount(&cluster.dir(0), "200m") else {
-        eprintln!("not tested: no disk can be mounted here");
-        return;
+        return skip("no disk can be mounted here");
     };
     cluster.set_arguments(0, &["--max-log-bytes", "80000000"]);
     for (count, letter) in [(50, "x"), (2, "y")] {
@@ -301,8 +299,7 @@ async fn one_full_disk_among_three_stops_nobody_and_its_node_catches_up() {
     let dir = TempDir::new().unwrap();
     let mut cluster = cluster(dir.path(), 3, 24 << 20);
     let Some(disk) = SmallDisk::mount(&cluster.dir(2), "48m") else {
-        eprintln!("not tested: nothing can be mounted here");
-        return;
+        return skip("no disk can be mounted here");
     };
     cluster.start_all().await.unwrap();
     let mut leader = cluster.client(0, PATIENCE);

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use almadia_host::BackupSummary;
+use almadia_processes::Process;
 use almadia_store::processes::Processes;
 use serde_json::json;
 use tempfile::TempDir;
@@ -78,24 +79,13 @@ fn restore(cluster: &Processes, at: usize, arguments: &[&str]) -> (bool, String)
     )
 }
 
-/// A restore that is killed when this is dropped.
-struct Waiting(Child);
-
-impl Waiting {
-    /// Returns when the restore waits for these hosts.
-    fn begin(restore: &mut Command, hosts: &str) -> Self {
-        let mut child = Self(restore.stderr(Stdio::piped()).spawn().unwrap());
-        let mut lines = BufReader::new(child.0.stderr.as_mut().unwrap()).lines();
-        let text = format!("waits for the hosts {hosts}");
-        assert!(lines.any(|it| it.unwrap().contains(&text)));
-        child
-    }
-}
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        drop(self.0.kill().and_then(|()| self.0.wait()));
-    }
+/// Returns when the restore waits for these hosts.
+fn begin_waiting(restore: &mut Command, hosts: &str) -> Process {
+    let mut process = Process::start(restore.stderr(Stdio::piped())).unwrap();
+    let mut lines = BufReader::new(process.stderr.as_mut().unwrap()).lines();
+    let text = format!("waits for the hosts {hosts}");
+    assert!(lines.any(|it| it.unwrap().contains(&text)));
+    process
 }
 
 fn start_joining(cluster: &mut Processes) {
@@ -111,7 +101,7 @@ async fn interrupted(directory: &Path, file: &str) -> Processes {
     start_joining(&mut new);
     // Three of these six nodes are no majority, so the restore waits without a limit.
     let mut command = new.command(0, &["restore", file, "--members=2,3,4,5,6"]);
-    let first = Waiting::begin(&mut command, r#"["4", "5", "6"]"#);
+    let first = begin_waiting(&mut command, r#"["4", "5", "6"]"#);
     let mut client = new.client(1, PATIENCE);
     let first_node = json!({ "nodes": [1] });
     until(&mut client, "cluster.can_stop", first_node, |it| {
@@ -272,7 +262,7 @@ async fn an_interrupted_restore_spreads_the_regions_over_its_members() {
     let (file, saved, regions) = backup_with(directory.path(), "m").await;
     let mut new = nodes(&directory.path().join("new"), 3, &[]);
     let mut restore = new.command(0, &["restore", &file, "--members=2,3"]);
-    drop(Waiting::begin(&mut restore, r#"["2", "3"]"#));
+    drop(begin_waiting(&mut restore, r#"["2", "3"]"#));
     assert!(
         !new.command(0, &["serve"])
             .output()

@@ -3,17 +3,16 @@
 //! Those of commit 2f2ccf8 have five groups, and those of commit 9f77f3f have services in placed groups. A running
 //! cluster of each commit is upgraded one host at a time.
 
-use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use almadia_processes::Dialogue;
 use tempfile::TempDir;
 
 /// The sum of all groups in the directories of commit 2f2ccf8.
@@ -48,42 +47,28 @@ const SERVICES: Program = Program {
 };
 
 /// A process of a released program. It is killed when it is dropped.
-struct Host {
-    process: Child,
-    lines: Receiver<String>,
-}
+struct Host(Dialogue);
 
 impl Host {
     fn start(program: Program, data: &Path, number: u16) -> Self {
-        let mut process = Command::new(program.path)
+        let mut command = Command::new(program.path);
+        command
             .arg(data.join(number.to_string()))
             .args([number, program.port].map(|it| it.to_string()))
             .args(program.further_arguments)
             .env("LOG_BYTES", "1048576")
-            .env("COMMAND_BYTES", "8192")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let output = BufReader::new(process.stdout.take().unwrap());
-        let (sender, lines) = mpsc::channel();
-        thread::spawn(move || {
-            output
-                .lines()
-                .map_while(Result::ok)
-                .try_for_each(|it| sender.send(it))
-        });
-        Self { process, lines }
+            .env("COMMAND_BYTES", "8192");
+        Self(Dialogue::start(&mut command).unwrap())
     }
 
     /// Returns the next answer, without the time that precedes it.
     fn answer(&self) -> String {
-        let line = self.lines.recv_timeout(PATIENCE).expect("the host answers");
+        let line = self.0.receive(PATIENCE).expect("the host answers");
         line.split_once(' ').unwrap().1.to_owned()
     }
 
     fn tell(&mut self, line: &str) -> String {
-        writeln!(self.process.stdin.as_mut().unwrap(), "{line}").unwrap();
+        self.0.send(line).unwrap();
         self.answer()
     }
 
@@ -105,13 +90,6 @@ impl Host {
             );
             thread::sleep(Duration::from_millis(100));
         }
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
     }
 }
 

@@ -1,5 +1,6 @@
 //! The settings of a host, and the calls that start it.
 
+use std::any::TypeId;
 use std::io;
 use std::net::{TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
@@ -8,15 +9,17 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::Host;
 use super::replicated::Replicated;
+use crate::cluster::start;
 use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::files::directory::{Directory, Lock};
-use crate::machine::Machine;
-use crate::node::launch::{self, Started};
+use crate::machine::{AnyReplica, Machine, SharedReplica};
+use crate::node::launch;
 use crate::placement::{GroupInfo, Kinds, Placeable};
 use crate::runtime::tls::{self, Tls};
 use crate::runtime::{self, Blocking};
 use crate::settings::{Divergence, Settings, WallClock};
+use crate::storage::HostDirectory;
 
 /// The shortest and the longest election timeout that a host accepts.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
@@ -167,10 +170,10 @@ impl HostBuilder {
     }
 
     /// Sets whether a busy host may poll: it then looks for its next event for up to half a millisecond, before its thread sleeps.
-    /// Default: true. A process with only one processor never polls.
+    /// Default: false. A process with only one processor never polls.
     ///
-    /// With a fast disk and network, polling lowers the latency by about a fifth. But from about 2,000 events a second, it can keep one
-    /// processor busy. It gives way to other threads. Turn it off if you pay for processor time, or have a tight quota.
+    /// With a fast disk and network, polling lowers the latency by about a tenth, and can double the processor time. From about 2,000 events
+    /// a second, it can keep one processor busy. It gives way to other threads.
     ///
     /// A host with several busy groups polls only for the next writes of callers that it has just answered.
     pub const fn polling(mut self, is_allowed: bool) -> Self {
@@ -356,7 +359,7 @@ impl HostBuilder {
     ///
     /// If the directory, the address or a setting cannot be used.
     pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, OpenError> {
-        self.start(|settings, files, _| launch::open(settings, files, machine, Instant::now()))
+        self.start(|settings, files, _| Ok((start::open(settings, files)?, machine)))
     }
 
     /// Checks the address and the times, and returns the settings for the engine. This is not part of the API.
@@ -432,19 +435,35 @@ impl HostBuilder {
         Ok((settings, AnyFiles::new(directory), environment, lock))
     }
 
-    /// Runs the engine that `begin` creates.
+    /// Runs a host in the directory that `begin` prepares.
     pub(super) fn start<M: Machine, E: From<OpenError>>(
         self,
-        begin: impl FnOnce(Settings, AnyFiles, &mut Blocking) -> Result<Started<M>, E>,
+        begin: impl FnOnce(&Settings, AnyFiles, &mut Blocking) -> Result<(HostDirectory, M), E>,
     ) -> Result<Replicated<M>, E> {
         super::register_counters();
         let (settings, files, mut environment, lock) = self.prepare()?;
-        let mut started = begin(settings, files, &mut environment)?;
-        started.0.set_kinds(self.kinds);
-        let (handle, engine, mailbox) = Replicated::of_engine(started);
+        let (directory, machine) = begin(&settings, files, &mut environment)?;
+        let replica = Arc::new(SharedReplica::new(machine));
+        let host = self.run(
+            (settings, environment, lock),
+            directory,
+            (replica.clone(), TypeId::of::<M>()),
+        )?;
+        Ok(Replicated::of_host(host, replica))
+    }
+
+    fn run(
+        self,
+        (settings, environment, lock): (Settings, Blocking, Lock),
+        directory: HostDirectory,
+        (first, first_type): (Arc<dyn AnyReplica>, TypeId),
+    ) -> Result<Host, OpenError> {
+        let mut engine = launch::engine(settings, directory, first, Instant::now())?;
+        engine.set_kinds(self.kinds);
+        let (host, mailbox) = Host::of_engine(&engine, first_type);
         let listener = self.listener.transpose().map_err(OpenError::Listen)?;
         let thread = runtime::start((engine, mailbox), listener, environment.0, lock);
-        handle.host.runs_on(thread.map_err(OpenError::Threads)?);
-        Ok(handle)
+        host.runs_on(thread.map_err(OpenError::Threads)?);
+        Ok(host)
     }
 }

@@ -14,12 +14,12 @@ use super::cluster_backup::OnProgress;
 use super::replicated::Replicated;
 use super::restore::{Job, failed};
 use super::timeout::race;
+use crate::backup::restore::prepare;
 use crate::backup::saving::BackupProgress;
 use crate::error::WriteError;
 use crate::error::backup::BackupError;
 use crate::machine::Machine;
 use crate::node::event::Request;
-use crate::node::launch;
 use crate::placement::Purpose;
 use crate::runtime::block_on;
 use crate::storage::RestoreStage;
@@ -106,7 +106,7 @@ impl<'a> ClusterRestore<'a> {
             .map_err(failed)?;
         let archive = &self.backup.archive;
         let host = self.builder.start(|settings, files, environment| {
-            launch::restore_cluster(settings, files, (archive, machine), environment)
+            prepare(settings, files, (archive, machine), environment)
         })?;
         block_on(
             host.admin()

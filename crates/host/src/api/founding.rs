@@ -4,15 +4,13 @@
 //! hosts.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use super::builder::HostBuilder;
 use super::replicated::Replicated;
-use crate::cluster::find_cluster;
+use crate::cluster::{find_cluster, start};
 use crate::error::OpenError;
 use crate::machine::Machine;
 use crate::membership::{ClusterId, Member, Plan, ReplicaId};
-use crate::node::launch;
 
 /// A member of the new cluster that [`HostBuilder::found`] starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +58,7 @@ impl HostBuilder {
             members: members.collect(),
         };
         let first = (plan, ReplicaId(replica), machine);
-        self.start(|settings, files, _| launch::found(settings, files, first, Instant::now()))
+        self.start(|settings, files, _| start::found(settings, files, first))
     }
 
     /// Asks the hosts at the [configured addresses](Self::cluster) to which cluster they belong. Returns the id of a cluster that

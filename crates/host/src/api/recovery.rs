@@ -10,11 +10,11 @@ use super::builder::HostBuilder;
 use super::client::Client;
 use super::replicated::Replicated;
 use super::timeout::{race, within};
+use crate::cluster::start;
 use crate::error::OpenError;
 use crate::error::recovery::RecoveryError;
 use crate::machine::Machine;
 use crate::node::event::Request;
-use crate::node::launch;
 use crate::placement::{Amendment, Order, PlacementError};
 use crate::recovery::offline::{self, RecoveredGroup};
 use crate::recovery::plan::RecoveryPlan;
@@ -37,7 +37,7 @@ impl HostBuilder {
     ) -> Result<Replicated<M>, OpenError> {
         let first = (backup::reader(backup.as_ref()), machine);
         self.start(|settings, files, environment| {
-            launch::restore(settings, files, first, environment)
+            start::restore(settings, files, first, environment)
         })
     }
 

@@ -22,7 +22,6 @@ use crate::error::{ReadError, WriteError};
 use crate::status::published::{GroupStatus, Leader};
 use crate::status::{State, Status, Verification};
 
-use super::MAX_CREATIONS;
 use crate::machine::{AnyReplica, Delivery, Machine, QUEUE_BYTES, SharedReplica};
 use crate::membership::CallTarget;
 use crate::node::Engine;
@@ -92,19 +91,14 @@ impl<M: Machine> Replicated<M> {
     #[doc(hidden)]
     #[must_use]
     pub fn of_engine((engine, replica): Started<M>) -> (Self, Engine, Mailbox) {
-        let (mailbox, published) = (Mailbox::new(), engine.published());
-        let status = Arc::clone(&published.first);
+        let (host, mailbox) = Host::of_engine(&engine, TypeId::of::<M>());
+        (Self::of_host(host, replica), engine, mailbox)
+    }
+
+    pub(super) fn of_host(host: Host, replica: Arc<SharedReplica<M>>) -> Self {
+        let status = Arc::clone(&host.published.first);
         let room = Arc::new(Semaphore::new(QUEUE_BYTES));
-        let host = Host {
-            engine: mailbox.address(),
-            published,
-            kinds: engine.kinds(),
-            creations: Semaphore::new(MAX_CREATIONS),
-            has_first_state: TypeId::of::<M>() != TypeId::of::<()>(),
-            thread: Mutex::default(),
-        };
-        let handle = Self::new(Arc::new(host), None, status, room, replica);
-        (handle, engine, mailbox)
+        Self::new(Arc::new(host), None, status, room, replica)
     }
 
     /// Applies a command to the state machine on all hosts. Returns the result of the command.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use almadia::NodeId;
 
 use crate::group::Groups;
-use crate::membership::{ALIVE_TICKS, FIRST_GROUP, Identity, Liveness};
+use crate::membership::{ALIVE_TICKS, FIRST_GROUP, Features, Identity, Liveness};
 use crate::settings::Settings;
 use crate::status::problem::Problem;
 use crate::status::published::Contact;
@@ -183,7 +183,7 @@ impl Neighbors {
             let (contact, address) = (contacts.entry(id.get()).or_default(), transport.address(id));
             address.inspect(|&it| contact.address.clone_from(it));
             contact.is_reachable = self.is_reachable(id);
-            contact.has_older_release = transport.has_older_release(id);
+            contact.lacks_checksums = transport.is_known_to_lack(id, Features::CHECKSUMS);
             contact.is_sick =
                 contact.is_reachable && self.hosts.unable_to_lead().any(|it| it == id);
             let problem = address.and_then(|it| transport.problem(it));

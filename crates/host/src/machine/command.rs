@@ -278,6 +278,19 @@ impl LogCommand {
     }
 }
 
+impl Content {
+    /// This is apart from [`Decoded::of`], which each program compiles again.
+    fn from_json(kind: u8, bytes: &[u8]) -> Option<Self> {
+        Some(match kind {
+            CHANGE_NAMES => Self::ChangeNames(serde_json::from_slice(bytes).ok()?),
+            CHANGE_CLUSTER => Self::ChangeCluster(serde_json::from_slice(bytes).ok()?),
+            DIRECTIVE => Self::Directive(serde_json::from_slice(bytes).ok()?),
+            RESET => Self::Reset(serde_json::from_slice(bytes).ok()?),
+            _ => return None,
+        })
+    }
+}
+
 impl Decoded {
     /// Decodes the data of a log entry. Returns `None` if this release does not know the format.
     #[inline]
@@ -294,12 +307,8 @@ impl Decoded {
             VERIFY => Content::Verify,
             WRITE => Content::Write,
             FENCED_WRITE => Content::FencedWrite(Period::decode(bytes)?),
-            CHANGE_NAMES => Content::ChangeNames(serde_json::from_slice(bytes).ok()?),
-            CHANGE_CLUSTER => Content::ChangeCluster(serde_json::from_slice(bytes).ok()?),
-            DIRECTIVE => Content::Directive(serde_json::from_slice(bytes).ok()?),
             THAW => Content::Thaw,
-            RESET => Content::Reset(serde_json::from_slice(bytes).ok()?),
-            _ => return None,
+            _ => Content::from_json(kind, bytes)?,
         };
         let origin = Origin { replica, start };
         Some(Self {

@@ -152,42 +152,41 @@ impl History {
         [&(json.len() as u64).to_le_bytes(), &json[..]].concat()
     }
 
+    /// Opens the newest provisional snapshot after this index, if it is usable.
+    fn provisional_after(&self, index: LogIndex) -> Option<(Snapshot, Record, Box<dyn Read>)> {
+        let group = self.log.id();
+        let is_usable = |it: &LogId| *it == self.provisional_id(it.index) && it.index > index;
+        let id = self
+            .snapshots
+            .provisional(group)
+            .into_iter()
+            .rfind(is_usable)?;
+        self.snapshots.check(group, id).ok()?.ok()?;
+        let (mut file, mut size) = (BufReader::new(self.snapshots.read(group, id).ok()?), [0; 8]);
+        file.read_exact(&mut size).ok()?;
+        let mut json = Vec::new();
+        file.by_ref()
+            .take(u64::from_le_bytes(size))
+            .read_to_end(&mut json)
+            .ok()?;
+        let preface: Preface = serde_json::from_slice(&json).ok()?;
+        let position = Snapshot::decode(preface.position).ok()?;
+        // A recovery can have replaced the entries.
+        let is_current = self.log.term(id.index) == Ok(position.last_included.term);
+        is_current.then(|| (position, preface.record, Box::new(file) as _))
+    }
+
     /// Lets a replica that was just opened continue with a provisional snapshot, if it has a usable one.
     pub(super) fn skip_ahead<M: Machine>(
         &self,
         replica: &mut Replica<M>,
     ) -> Result<(), ReplicaError> {
-        let group = self.log.id();
-        let is_usable = |it: &LogId| {
-            *it == self.provisional_id(it.index) && it.index > replica.last_applied().index
-        };
-        let Some(id) = self
-            .snapshots
-            .provisional(group)
-            .into_iter()
-            .rfind(is_usable)
-        else {
-            return Ok(());
-        };
-        let open = || {
-            self.snapshots.check(group, id).ok()?.ok()?;
-            let (mut file, mut size) =
-                (BufReader::new(self.snapshots.read(group, id).ok()?), [0; 8]);
-            file.read_exact(&mut size).ok()?;
-            let preface: Preface =
-                serde_json::from_reader(file.by_ref().take(u64::from_le_bytes(size))).ok()?;
-            let position = Snapshot::decode(preface.position).ok()?;
-            // A recovery can have replaced the entries.
-            (self.log.term(id.index) == Ok(position.last_included.term)).then_some((
-                position,
-                preface.record,
-                file,
-            ))
-        };
-        if let Some((position, record, file)) = open() {
+        if let Some((position, record, file)) = self.provisional_after(replica.last_applied().index)
+        {
             let restored = replica.restore(&position, file);
             // The next attempt applies the entries.
-            restored.inspect_err(|_| drop(self.snapshots.remove_provisional(group, None)))?;
+            restored
+                .inspect_err(|_| drop(self.snapshots.remove_provisional(self.log.id(), None)))?;
             self.losses.restore(record);
         }
         Ok(())

@@ -546,9 +546,13 @@ impl<M: Machine> Replica<M> {
     /// If the data cannot be read. The state may then be incomplete, and must not be used.
     ///
     /// [`ReplicaError::Disk`] if the disk of the state machine fails or is full. In this case, the old state is unchanged.
-    pub fn restore(&mut self, snapshot: &Snapshot, from: impl Read) -> Result<(), ReplicaError> {
+    pub fn restore(
+        &mut self,
+        snapshot: &Snapshot,
+        mut from: impl Read,
+    ) -> Result<(), ReplicaError> {
         self.load(
-            from,
+            &mut from,
             &snapshot.conf_state,
             Some(snapshot.last_included),
             M::load,
@@ -570,11 +574,11 @@ impl<M: Machine> Replica<M> {
                 .map_err(ReplicaError::of_lost_state)?;
         }
         let last = snapshot.last_included;
-        if let Some(file) = M::IS_TYPED
+        if let Some(mut file) = M::IS_TYPED
             .then(|| snapshots.read_if_large(group, last))
             .flatten()
         {
-            let streamed = self.load(file, &snapshot.conf_state, Some(last), M::load_stream);
+            let streamed = self.load(&mut file, &snapshot.conf_state, Some(last), M::load_stream);
             if streamed.is_ok() {
                 return streamed;
             }
@@ -596,7 +600,7 @@ impl<M: Machine> Replica<M> {
 
     fn load(
         &mut self,
-        mut from: impl Read,
+        from: &mut dyn Read,
         replicas: &ConfState,
         last: Option<LogId>,
         load: Load<M>,
@@ -605,7 +609,7 @@ impl<M: Machine> Replica<M> {
             replicas: replicas.clone(),
             ..State::default()
         };
-        state.read(&mut from)?;
+        state.read(from)?;
         if last.is_some_and(|last| last != state.last_applied) {
             return Err(ReplicaError::UnknownSnapshot);
         }
@@ -622,11 +626,11 @@ impl<M: Machine> Replica<M> {
     fn install(
         &mut self,
         mut state: State,
-        mut from: impl Read,
+        from: &mut dyn Read,
         load: Load<M>,
     ) -> Result<(), ReplicaError> {
         state.owner = self.owner;
-        let loaded = load(&mut self.machine, &mut from, &state.position());
+        let loaded = load(&mut self.machine, from, &state.position());
         // A disk can be full for a while. In that case, the old state is still there.
         loaded.map_err(|error| match M::HAS_DISK {
             _ if is_unknown(&error) => ReplicaError::NeedsUpgrade(format!("the snapshot: {error}")),
@@ -634,7 +638,7 @@ impl<M: Machine> Replica<M> {
             false => ReplicaError::Io(error),
         })?;
         // Reading to the end of a file shows whether the file has changed.
-        io::copy(&mut from, &mut io::sink())?;
+        io::copy(from, &mut io::sink())?;
         self.stored = state.last_applied;
         state.groups.follow(&self.state.groups);
         self.state = state;

@@ -281,7 +281,7 @@ impl State {
     }
 
     /// Reads the data that [`to_bytes`](Self::to_bytes) has written.
-    pub(crate) fn read(&mut self, from: &mut impl Read) -> Result<(), ReplicaError> {
+    pub(crate) fn read(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
         let mark = self.read_position(from)?;
         mark.map_or(Ok(()), |_| Err(ReplicaError::UnknownSnapshot))
     }
@@ -289,7 +289,7 @@ impl State {
     /// Reads the data of a position. Returns a mark if the list of groups still has to be read from its file.
     pub(super) fn read_position(
         &mut self,
-        from: &mut impl Read,
+        from: &mut dyn Read,
     ) -> Result<Option<Mark>, ReplicaError> {
         let mut magic = MAGIC;
         from.read_exact(&mut magic)?;
@@ -307,7 +307,7 @@ impl State {
         let mut part = |length: u64| {
             // The memory grows with the data that exist, not with the claimed length.
             let mut part = Vec::new();
-            let mut read = from.by_ref().take(length.min(MAX_PART_BYTES));
+            let mut read = (&mut *from).take(length.min(MAX_PART_BYTES));
             match read.read_to_end(&mut part)? as u64 == length {
                 true => Ok(part),
                 false => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
@@ -335,7 +335,7 @@ impl State {
 }
 
 /// Reads the beginning of a snapshot, and fails if it is that of another group or entry. Such a file has a correct checksum.
-pub(crate) fn check_identity(from: &mut impl Read, group: GroupId, last: LogId) -> io::Result<()> {
+pub(crate) fn check_identity(from: &mut dyn Read, group: GroupId, last: LogId) -> io::Result<()> {
     let mut state = State::default();
     let read = state.read(from);
     let is_other = state.last_applied != last || state.owner.is_some_and(|it| it.group != group.0);

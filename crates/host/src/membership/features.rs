@@ -47,8 +47,10 @@ impl Features {
     pub(crate) const STREAMS: Self = Self(131072);
     /// Sizes, loads and rooms in the catalog, the moves for them, and the command that turns balancing off.
     pub(crate) const BALANCE: Self = Self(262144);
+    /// The checksums of the data that a state machine chooses for `verify`.
+    pub(crate) const CHECKSUMS: Self = Self(524288);
     /// All features of this release.
-    pub const ALL: Self = Self(524287);
+    pub const ALL: Self = Self(1048575);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f and 39292e2f.

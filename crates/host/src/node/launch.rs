@@ -11,7 +11,7 @@ use crate::cluster::{Conversation, Network, has_changes, start};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::AnyFiles;
-use crate::machine::{Backup, Machine, SharedReplica};
+use crate::machine::{AnyReplica, Backup, Machine, SharedReplica};
 use crate::membership::{FIRST_GROUP, Plan, ReplicaId};
 use crate::settings::Settings;
 use crate::storage::HostDirectory;
@@ -85,18 +85,28 @@ fn launch<M: Machine>(
     machine: M,
     now: Instant,
 ) -> Result<Started<M>, OpenError> {
+    let replica = Arc::new(SharedReplica::new(machine));
+    Ok((engine(settings, directory, replica.clone(), now)?, replica))
+}
+
+/// Creates the engine of a prepared directory. Generic code that owns an engine would make each program compile its destructor again.
+pub(crate) fn engine(
+    settings: Settings,
+    directory: HostDirectory,
+    first: Arc<dyn AnyReplica>,
+    now: Instant,
+) -> Result<Engine, OpenError> {
     // A host that has formed a cluster with only itself would never find the listed ones.
     let alone = (directory.about.is_alone && settings.cluster.len() > 1)
         .then(|| settings.directory.clone());
     let log = directory.log.group(FIRST_GROUP);
-    let replica = Arc::new(SharedReplica::new(machine));
-    let mut engine = Engine::new(settings, directory, replica.clone(), now);
+    let mut engine = Engine::new(settings, directory, first, now);
     engine.begin()?;
     match alone {
         Some(path) if engine.groups.wanted().members.known.len() < 2 && !has_changes(&log)? => {
             Err(OpenError::Alone(path))
         }
-        Some(_) | None => Ok((engine, replica)),
+        Some(_) | None => Ok(engine),
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) fn encode_within(
 /// Writes a value whose shape was checked. Returns the fingerprint of its bytes.
 pub(super) fn stream(
     value: &impl Serialize,
-    out: impl Write,
+    out: &mut dyn Write,
     steps: &Steps,
 ) -> Result<Fingerprint, String> {
     let traced = Traced(out, Fingerprint::default());
@@ -47,7 +47,7 @@ pub(super) fn stream(
 /// Decodes all of `from`, without keeping its bytes. Returns `None` unless the value certainly has the same encoding. The reason can be
 /// harmless, for example a type that borrows from its bytes, or a new field.
 pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
-    from: impl Read,
+    from: &mut dyn Read,
     steps: &Steps,
 ) -> Option<T> {
     let mut from = BufReader::with_capacity(BUFFER_BYTES, Traced(from, Fingerprint::default()));
@@ -56,7 +56,7 @@ pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
     let value = T::deserialize(&mut deserializer).ok()?;
     // The checksum of a file is at its end.
     io::copy(&mut from, &mut io::sink()).ok()?;
-    (stream(&value, io::sink(), steps).ok()? == from.get_ref().1).then_some(value)
+    (stream(&value, &mut io::sink(), steps).ok()? == from.get_ref().1).then_some(value)
 }
 
 pub(super) fn write(value: &impl Serialize, out: &mut impl Write) -> Result<(), String> {
@@ -214,7 +214,7 @@ mod tests {
                 let bytes = [&level.repeat(count), &b"\x81\xa3All\x80"[..]].concat();
                 assert_eq!(decode::<Filter>(&bytes).is_ok(), is_valid);
                 assert_eq!(Value::split(&bytes).is_some(), is_valid);
-                let streamed = decode_stream::<Filter>(&bytes[..], &Steps::default());
+                let streamed = decode_stream::<Filter>(&mut &bytes[..], &Steps::default());
                 assert_eq!(streamed.is_some(), is_valid && level == levels[0]);
                 assert!(decode::<Filter>(&level.repeat(count)).is_err());
             }
@@ -231,7 +231,7 @@ mod tests {
         assert!(comes_back(&nested(MAX_DEPTH)));
         assert!(comes_back(&vec![nested(MAX_DEPTH - 1); 3]));
         let bytes = encoded(&nested(MAX_DEPTH));
-        assert!(decode_stream::<Filter>(&bytes[..], &Steps::default()).is_some());
+        assert!(decode_stream::<Filter>(&mut &bytes[..], &Steps::default()).is_some());
     }
 
     #[test]

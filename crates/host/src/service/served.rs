@@ -223,7 +223,7 @@ impl<S: Service> Served<S> {
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         };
         let unknown = |reason| io::Error::new(io::ErrorKind::Unsupported, reason);
-        let header: Header = format::decode(header).map_err(unknown)?;
+        let header = Header::decode(header).map_err(unknown)?;
         Self::check_version(header.version).map_err(unknown)?;
         let (state, lost) = decode(state, header.writer.cmp(&S::VERSION)).map_err(unknown)?;
         self.losses.begin_again(header.version, remarks.dropped_by);

@@ -32,6 +32,12 @@ pub(super) struct Header {
     pub(super) keys: Vec<Kept>,
 }
 
+impl Header {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        format::decode(bytes)
+    }
+}
+
 /// The time in a [`Header`], without the keys.
 #[derive(Deserialize)]
 struct Time {
@@ -140,14 +146,14 @@ fn stream<S: Service>(
     steps: &Steps,
 ) -> Result<(), String> {
     spool.write_all(first).map_err(|it| it.to_string())?;
-    format::stream(&state, &mut *spool, steps)?;
+    format::stream(&state, &mut &mut *spool, steps)?;
     drop(state);
     let rewind = |spool: &mut dyn Spool| {
         spool.rewind();
         read_first_part(spool).map_err(|it| it.to_string())
     };
     rewind(spool)?;
-    if format::decode_stream::<S>(&mut *spool, steps).is_some() {
+    if format::decode_stream::<S>(&mut &mut *spool, steps).is_some() {
         return Ok(());
     }
     rewind(spool)?;

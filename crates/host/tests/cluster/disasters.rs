@@ -15,7 +15,7 @@ use pollster::block_on;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use self::processes::{Cluster, Process, soon};
+use self::processes::{Cluster, HostProcess, soon};
 use self::program::{CHAIN, Change, Request, Tenant, with_accounts};
 use super::files;
 
@@ -23,7 +23,7 @@ const ACCOUNTS: usize = 12;
 
 /// Checks that these accounts have their first balances, and accept writes.
 #[track_caller]
-fn check(host: &Process, accounts: impl IntoIterator<Item = usize>) {
+fn check(host: &HostProcess, accounts: impl IntoIterator<Item = usize>) {
     let accounts = Vec::from_iter(accounts);
     assert_eq!(
         host.ask(&Request::Call(accounts.clone(), Change::Add(0))),
@@ -119,7 +119,7 @@ fn replacements_can_start_before_the_recovery() {
 }
 
 /// Kills a host while its restore waits for the others. It must not start without the rest of the backup.
-fn interrupt_restore(host: &mut Process) {
+fn interrupt_restore(host: &mut HostProcess) {
     host.start();
     soon("the first snapshot", || {
         let directory = &host.setup.directory;
@@ -149,7 +149,7 @@ fn a_lost_cluster() {
     cluster.hosts[0].setup.restore = Some((backup.clone(), names(&[1, 2])));
     interrupt_restore(&mut cluster.hosts[0]);
     (1..3).for_each(|at| cluster.hosts[at].setup.joins = true);
-    cluster.hosts.iter_mut().for_each(Process::start);
+    cluster.hosts.iter_mut().for_each(HostProcess::start);
     check(&cluster.hosts[0], 0..ACCOUNTS);
     cluster.wait_until_complete(0);
     cluster.hosts[0].setup.restore = None;
@@ -189,7 +189,7 @@ fn a_command_that_panics_everywhere() {
     cluster.hosts.iter_mut().for_each(|it| it.is_faulty = true);
     let mut cluster = cluster.start(ACCOUNTS);
     let _waiting = cluster.hosts[0].send(&Request::Call(vec![0], Change::Divide(0)));
-    let has_panicked = |host: &Process| {
+    let has_panicked = |host: &HostProcess| {
         host.ask(&Request::Status)["problems"]
             .to_string()
             .contains("divide by zero")

@@ -1,50 +1,36 @@
 //! The example `counter`, as a user runs it: three processes that are killed and lose their directories.
 
 use std::fs;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::process::Command;
 use std::time::Instant;
 
+use almadia_processes::{Dialogue, example, free_ports};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{HOSTS, PATIENCE, free_ports, program};
+use super::{HOSTS, PATIENCE};
 
 /// Ends all processes with the test, also if it fails.
 struct Example {
-    parent: Child,
+    parent: Dialogue,
     processes: [i32; HOSTS as usize],
-    started: Receiver<(usize, i32)>,
+
     first_port: u16,
 }
 
 impl Example {
     fn start(directory: &Path) -> Self {
-        let first_port = free_ports();
-        let mut parent = Command::new(program("counter"))
+        let first_port = free_ports().unwrap();
+        let mut command = Command::new(example("counter"));
+        command
             .args(["--local", &HOSTS.to_string()])
             .env("PORT", first_port.to_string())
-            .current_dir(directory)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let output = parent.stdout.take().unwrap();
-        let (sender, started) = channel();
-        std::thread::spawn(move || {
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                let line = line.replace([':', ','], "");
-                let mut numbers = line.split(' ').filter_map(|word| word.parse::<i32>().ok());
-                let (host, process) = (numbers.next(), numbers.next());
-                let started = host.map(|host| host as usize - 1).zip(process);
-                let _ = sender.send(started.expect("`host 1: process 123, ...`"));
-            }
-        });
+            .current_dir(directory);
         let mut example = Self {
-            parent,
+            parent: Dialogue::start(&mut command).unwrap(),
             processes: [0; HOSTS as usize],
-            started,
             first_port,
         };
         (0..HOSTS).for_each(|_| example.wait_for_start());
@@ -52,8 +38,13 @@ impl Example {
     }
 
     fn wait_for_start(&mut self) {
-        let (host, process) = self.started.recv_timeout(PATIENCE).unwrap();
-        self.processes[host] = process;
+        let line = self.parent.receive(PATIENCE).unwrap();
+        let mut numbers = line
+            .split([' ', ':', ','])
+            .filter_map(|it| it.parse::<i32>().ok());
+        let started = numbers.next().zip(numbers.next());
+        let (host, process) = started.expect("`host 1: process 123, ...`");
+        self.processes[host as usize - 1] = process;
     }
 
     /// Kills the process of a host, and waits until it runs again.
@@ -98,8 +89,8 @@ fn kill(process: i32) {
 impl Drop for Example {
     fn drop(&mut self) {
         // First, because it starts the others again.
-        drop(self.parent.kill());
-        drop(self.parent.wait());
+        drop(self.parent.process.kill());
+        drop(self.parent.process.wait());
         for process in self.processes {
             kill(process);
         }

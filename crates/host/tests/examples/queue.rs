@@ -1,19 +1,20 @@
 //! The example as the tutorial runs it: three processes, which are stopped and upgraded.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use almadia_processes::{Dialogue, Process, example, free_ports};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{PATIENCE, free_ports, program};
+use super::PATIENCE;
 
 /// Ends all processes with the test, also if it fails.
 struct Cluster {
-    children: Vec<Child>,
+    children: Vec<Process>,
     /// The processes that `--local` has started, until they are stopped.
     first: [Option<Pid>; 3],
     port: u16,
@@ -24,27 +25,24 @@ impl Drop for Cluster {
         for &process in self.first.iter().flatten() {
             let _ended = kill_process(process, Signal::KILL);
         }
-        for child in &mut self.children {
-            drop((child.kill(), child.wait()));
-        }
     }
 }
 
 impl Cluster {
     fn start(directory: &Path) -> Self {
-        let (port, mut command) = (free_ports(), Command::new(program("queue")));
+        let (port, mut command) = (free_ports().unwrap(), Command::new(example("queue")));
         command
             .arg("--local")
             .env("PORT", port.to_string())
             .current_dir(directory);
-        let mut parent = command.stdout(Stdio::piped()).spawn().unwrap();
-        let lines = BufReader::new(parent.stdout.take().unwrap()).lines();
+        let parent = Dialogue::start(&mut command).unwrap();
+        let lines = [(); 3].map(|()| parent.receive(PATIENCE));
         let mut cluster = Self {
-            children: vec![parent],
+            children: vec![parent.process],
             first: [None; 3],
             port,
         };
-        for line in lines.take(3).map(Result::unwrap) {
+        for line in lines.into_iter().map(Result::unwrap) {
             let mut numbers = line
                 .split(|it: char| !it.is_ascii_digit())
                 .filter_map(|it| it.parse().ok());
@@ -114,7 +112,7 @@ fn the_queue_is_upgraded_one_host_at_a_time() {
     );
 
     let start = |name, host| {
-        let mut command = Command::new(program(name));
+        let mut command = Command::new(example(name));
         command
             .arg(format!("data/{host}.toml"))
             .current_dir(&directory)
@@ -130,7 +128,7 @@ fn the_queue_is_upgraded_one_host_at_a_time() {
         }
         cluster
             .children
-            .push(start("queue-2", host).spawn().unwrap());
+            .push(Process::start(&mut start("queue-2", host)).unwrap());
         cluster.wait_for(host, "/ready", "200 OK");
         assert!(cluster.call(host, add).contains("added"));
         if host < 3 {

@@ -124,6 +124,33 @@ impl Worker {
         Ok(())
     }
 
+    /// Writes the first key, and then reads it on a node that cannot have this write. Only an answer enters the history.
+    pub(super) async fn read_behind(&mut self, node: String) -> Result<(), String> {
+        let records = Arc::clone(&self.records);
+        let record = |operation, began| {
+            let ended = Some(records.begun.elapsed());
+            records.events[0].lock().push(Event {
+                operation,
+                began,
+                ended,
+            });
+        };
+        let new = Some(records.next.fetch_add(1, Ordering::Relaxed));
+        self.write("put", json!({ "key": key(0), "value": text(new) }))
+            .await?;
+        record(Operation::Write(new), Duration::ZERO);
+        let (began, params) = (
+            records.begun.elapsed(),
+            json!({ "key": key(0), "consistency": self.reads }),
+        );
+        // Only a stale read has to be answered.
+        let patience = Duration::from_secs(if self.reads == "stale" { 30 } else { 1 });
+        if let Ok(answer) = Client::new(node, patience).call("get", params).await {
+            record(Operation::Read(number_in(&answer["value"])?), began);
+        }
+        Ok(())
+    }
+
     async fn write_once(&mut self) -> Result<(), String> {
         let number = self.records.next.fetch_add(1, Ordering::Relaxed);
         let key = format!("{:02}-once-{number}", number % 100);

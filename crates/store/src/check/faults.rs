@@ -201,6 +201,13 @@ impl Faults {
         nodes.map(|node| node.client.clone()).collect()
     }
 
+    /// Cuts the first node off from all others, until [`heal`](Self::heal).
+    pub(super) fn isolate_first(&self) {
+        let nodes = &self.processes.nodes;
+        self.network
+            .isolate(nodes[0].id, nodes[1..].iter().map(|it| it.id));
+    }
+
     pub(super) fn owes_kinds(&self) -> bool {
         !self.owed.is_empty()
     }

@@ -73,6 +73,12 @@ impl Network {
         count
     }
 
+    /// Holds back all data from and to a node, also on the links that no connection has used yet.
+    pub(super) fn isolate(&self, node: u64, others: impl Iterator<Item = u64>) {
+        others.for_each(|it| drop((self.link(node, it), self.link(it, node))));
+        self.set(Weather::Stopped, |from, to| from == node || to == node);
+    }
+
     fn link(&self, from: u64, to: u64) -> watch::Receiver<Weather> {
         let mut links = self.0.lock();
         let link = links.entry((from, to));

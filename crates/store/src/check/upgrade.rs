@@ -35,7 +35,7 @@ pub(super) async fn check(
     let split = first.call("cluster.split", json!({ "key": "50" })).await;
     split.map_err(|error| CheckError::Unwell(error.to_string()))?;
     let mut dice = SmallRng::seed_from_u64(plan.seed);
-    let mut clients = Clients::start(nodes.clone(), plan, &mut dice);
+    let mut clients = Clients::start(nodes.clone(), plan, Default::default(), &mut dice);
     processes = processes.with_program(&std::env::current_exe()?);
     for at in 0..nodes.len() {
         sleep(PAUSE).await;

@@ -52,7 +52,7 @@ impl Database {
             ));
         }
         // Such nodes would compare their snapshots with each other, and report equal replicas as diverged.
-        if let Some(old) = status.replicas.values().find(|it| it.has_older_release) {
+        if let Some(old) = status.replicas.values().find(|it| it.lacks_checksums) {
             return Err(ServiceError::Unavailable(format!(
                 "node {} runs an older release; ask that node, or finish the upgrade",
                 old.name

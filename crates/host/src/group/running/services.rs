@@ -195,7 +195,7 @@ impl RunningGroup {
             encoding.watchdog.look(self.raft.now());
         }
         let own = Condition {
-            is_placed: self.is_placed() && std::env::var_os("OLD").is_none(),
+            is_placed: self.is_placed(),
             is_idle: self.raft.is_idle() || self.is_steady(),
             is_paused: self.is_machine_stuck() || self.is_encoding_hanging(),
             is_verifying: !self.verifying.is_empty(),

@@ -51,7 +51,7 @@ impl ReplicaBackup {
 }
 
 /// Returns the next 8 bytes, or `None` at the end.
-fn read_word(from: &mut impl Read) -> io::Result<Option<[u8; 8]>> {
+fn read_word(from: &mut dyn Read) -> io::Result<Option<[u8; 8]>> {
     let mut word = Vec::new();
     match from.take(8).read_to_end(&mut word)? {
         0 => Ok(None),
@@ -69,37 +69,37 @@ impl<M: Machine> Replica<M> {
     /// # Errors
     ///
     /// The same errors as [`restore`](Self::restore).
-    pub fn restore_backup(&mut self, from: impl Read) -> Result<(), ReplicaError> {
+    pub fn restore_backup(&mut self, mut from: impl Read) -> Result<(), ReplicaError> {
         let replicas = self.state.replicas.clone();
-        let (has_entries, from) = Self::detect_backup(from)?;
+        let (has_entries, mut from) = Self::detect_backup(&mut from)?;
         match has_entries {
-            true => self.load_with_entries(from)?,
-            false => self.load(from, &replicas, None, M::load)?,
+            true => self.load_with_entries(&mut from)?,
+            false => self.load(&mut from, &replicas, None, M::load)?,
         }
         (self.state.replicas, self.state.directed) = (replicas, None);
         Ok(())
     }
 
     /// Returns whether a backup has the second format, and a reader for all of it.
-    pub(super) fn detect_backup(mut from: impl Read) -> io::Result<(bool, impl Read)> {
-        let magic = read_word(&mut from)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+    pub(super) fn detect_backup(from: &mut dyn Read) -> io::Result<(bool, impl Read)> {
+        let magic = read_word(from)?.ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok((magic == MAGIC, io::Cursor::new(magic).chain(from)))
     }
 
-    pub(super) fn load_with_entries(&mut self, mut from: impl Read) -> Result<(), ReplicaError> {
-        read_word(&mut from)?;
-        let size = read_word(&mut from)?
+    pub(super) fn load_with_entries(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
+        read_word(from)?;
+        let size = read_word(from)?
             .map(u64::from_le_bytes)
             .ok_or(ReplicaError::UnknownSnapshot)?;
         if size > 0 {
             // The entries may continue a split, so this keeps the whole state.
-            let (mut state, mut snapshot) = (State::default(), from.by_ref().take(size));
+            let (mut state, mut snapshot) = (State::default(), (&mut *from).take(size));
             state.read(&mut snapshot)?;
-            self.install(state, snapshot, M::load)?;
+            self.install(state, &mut snapshot, M::load)?;
         }
-        while let Some(size) = read_word(&mut from)? {
+        while let Some(size) = read_word(from)? {
             let mut message = Vec::new();
-            from.by_ref()
+            (&mut *from)
                 .take(u64::from_le_bytes(size))
                 .read_to_end(&mut message)?;
             self.apply(&[ReplicaBackup::decode_entries(message.into())?], drop)?;

@@ -37,13 +37,13 @@ impl<M: Machine> Replica<M> {
     /// Makes a copy of another group the first state of this one. The `child` of a split needs a copy that is frozen for it.
     pub(crate) fn begin_with_copy(
         &mut self,
-        from: impl Read,
+        mut from: impl Read,
         replicas: ConfState,
         child: Option<u64>,
     ) -> Result<(), ReplicaError> {
-        let (has_entries, mut from) = Self::detect_backup(from)?;
+        let (has_entries, mut from) = Self::detect_backup(&mut from)?;
         if has_entries {
-            self.load_with_entries(from)?;
+            self.load_with_entries(&mut from)?;
             let last_applied = LogId::new(1, self.state.last_applied.index.0 + 1);
             self.state = State {
                 replicas,
@@ -61,13 +61,13 @@ impl<M: Machine> Replica<M> {
         };
         let mut index = copied.last_applied.index.0 + 1;
         if let Some(child) = child {
-            let split = copied.frozen().filter(|it| it.child == child);
+            let split = copied.split().filter(|it| it.is_frozen_for(child));
             let split = split.ok_or_else(|| {
                 std::io::Error::other("the parent has continued before it was copied")
             })?;
             (index, state.directed_mut().split) = (split.index, Some(split));
         }
         state.last_applied = LogId::new(1, index);
-        self.install(state, from, M::load)
+        self.install(state, &mut from, M::load)
     }
 }

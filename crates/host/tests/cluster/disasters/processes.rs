@@ -5,11 +5,12 @@ use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use almadia_host_tests::sockets;
+use almadia_processes::{Process, memory_bytes};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -17,20 +18,20 @@ use super::program::{FAULTY, Request, SETUP, Setup};
 
 const PATIENCE: Duration = Duration::from_secs(300);
 
-pub(super) struct Process {
+pub(super) struct HostProcess {
     pub(super) setup: Setup,
     pub(super) is_faulty: bool,
     listener: TcpListener,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 /// The hosts have their positions as names. The first three are voters.
 pub(super) struct Cluster {
-    pub(super) hosts: Vec<Process>,
+    pub(super) hosts: Vec<HostProcess>,
     directory: TempDir,
 }
 
-impl Process {
+impl HostProcess {
     pub(super) fn start(&mut self) {
         self.kill();
         drop(fs::remove_file(&self.setup.socket));
@@ -39,14 +40,11 @@ impl Process {
         command.env(SETUP, serde_json::to_string(&self.setup).unwrap());
         command.envs(self.is_faulty.then_some((FAULTY, "1")));
         command.stdin(OwnedFd::from(self.listener.try_clone().unwrap()));
-        self.child = Some(command.stdout(Stdio::null()).spawn().unwrap());
+        self.child = Some(Process::start(command.stdout(Stdio::null())).unwrap());
     }
 
     pub(super) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        self.child = None;
     }
 
     /// Renames the directory, and starts the host with an empty one.
@@ -79,25 +77,10 @@ impl Process {
 
     /// Returns the most memory that the process has used since the last call, and the memory that it uses now, in KiB.
     pub(super) fn memory(&self) -> (u64, u64) {
-        let folder = format!("/proc/{}", self.child.as_ref().unwrap().id());
-        let status = fs::read_to_string(format!("{folder}/status")).unwrap();
-        fs::write(format!("{folder}/clear_refs"), "5").unwrap();
-        let value = |name| {
-            status
-                .split_whitespace()
-                .skip_while(|it| *it != name)
-                .nth(1)
-                .unwrap()
-                .parse()
-                .unwrap()
-        };
-        (value("VmHWM:"), value("VmRSS:"))
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.kill();
+        let id = self.child.as_ref().unwrap().id();
+        let used = ["VmHWM:", "VmRSS:"].map(|it| memory_bytes(id, it).unwrap() >> 10);
+        fs::write(format!("/proc/{id}/clear_refs"), "5").unwrap();
+        used.into()
     }
 }
 
@@ -118,7 +101,7 @@ impl Cluster {
     /// Prepares hosts with short time limits, but starts none.
     pub(super) fn new(count: usize) -> Self {
         let (directory, (listeners, addresses)) = (TempDir::new().unwrap(), sockets(count));
-        let host = |(at, listener): (usize, _)| Process {
+        let host = |(at, listener): (usize, _)| HostProcess {
             setup: Setup {
                 name: at.to_string(),
                 directory: directory.path().join(at.to_string()),
@@ -139,7 +122,7 @@ impl Cluster {
 
     /// Starts all hosts, and creates accounts.
     pub(super) fn start(mut self, accounts: usize) -> Self {
-        self.hosts.iter_mut().for_each(Process::start);
+        self.hosts.iter_mut().for_each(HostProcess::start);
         let learners = (3..self.hosts.len()).map(|it| it.to_string());
         self.hosts[0].ask(&Request::Prepare(learners.collect()));
         self.hosts[0].ask(&Request::Create(accounts));

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::processes::{Cluster, Process, soon};
+use super::processes::{Cluster, HostProcess, soon};
 use super::program::{Change, Request};
 use super::{ACCOUNTS, names, with_default_times};
 
-fn can_stop(host: &Process, members: &[usize]) -> bool {
+fn can_stop(host: &HostProcess, members: &[usize]) -> bool {
     host.ask(&Request::CanStop(names(members)))["groups"] == json!([])
 }
 
@@ -44,7 +44,7 @@ fn hosts_are_restarted_one_at_a_time() {
     assert!(error.contains("group \"7\""), "{error}");
 }
 
-fn writes_per_second(host: &Process) -> f64 {
+fn writes_per_second(host: &HostProcess) -> f64 {
     let count = || host.ask(&Request::Writes).as_f64().unwrap();
     let (before, start) = (count(), Instant::now());
     sleep(Duration::from_secs(10));

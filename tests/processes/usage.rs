@@ -1,0 +1,36 @@
+//! The processor time and the memory of processes, from `/proc` of Linux.
+
+use std::collections::BTreeMap;
+use std::{fs, io};
+
+/// Returns the name and the seconds in the file `stat` of a thread.
+fn parse(stat: &str) -> Option<(&str, f64)> {
+    let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
+    // `utime` and `stime` are the 14th and the 15th field, in hundredths.
+    let times = rest.split(' ').skip(11).take(2);
+    let ticks: Option<f64> = times.map(|it| it.parse::<f64>().ok()).sum();
+    Some((name, ticks? / 100.0))
+}
+
+/// Returns the processor time of the threads of these processes, by their names.
+pub fn thread_seconds(
+    processes: impl IntoIterator<Item = u32>,
+) -> io::Result<BTreeMap<String, f64>> {
+    let mut threads = BTreeMap::new();
+    for process in processes {
+        for task in fs::read_dir(format!("/proc/{process}/task"))? {
+            let stat = fs::read_to_string(task?.path().join("stat"))?;
+            let (name, seconds) = parse(&stat).ok_or(io::ErrorKind::InvalidData)?;
+            *threads.entry(name.to_owned()).or_default() += seconds;
+        }
+    }
+    Ok(threads)
+}
+
+/// Returns a field of the status of a process, such as `VmRSS:`.
+pub fn memory_bytes(process: u32, field: &str) -> io::Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
+    let mut words = status.split_whitespace().skip_while(|&it| it != field);
+    let kibibytes = words.nth(1).and_then(|it| it.parse::<u64>().ok());
+    Ok(kibibytes.ok_or(io::ErrorKind::InvalidData)? << 10)
+}
