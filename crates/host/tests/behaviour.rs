@@ -6,3 +6,4 @@ mod cluster;
 mod engine;
 mod log;
 mod simulation;
+mod situations;

@@ -113,82 +113,6 @@ fn clusters_work_around_permanent_faults() {
     assert!(totals.replicas_destroyed > 0, "{totals}");
 }
 
-/// In this run, the leaders keep their entries during an upgrade, and the logs of their followers are nearly full.
-#[test]
-fn a_leader_that_keeps_its_entries_does_not_outrun_its_followers() {
-    let (totals, _) = check_world(4299, &Selection::default().with_upgrade());
-    assert!(totals.programs_changed > 0, "{totals}");
-}
-
-/// In this run, a leader is awake without work when the version of its kind rises.
-#[test]
-fn a_leader_does_not_sleep_before_its_version_has_risen() {
-    let (totals, _) = check_world(2074, &Selection::default().with_permanent_faults());
-    assert!(totals.programs_changed > 0, "{totals}");
-}
-
-/// In this run, an adopted group shrinks to upgraded hosts before its leader knows its kind.
-#[test]
-fn an_adopted_service_waits_for_the_version_of_its_kind() {
-    let (totals, _) = check_world(1921, &Selection::default());
-    assert!(totals.programs_changed > 0, "{totals}");
-}
-
-/// In this run, two of four members are removed at once, and the one with the replica is silent for some time.
-#[test]
-fn two_removals_at_once_leave_enough_hosts() {
-    let (totals, _) = check_world(18874, &Selection::default());
-    assert!(totals.changed > 2, "{totals}");
-}
-
-/// In this run, an upgraded host leads a parent that it must not copy, when the command of the split is committed.
-#[test]
-fn a_parent_and_its_child_do_not_wait_for_each_other() {
-    let (totals, _) = check_world(27862, &Selection::default());
-    assert!(totals.programs_changed > 0, "{totals}");
-}
-
-/// In this run, only the leader has an entry, and its disk cannot be read. So no successor can catch up for a transfer.
-#[test]
-fn a_leader_that_cannot_read_its_last_entry_steps_down() {
-    let (totals, _) = check_world(79784, &Selection::default());
-    assert!(
-        totals.with_permanent > 0 && totals.unreadable_disks > 0,
-        "{totals}"
-    );
-}
-
-/// In this run, a host destroys a replica while its program lacks the kind, and later receives the group again.
-#[test]
-fn a_group_returns_to_a_host_that_has_lacked_its_kind() {
-    let (totals, _) = check_world(3412, &Selection::default().with_permanent_faults());
-    assert!(totals.returns > 0, "{totals}");
-}
-
-/// In this run, a host restarts every few seconds, and its groups fail again each time.
-#[test]
-fn failed_groups_do_not_let_the_log_outgrow_its_limit() {
-    let (totals, _) = check_world(87289, &Selection::default());
-    assert!(totals.with_permanent > 0 && totals.panics > 0, "{totals}");
-}
-
-/// In these runs, a recovery continues on the host that a repeated call replaces or removes.
-#[test]
-fn a_change_that_a_recovery_takes_back_is_cancelled() {
-    for seed in [21425, 22852] {
-        let (totals, _) = check_collision(seed);
-        assert!(totals.recovered > 0, "{totals}");
-    }
-}
-
-#[test]
-fn the_operator_follows_a_recovery() {
-    for seed in [10, 14, 18] {
-        let (totals, _) = check_world(seed, &Selection::default());
-        assert!(totals.recovered > 0, "{totals}");
-    }
-}
-
 #[test]
 fn a_collision_lets_a_fault_meet_an_operation() {
     for seed in 0..8 {
@@ -198,28 +122,6 @@ fn a_collision_lets_a_fault_meet_an_operation() {
             "seed {seed}: {totals}"
         );
     }
-}
-
-#[test]
-fn a_run_has_an_adoption_and_a_recovery() {
-    let (totals, _) = check_world(18, &Selection::default().services(true).placement(true));
-    assert!(totals.recovered > 0 && totals.adoptions > 0, "{totals}");
-}
-
-#[test]
-fn a_run_has_failing_state_machines_and_a_restore() {
-    let (totals, _) = check_world(9, &Selection::default().services(true).placement(true));
-    assert!(
-        totals.restored > 0 && totals.failing_machines > 0,
-        "{totals}"
-    );
-}
-
-/// In this run, an idle group moves to a host whose log stays full.
-#[test]
-fn a_move_to_a_host_with_a_full_log_gets_another_target() {
-    let (totals, _) = check_world(684, &Selection::default().services(true));
-    assert!(totals.writes > 0, "{totals}");
 }
 
 #[test]

@@ -83,13 +83,17 @@ fn has_reset(view: View<'_, '_>) -> bool {
         .any(|it| it >= RECOVERED_TERM)
 }
 
-/// Returns the number of the commands of a group that a log and its snapshot contain.
-fn supply(log: &GroupLog<SimDisk>, order: &Order) -> u64 {
-    let committed = log
-        .hard_state()
-        .commit_index
-        .min(log.last_index())
-        .max(log.begins_after().index);
+/// Returns the number of the commands of a group that a log and its snapshot contain. If the history `has_forked`, an index proves
+/// nothing: the old majority has used it for another command.
+fn supply(log: &GroupLog<SimDisk>, order: &Order, has_forked: bool) -> u64 {
+    let committed = match has_forked {
+        true => LogIndex::ZERO,
+        false => log
+            .hard_state()
+            .commit_index
+            .min(log.last_index())
+            .max(log.begins_after().index),
+    };
     let contains = |index: LogIndex, number: u64| {
         let request = EntriesRequest::new(index, index, u64::MAX, Purpose::Scan);
         let entries = (index <= log.last_index())
@@ -101,7 +105,9 @@ fn supply(log: &GroupLog<SimDisk>, order: &Order) -> u64 {
     let (base, steps) = order.steps();
     // The commands that leaders add by themselves look the same in each term.
     let stored = steps.iter().take_while(|it| {
-        it.index <= committed.0 || it.number != 0 && contains(LogIndex(it.index), it.number)
+        it.index <= committed.0
+            || has_forked && it.after.count <= order.before().seen.count
+            || it.number != 0 && contains(LogIndex(it.index), it.number)
     });
     stored.last().map_or(base.count, |it| it.after.count)
 }
@@ -136,9 +142,10 @@ fn begin(
         // A returning host can have a replica that an earlier recovery has replaced. `check_set_aside` looks for its further writes.
         let newest = logs.clone().map(|it| era(&it.1)).max();
         let is_replaced = |at, log: &_| returning.contains(&at) && Some(era(log)) < newest;
+        let has_forked = !returning.is_empty() && order.is_recovered() && newest > Some(0);
         let best = logs
             .filter(|it| it.1.last_index() > LogIndex::ZERO && !is_replaced(it.0, &it.1))
-            .map(|(at, log)| (supply(&log, order), at))
+            .map(|(at, log)| (supply(&log, order, has_forked), at))
             .max();
 
         let holder = best

@@ -32,6 +32,7 @@ pub(crate) struct Climate {
     pub(crate) has_formed: bool,
     pub(crate) has_names: bool,
     pub(crate) has_leases: bool,
+    pub(crate) may_poll: bool,
     /// The limit of the logs, or `None` for the minimum of the builder.
     pub(crate) max_log_bytes: Option<u64>,
     pub(crate) may_log_grow: bool,
@@ -76,6 +77,7 @@ impl Climate {
             has_leases: dice.chance(250),
             max_log_bytes: (!dice.chance(10)).then_some(SMALL_LOG_BYTES),
             may_log_grow: false,
+            may_poll: false,
             has_residents: false,
             is_database: false,
             snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],

@@ -2,30 +2,30 @@
 
 use almadia_host::WriteError;
 
-use super::placement::{restart, use_group};
+use super::placement::{begin_with_group, cast, restart, use_group};
+use super::sickness::hang;
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, FOREVER, SECOND};
+use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES};
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::Fault;
 use crate::service::world::{World, begin_restore};
 
-/// Only the leader has an entry, and only on its disk. So no successor can catch up for a transfer.
-pub(super) fn a_leader_that_cannot_read_its_last_entry_steps_down(world: &mut World<'_>) {
+/// A transfer needs a successor with the whole log, and the heartbeats of the leader prevent an election.
+pub(super) fn a_leader_whose_last_entry_reaches_no_successor_steps_down(world: &mut World<'_>) {
     let leader = world.calm();
-    let others = [1, 2].map(|it| (leader + it) % 3);
-    others.into_iter().for_each(|at| world.stop_for_long(at));
-    world.write(leader, FIRST, 0);
-    world.pass(SECOND / 2);
+    world.cluster.network.narrow_until[leader] = [FOREVER; 2];
+    world.write(leader, FIRST, 3000);
+    world.pass(SECOND / 10);
+    world.call_on(
+        leader,
+        "hand over",
+        |it| async move { it.hand_over().await },
+    );
+    world.wait_until("a stalled leader stays", 3 * SECOND, |it| {
+        it.cluster.leader() != Some(leader)
+    });
+    use_group(world, (leader + 1) % 3, FIRST);
     restart(world, leader);
-    world.pass(SECOND);
-    world.start(others[0]);
-    let limit = world.now() + 20 * SECOND;
-    while world.cluster.leader() != Some(leader) {
-        assert!(world.step(limit), "the longest log is not elected");
-    }
-    world.cluster.machines[leader].fail_reads(FOREVER);
-    world.start(others[1]);
-    use_group(world, others[0], FIRST);
 }
 
 /// The host of the caller applies both entries at once. After a recovery, this happens without a second caller.
@@ -49,7 +49,7 @@ pub(super) fn a_removal_that_a_later_entry_takes_back_is_cancelled(world: &mut W
 
 /// The recovery continues with a host that knows nothing of the adoption.
 pub(super) fn a_group_whose_adoption_is_lost_continues_on_all_hosts(world: &mut World<'_>) {
-    world.prepare_placement(3, 3, 3..=3);
+    world.prepare_placement(3, 3, 2..=2);
     world.begin_placement(3);
     let id = world.second_group();
     use_group(world, 2, id);
@@ -86,24 +86,60 @@ pub(super) fn a_group_whose_restore_has_failed_late_opens_with_its_backup(world:
         }
     }
     assert!(begin_restore(world));
-    let limit = world.now() + 20 * SECOND;
-    let is_stored = |name: &String| name.starts_with(&format!("{id:016x}-"));
-    while !world
-        .cluster
-        .machines
-        .iter()
-        .any(|it| it.file_names().iter().any(is_stored))
-    {
-        assert!(world.step(limit), "the restore does not begin");
+    // The first call reads the backup, and only hangs for a moment. The second one reads the stored snapshot.
+    for mishap in [Mishap::Hangs, Mishap::Fails] {
+        let defect = Defect {
+            group: Some(id),
+            is_single: true,
+            ..Defect::new(Hook::Restore, mishap, FOREVER)
+        };
+        world
+            .cluster
+            .machines
+            .iter_mut()
+            .for_each(|it| it.add_defect(defect));
     }
-    let defect = Defect::new(Hook::Restore, Mishap::Fails, world.now() + SECOND / 4);
-    world
-        .cluster
-        .machines
-        .iter_mut()
-        .for_each(|it| it.add_defect(defect));
-    world.pass(SECOND);
+    world.pass(10 * SECOND);
     world.heal();
     let at = world.any_member().expect("a member runs");
     use_group(world, at, id);
+}
+
+/// The group is idle, so the host refuses none of its entries.
+pub(super) fn a_move_to_a_host_with_a_full_log_ends(world: &mut World<'_>) {
+    let climate = &mut world.cluster.climate;
+    (climate.max_log_bytes, climate.repair_after) = (Some(SMALL_LOG_BYTES), 40 * SECOND);
+    let id = begin_with_group(world, 5);
+    let [_, follower, _] = cast(world, id);
+    let opens_at = world.now() + 15 * SECOND;
+    world.cluster.machines[4].add_defect(Defect::new(Hook::Open, Mishap::Fails, opens_at));
+    world.move_placed(0, id, follower, 4);
+    world.pass(SECOND);
+    hang(world, 4, Hook::Apply, FIRST);
+    (0..2).for_each(|_| world.fill_log(0, FIRST));
+    world.wait_for_calls("move");
+    use_group(world, 0, id);
+}
+
+/// Only a cut-off host has asked for the group. For the operator, this looks like a group that the recovery has forgotten.
+pub(super) fn a_deletion_waits_for_a_host_that_opens_its_group(world: &mut World<'_>) {
+    world.calm();
+    world
+        .faults
+        .lose_machines(&mut world.cluster, Fault::LostMajority, 1..3);
+    world.operate(|operator, console| operator.recover(console, [1, 2].into(), false));
+    world.calm();
+    world.cluster.network.isolate(2, FOREVER);
+    world.operator.broken = Some(2);
+    world.pass(3 * SECOND);
+    world.operate(|operator, console| operator.create_group(console, false));
+    let id = world.operator.group_ids()[1];
+    (0..2).for_each(|at| world.set_presence(at, id, Presence::Opening));
+    world.look();
+    world.operator.delete_group(id);
+    world.pass(2 * SECOND);
+    (0..2).for_each(|at| world.set_presence(at, id, Presence::Closed(FOREVER)));
+    world.operator.broken = None;
+    world.heal();
+    assert!(world.operator.deleted.contains(&id));
 }

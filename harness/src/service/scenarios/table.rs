@@ -124,10 +124,12 @@ scenarios! {
     deceptions::a_plan_names_the_hosts_that_came_back_empty: Services(Upgrade::None), MEMORY;
     deceptions::a_stalled_snapshot_tests_its_path: Placement, BOTH;
     deceptions::a_replaced_replica_is_compared_with_no_other: Placement, SERVICE;
-    rarities::a_leader_that_cannot_read_its_last_entry_steps_down: Hosts(3), BOTH;
+    rarities::a_leader_whose_last_entry_reaches_no_successor_steps_down: Hosts(3), BOTH;
     rarities::a_removal_that_a_later_entry_takes_back_is_cancelled: Hosts(3), DISK;
     rarities::a_group_whose_adoption_is_lost_continues_on_all_hosts: Placement, MEMORY;
     rarities::a_group_whose_restore_has_failed_late_opens_with_its_backup: Hosts(1), BOTH;
+    rarities::a_move_to_a_host_with_a_full_log_ends: Placement, MEMORY;
+    rarities::a_deletion_waits_for_a_host_that_opens_its_group: Hosts(3), MEMORY;
     damage::a_read_that_hangs_stops_no_heartbeats: Hosts(3), MEMORY;
     transport::large_commands_cause_no_election: Hosts(3), BOTH;
     transport::waiting_writes_are_not_multiplied: Hosts(3), BOTH;
@@ -229,6 +231,9 @@ scenarios! {
     upgrades::a_restore_waits_for_the_end_of_an_upgrade: Upgrade, SERVICE;
     upgrades::a_split_needs_the_version_of_its_commands: Upgrade, SERVICE;
     upgrades::an_upgraded_host_receives_the_child_that_it_has_missed: Upgrade, SERVICE;
+    upgrades::a_parent_and_its_child_do_not_wait_for_each_other: Upgrade, SERVICE;
+    upgrades::an_adopted_service_waits_for_the_version_of_its_kind: Upgrade, SERVICE;
+    upgrades::a_group_returns_to_a_host_that_has_lacked_its_kind: Placement, MEMORY;
     databases::a_stalled_transaction_is_refused: Placement, ALL;
     databases::a_split_outdates_a_fence: Placement, ALL;
     databases::a_new_leader_fences_writes_while_a_member_is_lost: Hosts(3), ALL;

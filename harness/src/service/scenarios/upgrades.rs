@@ -2,7 +2,10 @@
 
 use almadia_host::{Notice, Policy};
 
-use super::placement::{begin_with_group, cast, restart, split_now, use_group};
+use super::placement::{
+    begin_with_group, break_kinds, cast, move_now, restart, split_now, use_group,
+};
+use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES};
 use crate::service::code::{Defect, Hook, Mishap, Sort};
 use crate::service::operator::{Operator, Rollout};
@@ -313,5 +316,71 @@ pub(super) fn an_upgraded_host_receives_the_child_that_it_has_missed(world: &mut
         let is_new = snapshot.map(|bytes| bytes.windows(5).any(|it| it == b"bonus"));
         assert_eq!(is_new, Some(false), "a rollback may lose the child");
     }
+    finish(world);
+}
+
+/// The upgraded host must not copy its parent, and its catalog does not show the end of the split.
+pub(super) fn a_parent_and_its_child_do_not_wait_for_each_other(world: &mut World<'_>) {
+    begin(world);
+    let id = begin_with_group(world, 4);
+    let [leader, other, late] = cast(world, id);
+    [other, late]
+        .into_iter()
+        .for_each(|at| break_kinds(world, at));
+    world.split_placed(0, id);
+    world.pass(2 * SECOND);
+    world.cluster.network.cut_until[0][late] = FOREVER;
+    world.cluster.machines[other].broken_until = world.now();
+    world.wait_for_calls("split");
+    assert_eq!(world.totals().splits, 1);
+    world.cluster.machines[late].broken_until = world.now();
+    world.cluster.repair();
+    install(world, late, true);
+    let wanted = world.view().progress(leader, id);
+    world.wait_until("a parent waits in vain", 4 * SECOND, |it| {
+        it.view().progress(late, id) >= wanted
+    });
+    finish(world);
+}
+
+/// The group shrinks to the upgraded hosts.
+pub(super) fn an_adopted_service_waits_for_the_version_of_its_kind(world: &mut World<'_>) {
+    begin(world);
+    world.prepare_placement(3, 3, 2..=2);
+    world.begin_placement(3);
+    let id = world.second_group();
+    use_group(world, 0, id);
+    world.cluster.machines[2].fill_nearly(FOREVER);
+    (0..2).for_each(|at| install(world, at, true));
+    world.operate(|operator, console| operator.adopt(console, 0));
+    world.wait_for_calls("adopt");
+    world.wait_until("the group does not shrink", 30 * SECOND, |world| {
+        running_replicas(&world.cluster, Some(id))
+            .iter()
+            .map(|it| it.0)
+            .eq(0..2)
+    });
+    use_group(world, 0, id);
+    world.pass(3 * SECOND);
+    assert_eq!(
+        version(world, 0, id),
+        Some(1),
+        "the version rises too early"
+    );
+    finish(world);
+}
+
+/// The host destroys its replica while its program lacks the kind.
+pub(super) fn a_group_returns_to_a_host_that_has_lacked_its_kind(world: &mut World<'_>) {
+    begin(world);
+    world.cluster.climate.without_kinds = Some(4);
+    world.cluster.climate.repair_after = 60 * SECOND;
+    let id = begin_with_group(world, 5);
+    for (has_kind, from, to) in [(true, 1, 4), (false, 4, 1), (true, 2, 4)] {
+        install(world, 4, has_kind);
+        move_now(world, id, from, to);
+        world.pass(3 * SECOND);
+    }
+    use_group(world, 4, id);
     finish(world);
 }

@@ -57,6 +57,7 @@ fn polls_with_pause(world: &mut World<'_>, pause: Time) -> [u64; 3] {
 }
 
 pub(super) fn only_a_busy_host_with_one_group_polls(world: &mut World<'_>) {
+    world.cluster.climate.may_poll = true;
     let polls = polls_with_pause(world, BUSY);
     assert!(
         polls.iter().all(|&it| it > 50),
@@ -77,6 +78,7 @@ pub(super) fn only_a_busy_host_with_one_group_polls(world: &mut World<'_>) {
 }
 
 pub(super) fn polling_gives_way_to_a_rival(world: &mut World<'_>) {
+    world.cluster.climate.may_poll = true;
     let [leader, ..] = activity_during(world, |world, at| {
         world.cluster.machines[at].has_rival = true;
         write_with_pauses(world, at, 400, BUSY);
@@ -90,15 +92,12 @@ pub(super) fn polling_gives_way_to_a_rival(world: &mut World<'_>) {
 }
 
 pub(super) fn polling_can_be_forbidden(world: &mut World<'_>) {
-    world.calm();
-    for at in 0..3 {
-        world.cluster.machines[at].adjust = |it| it.polling(false);
-        world.cluster.crash(at);
-    }
     assert!(
         polls_with_pause(world, BUSY) == [0; 3],
-        "hosts poll against their settings"
+        "hosts poll by default"
     );
+    world.cluster.climate.may_poll = true;
+    (0..3).for_each(|at| world.cluster.crash(at));
     callers_that_were_answered_together_share_a_write(world);
 }
 

@@ -16,7 +16,6 @@ use crate::machine::{CheckKind, Inspection, Items, Lacks, Stamp};
 use crate::membership::Liveness;
 use crate::service::{Checks, Checksum, Clocks, Condition, Due, Likeness, Moment, Progress};
 use crate::settings::{Divergence, Settings};
-use crate::situations::situation;
 use crate::status::Verification;
 use crate::status::problem::Problem;
 use crate::tuning::MAX_TIMERS;
@@ -149,10 +148,6 @@ impl RunningGroup {
             return;
         }
         let tick = self.raft.now();
-        situation(
-            "an adopted leader lacks its kind",
-            is_ahead && self.is_placed() && self.service().is_some_and(Checks::lacks_kind),
-        );
         let own = is_ahead.then(|| Progress {
             // An adopted group can shrink before its host has taken it over, and so before it follows its kind.
             is_complete: !self.raft.is_placed() && self.raft.is_complete(),

@@ -133,10 +133,6 @@ impl Checks {
         self.peers.get(&id).is_some_and(|it| it.tick >= since)
     }
 
-    pub(crate) fn lacks_kind(&self) -> bool {
-        self.knows_versions && self.kind().is_none()
-    }
-
     fn kind(&self) -> Option<KindVersion> {
         self.schedule
             .as_ref()?
