@@ -324,7 +324,7 @@ impl Plan {
         // The first release confirms no bytes, so it cannot notice this fault.
         self.has_wrong_mtu = dice.chance(300) && !self.climate.has_old_release;
         self.has_returning_hosts = dice.chance(700);
-        self.climate.may_poll = dice.chance(500) || std::env::var_os("OLD").is_some();
+        self.climate.may_poll = dice.chance(500);
     }
 
     fn draw_weights(&mut self, dice: &mut Dice) {
