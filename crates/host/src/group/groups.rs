@@ -207,8 +207,13 @@ impl Groups {
 
     /// Returns whether all members have announced a feature. Until then, this host does not use it.
     pub(crate) fn all_members_have(&self, feature: Features, transport: &Transport) -> bool {
-        let members = self.member_ids();
-        !members.is_empty() && transport.all_have(&members, feature)
+        let lists = self
+            .first()
+            .map(RunningGroup::members)
+            .map(|it| [it.incoming(), it.outgoing(), it.learners()])
+            .unwrap_or_default();
+        lists.iter().any(|it| !it.is_empty())
+            && lists.iter().all(|it| transport.all_have(it, feature))
     }
 
     /// Returns a group, and marks it as touched.

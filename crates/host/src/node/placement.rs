@@ -297,19 +297,10 @@ impl Engine {
                 self.life_cycle.open(request, groups, storage);
             }
             parts.reconciler.review_versions(catalog, groups, storage);
-            let own = (
-                &parts.reconciler,
-                [
-                    Features::VERSIONS,
-                    Features::FAILING_KINDS,
-                    Features::BALANCE,
-                ]
-                .map(|it| groups.all_members_have(it, &self.transport)),
-            );
             for change in parts.coordinator.tick(
                 catalog,
-                own,
-                (hosts, &self.transport.starts),
+                &parts.reconciler,
+                (hosts, &self.transport),
                 groups,
                 storage,
             ) {

@@ -85,7 +85,9 @@ impl Engine {
     /// Takes the jobs of all parts, except those of the log. Those that drop a state machine follow those that use it.
     pub(super) fn take_jobs(&mut self, jobs: &mut Vec<Job>) {
         fn take<R: 'static>(from: &mut Jobs<R>, wrap: fn(Box<R>) -> Outcome, jobs: &mut Vec<Job>) {
-            jobs.extend(from.drain(..).map(|it| Job::of(it, wrap)));
+            if !from.is_empty() {
+                jobs.extend(from.drain(..).map(|it| Job::of(it, wrap)));
+            }
         }
         let placement = &mut self.placement;
         take(&mut self.groups.jobs, Outcome::Group, jobs);

@@ -19,11 +19,12 @@ use crate::group::Groups;
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::GroupId;
 use crate::membership::{
-    CATALOG, ClusterChange, FIRST_GROUP, Liveness, ReplicaId, Starts, host_of,
+    CATALOG, ClusterChange, FIRST_GROUP, Features, Liveness, ReplicaId, host_of,
 };
 use crate::settings::Settings;
 use crate::status::problem::Problem;
 use crate::storage::Storage;
+use crate::transport::Transport;
 use crate::tuning::{
     CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS, UNEVEN_PERIODS,
 };
@@ -115,8 +116,8 @@ impl Coordinator {
     pub(crate) fn tick(
         &mut self,
         catalog: &mut CatalogCopy,
-        own: (&Reconciler, [bool; 3]),
-        (hosts, starts): (&Liveness, &Starts),
+        reconciler: &Reconciler,
+        (hosts, transport): (&Liveness, &Transport),
         groups: &Groups,
         storage: &Storage,
     ) -> Vec<ClusterChange> {
@@ -136,12 +137,21 @@ impl Coordinator {
         let mut health = health(&view.catalog.head.roster, hosts, groups, storage);
         let members = view.catalog.members().keys();
         let starts = members
-            .map(|&it| (it, starts.count(ReplicaId(it))))
+            .map(|&it| (it, transport.starts.count(ReplicaId(it))))
             .collect();
         self.observations.note_starts(&starts, &mut health, now);
         view.health = self
             .observations
             .judge(health, &view.catalog, settings.repair_ticks(), now);
+        let features = [
+            Features::VERSIONS,
+            Features::FAILING_KINDS,
+            Features::BALANCE,
+        ];
+        let own = (
+            reconciler,
+            features.map(|it| groups.all_members_have(it, transport)),
+        );
         self.register(catalog, own, &settings.zone, storage.me());
         let view = &catalog.view;
         let leads = groups

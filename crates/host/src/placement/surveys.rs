@@ -223,6 +223,9 @@ impl Surveys {
     }
 
     fn measure(&mut self, reconciler: &Reconciler, groups: &Groups) {
+        if self.sizes.waiting.is_empty() {
+            return;
+        }
         let running = reconciler.running(CATALOG, groups);
         let leaders = running.filter(|it| it.1.is_leader() && !it.1.is_machine_stuck());
         let subjects = leaders.filter_map(|(mark, group)| {

@@ -5,7 +5,7 @@
 
 mod streamed;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::time::Duration;
 
@@ -402,6 +402,9 @@ impl Sending {
     pub(super) fn tick(&mut self, elapsed: Duration, connections: &mut Connections) {
         let earned = (self.bytes_per_second as f64 * elapsed.as_secs_f64()).clamp(1.0, 1e15) as i64;
         self.allowance = earned.min(self.allowance + earned);
+        if self.transfers.is_empty() && self.waiting.is_empty() {
+            return self.streams.tick(connections.now, &BTreeSet::new());
+        }
         for (&link, transfer) in &mut self.transfers {
             if connections.now > transfer.deadline {
                 connections.close(link);

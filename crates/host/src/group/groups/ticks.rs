@@ -135,7 +135,12 @@ impl Groups {
         self.timetable.opened /= 2;
         self.timetable.served /= 2;
         let own = self.first().filter(|it| it.is_member());
-        let complete = own.filter(|it| it.is_complete());
+        let last = &self.timetable.conditions;
+        let still_complete = last
+            .members
+            .as_ref()
+            .filter(|_| last.member_changes == self.member_changes);
+        let complete = own.filter(|it| still_complete == Some(it.members()) || it.is_complete());
         let watched = if has_placement { own } else { complete };
         let hosts = watched.map(|it| it.members().members());
         let can_sleep = |it: &Vec<NodeId>| transport.all_have(it, Features::SLEEP);
