@@ -106,6 +106,19 @@ pub struct Verification {
     pub failures: BTreeMap<String, String>,
 }
 
+impl fmt::Display for Verification {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (same, different, unknown) = (&self.same, &self.different, &self.unknown);
+        write!(
+            f,
+            "same on {same:?}, different on {different:?}, not compared on {unknown:?}"
+        )?;
+        self.failures
+            .iter()
+            .try_for_each(|(name, it)| write!(f, "; {name}: {it}"))
+    }
+}
+
 impl Verification {
     pub(crate) const fn at(index: u64) -> Self {
         Self {

@@ -72,7 +72,7 @@ impl Admin {
     /// catalog, and each placed group that has a voter here. The call wakes no idle group.
     ///
     /// Use it after a restart. A load balancer needs [`can_serve`](Self::can_serve) instead. A host is not ready while a group is
-    /// closed, while its disk stores nothing, or after [`hand_over`](Self::hand_over).
+    /// closed, while its disk stores nothing, during the restore of a new cluster, or after [`hand_over`](Self::hand_over).
     ///
     /// # Errors
     ///

@@ -24,7 +24,7 @@ pub(crate) const MAGIC: &[u8; 24] = b"almadia cluster backup 1";
 const NAME: &[u8] = MAGIC.split_at(MAGIC.len() - 1).0;
 
 const NO_BACKUP: &str =
-    "it is no backup of a cluster (it may be compressed, or the backup of one group)";
+    "it is no backup of a cluster (it may be empty, compressed, or the backup of one group)";
 
 /// The end of the text for a missing group that a restore has not completed.
 pub(super) const UNRESTORED: &str = " (being restored)";

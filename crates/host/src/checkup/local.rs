@@ -19,6 +19,8 @@ use crate::status::{State, Verification};
 use crate::storage::Storage;
 use crate::tuning::MAX_NAMED;
 
+pub(super) const REBUILDING: &str = "the restore of this cluster is unfinished";
+
 /// The error of [`ready_all`](crate::Replicated::ready_all) and of [`can_serve`](crate::Admin::can_serve).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -107,14 +109,9 @@ impl fmt::Display for HostVerification {
         let doubtful = || self.compared.iter().filter(|it| !it.result.is_confirmed());
         let confirmed = self.compared.len() - doubtful().count();
         let all = self.compared.len() + self.unready.len();
-        write!(f, "{confirmed} of {all} groups are confirmed")?;
-        let describe = |it: &GroupVerification| {
-            let (label, result) = (Label(it.group, &it.group_name), &it.result);
-            let (different, unknown) = (&result.different, &result.unknown);
-            let failures = result.failures.iter();
-            let failures = String::from_iter(failures.map(|(name, it)| format!("; {name}: {it}")));
-            format!("{label}: different on {different:?}, not compared on {unknown:?}{failures}")
-        };
+        write!(f, "{confirmed} of {all} groups of this host are confirmed")?;
+        let describe =
+            |it: &GroupVerification| format!("{}: {}", Label(it.group, &it.group_name), it.result);
         write_lines(f, doubtful().map(describe))?;
         write_lines(f, self.unready.iter())
     }
@@ -177,6 +174,11 @@ impl Inspector<'_> {
         replica.is_some_and(|it| record.voters.contains(&it) && record.target().contains(&it))
     }
 
+    /// Returns whether this cluster is new, and still lacks groups of its backup.
+    pub(super) fn is_rebuilding(&self) -> bool {
+        self.catalog.catalog().is_rebuilding() && !planted!(ReadyDuringRestore)
+    }
+
     fn should_run(&self, id: GroupId) -> bool {
         match self.catalog.record(id) {
             Some(record) => self.has_voter(record),
@@ -206,12 +208,17 @@ impl Inspector<'_> {
             FIRST_GROUP if !groups.is_host_fit(self.storage) => {
                 Some("the disk of this host stores nothing".into())
             }
+            CATALOG if self.is_rebuilding() => Some(REBUILDING.into()),
             _ => obstacle_of_running(group),
         }
     }
 
     pub(crate) fn inspect(&self, scope: Scope, groups: &mut Groups) -> Vec<Inspected> {
         let (ids, is_list) = match scope {
+            // The read of the catalog may have brought this news.
+            Scope::Further if self.is_rebuilding() => {
+                ([vec![CATALOG], self.further_groups()].concat(), false)
+            }
             Scope::Further => (self.further_groups(), false),
             Scope::Only(ids) => (ids, false),
             Scope::List => ([vec![FIRST_GROUP], self.further_groups()].concat(), true),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::lag::CatalogLag;
-use super::local::{Inspector, UnreadyGroup};
+use super::local::{Inspector, REBUILDING, UnreadyGroup};
 use crate::error::ReadError;
 use crate::group::{Groups, RunningGroup};
 use crate::log::GroupId;
@@ -91,11 +91,8 @@ impl Prober<'_> {
         if self.groups.is_leaving() {
             return Err(unready(FIRST_GROUP, "this host is stopping"));
         }
-        if self.parts.catalog.catalog().is_rebuilding() && !planted!(ReadyDuringRestore) {
-            return Err(unready(
-                CATALOG,
-                "the restore of this cluster is unfinished",
-            ));
+        if self.parts.is_rebuilding() {
+            return Err(unready(CATALOG, REBUILDING));
         }
         if sample != Sample::None && self.is_cut_off() {
             return Err(unready(

@@ -256,6 +256,11 @@ pub(super) async fn restore(session: &Session, given: Restore) -> Result<Reply, 
             backup.copy_to(only, out).map_err(io::Error::other)
         })
         .await;
+    if restored.as_ref().is_err_and(Error::may_be_applied) {
+        remark(
+            "If `almadiactl health` shows an unfinished restore, repeat this command to continue it.",
+        );
+    }
     restored.map_err(|error| match error.kind() == ErrorKind::NotFound {
         true => Error::new(ErrorKind::Conflict, "the host lacks this route. Check --url. Upgrade the hosts, or use the almadiactl of their release"),
         false => error,

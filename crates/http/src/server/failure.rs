@@ -13,6 +13,11 @@ pub(super) const PROBLEM: &str = "application/problem+json";
 /// The calls that the messages of the host recommend, and what an operator has in their place.
 const COMMANDS: &[(&str, &str)] = &[
     ("`skip_existing` or `group_as`", "--skip-existing or --as"),
+    ("allow a partial backup", "pass --partial"),
+    (
+        "Continue that one, or give it up",
+        "Continue that one, or run `almadiactl abandon-restore`",
+    ),
     ("`Placement::report`", "`almadiactl groups`"),
     ("`Placement::names`", "`almadiactl groups --json`"),
     ("`Placement::group`", "`almadiactl group show`"),

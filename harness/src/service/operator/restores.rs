@@ -13,7 +13,7 @@ use super::placed::{Known, on_success};
 use super::procedures::Procedure;
 use super::{Operator, Rollout, Task};
 use crate::service::checks::Record;
-use crate::service::cluster::{Console, Errand, FIRST, PlacedHandle, Signal, name};
+use crate::service::cluster::{Console, Errand, FIRST, Handle, PlacedHandle, Signal, name};
 use crate::service::code::{COPY, Sort, Wrapped};
 
 /// The restore of a backup on a machine.
@@ -176,12 +176,28 @@ impl Operator {
         if console.handle(first, FIRST).is_none() || self.dice.chance(100) {
             self.take_over_restore(console, at);
         }
-        let way = self.dice.below(4);
-        if console.callers((VISIT, 0)).count() > 3 {
+        self.visit(console, at, host, (group, sort));
+    }
+
+    fn visit(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        host: Handle,
+        (group, sort): (String, Sort),
+    ) {
+        let (way, visits) = (self.dice.below(5), console.callers((VISIT, 0)).count());
+        if visits > 3 {
             return;
         }
         console.call(at, (VISIT, 0), async move {
             let placement = host.placement();
+            let is_missing = || async {
+                matches!(
+                    PlacedHandle::find(&placement, &group, sort).await,
+                    Err(PlacementError::Restoring(_))
+                )
+            };
             let record = match way {
                 0 => match host.back_up_cluster(&mut Vec::new(), false).await {
                     Ok(summary) => Record::MetRestore(
@@ -202,14 +218,17 @@ impl Operator {
                         created.ok().map(|_| "has lost its name to a new group"),
                     )
                 }
-                2 if host.can_serve().await.is_ok() => {
-                    let found = PlacedHandle::find(&placement, &group, sort).await;
-                    Record::MetRestore(
-                        group,
-                        matches!(found, Err(PlacementError::Restoring(_)))
-                            .then_some("is missing on a ready host"),
-                    )
-                }
+                2 if host.can_serve().await.is_ok() => Record::MetRestore(
+                    group.clone(),
+                    is_missing().await.then_some("is missing on a ready host"),
+                ),
+                // This call lasts as long as the restore, so it must leave room for the other visits.
+                3 if visits < 2 && host.ready_all().await.is_ok() => Record::MetRestore(
+                    group.clone(),
+                    is_missing()
+                        .await
+                        .then_some("is missing on a host that has caught up"),
+                ),
                 _ => match PlacedHandle::find(&placement, &group, sort).await {
                     Ok(found) => {
                         return Signal::then(move |operator, console| {

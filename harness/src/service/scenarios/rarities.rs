@@ -24,8 +24,8 @@ pub(super) fn a_leader_whose_last_entry_reaches_no_successor_steps_down(world: &
     world.wait_until("a stalled leader stays", 3 * SECOND, |it| {
         it.cluster.leader() != Some(leader)
     });
+    world.cluster.network.narrow_until[leader] = [0; 2];
     use_group(world, (leader + 1) % 3, FIRST);
-    restart(world, leader);
 }
 
 /// The host of the caller applies both entries at once. After a recovery, this happens without a second caller.

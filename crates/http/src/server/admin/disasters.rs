@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use almadia_host::RecoveryPlan;
+use almadia_host::{RecoveryOutcome, RecoveryPlan};
 use axum::body::Body;
 use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
@@ -45,6 +45,23 @@ pub(super) fn backups(admin: &Arc<Admin>) -> Vec<Route> {
     ]
 }
 
+fn next_steps(applied: &RecoveryPlan) -> String {
+    let hosts = format!(
+        "Replace or remove {:?}, unless they run with new directories",
+        applied.lost
+    );
+    let lost = applied
+        .groups
+        .iter()
+        .filter(|it| it.outcome == RecoveryOutcome::NoCopy);
+    match lost.count() {
+        0 => format!("the recovery is complete. {hosts}"),
+        count => format!(
+            "the groups with a copy are recovered. {hosts}\ngroups WITHOUT A COPY: {count}. They stay unavailable until you delete them, and restore them from a backup"
+        ),
+    }
+}
+
 pub(super) fn recoveries(admin: &Arc<Admin>) -> Vec<Route> {
     vec![
         admin.route(
@@ -72,8 +89,7 @@ pub(super) fn recoveries(admin: &Arc<Admin>) -> Vec<Route> {
                 // The groups would wait for the end of a recovery whose connection has broken.
                 let recovery = tokio::spawn(async move { it.host.apply_recovery(plan).await });
                 let plan = recovery.await.map_err(failed)??;
-                let text = format!("the recovery is complete. Replace or remove {:?}, unless they run with new directories", plan.lost);
-                Reply::new(&plan, text)
+                Reply::new(&plan, next_steps(&plan))
             },
         ),
         admin.route(

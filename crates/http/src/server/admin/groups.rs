@@ -59,13 +59,7 @@ pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
                     .services
                     .with_group(&name, |it| async move { it.verify().await })
                     .await?;
-                let (same, different, unknown) = (&found.same, &found.different, &found.unknown);
-let failures = found.failures.iter();
-let failures = String::from_iter(failures.map(|(name, it)| format!("; {name}: {it}")));
-                let text = format!(
-                    "same on {same:?}, different on {different:?}, not compared on {unknown:?}{failures}"
-                );
-                Reply::check(found.is_confirmed(), &found, text)
+                Reply::check(found.is_confirmed(), &found, &found)
             },
         ),
         admin.route(
