@@ -12,6 +12,8 @@ use crate::service::cluster::{FIRST, SECOND, Time, name};
 
 /// Hosts have to notice each problem within this time. The longest one that they state is five election timeouts.
 const DETECTION_TIME: Time = 10 * SECOND;
+/// A replica can fail at the end of that time, after it has done its duty. The status shows this within this time.
+const STATUS_DELAY: Time = SECOND;
 
 #[derive(Default)]
 pub(super) struct Health {
@@ -24,6 +26,8 @@ struct Duty {
     group: u64,
     replica: Replica,
     count: u64,
+    /// The last time at which the replica was seen with these commands.
+    fulfilled: Option<Time>,
 }
 
 enum Replica {
@@ -74,31 +78,35 @@ impl Health {
                 .lasting(view)
                 .any(|(group, voters)| group == it.group && voters.contains(&id)),
         });
-        if view.cluster.now < *since + DETECTION_TIME {
+        let (now, end) = (view.cluster.now, *since + DETECTION_TIME);
+        if now + STATUS_DELAY < end {
             return;
         }
-        for Duty {
-            group,
-            replica,
-            count,
-        } in duties.drain(..)
-        {
-            let at = match replica {
+        duties.retain_mut(|duty| {
+            let Duty { group, count, .. } = *duty;
+            let at = match duty.replica {
                 Replica::OnMachine(at) => Some(at),
                 Replica::Placed(id) => replicas.home(view, (group, id)),
             };
             let progress = at.and_then(|at| view.progress(at, group));
+            if progress >= Some(count) {
+                duty.fulfilled = Some(now);
+                return now < end;
+            }
             let cause = || shortfall(view, replicas, view.faults.permanent());
             assert!(
-                progress >= Some(count),
+                now < end || duty.fulfilled.is_some_and(|it| now < it + STATUS_DELAY),
                 "the cluster has called itself healthy for {} s, but a replica of group {group} on {:?} has only {progress:?} of {count} commands{}{}",
                 DETECTION_TIME / SECOND,
                 at.map(name),
                 cause().map(|it| format!(": {it}")).unwrap_or_default(),
                 super::describe(view)
             );
+            true
+        });
+        if now >= end && duties.is_empty() {
+            self.claim = None;
         }
-        self.claim = None;
     }
 }
 
@@ -107,6 +115,7 @@ fn duties(view: View<'_, '_>, replicas: &Replicas) -> Vec<Duty> {
         group,
         replica,
         count: view.best_progress(group).unwrap_or(0),
+        fulfilled: None,
     };
     let groups = view.operator.group_ids().into_iter();
     let on_all = groups.flat_map(|group| {
