@@ -122,6 +122,8 @@ impl Life {
             serde_json::json!(["b", "c", "d"])
         );
         assert_eq!(cluster.try_ctl("b", "can-stop b,c").0, 1);
+        let (code, _, said) = cluster.try_ctl("b", "can-stop b,x");
+        assert!(code != 0 && said.contains("not that of a member"), "{said}");
         assert_eq!(cluster.try_ctl("a", "status").0, 4);
     }
 

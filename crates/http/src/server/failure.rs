@@ -200,7 +200,7 @@ pub(super) fn shortened(text: impl ToString) -> String {
 pub(super) fn no_group(name: &str) -> Error {
     let name = shortened(name);
     let text = format!(
-        "there is no group {name:?}. An operator can create it with `almadiactl group create`"
+        "there is no group {name:?}. `almadiactl groups` lists the groups, and `almadiactl group create` adds one"
     );
     Error::new(ErrorKind::NotFound, text)
 }

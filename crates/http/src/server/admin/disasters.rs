@@ -137,3 +137,20 @@ async fn back_up(admin: Arc<Admin>, request: Parts) -> Outcome {
     let all = stream::iter(first.map(Ok)).chain(pieces);
     Ok(([(CONTENT_TYPE, BYTES)], Body::from_stream(all)).into_response())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovery_is_called_complete_only_if_each_group_has_a_copy() {
+        for (kind, is_complete) in [("unaffected", true), ("no_copy", false)] {
+            let group =
+                json!({ "id": 7, "name": "acme", "outcome": { "kind": kind }, "damaged": [] });
+            let plan = json!({ "remaining": ["a"], "lost": ["b"], "groups": [group], "remaining_ids": [1], "lost_ids": [2] });
+            let text = next_steps(&serde_json::from_value(plan).unwrap());
+            assert_eq!(text.contains("is complete"), is_complete, "{text}");
+            assert_eq!(text.contains("WITHOUT A COPY: 1"), !is_complete, "{text}");
+        }
+    }
+}

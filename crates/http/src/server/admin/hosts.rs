@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use almadia_host::WriteError;
 use axum::http::Method;
 use serde_json::json;
 
 use super::{Admin, Replied, Reply, inputs};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::server::failure::with_commands;
 use crate::server::routes::Route;
 
@@ -16,6 +17,17 @@ inputs! {
     Members { members: Vec<String> }
     Voters { count: Option<usize> }
     Held { version: u32 }
+}
+
+/// The host's text for an unknown name is about changes of the members.
+fn explain_stop_check(error: WriteError) -> Error {
+    match error == WriteError::NoSuchMember {
+        true => Error::new(
+            ErrorKind::Conflict,
+            "one of these names is not that of a member. `almadiactl status` lists the members",
+        ),
+        false => error.into(),
+    }
 }
 
 pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
@@ -56,7 +68,11 @@ pub(super) fn checks(admin: &Arc<Admin>) -> Vec<Route> {
                 "Lists the groups that would lose their majority without these members",
             ),
             |it, _, Members { members }| async move {
-                let check = it.hasty().can_stop(members).await?;
+                let check = it
+                    .hasty()
+                    .can_stop(members)
+                    .await
+                    .map_err(explain_stop_check)?;
                 Reply::check(check.is_safe(), &check, &check)
             },
         ),
