@@ -6,7 +6,7 @@
 //! `local` reads a placed replica on this host, and `fenced` has the calls of a program that evaluates its writes on the leader.
 //! `watch` follows the answer to a question, and `effects` runs the handlers of a service.
 //!
-//! [`Admin`] has the work of an operator. `health`, `readiness` and `checkup` judge a running host, and `inspection` a stopped one.
+//! [`Admin`] has the work of an operator. `health`, `readiness`, `checkup` and `checksums` judge a running host, and `inspection` a stopped one.
 //! `members`, `recovery`, `cluster_backup`, `restore` and `cluster_restore` run the procedures, with the files in `backup` and `backup_file`.
 //! `shortcuts` offers some of these calls on the handle of a group. `counters` registers the metrics.
 
@@ -14,6 +14,7 @@ mod admin;
 mod backup;
 mod backup_file;
 mod builder;
+mod checksums;
 mod checkup;
 mod client;
 mod cluster_backup;
@@ -96,7 +97,7 @@ pub struct Host {
 ///
 /// | subject | calls |
 /// |---|---|
-/// | condition | [`health`](Self::health), [`status`](Self::status), [`verify_all`](Self::verify_all) |
+/// | condition | [`health`](Self::health), [`status`](Self::status), [`verify_all`](Self::verify_all), [`checksums`](Self::checksums) |
 /// | probes | [`is_alive`](Self::is_alive), [`can_serve`](Self::can_serve), [`ready_all`](Self::ready_all) |
 /// | members | [`add_member`](Self::add_member), [`remove_member`](Self::remove_member), [`replace_member`](Self::replace_member), [`keep_voters`](Self::keep_voters) |
 /// | restarts and upgrades | [`can_stop`](Self::can_stop), [`shutdown`](Self::shutdown), [`hold_version`](Self::hold_version) |

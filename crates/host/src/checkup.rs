@@ -63,6 +63,7 @@ pub(crate) enum CheckupRequest {
     /// One look of a probe, and the group that has answered this probe.
     Look(Sample, Option<GroupId>, Sender<Result<Look, UnreadyGroup>>),
     Verify(GroupId, Sender<Result<Verification, WriteError>>),
+    MayCompareChecksums(Sender<Result<(), String>>),
 }
 
 #[derive(Default)]

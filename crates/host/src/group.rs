@@ -3,7 +3,8 @@
 //! * `raft` is the Raft node of one group, with its unfinished `writes` and `reads`. `pipeline` orders its output.
 //! * `running` adds the callers of the group, and the condition of its state machine. Other parts reach the Raft node only through
 //!   its `facts` and `orders`.
-//! * `groups` owns all running groups. It passes messages and ticks to them, and lets idle ones sleep.
+//! * `groups` owns all running groups. It passes messages and ticks to them, and lets idle ones sleep. A function that only reads
+//!   them takes a `GroupsView`.
 //! * `life_cycle` opens, closes and removes groups. `opener` is its job.
 //! * `compaction` decides which groups save their state, and which writes wait for room in the log.
 //! * `scrubber` reads the stored files in the background, and has damaged ones replaced.
@@ -27,7 +28,7 @@ mod watchdog;
 mod writes;
 
 pub(crate) use self::compaction::{Compaction, CompactionDone};
-pub(crate) use self::groups::{GroupDone, Groups};
+pub(crate) use self::groups::{GroupDone, Groups, GroupsView};
 pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, Opened};
 pub(crate) use self::proposals::Proposals;
 pub(crate) use self::running::{OwnCommand, RunningGroup};

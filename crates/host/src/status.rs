@@ -182,9 +182,6 @@ pub struct ReplicaStatus {
     /// Whether another host answers, but reports that its disk is full or does not work, or that it has handed over its groups. Its own
     /// status names the cause. Always false for the replica of this host.
     pub is_sick: bool,
-    /// Whether its host runs a release without [`data_to_verify`](crate::DiskStateMachine::data_to_verify), which compares snapshots instead.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_checksums: bool,
     /// The index of the last entry that the replica is known to have stored. `None` if this host is not the leader, because only
     /// the leader knows this.
     pub last_entry: Option<u64>,

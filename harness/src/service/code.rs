@@ -37,6 +37,10 @@ pub(crate) enum Sort {
 impl Sort {
     pub(crate) const ALL: [Self; 3] = [Self::Memory, Self::Disk, Self::Service];
 
+    pub(crate) fn of_kind(kind: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.kind() == kind)
+    }
+
     /// Returns the name of the kind of placed groups with this sort.
     pub(crate) const fn kind(self) -> &'static str {
         match self {

@@ -35,7 +35,10 @@ async fn complete_reads(waiting: &mut VecDeque<Inspected>) {
 }
 
 impl Admin {
-    fn check_up<T>(&self, request: impl FnOnce(Sender<T>) -> CheckupRequest) -> Receiver<T> {
+    pub(super) fn check_up<T>(
+        &self,
+        request: impl FnOnce(Sender<T>) -> CheckupRequest,
+    ) -> Receiver<T> {
         let request = |caller| Request::CheckUp(Box::new(request(caller)));
         self.0.host.ask(request)
     }
@@ -110,7 +113,7 @@ impl Admin {
     }
 
     /// Gives up after this number of ticks in which no group has become ready. `waiting` then has the remaining ones.
-    async fn wait_for_groups(
+    pub(super) async fn wait_for_groups(
         &self,
         scope: Scope,
         waiting: &mut VecDeque<Inspected>,

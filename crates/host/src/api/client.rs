@@ -1,9 +1,11 @@
-//! The steps of the calls that use the catalog: reading it, sending an order, and waiting for its effect.
+//! The steps of the calls that use the catalog: reading it, sending an order, waiting for its effect, and asking the leader of a group.
 
+use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::oneshot::{self, Sender};
 
 use super::Host;
@@ -12,8 +14,10 @@ use crate::log::GroupId;
 use crate::machine::Backup;
 use crate::node::event::Request;
 use crate::placement::{
-    Description, Order, Orderer, Outlook, PlacementError, PlacementReport, PlacementRequest, Record,
+    Description, Order, Orderer, Outlook, PlacementError, PlacementReport, PlacementRequest,
+    Question, Record, decode_verification,
 };
+use crate::status::Verification;
 use crate::tuning::{ELECTION_TICKS, RISE_TICKS};
 
 pub(super) type Outcome<T> = Result<T, PlacementError>;
@@ -22,6 +26,16 @@ pub(super) type Outcome<T> = Result<T, PlacementError>;
 pub(super) struct Client {
     pub(super) host: Arc<Host>,
     pub(super) timeout: Option<Duration>,
+}
+
+/// Informs the router if a caller gives up. Its question would otherwise stay with the leader.
+struct Quit<'a>(&'a Host, GroupId);
+
+impl Drop for Quit<'_> {
+    fn drop(&mut self) {
+        self.0
+            .send(Request::Place(Box::new(PlacementRequest::Quit(self.1))));
+    }
 }
 
 impl Client {
@@ -43,6 +57,37 @@ impl Client {
         let request = |caller| Request::Place(Box::new(request(caller)));
         let answer = self.host.ask(request).await;
         answer.map_err(|_| PlacementError::Stopped)
+    }
+
+    pub(super) async fn ask_leader(
+        &self,
+        id: GroupId,
+        name: &str,
+        question: Question,
+    ) -> Outcome<Bytes> {
+        let request = |caller| PlacementRequest::Ask(id, question, caller);
+        let answer = self.in_time(self.ask(request)).await?;
+        let answer = answer.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))?;
+        answer.map_err(PlacementError::Machine)
+    }
+
+    /// Asks a question that the leader can hold for a long time.
+    pub(super) async fn ask_patiently(
+        &self,
+        id: GroupId,
+        name: &str,
+        question: Question,
+    ) -> Outcome<Bytes> {
+        let quit = Quit(&self.host, id);
+        let answer = self.ask_leader(id, name, question).await?;
+        mem::forget(quit);
+        Ok(answer)
+    }
+
+    pub(super) async fn verify(&self, id: GroupId, name: &str) -> Outcome<Verification> {
+        let answer = self.ask_patiently(id, name, Question::Verify).await?;
+        let unknown = || PlacementError::Machine("the result has an unknown format".to_owned());
+        decode_verification(&answer).ok_or_else(unknown)
     }
 
     /// Waits until `condition` returns a value. It runs in the engine, at once and then at each tick.

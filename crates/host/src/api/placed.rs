@@ -19,11 +19,10 @@ use super::writing::WritePath;
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
 use crate::machine::{Machine, Period};
-use crate::node::event::Request;
 use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, decode_answer,
-    decode_verification, encode_limited,
+    encode_limited,
 };
 use crate::runtime::block_on;
 use crate::service::{Key, Served, Service, decode_reply, encode_call};
@@ -34,7 +33,7 @@ use crate::status::Verification;
 /// [`Placement`](crate::Placement) returns it. Like every handle, it keeps its host running.
 pub struct Placed<M> {
     pub(super) client: Client,
-    id: GroupId,
+    pub(super) id: GroupId,
     name: Arc<str>,
     writes: WritePath,
     /// 0 stands for none.
@@ -60,14 +59,6 @@ impl<M> fmt::Debug for Placed<M> {
             .field("id", &self.id.0)
             .field("name", &self.name)
             .finish_non_exhaustive()
-    }
-}
-
-impl<M> Placed<M> {
-    /// Lets the router look for callers that have given up.
-    pub(super) fn quit(&self) {
-        let request = Box::new(PlacementRequest::Quit(self.id));
-        self.client.host.send(Request::Place(request));
     }
 }
 
@@ -200,10 +191,7 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     pub(super) async fn ask(&self, question: Question) -> Outcome<Bytes> {
-        let request = |caller| PlacementRequest::Ask(self.id, question, caller);
-        let answer = self.client.in_time(self.client.ask(request)).await?;
-        let answer = answer.ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))?;
-        answer.map_err(PlacementError::Machine)
+        self.client.ask_leader(self.id, &self.name, question).await
     }
 
     /// Returns where the group lives, which host leads it, whether it lacks replicas, and its current move.
@@ -240,9 +228,7 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// If the leader does not compare replicas, the group is deleted, or this host stops.
     pub async fn verify(&self) -> Result<Verification, PlacementError> {
-        let answer = self.ask_patiently(Question::Verify).await?;
-        let unknown = || PlacementError::Machine("the result has an unknown format".to_owned());
-        decode_verification(&answer).ok_or_else(unknown)
+        self.client.verify(self.id, &self.name).await
     }
 
     /// Splits the group. The new group `name` begins with a copy of the state, and has the same kind and policy. Then this group applies the

@@ -1,7 +1,6 @@
 //! Questions and watches.
 
 use std::fmt;
-use std::mem;
 
 use bytes::Bytes;
 
@@ -81,7 +80,10 @@ impl<M: Machine + Placeable> Watch<M> {
         let answer = match &self.group {
             Group::Placed(group) => {
                 let question = Question::Watch(question, self.seen);
-                group.ask_patiently(question).await
+                group
+                    .client
+                    .ask_patiently(group.id, group.name(), question)
+                    .await
             }
             Group::Local(group) => group.next_answer(&question, self.seen).await,
         }?;
@@ -99,27 +101,10 @@ impl<M: Machine + Placeable> Watch<M> {
     }
 }
 
-/// Informs the router if a caller gives up. Its question would otherwise stay with the leader.
-struct Quit<'a, M>(&'a Placed<M>);
-
-impl<M> Drop for Quit<'_, M> {
-    fn drop(&mut self) {
-        self.0.quit();
-    }
-}
-
 impl<M: Machine + Placeable> Placed<M> {
     /// Returns a watch for the [answer](Placeable::answer) to a question. It waits while the leader runs a release without watches.
     pub fn watch(&self, question: M::Question) -> Watch<M> {
         Watch::new(Group::Placed(self.clone()), &question)
-    }
-
-    /// Asks a question that the leader can hold for a long time.
-    pub(super) async fn ask_patiently(&self, question: Question) -> Outcome<Bytes> {
-        let quit = Quit(self);
-        let answer = self.ask(question).await?;
-        mem::forget(quit);
-        Ok(answer)
     }
 }
 

@@ -3,14 +3,14 @@
 use almadia::NodeId;
 
 use super::Message;
-use crate::group::Groups;
+use crate::group::GroupsView;
 use crate::membership::{Liveness, Member};
 use crate::transport::Transport;
 
 /// Returns the answer to the request of a new replica, if its name is not wanted and members are silent.
 pub(crate) fn advice(
     candidate: &Member,
-    groups: &Groups,
+    groups: &GroupsView,
     hosts: &Liveness,
     transport: &Transport,
 ) -> Option<Message> {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use almadia::NodeId;
 
 use super::{Message, Outbox};
-use crate::group::Groups;
+use crate::group::GroupsView;
 use crate::membership::{CATALOG, Features, Liveness};
 use crate::placement::CatalogCopy;
 use crate::transport::Transport;
@@ -52,7 +52,7 @@ impl CatalogLag {
     pub(crate) fn tick(
         &mut self,
         copy: &mut CatalogCopy,
-        groups: &Groups,
+        groups: &GroupsView,
         (hosts, transport): (&Liveness, &Transport),
         outbox: &mut Outbox,
     ) {

@@ -9,14 +9,15 @@ use serde::Serialize;
 use tokio::sync::oneshot::{self, Receiver};
 
 use crate::error::ReadError;
-use crate::group::{Groups, LifeCycle, RunningGroup};
+use crate::group::{Groups, GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Delivery;
-use crate::membership::{CATALOG, FIRST_GROUP};
+use crate::membership::{CATALOG, FIRST_GROUP, Features};
 use crate::placement::{CatalogCopy, Reconciler, Record};
 use crate::status::problem::Label;
 use crate::status::{State, Verification};
 use crate::storage::Storage;
+use crate::transport::Transport;
 use crate::tuning::MAX_NAMED;
 
 pub(super) const REBUILDING: &str = "the restore of this cluster is unfinished";
@@ -29,7 +30,7 @@ pub struct NotReady {
     pub groups: Vec<UnreadyGroup>,
 }
 
-/// One group in a [`NotReady`] or in a [`HostVerification`].
+/// One group in a [`NotReady`] or in a [`HostVerification`], and the error of [`checksums`](crate::Admin::checksums).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct UnreadyGroup {
@@ -94,6 +95,8 @@ impl fmt::Display for UnreadyGroup {
         )
     }
 }
+
+impl std::error::Error for UnreadyGroup {}
 
 impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -167,6 +170,25 @@ fn obstacle_of_running(group: &RunningGroup) -> Option<Cow<'static, str>> {
     })
 }
 
+/// Hosts without checksums would compare their snapshots with each other, and could report equal replicas as diverged.
+pub(crate) fn may_compare_checksums(
+    first: Option<&RunningGroup>,
+    transport: &Transport,
+) -> Result<(), String> {
+    // A host learns the releases of the others only when it reaches them.
+    let first = first
+        .filter(|it| it.leader().is_some())
+        .ok_or("this host knows no leader")?;
+    let mut members = first.members().members().into_iter();
+    match members.find(|&it| transport.is_known_to_lack(it, Features::CHECKSUMS)) {
+        Some(old) => Err(format!(
+            "the member {} runs an older release. Ask that member, or finish the upgrade",
+            first.name(old).unwrap_or_default()
+        )),
+        None => Ok(()),
+    }
+}
+
 impl Inspector<'_> {
     /// A replica that arrives or leaves does not count, because its group works without it.
     pub(super) fn has_voter(&self, record: &Record) -> bool {
@@ -194,7 +216,7 @@ impl Inspector<'_> {
         on_all_hosts.chain(placed).collect()
     }
 
-    pub(super) fn obstacle(&self, id: GroupId, groups: &Groups) -> Option<Cow<'static, str>> {
+    pub(super) fn obstacle(&self, id: GroupId, groups: &GroupsView) -> Option<Cow<'static, str>> {
         let Some(group) = groups.get(id) else {
             let state = self.life_cycle.end_of(id).map(|it| it.to_string());
             return Some(match state.or(self.reconciler.error_of(id).cloned()) {

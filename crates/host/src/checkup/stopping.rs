@@ -13,7 +13,7 @@ use tokio::sync::oneshot::Sender;
 use super::{Message, Outbox};
 use crate::cluster::roll_calls::{RollCalls, Ticket};
 use crate::error::WriteError;
-use crate::group::{Groups, RunningGroup};
+use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::reply;
 use crate::membership::{Cuts, Liveness, host_of};
 use crate::placement::Catalog;
@@ -132,7 +132,7 @@ fn standing(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Standing {
 }
 
 /// `is_fit` says whether this host works.
-fn standings(groups: &Groups, (hosts, is_fit): (&Liveness, bool)) -> Vec<Standing> {
+fn standings(groups: &GroupsView, (hosts, is_fit): (&Liveness, bool)) -> Vec<Standing> {
     let members = groups.all().filter(|it| !it.is_removed());
     members.map(|it| standing(it, hosts, is_fit)).collect()
 }
@@ -140,7 +140,7 @@ fn standings(groups: &Groups, (hosts, is_fit): (&Liveness, bool)) -> Vec<Standin
 /// Answers the roll call of another host.
 pub(crate) fn answer(
     (to, ticket): (NodeId, Ticket),
-    groups: &Groups,
+    groups: &GroupsView,
     hosts: (&Liveness, bool),
 ) -> Outbox {
     let voters = |it: &Standing| it.lead.as_ref().map_or(0, |it| it.voters[0].len());
@@ -161,7 +161,7 @@ impl StopChecks {
         &mut self,
         caller: Caller,
         (me, start): (u64, u32),
-        (groups, catalog): (&Groups, Catalog),
+        (groups, catalog): (&GroupsView, Catalog),
         hosts: (&Liveness, bool),
     ) -> Outbox {
         let (known, members) = (&groups.wanted().members.known, groups.member_ids());

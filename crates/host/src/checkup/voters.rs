@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use almadia::NodeId;
 
 use super::{Message, Outbox};
-use crate::group::Groups;
+use crate::group::{Groups, GroupsView};
 use crate::membership::{ClusterChange, Exchange, FIRST_GROUP, Liveness};
 use crate::status::problem::Problem;
 use crate::tuning::{ELECTION_TICKS, VOTERS_CALM_TICKS};
@@ -82,7 +82,7 @@ impl VoterKeeper {
     }
 
     /// `is_fit` says whether this host works.
-    fn seats(&mut self, groups: &Groups, hosts: &Liveness, is_fit: bool) -> Option<Vec<Seat>> {
+    fn seats(&mut self, groups: &GroupsView, hosts: &Liveness, is_fit: bool) -> Option<Vec<Seat>> {
         let (first, wanted, now) = (groups.first()?, groups.wanted(), groups.now());
         let (me, members) = (first.replica(), groups.member_ids());
         self.zones.retain(|it, _| members.contains(it));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use almadia::NodeId;
 
-use crate::group::{Groups, RunningGroup};
+use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, Features, Member, ReplicaId};
 use crate::storage::{Storage, read_first_voters};
@@ -71,7 +71,7 @@ pub(crate) fn candidate(
 
 /// Names the groups that have no leader and still contain a removed replica. That replica no longer receives the log of the first
 /// group, so it may not know that they exist.
-fn report_needed(to: NodeId, groups: &Groups, storage: &Storage, transport: &mut Transport) {
+fn report_needed(to: NodeId, groups: &GroupsView, storage: &Storage, transport: &mut Transport) {
     for group in groups.all().filter(|it| !it.is_placed()) {
         if group.leader().is_none() && group.members().contains(to) {
             if let Some(voters) = read_first_voters(&storage.log(group.id())) {

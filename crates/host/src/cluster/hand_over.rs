@@ -4,7 +4,7 @@ use std::mem;
 
 use tokio::sync::oneshot::Sender;
 
-use crate::group::{Groups, RunningGroup};
+use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::jobs::reply;
 use crate::tuning::HAND_OVER_TICKS;
 
@@ -21,7 +21,7 @@ impl HandOver {
     }
 
     /// Answers the callers that need not wait any longer. Returns whether the host has to stop now.
-    pub(crate) fn tick(&mut self, groups: &Groups) -> bool {
+    pub(crate) fn tick(&mut self, groups: &GroupsView) -> bool {
         let is_done = self.callers.is_empty() || groups.all().all(RunningGroup::has_handed_over);
         let mut stops = false;
         for (caller, since) in mem::take(&mut self.callers) {

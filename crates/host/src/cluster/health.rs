@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use almadia::NodeId;
 
-use crate::group::Groups;
-use crate::membership::{ALIVE_TICKS, FIRST_GROUP, Features, Identity, Liveness};
+use crate::group::{Groups, GroupsView};
+use crate::membership::{ALIVE_TICKS, FIRST_GROUP, Identity, Liveness};
 use crate::settings::Settings;
 use crate::status::problem::Problem;
 use crate::status::published::Contact;
@@ -151,7 +151,7 @@ impl Neighbors {
     }
 
     /// A host that has made no progress since this one has joined still answers its groups, but tells it nothing about its own health.
-    fn expect_keepalives(&mut self, groups: &Groups) {
+    fn expect_keepalives(&mut self, groups: &GroupsView) {
         let (earlier, now) = (mem::take(&mut self.unvouched), groups.now());
         for other in groups.member_ids() {
             if other.get() != self.me && self.hosts.was_heard(other, ELECTION_TICKS) {
@@ -164,7 +164,7 @@ impl Neighbors {
         }
     }
 
-    fn greet_strangers(&mut self, groups: &Groups, transport: &mut Transport) {
+    fn greet_strangers(&mut self, groups: &GroupsView, transport: &mut Transport) {
         self.strangers
             .retain(|_, (_, since)| groups.now() - *since <= STRANGER_TICKS);
         let members = groups.member_ids();
@@ -183,7 +183,6 @@ impl Neighbors {
             let (contact, address) = (contacts.entry(id.get()).or_default(), transport.address(id));
             address.inspect(|&it| contact.address.clone_from(it));
             contact.is_reachable = self.is_reachable(id);
-            contact.lacks_checksums = transport.is_known_to_lack(id, Features::CHECKSUMS);
             contact.is_sick =
                 contact.is_reachable && self.hosts.unable_to_lead().any(|it| it == id);
             let problem = address.and_then(|it| transport.problem(it));
@@ -193,7 +192,7 @@ impl Neighbors {
 
     pub(crate) fn problems(
         &self,
-        groups: &Groups,
+        groups: &GroupsView,
         transport: &Transport,
     ) -> impl Iterator<Item = Problem> {
         let listed = self.strangers.iter().map(|(at, it)| (at.clone(), it.0));

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use self::completion::MemberCall;
 use self::naming::Naming;
 use crate::error::WriteError;
-use crate::group::{Groups, LifeCycle, OwnCommand, Proposals, RunningGroup};
+use crate::group::{Groups, GroupsView, LifeCycle, OwnCommand, Proposals, RunningGroup};
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Output, Waiter};
@@ -145,7 +145,11 @@ impl MemberChanges {
     }
 
     /// Returns whether all members know fenced writes, and lets the first group record this.
-    pub(crate) fn enable_fenced_writes(&mut self, groups: &Groups, transport: &Transport) -> bool {
+    pub(crate) fn enable_fenced_writes(
+        &mut self,
+        groups: &GroupsView,
+        transport: &Transport,
+    ) -> bool {
         if groups.wanted().roles().has_fenced_writes {
             return true;
         }
@@ -177,7 +181,7 @@ impl MemberChanges {
         &mut self,
         change: RoleChange,
         caller: Waiter,
-        groups: &Groups,
+        groups: &GroupsView,
         transport: &Transport,
     ) {
         if change.name.is_empty() {
@@ -195,7 +199,7 @@ impl MemberChanges {
         &mut self,
         count: Option<usize>,
         caller: Waiter,
-        groups: &Groups,
+        groups: &GroupsView,
         transport: &Transport,
     ) {
         if count == Some(0) {
@@ -211,7 +215,7 @@ impl MemberChanges {
         &mut self,
         id: GroupId,
         caller: Waiter,
-        groups: &Groups,
+        groups: &GroupsView,
         transport: &Transport,
     ) {
         if groups.all_members_have(Features::DELETION, transport) {
@@ -248,7 +252,7 @@ impl MemberChanges {
     pub(crate) fn finished(
         &mut self,
         results: Vec<(u64, Option<Bytes>)>,
-        groups: &Groups,
+        groups: &GroupsView,
         life_cycle: &mut LifeCycle,
         placed: &dyn PlacedGroups,
     ) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use metrics::gauge;
 
 use super::health::Neighbors;
-use crate::group::Groups;
+use crate::group::GroupsView;
 use crate::status::State;
 use crate::status::problem::Problem;
 use crate::status::published::{HostStatus, Published};
@@ -48,7 +48,7 @@ impl Reporter {
     /// Returns the problem of a host whose cluster does not form, or does not add it.
     pub(crate) fn joining_problem(
         &self,
-        groups: &Groups,
+        groups: &GroupsView,
         transport: &Transport,
     ) -> Option<Problem> {
         let first = groups.first();
@@ -68,7 +68,7 @@ impl Reporter {
     pub(crate) fn publish_hosts(
         &self,
         neighbors: &Neighbors,
-        groups: &Groups,
+        groups: &GroupsView,
         storage: &Storage,
         transport: &Transport,
     ) {

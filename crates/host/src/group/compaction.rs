@@ -31,7 +31,7 @@ use self::large::Large;
 use self::room::Room;
 use self::saves::Saves;
 use self::trials::Trials;
-use super::groups::{GroupOutput, Groups};
+use super::groups::{GroupOutput, Groups, GroupsView};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::{GroupId, Need};
 use crate::machine::{Purpose, SaveReport, Trial};
@@ -211,7 +211,7 @@ impl Compaction {
     }
 
     /// Looks for the snapshot files that the groups need for their next start.
-    fn check_snapshots(&mut self, groups: &Groups, storage: &Storage) {
+    fn check_snapshots(&mut self, groups: &GroupsView, storage: &Storage) {
         let in_memory = groups.all().filter(|it| !it.applier.replica.has_disk());
         let mut needed: Vec<_> = in_memory
             .filter_map(|it| Some((it.id(), it.last_snapshot()?)))
@@ -226,7 +226,7 @@ impl Compaction {
     }
 
     /// Lets placed replicas on a disk make their data durable after a transfer. Its file would otherwise double their size.
-    fn release_snapshots(&mut self, groups: &Groups, transport: &Transport) {
+    fn release_snapshots(&mut self, groups: &GroupsView, transport: &Transport) {
         let in_use: BTreeSet<u64> = transport.transfers().map(|it| it.group).collect();
         let placed = groups.all().filter(|it| it.raft.is_placed());
         for group in placed.filter(|it| it.applier.replica.has_disk()) {

@@ -2,6 +2,7 @@
 //!
 //! An event *touches* the groups that it concerns. A round of the engine collects the output only of these.
 //!
+//! * `view` is what other parts can read.
 //! * `messages` passes frames to a group, and collects its output. `applying` exchanges tasks and results with its state machine.
 //! * `timetable` knows which groups need ticks, and `ticks` passes these on. `sleep` wakes groups after failures, and `turns` limits
 //!   how many wake at once.
@@ -19,13 +20,15 @@ mod status;
 mod ticks;
 mod timetable;
 mod turns;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
 
-use almadia::{AppendEntries, Entries, EntriesRequest, LogId, NodeId, StorageError, Term};
+use almadia::{AppendEntries, Entries, EntriesRequest, LogId, StorageError, Term};
 
 use self::applying::Collected;
 use self::consistency::held_version;
@@ -38,16 +41,16 @@ use super::running::{Activity, Line, RunningGroup};
 use crate::jobs::Jobs;
 use crate::log::GroupId;
 use crate::machine::{Items, MachineReport, Summary};
-use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, Features, ReplicaKey, Wanted};
+use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, ReplicaKey, Wanted};
 use crate::service::{CheckResult, Checksum, Clocks};
 use crate::settings::Settings;
 use crate::small::IdMap;
 use crate::status::problem::Problem;
 use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
-use crate::transport::Transport;
 use crate::tuning::MOMENT;
 
 pub(crate) use self::messages::GroupOutput;
+pub(crate) use self::view::GroupsView;
 
 const OTHER_HISTORY: &str = "its state machine contains commands that the recovered group lacks. Keep its data, and let the host begin \
 without it";
@@ -63,13 +66,7 @@ pub(crate) enum GroupDone {
 }
 
 pub(crate) struct Groups {
-    pub(crate) settings: Arc<Settings>,
-    /// The number of ticks since the start.
-    now: u64,
-    /// The time of the current event or round.
-    pub(crate) instant: Instant,
-    /// With the boxes, the map itself stays in the cache of the processor.
-    running: IdMap<GroupId, Box<RunningGroup>>,
+    view: GroupsView,
     touched: BTreeSet<GroupId>,
     timetable: Timetable,
     /// The metrics of all groups except the first one, until one of them has output.
@@ -80,17 +77,13 @@ pub(crate) struct Groups {
     /// No service has a later time than this. While it is ahead of the clocks, `ahead` has the problems of such services.
     latest_time: u64,
     ahead: Vec<Problem>,
-    /// The version above which this host lets no service rise.
-    pub(crate) held_version: u32,
     /// The last group that has had requests or entries, and the tick from which it counts as the only such group.
     busy: (GroupId, u64),
     collected: Collected,
     fetching: Fetching,
     repeats: Repeats,
-    wanted: Wanted,
-    /// How often `wanted` has changed.
+    /// How often the wanted members have changed.
     member_changes: u64,
-    is_leaving: bool,
     /// While the disk is full: the size of the commands that the catalog may still store, so that groups can be deleted and moved.
     catalog_room: Option<u64>,
     /// The group of each job that uses a state machine or its files, outside of the queue of the group.
@@ -111,28 +104,39 @@ pub(crate) struct Groups {
     pub(crate) jobs: Jobs<GroupDone>,
 }
 
+/// There is no `DerefMut`, so that only this module changes the view.
+impl Deref for Groups {
+    type Target = GroupsView;
+
+    fn deref(&self) -> &GroupsView {
+        &self.view
+    }
+}
+
 impl Groups {
     pub(crate) fn new(settings: Arc<Settings>, storage: &Storage, instant: Instant) -> Self {
         Self {
-            held_version: held_version(&settings, storage),
             clocks: Clocks::new(settings.max_clock_offset),
             has_services: false,
             latest_time: 0,
             ahead: Vec::new(),
             busy: (FIRST_GROUP, 0),
-            settings,
-            now: 0,
-            instant,
-            running: IdMap::new(),
+            view: GroupsView {
+                held_version: held_version(&settings, storage),
+                settings,
+                now: 0,
+                instant,
+                running: IdMap::new(),
+                wanted: Wanted::default(),
+                is_leaving: false,
+            },
             touched: BTreeSet::new(),
             timetable: Timetable::default(),
             further_leaders: None,
             collected: Collected::default(),
             fetching: Fetching::default(),
             repeats: Repeats::default(),
-            wanted: Wanted::default(),
             member_changes: 0,
-            is_leaving: false,
             catalog_room: None,
             pins: Vec::new(),
             unpinned: Vec::new(),
@@ -146,79 +150,30 @@ impl Groups {
         }
     }
 
-    pub(crate) const fn now(&self) -> u64 {
-        self.now
-    }
-
-    pub(crate) const fn wanted(&self) -> &Wanted {
-        &self.wanted
-    }
-
-    pub(crate) const fn is_leaving(&self) -> bool {
-        self.is_leaving
-    }
-
-    /// Returns whether this host stores entries, and is not about to stop.
-    pub(crate) fn is_host_fit(&self, storage: &Storage) -> bool {
-        !self.is_leaving && !storage.is_disk_full() && !storage.is_failing()
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.running.len()
-    }
-
-    pub(crate) fn contains(&self, id: GroupId) -> bool {
-        self.running.contains_key(&id)
-    }
-
-    pub(crate) fn get(&self, id: GroupId) -> Option<&RunningGroup> {
-        self.running.get(&id).map(Box::as_ref)
+    pub(crate) const fn set_instant(&mut self, instant: Instant) {
+        self.view.instant = instant;
     }
 
     /// Returns a group whose clock is up to date. Its output is not collected.
     pub(crate) fn get_mut(&mut self, id: GroupId) -> Option<&mut RunningGroup> {
-        current(&mut self.running, id, self.now)
-    }
-
-    pub(crate) fn all(&self) -> impl Iterator<Item = &RunningGroup> {
-        self.running.values().map(Box::as_ref)
+        current(&mut self.view.running, id, self.view.now)
     }
 
     /// Returns the group that has recently been busy, unless others have been so too.
     pub(crate) fn only_busy(&self) -> Option<&RunningGroup> {
-        self.get(self.busy.0).filter(|_| self.now >= self.busy.1)
+        self.get(self.busy.0)
+            .filter(|_| self.view.now >= self.busy.1)
     }
 
     fn note_busy(&mut self, id: GroupId) {
         if self.busy.0 != id {
-            self.busy = (id, self.now + MOMENT);
+            self.busy = (id, self.view.now + MOMENT);
         }
-    }
-
-    pub(crate) fn first(&self) -> Option<&RunningGroup> {
-        self.get(FIRST_GROUP)
-    }
-
-    /// Returns the replicas of the first group, including this one.
-    pub(crate) fn member_ids(&self) -> Vec<NodeId> {
-        let members = self.first().map(|it| it.members().members());
-        members.unwrap_or_default()
-    }
-
-    /// Returns whether all members have announced a feature. Until then, this host does not use it.
-    pub(crate) fn all_members_have(&self, feature: Features, transport: &Transport) -> bool {
-        let lists = self
-            .first()
-            .map(RunningGroup::members)
-            .map(|it| [it.incoming(), it.outgoing(), it.learners()])
-            .unwrap_or_default();
-        lists.iter().any(|it| !it.is_empty())
-            && lists.iter().all(|it| transport.all_have(it, feature))
     }
 
     /// Returns a group, and marks it as touched.
     pub(crate) fn touch(&mut self, id: GroupId) -> Option<&mut RunningGroup> {
-        let group = current(&mut self.running, id, self.now)?;
+        let group = current(&mut self.view.running, id, self.view.now)?;
         self.touched.insert(id);
         Some(group)
     }
@@ -231,7 +186,7 @@ impl Groups {
     /// Returns the group of a caller. If it sleeps, its output is collected in its turn.
     pub(crate) fn touch_target(&mut self, target: CallTarget) -> Option<&mut RunningGroup> {
         let id = target.map_or(FIRST_GROUP, |it| it.group);
-        let group = current(&mut self.running, id, self.now)
+        let group = current(&mut self.view.running, id, self.view.now)
             .filter(|it| target.is_none_or(|key| it.key() == key))?;
         match group.activity {
             Activity::Awake | Activity::Resting => drop(self.touched.insert(id)),
@@ -261,25 +216,30 @@ impl Groups {
         storage: &mut Storage,
     ) {
         let (key, id) = (group.key(), group.id());
-        group.begin_at(self.now);
-        self.timetable.opened += 1;
+        group.begin_at(self.view.now);
         self.has_services |= group.is_service;
-        if self.now == 0 {
+        if self.view.now == 0 {
             // The group can stamp a command before the first tick.
-            let first = self.running.get(&FIRST_GROUP).unwrap_or(&group).raft.node();
+            let first = self
+                .view
+                .running
+                .get(&FIRST_GROUP)
+                .unwrap_or(&group)
+                .raft
+                .node();
             self.clocks
                 .set_members(Some((first.membership(), first.id())));
         }
         group
             .checks
             .iter_mut()
-            .for_each(|it| it.held_version = self.held_version);
-        group.raft.set_wanted(&self.wanted);
+            .for_each(|it| it.held_version = self.view.held_version);
+        group.raft.set_wanted(&self.view.wanted);
         self.prepare_recovery(&mut group, summary.last_applied, storage);
         if let Some(directed) = summary.directed.take() {
             group.raft.set_directed(directed);
         }
-        if self.is_leaving {
+        if self.view.is_leaving {
             group.raft.leave();
         }
         self.timetable.check_members(&group);
@@ -288,7 +248,7 @@ impl Groups {
             _ => self.timetable.line_up(&mut group, Line::Host),
         }
         self.note_disk(&mut group, storage);
-        self.running.insert(id, group);
+        self.view.running.insert(id, group);
         self.take_findings(key, summary, storage);
         match id {
             FIRST_GROUP => self.touched.insert(id),
@@ -329,7 +289,7 @@ impl Groups {
     }
 
     pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<RunningGroup>> {
-        let group = self.running.remove(&id)?;
+        let group = self.view.running.remove(&id)?;
         self.timetable.forget(&group);
         self.forget_leaders(id);
         Some(group)
@@ -361,25 +321,25 @@ impl Groups {
     }
 
     fn for_each(&mut self, mut change: impl FnMut(&mut RunningGroup)) {
-        for group in self.running.values_mut() {
-            group.catch_up(self.now);
+        for group in self.view.running.values_mut() {
+            group.catch_up(self.view.now);
             change(group);
         }
     }
 
     pub(crate) fn set_wanted(&mut self, wanted: Wanted) {
         self.for_each(|it| it.raft.set_wanted(&wanted));
-        self.wanted = wanted;
+        self.view.wanted = wanted;
         self.member_changes += 1;
     }
 
     /// Call this when the disk has become full, or has room again.
     pub(crate) fn set_disk_full(&mut self, storage: &Storage) {
-        let mut running = mem::take(&mut self.running);
+        let mut running = mem::take(&mut self.view.running);
         running
             .values_mut()
             .for_each(|it| self.note_disk(it, storage));
-        self.running = running;
+        self.view.running = running;
     }
 
     fn note_disk(&mut self, group: &mut RunningGroup, storage: &Storage) {
@@ -396,7 +356,7 @@ impl Groups {
     fn charge(&mut self, id: GroupId, bytes: u64) {
         if let Some(room) = self.catalog_room.filter(|_| id == CATALOG) {
             self.catalog_room = room.checked_sub(bytes).filter(|&it| it > 0);
-            if let Some(catalog) = self.running.get_mut(&id).filter(|_| bytes >= room) {
+            if let Some(catalog) = self.view.running.get_mut(&id).filter(|_| bytes >= room) {
                 catalog.set_disk_full(true);
             }
         }
@@ -404,7 +364,7 @@ impl Groups {
 
     /// Makes all groups pass their leadership to other hosts, also those that are opened later.
     pub(crate) fn leave(&mut self) {
-        self.is_leaving = true;
+        self.view.is_leaving = true;
         self.for_each(|it| it.raft.leave());
         self.wake_all();
     }
@@ -415,7 +375,7 @@ impl Groups {
         assert!(all_run, "a group that has ended gets ticks");
         // All groups then wake up at the next tick.
         let has_new_members = self.timetable.conditions.member_changes != self.member_changes;
-        for (id, group) in self.running.iter() {
+        for (id, group) in self.view.running.iter() {
             let is_due = has_new_members || self.touched.contains(id);
             let is_planned =
                 self.timetable.is_planned(group) && (is_due || group.may_stay_asleep());

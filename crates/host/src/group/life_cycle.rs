@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 use self::attempts::Attempts;
 pub(crate) use self::attempts::{OpenRequest, Opened};
 use self::removal::{Removals, RemoveData};
-use super::groups::Groups;
+use super::groups::{Groups, GroupsView};
 use super::opener::OpenResult;
 use super::running::RunningGroup;
 use crate::error::OUTDATED;
@@ -444,7 +444,7 @@ impl LifeCycle {
     }
 
     /// Asserts that a group has at most one state machine, and that no deleted group runs.
-    pub(crate) fn check_invariants(&self, groups: &Groups) {
+    pub(crate) fn check_invariants(&self, groups: &GroupsView) {
         for id in groups.all().map(RunningGroup::id) {
             let has_other = self.has_ended(id) || self.attempts.contains(id);
             assert!(!has_other, "group {id} is open twice");

@@ -35,7 +35,7 @@ use crate::tuning::{
     REFUSAL_TICKS,
 };
 
-pub(crate) use self::activity::{Activity, Line, Rest, SPARE_TICKS};
+pub(crate) use self::activity::{Activity, Line, Rest};
 pub(crate) use self::orders::OwnCommand;
 pub(crate) use self::services::Pause;
 
@@ -62,8 +62,6 @@ pub(crate) struct RunningGroup {
     /// Whether the state machine has tasks that get their job at the next tick.
     pub(super) has_late_tasks: bool,
     pub(super) activity: Activity,
-    /// The number of ticks that the group can still do without, because it has slept until now.
-    spare_ticks: u8,
     /// Whether the host has woken the group for a reason that only a tick notices.
     pub(super) needs_tick: bool,
     /// Whether `checks` needs ticks.
@@ -169,7 +167,6 @@ impl RunningGroup {
             ticked_with,
             has_late_tasks: false,
             activity: Activity::Asleep,
-            spare_ticks: 0,
             needs_tick: false,
             is_checking: false,
             is_service: false,

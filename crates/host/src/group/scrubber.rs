@@ -20,7 +20,7 @@ use almadia::LogId;
 use metrics::counter;
 
 use self::walk::{Stop, Subject, Walk};
-use super::groups::Groups;
+use super::groups::{Groups, GroupsView};
 use super::running::RunningGroup;
 use crate::jobs::{Jobs, TypedJob};
 use crate::machine::GroupFile;
@@ -201,7 +201,7 @@ fn can_replace(group: &RunningGroup, last: LogId) -> bool {
     group.applied >= last.index && (!lacks_values || planted!(DamagedHistoryReplaced))
 }
 
-fn is_needed(subject: Subject, groups: &Groups, storage: &Storage) -> bool {
+fn is_needed(subject: Subject, groups: &GroupsView, storage: &Storage) -> bool {
     match subject {
         Subject::End | Subject::Groups => true,
         Subject::Log(file) => storage.has_file(file),

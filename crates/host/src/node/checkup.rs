@@ -4,7 +4,7 @@ use almadia::NodeId;
 
 use super::Engine;
 use super::event::Request;
-use crate::checkup::local::Inspector;
+use crate::checkup::local::{Inspector, may_compare_checksums};
 use crate::checkup::serving::Prober;
 use crate::checkup::{self, CheckupRequest, Message, Outbox, joining, stopping};
 use crate::error::WriteError;
@@ -35,7 +35,7 @@ impl Engine {
                     (storage.me(), storage.about.starts),
                     parts.catalog.catalog(),
                 );
-                let all = (&*groups, catalog.shared());
+                let all = (&**groups, catalog.shared());
                 let calls = self.checkup.stop_checks.begin(caller, own, all, hosts);
                 checkup::send(calls, &mut self.transport);
             }
@@ -55,6 +55,10 @@ impl Engine {
                 sampler.witness = witness.or(sampler.witness);
                 reply(caller, prober.look(sample, sampler));
             }
+            CheckupRequest::MayCompareChecksums(caller) => reply(
+                caller,
+                may_compare_checksums(groups.first(), &self.transport),
+            ),
             CheckupRequest::Verify(id, caller) => {
                 if let Some(key) = groups.get(id).map(|it| it.key()) {
                     self.call(Request::Verify(Some(key), caller));

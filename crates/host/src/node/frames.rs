@@ -57,7 +57,7 @@ impl Engine {
                 Report::SnapshotRefused(id) => groups.snapshot_refused(id, storage),
                 Report::Fenced => write_fence(storage.report(Written::Nothing), transport.fence()),
                 Report::Asked(link, request) => {
-                    self.with_agent(|agent, _| agent.asked(link, &request))
+                    self.with_agent(|agent, _, _| agent.asked(link, &request))
                 }
                 Report::Replied(link, result) => self.agent.replied(link, result),
                 Report::Outdated => {}

@@ -7,7 +7,7 @@ use almadia::NodeId;
 
 use super::Engine;
 use crate::cluster::OwnRequest;
-use crate::group::Groups;
+use crate::group::GroupsView;
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, Features};
@@ -60,7 +60,7 @@ impl PlacementParts {
 }
 
 /// A lost member announces no features, so it is enough that all members once had this one.
-fn may_weigh(catalog: &CatalogCopy, groups: &Groups, transport: &Transport) -> bool {
+fn may_weigh(catalog: &CatalogCopy, groups: &GroupsView, transport: &Transport) -> bool {
     catalog.catalog().uses_weights() || groups.all_members_have(Features::BALANCE, transport)
 }
 

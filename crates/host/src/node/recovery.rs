@@ -2,17 +2,21 @@
 
 use super::Engine;
 use crate::recovery::{Agent, Errand, RecoveryCall, Replicas, describe_cluster};
+use crate::transport::Transport;
 
 impl Engine {
     pub(super) fn recover(&mut self, call: RecoveryCall) {
-        self.agent
-            .call(call, self.groups.now(), &self.storage, &mut self.transport);
-        self.with_agent(|_, _| {});
+        self.with_agent(|agent, host, transport| {
+            agent.call(call, host.groups.now(), host.storage, transport)
+        });
         self.take_reports();
     }
 
     /// Passes an event to the agent, and carries out what follows from it.
-    pub(super) fn with_agent(&mut self, event: impl FnOnce(&mut Agent, &mut Replicas<'_>)) {
+    pub(super) fn with_agent(
+        &mut self,
+        event: impl FnOnce(&mut Agent, &mut Replicas<'_>, &mut Transport),
+    ) {
         let replicas = &mut Replicas {
             groups: &mut self.groups,
             life_cycle: &mut self.life_cycle,
@@ -21,7 +25,7 @@ impl Engine {
         };
         let (agent, transport) = (&mut self.agent, &mut self.transport);
         let (catalog, hosts) = (&mut self.placement.catalog, &self.neighbors.hosts);
-        event(agent, replicas);
+        event(agent, replicas, transport);
         while let Some((number, errand)) = agent.next_errand(transport.cluster.is_some(), replicas)
         {
             match errand {

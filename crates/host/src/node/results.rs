@@ -36,7 +36,7 @@ impl Engine {
                 let (coordinator, catalog) = (&mut parts.coordinator, &mut parts.catalog);
                 coordinator.done(*done, catalog, &self.settings, groups.now());
             }
-            Outcome::Agent(done) => self.with_agent(|agent, host| agent.done(*done, host)),
+            Outcome::Agent(done) => self.with_agent(|agent, host, _| agent.done(*done, host)),
             Outcome::Answer(done) => _ = parts.server.done(*done, reconciler, groups, outbox),
             Outcome::Meter(done) => parts.meter.done(*done),
             Outcome::Survey(done) => parts.surveys.done(*done, reconciler, groups, outbox),
@@ -90,7 +90,9 @@ impl Engine {
                 life_cycle.remove_files(id, None);
             }
             Written::Incarnation(id) => self.placement.reconciler.written(id, life_cycle, storage),
-            Written::Recovery(number) => self.with_agent(|agent, host| agent.written(number, host)),
+            Written::Recovery(number) => {
+                self.with_agent(|agent, host, _| agent.written(number, host))
+            }
             Written::About => self.storers.drain(..1).for_each(|it| reply(it, ())),
             Written::Nothing => {}
         }

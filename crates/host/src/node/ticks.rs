@@ -9,7 +9,6 @@ use crate::group::RunningGroup;
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP};
-use crate::recovery::Agent;
 use crate::status::State;
 use crate::tuning::DETAILS_TICKS;
 
@@ -20,7 +19,7 @@ impl Engine {
         if self.is_stopped {
             return;
         }
-        self.groups.instant = now;
+        self.groups.set_instant(now);
         let ticks = self.clock.ticks(now);
         let transport_tick = match &mut self.transport_clock {
             Some(clock) => (clock.ticks(now) > 0).then_some(clock.tick),
@@ -52,7 +51,7 @@ impl Engine {
         self.tick_checkup();
         self.tick_placement();
         self.tick_members();
-        self.with_agent(Agent::tick);
+        self.with_agent(|agent, host, _| agent.tick(host));
         self.allow_kept_files();
         let (groups, storage, transport) =
             (&mut self.groups, &mut self.storage, &mut self.transport);

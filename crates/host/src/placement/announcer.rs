@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use super::inbox::{Inbox, Source};
 use super::reconciler::{Mark, Reconciler};
-use crate::group::{Groups, RunningGroup};
+use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::CATALOG;
 
@@ -32,7 +32,7 @@ impl Announcer {
         &mut self,
         runner: (String, Weak<Inbox>),
         reconciler: &Reconciler,
-        groups: &Groups,
+        groups: &GroupsView,
     ) {
         let running = reconciler.running(CATALOG, groups);
         running.for_each(|(mark, group)| announce(mark, group, &runner));
@@ -40,7 +40,7 @@ impl Announcer {
         self.0.push(runner);
     }
 
-    pub(crate) fn applied(&self, id: GroupId, reconciler: &Reconciler, groups: &Groups) {
+    pub(crate) fn applied(&self, id: GroupId, reconciler: &Reconciler, groups: &GroupsView) {
         for runner in &self.0 {
             if let Some((mark, group)) = reconciler.mark_of(id).zip(groups.get(id)) {
                 announce(mark, group, runner);

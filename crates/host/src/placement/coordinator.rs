@@ -15,7 +15,7 @@ use super::reconciler::Reconciler;
 use super::record::Record;
 use super::view::ClusterView;
 use super::weight::room;
-use crate::group::Groups;
+use crate::group::GroupsView;
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::GroupId;
 use crate::membership::{
@@ -61,7 +61,7 @@ pub(crate) struct Coordinator {
     pub(crate) jobs: Jobs<CoordinatorDone>,
 }
 
-fn health(roster: &Roster, hosts: &Liveness, groups: &Groups, storage: &Storage) -> Health {
+fn health(roster: &Roster, hosts: &Liveness, groups: &GroupsView, storage: &Storage) -> Health {
     let silent_for = |ticks| {
         let is_silent = |it| {
             NodeId::new(it).is_some_and(|it| !hosts.is_alive(it) && hosts.silence(it) >= ticks)
@@ -84,7 +84,7 @@ fn health(roster: &Roster, hosts: &Liveness, groups: &Groups, storage: &Storage)
 }
 
 /// Returns the members of the first group, if they differ from the copy in the catalog.
-fn new_roster(view: &ClusterView, groups: &Groups, storage: &Storage) -> Option<Roster> {
+fn new_roster(view: &ClusterView, groups: &GroupsView, storage: &Storage) -> Option<Roster> {
     // Otherwise the Raft node and the state would describe different times.
     let first = groups
         .get(FIRST_GROUP)
@@ -118,7 +118,7 @@ impl Coordinator {
         catalog: &mut CatalogCopy,
         reconciler: &Reconciler,
         (hosts, transport): (&Liveness, &Transport),
-        groups: &Groups,
+        groups: &GroupsView,
         storage: &Storage,
     ) -> Vec<ClusterChange> {
         let (now, settings) = (groups.now(), &groups.settings);
@@ -291,7 +291,7 @@ impl Coordinator {
     }
 
     /// A host that hears no majority of the cluster may be the one that is cut off. So it calls no group lost.
-    fn record_placement(&mut self, view: &ClusterView, groups: &Groups, is_isolated: bool) {
+    fn record_placement(&mut self, view: &ClusterView, groups: &GroupsView, is_isolated: bool) {
         let input = (view.catalog.head.index, view.health.clone(), is_isolated);
         let input = view.catalog.moving.is_empty().then_some(input);
         if input.is_some() && self.recorded == input {

@@ -23,7 +23,9 @@ use super::view::ClusterView;
 use super::weight::Weight;
 use crate::cluster::PlacedGroups;
 use crate::error::OpenError;
-use crate::group::{Groups, LifeCycle, OpenRequest, Opened, OwnCommand, Proposals, RunningGroup};
+use crate::group::{
+    Groups, GroupsView, LifeCycle, OpenRequest, Opened, OwnCommand, Proposals, RunningGroup,
+};
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Beginning, SharedReplica};
@@ -111,7 +113,7 @@ impl CatalogCopy {
     }
 
     /// Returns whether the replica of the catalog has stopped, cannot be opened, or is broken. A short lack of room in the log is no failure.
-    pub(crate) fn has_failed(&self, groups: &Groups) -> bool {
+    pub(crate) fn has_failed(&self, groups: &GroupsView) -> bool {
         let is_stalled = self.is_running
             && groups
                 .get(CATALOG)
@@ -144,7 +146,7 @@ impl CatalogCopy {
     }
 
     /// Describes the replica of the catalog, for the report of a failed simulation.
-    pub(crate) fn describe(&self, groups: &Groups) -> Option<String> {
+    pub(crate) fn describe(&self, groups: &GroupsView) -> Option<String> {
         let replica = groups.get(CATALOG)?.describe();
         Some(format!("{replica}, {:?}", self.view.health))
     }
@@ -175,7 +177,7 @@ impl CatalogCopy {
     }
 
     /// Notes the condition of the replica of the catalog.
-    pub(crate) fn observe(&mut self, groups: &Groups, life_cycle: &LifeCycle) {
+    pub(crate) fn observe(&mut self, groups: &GroupsView, life_cycle: &LifeCycle) {
         if self.is_enabled() {
             let is_out = groups
                 .get(CATALOG)
@@ -307,7 +309,7 @@ impl CatalogCopy {
     }
 
     /// Runs a watcher that has begun at the tick `since`, and keeps it unless it is done.
-    pub(crate) fn watch(&mut self, mut watcher: Watcher, since: u64, groups: &Groups) {
+    pub(crate) fn watch(&mut self, mut watcher: Watcher, since: u64, groups: &GroupsView) {
         let replica = groups.get(CATALOG);
         let outlook = Outlook {
             view: &self.view,
@@ -323,7 +325,7 @@ impl CatalogCopy {
         }
     }
 
-    pub(crate) fn run_watchers(&mut self, groups: &Groups) {
+    pub(crate) fn run_watchers(&mut self, groups: &GroupsView) {
         for (watcher, since) in mem::take(&mut self.watchers) {
             self.watch(watcher, since, groups);
         }

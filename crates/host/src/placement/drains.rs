@@ -3,7 +3,7 @@
 use super::copy::CatalogCopy;
 use super::view::ClusterView;
 use crate::cluster::PlacedGroups;
-use crate::group::{Groups, RunningGroup};
+use crate::group::{GroupsView, RunningGroup};
 use crate::membership::{ClusterChange, FIRST_GROUP, Wanted, host_of};
 use crate::tuning::{ELECTION_TICKS, NEEDED_PERIODS};
 
@@ -15,7 +15,11 @@ pub(super) struct Drains {
 
 impl Drains {
     /// Returns the commands for the first group.
-    pub(super) fn tick(&mut self, catalog: &CatalogCopy, groups: &Groups) -> Vec<ClusterChange> {
+    pub(super) fn tick(
+        &mut self,
+        catalog: &CatalogCopy,
+        groups: &GroupsView,
+    ) -> Vec<ClusterChange> {
         let mut changes = releases(catalog, groups.wanted());
         if groups.now() % ELECTION_TICKS == 0 {
             changes.extend(self.withdrawal(&catalog.view, groups));
@@ -24,7 +28,7 @@ impl Drains {
     }
 
     /// Takes back the last removal if too few hosts remain. Its call does this in half of the time, but may have ended with its host.
-    fn withdrawal(&mut self, view: &ClusterView, groups: &Groups) -> Option<ClusterChange> {
+    fn withdrawal(&mut self, view: &ClusterView, groups: &GroupsView) -> Option<ClusterChange> {
         let (wanted, roles) = (groups.wanted(), groups.wanted().roles());
         let is_current = groups
             .get(FIRST_GROUP)

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::copy::CatalogCopy;
-use crate::group::Groups;
+use crate::group::GroupsView;
 use crate::log::GroupId;
 use crate::membership::CATALOG;
 
@@ -107,7 +107,7 @@ impl LeadershipEvents {
 }
 
 /// A placed group counts only when its name leads to a handle, and so not in the middle of its split or its restore.
-fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &Groups) -> Option<LeadershipEvent> {
+fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) -> Option<LeadershipEvent> {
     let group = groups.get(id).filter(|it| it.is_leader())?;
     let name = match catalog.record(id).map(|it| &it.about.name) {
         Some(name) => Some(catalog.view.find(name).ok().map(|_| name.clone())?),
@@ -123,7 +123,7 @@ fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &Groups) -> Option<Lea
 }
 
 impl Listener {
-    fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &Groups) {
+    fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) {
         if self.lists.lock().set(id.0, leadership(id, catalog, groups)) {
             // One waiting signal is enough.
             _ = self.signals.try_send(());
@@ -132,7 +132,7 @@ impl Listener {
 }
 
 impl Leaderships {
-    pub(crate) fn add(&mut self, listener: Listener, catalog: &CatalogCopy, groups: &Groups) {
+    pub(crate) fn add(&mut self, listener: Listener, catalog: &CatalogCopy, groups: &GroupsView) {
         groups
             .all()
             .for_each(|it| listener.review(it.id(), catalog, groups));
@@ -141,7 +141,7 @@ impl Leaderships {
     }
 
     /// Call this when the role or the record of a group may have changed, and when it has ended.
-    pub(crate) fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &Groups) {
+    pub(crate) fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) {
         self.0.iter().for_each(|it| it.review(id, catalog, groups));
     }
 }

@@ -12,7 +12,7 @@ use super::copy::{Author, CatalogCopy};
 use super::reconciler::Reconciler;
 use super::sizes::{Measured, Sizes};
 use super::weight::Trend;
-use crate::group::{Groups, RunningGroup};
+use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::Jobs;
 use crate::log::GroupId;
 use crate::small::IdMap;
@@ -38,7 +38,7 @@ pub(crate) struct Meter {
     pub(crate) jobs: Jobs<Measured>,
 }
 
-fn leader(id: GroupId, groups: &Groups) -> Option<&RunningGroup> {
+fn leader(id: GroupId, groups: &GroupsView) -> Option<&RunningGroup> {
     groups.get(id).filter(|it| it.is_leader())
 }
 
@@ -52,20 +52,20 @@ impl Meter {
         }
     }
 
-    fn activity(&mut self, id: GroupId, groups: &Groups) -> Option<&mut Activity> {
+    fn activity(&mut self, id: GroupId, groups: &GroupsView) -> Option<&mut Activity> {
         self.period_start.and_then(|_| leader(id, groups))?;
         Some(self.active.get_or_insert_with(id, Activity::default))
     }
 
     /// Notes that the state or the record of a group has changed, through this number of writes.
-    pub(crate) fn changed(&mut self, id: GroupId, writes: usize, groups: &Groups) {
+    pub(crate) fn changed(&mut self, id: GroupId, writes: usize, groups: &GroupsView) {
         if let Some(activity) = self.activity(id, groups) {
             activity.calls += writes;
             activity.is_measured = false;
         }
     }
 
-    pub(crate) fn count_reads(&mut self, id: GroupId, reads: usize, groups: &Groups) {
+    pub(crate) fn count_reads(&mut self, id: GroupId, reads: usize, groups: &GroupsView) {
         if let Some(activity) = (reads > 0).then(|| self.activity(id, groups)).flatten() {
             activity.calls += reads;
         }
@@ -77,7 +77,7 @@ impl Meter {
         may_report: impl FnOnce(&CatalogCopy) -> bool,
         catalog: &mut CatalogCopy,
         reconciler: &Reconciler,
-        groups: &Groups,
+        groups: &GroupsView,
     ) {
         if groups.now() % groups.settings.limits.meter_ticks != 0 {
             return;
@@ -93,7 +93,7 @@ impl Meter {
         self.measure(reconciler, groups);
     }
 
-    fn report(&mut self, seconds: f64, catalog: &mut CatalogCopy, groups: &Groups) {
+    fn report(&mut self, seconds: f64, catalog: &mut CatalogCopy, groups: &GroupsView) {
         // Ticks that were late can follow each other at once.
         let seconds = seconds.max(groups.settings.tick().as_secs_f64());
         let mut weights = Vec::new();
@@ -116,7 +116,7 @@ impl Meter {
         catalog.propose(Author::Meter, changes.collect());
     }
 
-    fn measure(&mut self, reconciler: &Reconciler, groups: &Groups) {
+    fn measure(&mut self, reconciler: &Reconciler, groups: &GroupsView) {
         self.sizes.tick(groups.now());
         let Some(number) = self.sizes.next_number() else {
             return;

@@ -38,7 +38,7 @@ use super::machine::{decode, encode};
 use super::record::Record;
 use super::{GroupInfo, PlacementError};
 use crate::files::AnyFiles;
-use crate::group::{Groups, LifeCycle, LifeDone, RunningGroup};
+use crate::group::{Groups, GroupsView, LifeCycle, LifeDone, RunningGroup};
 use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED};
@@ -224,7 +224,7 @@ impl Reconciler {
     }
 
     /// Returns the replicas that should run, but have stopped or cannot be opened.
-    pub(super) fn failed(&self, groups: &Groups) -> impl Iterator<Item = (GroupInfo, &String)> {
+    pub(super) fn failed(&self, groups: &GroupsView) -> impl Iterator<Item = (GroupInfo, &String)> {
         let ids = self.failures.keys().copied();
         let stopped = ids.filter(|&it| !groups.contains(it) && !self.is_leaving(it));
         stopped.filter_map(|id| Some((self.mark_of(id)?.info(id), self.error_of(id)?)))
@@ -238,7 +238,7 @@ impl Reconciler {
     pub(super) fn running<'a>(
         &'a self,
         of: GroupId,
-        groups: &'a Groups,
+        groups: &'a GroupsView,
     ) -> impl Iterator<Item = (&'a Mark, &'a RunningGroup)> {
         let all = self.incarnations_of(of);
         all.filter_map(|(&id, it)| Some((&it.mark, groups.get(id)?)))
@@ -514,7 +514,7 @@ impl Reconciler {
     }
 
     /// Asserts that only marked replicas run, and that no replica loses its data while it runs.
-    pub(crate) fn check_invariants(&self, groups: &Groups) {
+    pub(crate) fn check_invariants(&self, groups: &GroupsView) {
         for group in groups.all().filter(|it| it.is_placed()) {
             let (id, replica) = (group.id(), group.replica().get());
             // An adopted group can apply a directive before its host has taken it over.

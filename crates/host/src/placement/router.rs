@@ -13,7 +13,7 @@ use super::record::Record;
 use super::relay::{Outbox, Question, Relay};
 use super::request::Asker;
 use crate::error::WriteError;
-use crate::group::{Groups, Writes};
+use crate::group::{GroupsView, Writes};
 use crate::log::GroupId;
 use crate::machine::{Caller, Origin, answer};
 use crate::membership::{ROUTE, host_of, replica_id};
@@ -110,7 +110,7 @@ impl Router {
     pub(crate) fn send(
         &mut self,
         catalog: &CatalogCopy,
-        groups: &Groups,
+        groups: &GroupsView,
         transport: &mut Transport,
         outbox: &mut Outbox,
     ) {

@@ -26,7 +26,7 @@ use super::reconciler::Reconciler;
 use super::relay::{CHECKS_PIECES, Outbox, Question, Relay, Ticket};
 
 use crate::error::{MAX_WRITE_BYTES, ReadError};
-use crate::group::{Groups, RunningGroup};
+use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{Applied, Delivery};
@@ -120,13 +120,18 @@ fn reply_of(replica: u64, ticket: Ticket, answer: Option<Result<Bytes, String>>)
     answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(ticket, it))
 }
 
-fn leading_term(id: GroupId, groups: &Groups) -> Option<Term> {
+fn leading_term(id: GroupId, groups: &GroupsView) -> Option<Term> {
     let leader = groups.get(id).filter(|it| it.is_leader())?;
     Some(leader.term())
 }
 
 /// Sends the results of routed writes to their hosts, if this replica leads.
-pub(crate) fn send_results(id: GroupId, writes: &[Applied], groups: &Groups, outbox: &mut Outbox) {
+pub(crate) fn send_results(
+    id: GroupId,
+    writes: &[Applied],
+    groups: &GroupsView,
+    outbox: &mut Outbox,
+) {
     let runs = writes.chunk_by(|first, second| first.id.origin == second.id.origin);
     for run in
         runs.filter(|it| is_route(it[0].id.origin.replica) && leading_term(id, groups).is_some())
@@ -295,7 +300,7 @@ impl Server {
     }
 
     /// Makes the calling hosts send their calls again, because the leader or a split has changed, or the replica has ended.
-    pub(crate) fn dismiss(&mut self, id: GroupId, groups: &Groups, outbox: &mut Outbox) {
+    pub(crate) fn dismiss(&mut self, id: GroupId, groups: &GroupsView, outbox: &mut Outbox) {
         if let Some(guests) = self.guests.get_mut(&id) {
             guests.term = leading_term(id, groups);
             guests.waiting.clear();
@@ -333,7 +338,7 @@ impl Server {
         }
     }
 
-    pub(crate) fn tick(&mut self, groups: &Groups, outbox: &mut Outbox) {
+    pub(crate) fn tick(&mut self, groups: &GroupsView, outbox: &mut Outbox) {
         outbox.shrink_to(groups.settings.limits.turns);
         self.verifications.tick(groups, outbox);
         let (now, limits) = (groups.now(), &groups.settings.limits);
@@ -359,7 +364,7 @@ impl Guests {
         &mut self,
         waiting: Waiting,
         group: &RunningGroup,
-        groups: &Groups,
+        groups: &GroupsView,
     ) -> TypedJob<Answered> {
         for (_, question) in &waiting.questions {
             if let Question::Piece(copy, _) = question {

@@ -16,7 +16,7 @@ use super::sizes::{Measured, Sizes};
 use super::view::{Findings, Sighting};
 use crate::cluster::roll_calls::RollCalls;
 use crate::files::AnyFiles;
-use crate::group::{Groups, RunningGroup};
+use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob, reply};
 use crate::log::{GroupId, GroupLog};
 use crate::membership::{CATALOG, Liveness};
@@ -159,7 +159,12 @@ impl Surveys {
         }
     }
 
-    pub(crate) fn tick(&mut self, reconciler: &Reconciler, groups: &Groups, outbox: &mut Outbox) {
+    pub(crate) fn tick(
+        &mut self,
+        reconciler: &Reconciler,
+        groups: &GroupsView,
+        outbox: &mut Outbox,
+    ) {
         self.calls.tick();
         self.follow_up(outbox);
         let answers = self.sizes.tick(groups.now()).into_iter();
@@ -172,7 +177,7 @@ impl Surveys {
         &mut self,
         (from, ticket, id): (u64, Ticket, GroupId),
         reconciler: &Reconciler,
-        groups: &Groups,
+        groups: &GroupsView,
         others: Others<'_>,
         outbox: &mut Outbox,
     ) {
@@ -199,7 +204,7 @@ impl Surveys {
         &mut self,
         (from, ticket, log): (u64, Ticket, GroupLog<AnyFiles>),
         reconciler: &Reconciler,
-        groups: &Groups,
+        groups: &GroupsView,
         others: Others<'_>,
     ) {
         let of = log.id();
@@ -222,7 +227,7 @@ impl Surveys {
         }));
     }
 
-    fn measure(&mut self, reconciler: &Reconciler, groups: &Groups) {
+    fn measure(&mut self, reconciler: &Reconciler, groups: &GroupsView) {
         if self.sizes.waiting.is_empty() {
             return;
         }
@@ -242,7 +247,7 @@ impl Surveys {
         &mut self,
         done: SurveyDone,
         reconciler: &Reconciler,
-        groups: &Groups,
+        groups: &GroupsView,
         outbox: &mut Outbox,
     ) {
         match done {
@@ -273,7 +278,7 @@ impl Surveys {
 }
 
 /// Returns the placed replicas that run on this host, and those that have failed.
-pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &Groups) -> Vec<LocalParts> {
+pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &GroupsView) -> Vec<LocalParts> {
     let describe = |(mark, it): (&Mark, &RunningGroup)| {
         let (replica, status) = (Arc::clone(&it.applier.replica), Arc::clone(&it.status));
         (mark.info(it.id()), it.is_leader(), Some(replica), status)
@@ -291,7 +296,7 @@ pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &Groups) -> Vec<Lo
 pub(crate) fn placed_replicas<'a>(
     of: Option<u64>,
     reconciler: &'a Reconciler,
-    groups: &'a Groups,
+    groups: &'a GroupsView,
     storage: &'a Storage,
 ) -> impl Iterator<Item = PlacedReplica> {
     let running = reconciler.running(of.map_or(CATALOG, GroupId), groups);

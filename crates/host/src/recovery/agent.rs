@@ -26,7 +26,7 @@ use super::protocol::{
     decode_outcome, encode, failed,
 };
 use crate::cluster::roll_calls::{RollCalls, Ticket};
-use crate::group::{Groups, LifeCycle};
+use crate::group::{Groups, GroupsView, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
 use crate::log::{Batch, GroupId};
 use crate::membership::{CATALOG, FIRST_GROUP, Fence, Liveness, Member};
@@ -291,7 +291,7 @@ impl Agent {
         }
     }
 
-    fn fetch(&mut self, ticket: u64, groups: &Groups) -> SharedFetch {
+    fn fetch(&mut self, ticket: u64, groups: &GroupsView) -> SharedFetch {
         let (fetch, until) = self.fetches.entry(ticket).or_default();
         *until = groups.now() + 10 * REQUEST_TICKS;
         Arc::clone(fetch)

@@ -33,6 +33,7 @@ pub(super) struct Header {
 }
 
 impl Header {
+    /// Its callers are generic, and would otherwise compile this decoder again in the crate of each service.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         format::decode(bytes)
     }

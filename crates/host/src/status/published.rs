@@ -69,7 +69,6 @@ pub(crate) struct Contact {
     pub(crate) address: String,
     pub(crate) is_reachable: bool,
     pub(crate) is_sick: bool,
-    pub(crate) lacks_checksums: bool,
     pub(crate) problem: Option<String>,
 }
 
@@ -132,7 +131,6 @@ impl Hosts {
             is_voter: replica.is_voter,
             is_reachable: contact.is_reachable,
             is_sick: contact.is_sick,
-            lacks_checksums: contact.lacks_checksums,
             last_entry: replica.last_entry,
             problem: contact.problem,
         };

@@ -376,7 +376,7 @@ impl Sending {
     pub(super) fn has_stalled(&self, link: Link, now: Duration) -> bool {
         self.transfers
             .get(&link)
-            .is_some_and(|it| now > it.deadline)
+            .is_some_and(|it| it.has_stalled(now))
     }
 
     pub(super) fn ended(&mut self, link: Link, connections: &mut Connections) {
@@ -406,7 +406,7 @@ impl Sending {
             return self.streams.tick(connections.now, &BTreeSet::new());
         }
         for (&link, transfer) in &mut self.transfers {
-            if connections.now > transfer.deadline {
+            if transfer.has_stalled(connections.now) {
                 connections.close(link);
             }
             transfer.standstill = match transfer.standstill {
@@ -445,6 +445,10 @@ impl Transfer {
         } else {
             Stage::Content
         };
+    }
+
+    fn has_stalled(&self, now: Duration) -> bool {
+        now > self.deadline
     }
 
     fn extend(&mut self, now: Duration) {

@@ -20,12 +20,6 @@ pub(crate) struct ClusterBackup {
     pub(crate) groups: BTreeMap<u64, (Sort, Point)>,
 }
 
-pub(super) fn sort_of_kind(kind: &str) -> Option<Sort> {
-    [Sort::Memory, Sort::Disk, Sort::Service]
-        .into_iter()
-        .find(|it| it.kind() == kind)
-}
-
 impl Operator {
     pub(super) fn forget_backups(&mut self) {
         (self.backups, self.cluster_backup) = (BTreeMap::new(), None);
@@ -79,7 +73,7 @@ impl Operator {
             };
         let mut groups = BTreeMap::new();
         for GroupBackup { id, kind, .. } in &summary.groups {
-            let Some(sort) = kind.as_deref().map_or(self.sort_of(*id), sort_of_kind) else {
+            let Some(sort) = kind.as_deref().map_or(self.sort_of(*id), Sort::of_kind) else {
                 continue;
             };
             let (open, mut content) = (archive.backup(*id).expect("it is listed"), Vec::new());

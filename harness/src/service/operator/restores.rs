@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use almadia_host::{GroupBackup, PlacementError, PlacementReport, Policy};
 
-use super::backups::{ClusterBackup, sort_of_kind};
+use super::backups::ClusterBackup;
 use super::groups::Group;
 use super::placed::{Known, on_success};
 use super::procedures::Procedure;
@@ -26,7 +26,7 @@ pub(super) struct Restore {
 impl Restore {
     pub(super) fn placed_sorts(&self) -> impl Iterator<Item = Sort> {
         let groups = self.backup.summary.groups.iter();
-        groups.filter_map(|it| sort_of_kind(it.kind.as_deref()?))
+        groups.filter_map(|it| Sort::of_kind(it.kind.as_deref()?))
     }
 }
 
@@ -169,7 +169,7 @@ impl Operator {
         let sort = file
             .summary()
             .group(&group)
-            .and_then(|it| sort_of_kind(it.kind.as_deref()?));
+            .and_then(|it| Sort::of_kind(it.kind.as_deref()?));
         let Some((host, sort)) = console.handle(at, FIRST).cloned().zip(sort) else {
             return;
         };

@@ -1,9 +1,13 @@
 //! The scenarios about `verify` for state machines that choose the data to compare.
 
-use almadia_host::Verification;
+use std::collections::BTreeMap;
+
+use almadia_host::host_engine::Features;
+use almadia_host::{UnreadyGroup, Verification};
 
 use super::placement::{begin_with_group, cast};
 use super::sickness::hang;
+use super::upgrades::install;
 use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND, name};
 use crate::service::code::{Defect, Hook, Mishap, Sort};
 use crate::service::world::World;
@@ -132,5 +136,81 @@ pub(super) fn checksums_name_each_faulty_placed_replica(world: &mut World<'_>) {
                 .await
         });
         found.expect("the replicas are compared")
+    });
+}
+
+fn checksums(
+    world: &mut World<'_>,
+    at: usize,
+    group: u64,
+) -> Result<BTreeMap<String, Result<u32, String>>, UnreadyGroup> {
+    world.complete_on(at, |it| async move { it.admin().checksums(group).await })
+}
+
+/// Asks host 0, while the second and the third replica fail one after the other.
+fn check_failing_group(
+    world: &mut World<'_>,
+    group: u64,
+    replicas: [usize; 3],
+    fail: impl Fn(&mut World<'_>, usize),
+) {
+    for (at, mark) in replicas.into_iter().zip([0, 0, 1]) {
+        choose(world, at, Some(mark));
+    }
+    let found = checksums(world, 0, group).expect("the group works");
+    let [first, second, third] =
+        replicas.map(|it| found[&name(it)].clone().expect("it has read its data"));
+    assert!(
+        found.len() == 3 && first == second && second != third,
+        "{found:?}"
+    );
+    fail(world, replicas[2]);
+    let found = checksums(world, 0, group).expect("the group has a majority");
+    assert_eq!(
+        replicas.map(|it| found[&name(it)].is_ok()),
+        [true, true, false]
+    );
+    fail(world, replicas[1]);
+    let start = world.cluster.now;
+    let error = checksums(world, 0, group).expect_err("the group has no majority");
+    assert!(
+        error.reason.contains("no leader") || error.reason.contains("no majority"),
+        "{error}"
+    );
+    assert!(world.cluster.now < start + 10 * SECOND);
+}
+
+pub(super) fn an_operator_gets_checksums_or_their_obstacle(world: &mut World<'_>) {
+    world.cluster.climate.is_compared = true;
+    world
+        .cluster
+        .climate
+        .begin_with_release(Features::RELEASED[2]);
+    world.cluster.machines[2].is_new = false;
+    let group = world.second_group();
+    let error = checksums(world, 0, group).expect_err("one host lacks checksums");
+    assert!(
+        error
+            .reason
+            .contains(&format!("{} runs an older release", name(2))),
+        "{error}"
+    );
+    install(world, 2, true);
+    world.calm();
+    let error = checksums(world, 0, group + 1).expect_err("no group has this id");
+    assert!(error.reason.contains("does not exist"), "{error}");
+    check_failing_group(world, group, [0, 1, 2], |world, at| {
+        world.close_for_long(at, group);
+        world.pass(3 * SECOND);
+    });
+}
+
+pub(super) fn an_operator_gets_the_checksums_of_a_group_on_other_hosts(world: &mut World<'_>) {
+    world.cluster.climate.is_compared = true;
+    let id = begin_with_group(world, 5);
+    let replicas = cast(world, id);
+    check_failing_group(world, id, replicas, |world, at| {
+        world.stop_for_long(at);
+        world.pass(5 * SECOND);
     });
 }

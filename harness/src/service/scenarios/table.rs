@@ -183,6 +183,8 @@ scenarios! {
     sickness::the_catalog_leaves_a_host_whose_first_group_takes_no_entries: Placement, ALL;
     sickness::verify_does_not_wait_for_a_hanging_snapshot: Hosts(3), SERVICE;
     checksums::checksums_name_each_faulty_replica: Hosts(3), DISK;
+    checksums::an_operator_gets_checksums_or_their_obstacle: Hosts(3), DISK;
+    checksums::an_operator_gets_the_checksums_of_a_group_on_other_hosts: Placement, DISK;
     checksums::checksums_name_a_faulty_single_replica: Hosts(1), DISK;
     checksums::checksums_name_each_faulty_placed_replica: Placement, DISK;
     sickness::unanswered_writes_do_not_displace_those_of_other_groups: Placement, IN_MEMORY;

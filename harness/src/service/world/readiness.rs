@@ -67,9 +67,9 @@ fn placed_groups(world: &World<'_>) -> PlacedGroups {
         .filter(|it| !placed.doomed.contains(&it.1.name));
     let known =
         lasting.filter_map(|(&id, it)| Some((id, (it.name.clone(), world.operator.sort_of(id)?))));
-    let sort = |kind: &str| Sort::ALL.into_iter().find(|it| it.kind() == kind);
     let reported = placed.report.iter().flat_map(|it| &it.0.groups);
-    let reported = reported.filter_map(|it| Some((it.id, (it.name.clone(), sort(&it.kind)?))));
+    let reported =
+        reported.filter_map(|it| Some((it.id, (it.name.clone(), Sort::of_kind(&it.kind)?))));
     known.chain(reported).collect()
 }
 

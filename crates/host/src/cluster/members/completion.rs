@@ -8,7 +8,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::{PlacedGroups, withdrawal};
 use crate::error::{ReadError, WriteError};
-use crate::group::{Groups, LifeCycle, RunningGroup};
+use crate::group::{Groups, GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Delivery;
 use crate::machine::Waiter;
@@ -50,7 +50,7 @@ impl MemberCall {
     /// Returns the change that takes back a removal that cannot end, for example because a policy was raised at the same time.
     pub(super) fn withdrawal(
         &mut self,
-        groups: &Groups,
+        groups: &GroupsView,
         placed: &dyn PlacedGroups,
     ) -> Option<RoleChange> {
         (groups.now() % ELECTION_TICKS == 0).then_some(())?;

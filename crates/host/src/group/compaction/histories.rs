@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use super::Compaction;
-use crate::group::groups::Groups;
+use crate::group::groups::{Groups, GroupsView};
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
 use crate::machine::{Leave, Purpose};
@@ -51,7 +51,12 @@ impl Compaction {
     }
 
     /// Estimates the part of its kept history that a leader has not committed. Without a limit on that, it would outrun its followers.
-    pub(super) fn uncommitted_history(&self, id: GroupId, kept_bytes: u64, groups: &Groups) -> u64 {
+    pub(super) fn uncommitted_history(
+        &self,
+        id: GroupId,
+        kept_bytes: u64,
+        groups: &GroupsView,
+    ) -> u64 {
         let is_keeping = self.histories.keeping.contains_key(&id);
         let Some(leader) = groups.get(id).filter(|it| is_keeping && it.is_leader()) else {
             return 0;
@@ -62,7 +67,7 @@ impl Compaction {
     }
 
     /// Finds the groups that keep their entries, among those that have old ones.
-    pub(super) fn review_histories(&mut self, groups: &Groups) {
+    pub(super) fn review_histories(&mut self, groups: &GroupsView) {
         let (earlier, mut bytes) = (mem::take(&mut self.histories.keeping), 0);
         let demands = self.demands.iter().map(|(&id, it)| (id, it.kept_bytes));
         for (id, kept_bytes) in Vec::from_iter(demands) {

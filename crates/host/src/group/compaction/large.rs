@@ -10,7 +10,7 @@ use std::sync::Arc;
 use almadia::{Membership, NodeId};
 
 use super::{Compaction, CompactionDone};
-use crate::group::groups::Groups;
+use crate::group::groups::GroupsView;
 use crate::group::running::RunningGroup;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
@@ -131,7 +131,7 @@ impl Compaction {
     }
 
     /// Forgets the groups that have left, and those that no longer write.
-    pub(super) fn review_sizes(&mut self, groups: &Groups, storage: &Storage) {
+    pub(super) fn review_sizes(&mut self, groups: &GroupsView, storage: &Storage) {
         let sizes = &mut self.large.sizes;
         let oldest =
             (storage.appended_bytes()).saturating_sub(storage.max_bytes().saturating_mul(3));
@@ -165,7 +165,7 @@ impl Compaction {
 
     pub(super) fn tick_large(
         &mut self,
-        groups: &Groups,
+        groups: &GroupsView,
         storage: &mut Storage,
         transport: &mut Transport,
     ) {
@@ -216,7 +216,7 @@ impl Compaction {
         })
     }
 
-    pub(super) fn begin_turns(&mut self, groups: &Groups, storage: &Storage) {
+    pub(super) fn begin_turns(&mut self, groups: &GroupsView, storage: &Storage) {
         let now = groups.now();
         let is_urgent = storage.is_disk_full()
             || storage.size_bytes() > (storage.max_bytes() / 4).saturating_mul(5);
@@ -241,7 +241,7 @@ impl Compaction {
     }
 
     /// Divides the free part of the log among the ticks that a save may still take.
-    fn brake(&mut self, groups: &Groups, storage: &Storage) {
+    fn brake(&mut self, groups: &GroupsView, storage: &Storage) {
         let (large, now) = (&mut self.large, groups.now());
         let used = storage.appended_bytes() - large.appended_bytes;
         large.appended_bytes = storage.appended_bytes();

@@ -6,7 +6,7 @@ use std::mem;
 use almadia::Message;
 
 use super::Compaction;
-use crate::group::groups::Groups;
+use crate::group::groups::{Groups, GroupsView};
 use crate::group::raft::write_bytes;
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
@@ -61,21 +61,22 @@ impl Room {
 
 impl Compaction {
     /// Returns the number of bytes that the log still accepts for the writes of this group.
-    fn room_of(&self, id: GroupId, groups: &Groups, storage: &Storage) -> u64 {
+    fn room_of(&self, id: GroupId, groups: &GroupsView, storage: &Storage) -> u64 {
         let stuck = self.demands.get(&id).filter(|it| it.is_stuck(groups.now()));
+        let room = storage.room_of(id);
         let charged = stuck.map_or(0, |it| {
             let ahead = self.uncommitted_history(id, it.kept_bytes, groups);
             situation(
                 "uncommitted history takes the last room",
-                (1..=ahead).contains(&storage.room_of(id)),
+                (1..=ahead).contains(&room),
             );
             self.charged_bytes(id) + ahead
         });
-        storage.room_of(id).saturating_sub(charged)
+        room.saturating_sub(charged)
     }
 
     /// Like [`room_of`](Self::room_of), for a leader in this tick.
-    fn paced_room_of(&self, id: GroupId, groups: &Groups, storage: &Storage) -> u64 {
+    fn paced_room_of(&self, id: GroupId, groups: &GroupsView, storage: &Storage) -> u64 {
         (self.room_of(id, groups, storage)).min(self.large.allowance_left(id, storage))
     }
 
@@ -84,7 +85,12 @@ impl Compaction {
     }
 
     /// Returns the number of bytes that a leader may append. Probes end when its entries are close to twice the limit.
-    pub(crate) fn room_to_append(&self, id: GroupId, groups: &Groups, storage: &Storage) -> u64 {
+    pub(crate) fn room_to_append(
+        &self,
+        id: GroupId,
+        groups: &GroupsView,
+        storage: &Storage,
+    ) -> u64 {
         if self.room.is_paused {
             return 0;
         }

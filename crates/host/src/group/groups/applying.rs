@@ -86,14 +86,14 @@ impl Groups {
     }
 
     pub(crate) fn has_due_tasks(&self) -> bool {
-        !self.collected.groups.is_empty() && self.collected.not_before <= Some(self.instant)
+        !self.collected.groups.is_empty() && self.collected.not_before <= Some(self.view.instant)
     }
 
     pub(crate) fn start_collected(&mut self) {
         if self.has_due_tasks() {
-            self.collected.not_before = Some(self.instant + APPLY_PERIOD);
+            self.collected.not_before = Some(self.view.instant + APPLY_PERIOD);
             let due = mem::take(&mut self.collected.groups);
-            for group in due.iter().filter_map(|id| self.running.get(id)) {
+            for group in due.iter().filter_map(|id| self.view.running.get(id)) {
                 self.jobs.push(apply_job(&group.applier, false));
             }
         }
@@ -101,7 +101,7 @@ impl Groups {
 
     /// Lets the replica of a parent complete the split with this child.
     pub(crate) fn release_child(&mut self, id: GroupId, child: u64) {
-        let applier = self.running.get(&id).map(|it| &it.applier);
+        let applier = self.view.running.get(&id).map(|it| &it.applier);
         if let Some(applier) = applier.filter(|it| it.release_child(child)) {
             self.jobs.push(apply_job(applier, false));
         }

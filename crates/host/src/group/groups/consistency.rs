@@ -31,26 +31,22 @@ pub(super) fn held_version(settings: &Settings, storage: &Storage) -> u32 {
 impl Groups {
     /// Applies a change of the version that this host holds.
     pub(crate) fn hold_version(&mut self, storage: &Storage) {
-        self.held_version = held_version(&self.settings, storage);
-        for group in self.running.values_mut() {
+        self.view.held_version = held_version(&self.view.settings, storage);
+        for group in self.view.running.values_mut() {
             let Some(checks) = &mut group.checks else {
                 continue;
             };
-            let earlier = mem::replace(&mut checks.held_version, self.held_version);
-            if earlier != self.held_version && checks.is_ahead() {
+            let earlier = mem::replace(&mut checks.held_version, self.view.held_version);
+            if earlier != self.view.held_version && checks.is_ahead() {
                 group.is_checking = true;
                 self.timetable.line_up(group, Line::Host);
             }
         }
     }
 
-    pub(crate) fn moment(&self) -> Moment {
-        Moment::of(&self.settings, self.instant)
-    }
-
     /// Compares the clocks, and wakes the leaders whose timers have come near.
     pub(super) fn tick_clocks(&mut self) {
-        let (first, now) = (self.running.get(&FIRST_GROUP), self.moment());
+        let (first, now) = (self.view.running.get(&FIRST_GROUP), self.moment());
         let first = first.map(|it| &it.raft).filter(|it| !it.is_removed());
         let cluster = first.map(|it| (it.node().membership(), it.node().id()));
         self.clocks.tick(cluster, now);
@@ -58,7 +54,7 @@ impl Groups {
             self.find_times_ahead();
         }
         while let Some(id) = self.timetable.take_timer(self.clocks.horizon()) {
-            if let Some(group) = self.running.get_mut(&id) {
+            if let Some(group) = self.view.running.get_mut(&id) {
                 group.planned_timer = None;
                 self.timetable.set_timer(group, self.clocks.horizon());
                 if group.has_near_timer && group.is_leader() {
@@ -75,7 +71,8 @@ impl Groups {
             return;
         }
         let times = || {
-            self.running
+            self.view
+                .running
                 .iter()
                 .filter_map(|(id, it)| Some((id.0, it.service()?.agenda().time)))
         };
@@ -98,7 +95,7 @@ impl Groups {
 
     /// Passes on what the catalog knows about the kind of a placed service.
     pub(crate) fn set_kind(&mut self, id: GroupId, kind: KindVersion) -> Option<()> {
-        let group = current(&mut self.running, id, self.now)?;
+        let group = current(&mut self.view.running, id, self.view.now)?;
         let is_news = group.checks.as_mut()?.set_kind(kind, group.raft.now());
         if is_news && group.is_leader() {
             situation(
@@ -114,7 +111,8 @@ impl Groups {
 
     /// Lets a group run its timers and its effects. Returns whether it was inert.
     pub(crate) fn activate(&mut self, id: GroupId) -> bool {
-        let Some(group) = current(&mut self.running, id, self.now).filter(|it| it.is_inert())
+        let Some(group) =
+            current(&mut self.view.running, id, self.view.now).filter(|it| it.is_inert())
         else {
             return false;
         };
@@ -126,7 +124,7 @@ impl Groups {
 
     /// Asks the other replicas of a service about their programs and their losses. Repeat the call until it returns true.
     pub(crate) fn inquire(&mut self, id: GroupId) -> bool {
-        let service = current(&mut self.running, id, self.now).filter(|it| it.is_service);
+        let service = current(&mut self.view.running, id, self.view.now).filter(|it| it.is_service);
         let Some(group) = service else {
             return true;
         };
@@ -146,7 +144,7 @@ impl Groups {
         transport: &mut Transport,
     ) {
         let is_busy = self.is_busy();
-        let Some(group) = current(&mut self.running, id, self.now) else {
+        let Some(group) = current(&mut self.view.running, id, self.view.now) else {
             return;
         };
         let (tick, from) = (group.raft.now(), group.raft.replica_on(host));
@@ -154,7 +152,7 @@ impl Groups {
         if let Some(checks) = &mut group.checks {
             let (members, due) = (group.raft.node().membership(), checks.until_due(tick));
             checks.ask_soon();
-            let note_clock = |clock| self.clocks.note(host, clock, self.instant);
+            let note_clock = |clock| self.clocks.note(host, clock, self.view.instant);
             if let Some(check) = checks.receive((from, note), members, (tick, is_busy), note_clock)
             {
                 let key = group.applier.key;
@@ -165,7 +163,7 @@ impl Groups {
             let (is_calm, is_earlier) = (checks.is_calm(), checks.until_due(tick) < due);
             group.is_checking = true;
             if is_calm {
-                let clock = Moment::of(&self.settings, self.instant).clock;
+                let clock = Moment::of(&self.view.settings, self.view.instant).clock;
                 group.tick_checks(clock, self.timetable.may_be_quiet(id), hosts);
             }
             needs_plan |= (is_earlier || !group.is_checking) && group.activity == Activity::Dozing;
@@ -181,7 +179,7 @@ impl Groups {
 
     /// Lets a follower that has fallen asleep offer its new results to its leader.
     pub(super) fn offer_results(&mut self, id: GroupId, transport: &mut Transport) -> Option<()> {
-        let group = self.running.get_mut(&id);
+        let group = self.view.running.get_mut(&id);
         let group = group.filter(|it| it.is_checking && it.is_at_rest())?;
         let (leader, checks) = (group.other_leader()?, group.checks.as_mut()?);
         checks.offer_results(leader, group.raft.now());
@@ -197,7 +195,10 @@ impl Groups {
         storage: &mut Storage,
     ) -> Option<()> {
         let (findings, id) = (*summary.findings.take()?, key.group);
-        let (group, last) = (self.running.get_mut(&id)?, summary.last_applied.index.0);
+        let (group, last) = (
+            self.view.running.get_mut(&id)?,
+            summary.last_applied.index.0,
+        );
         if let Some(losses) = group.service().and_then(Checks::losses) {
             let has_news = losses.take_news();
             self.with_losses.extend(has_news.then_some(id));
@@ -273,7 +274,7 @@ impl Groups {
         storage: &mut Storage,
         transport: &mut Transport,
     ) -> Option<()> {
-        let group = self.running.get_mut(&id)?;
+        let group = self.view.running.get_mut(&id)?;
         self.touched.extend(group.has_duty().then_some(id));
         send_notes(id, group.checks.as_mut()?, transport);
         group.answer_verifications();

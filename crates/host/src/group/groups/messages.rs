@@ -67,14 +67,14 @@ impl Groups {
     /// Passes a message to a group. Returns whether to call [`work`](Self::work) at once: a resting group and a steady follower
     /// have little to batch, and are in the cache of the processor now.
     pub(crate) fn step(&mut self, id: GroupId, message: Message, hosts: &Liveness) -> bool {
-        let Some(group) = self.running.get_mut(&id) else {
+        let Some(group) = self.view.running.get_mut(&id) else {
             return false;
         };
         let is_for_other_incarnation = group.raft.is_placed() && message.to != group.replica();
         if is_for_other_incarnation || group.raft.ignores(&message) {
             return false;
         }
-        group.catch_up(self.now);
+        group.catch_up(self.view.now);
         if self.timetable.may_sleep(id) {
             // Otherwise this replica would ignore a request for its vote.
             group.raft.replace_lost_leader(hosts);
@@ -94,14 +94,14 @@ impl Groups {
     }
 
     pub(crate) fn unreachable(&mut self, host: NodeId) {
-        for group in self.running.values_mut() {
+        for group in self.view.running.values_mut() {
             group.raft.unreachable(group.raft.replica_on(host));
         }
     }
 
     /// Sends the writes for the groups that a host leads again, because some of them were lost on the way.
     pub(crate) fn reachable(&mut self, host: NodeId) {
-        for (&id, group) in self.running.iter_mut() {
+        for (&id, group) in self.view.running.iter_mut() {
             if group.raft.has_writes() && group.other_leader() == Some(group.raft.replica_on(host))
             {
                 group.raft.send_again();
@@ -147,7 +147,7 @@ impl Groups {
         storage: &mut Storage,
         transport: &mut Transport,
     ) -> Option<GroupOutput> {
-        let mut group = current(&mut self.running, id, self.now)?;
+        let mut group = current(&mut self.view.running, id, self.view.now)?;
         if self.timetable.may_sleep(id) {
             group.raft.replace_lost_leader(hosts);
         }
@@ -159,7 +159,7 @@ impl Groups {
         if let Some(leader) = group.other_leader().filter(|_| group.raft.has_writes()) {
             room = transport.room(leader);
         }
-        group.stamp(&self.settings, &self.clocks, self.instant);
+        group.stamp(&self.view.settings, &self.clocks, self.view.instant);
         let is_brief = group.raft.has_woken_briefly();
         let lull = is_brief.then(|| self.timetable.try_sleep(group, hosts));
         let lull = lull.flatten();
@@ -175,7 +175,7 @@ impl Groups {
         if !group.shows_leader() {
             // A caller may look at the status as soon as the new leader has served it.
             self.publish(id);
-            group = self.running.get_mut(&id)?;
+            group = self.view.running.get_mut(&id)?;
         }
         let is_busy =
             work.written.is_some() || !(work.reads.is_empty() && work.forwarded.is_empty());
@@ -190,9 +190,9 @@ impl Groups {
             storage.report(Written::Ready(group.key(), number));
         }
         self.timetable
-            .review(group, hosts, self.settings.limits.turns);
+            .review(group, hosts, self.view.settings.limits.turns);
         let snapshots = send((id, group), work.messages, transport);
-        forward(id, work.forwarded, &self.settings, transport);
+        forward(id, work.forwarded, &self.view.settings, transport);
         if group.is_done() {
             self.rest_at_once(id, hosts);
         }

@@ -23,7 +23,8 @@ impl Groups {
         if sign == Sign::Awake && !self.get(id).is_some_and(RunningGroup::is_leader) {
             transport.send(from, Frame::Sign(id, Sign::NotLeading));
         }
-        let Some(RunningGroup { raft, .. }) = current(&mut self.running, id, self.now) else {
+        let Some(RunningGroup { raft, .. }) = current(&mut self.view.running, id, self.view.now)
+        else {
             return;
         };
         let (may_sleep, from) = (self.timetable.may_sleep(id), raft.replica_on(from));
@@ -51,8 +52,8 @@ impl Groups {
 
     /// Wakes the groups that cannot sleep without this host, or that have results to compare with it.
     pub(crate) fn doubt(&mut self, host: NodeId, is_lost: bool) {
-        for group in self.running.values_mut() {
-            group.catch_up(self.now);
+        for group in self.view.running.values_mut() {
+            group.catch_up(self.view.now);
             let replica = group.raft.replica_on(host);
             let checks = group.checks.as_mut();
             let open = checks.filter(|it| !is_lost && it.is_open(replica));
@@ -66,9 +67,9 @@ impl Groups {
 
     /// Wakes those groups that this host leads, and that another host should lead.
     pub(crate) fn wake_leaders(&mut self, has_successor: impl Fn(&RunningGroup) -> bool) {
-        let leaders = self.running.values_mut().filter(|it| it.is_leader());
+        let leaders = self.view.running.values_mut().filter(|it| it.is_leader());
         for group in leaders.filter(|it| has_successor(it)) {
-            group.catch_up(self.now);
+            group.catch_up(self.view.now);
             group.raft.wake();
             self.timetable.line_up(group, Line::Host);
         }

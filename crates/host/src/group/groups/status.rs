@@ -77,7 +77,7 @@ impl Groups {
             false => {
                 let advice = self.advice.as_ref();
                 let recent =
-                    advice.filter(|it| id == FIRST_GROUP && self.now - it.1 < ADVICE_TICKS);
+                    advice.filter(|it| id == FIRST_GROUP && self.view.now - it.1 < ADVICE_TICKS);
                 state_of(group, recent.map(|it| &it.0))
             }
         };
@@ -114,7 +114,7 @@ impl Groups {
         status.log_entries = status.last_entry.saturating_sub(raft.log_start());
         status.is_idle = raft.is_idle() || raft.is_asleep();
         status.is_disk_hanging = raft.is_disk_hanging();
-        status.updated = self.instant;
+        status.updated = self.view.instant;
         status.replicas.clear();
         status
             .replicas
@@ -159,7 +159,7 @@ impl Groups {
                 led: 0,
                 lags: hosts.iter().map(|&id| (id, 0)).collect(),
             };
-            let groups = self.running.iter().filter(|it| *it.0 != FIRST_GROUP);
+            let groups = self.view.running.iter().filter(|it| *it.0 != FIRST_GROUP);
             groups.for_each(|it| further.add(it.1));
             further
         });
@@ -171,7 +171,7 @@ impl Groups {
             return;
         };
         // A gauge cannot be removed, so that of a former member becomes 0.
-        let known = self.wanted.members.known.values();
+        let known = self.view.wanted.members.known.values();
         let mut by_name: BTreeMap<&str, u64> = known.map(|it| (&*it.name, 0)).collect();
         for (id, lag) in lags {
             let known = first.name(id).and_then(|it| by_name.get_mut(&*it));

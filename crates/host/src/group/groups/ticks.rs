@@ -18,9 +18,6 @@ use crate::storage::Storage;
 use crate::transport::{Frame, Lull, Transport};
 use crate::tuning::DECLINE_TICKS;
 
-/// While many groups are awake, each one updates its status only once in this number of ticks.
-const CROWDED_STATUS_TICKS: u64 = 4;
-
 /// What has to happen after a group has had its tick.
 pub(crate) struct Ticked {
     /// The purpose for which an earlier attempt has left the state unsaved.
@@ -29,7 +26,6 @@ pub(crate) struct Ticked {
     pub(crate) lull: Option<Lull>,
     has_work: bool,
     shows: bool,
-    is_steady: bool,
 }
 
 impl Groups {
@@ -53,36 +49,30 @@ impl Groups {
         &self.timetable.conditions.hosts
     }
 
-    /// Returns whether work for all groups is due.
-    pub(crate) fn is_time_for_all(&self, period: u64) -> bool {
-        let limits = &self.settings.limits;
-        limits.is_time_for(self.len(), period, self.now)
-    }
-
     /// Gives a group every tick from now on, because it has a problem.
     pub(in crate::group) fn wake(&mut self, id: GroupId) {
-        if let Some(group) = self.running.get_mut(&id) {
+        if let Some(group) = self.view.running.get_mut(&id) {
             self.timetable.wake(group);
         }
     }
 
     /// Wakes a group in its turn.
     pub(crate) fn line_up(&mut self, id: GroupId) {
-        if let Some(group) = self.running.get_mut(&id) {
+        if let Some(group) = self.view.running.get_mut(&id) {
             self.timetable.line_up(group, Line::Host);
         }
     }
 
     /// Moves a group that waits for its turn to the line of the callers. It may need its first election.
     pub(crate) fn hurry(&mut self, id: GroupId) {
-        let group = self.running.get_mut(&id);
+        let group = self.view.running.get_mut(&id);
         if let Some(group) = group.filter(|it| it.activity == Activity::InLine(Line::Host)) {
             self.timetable.line_up(group, Line::Callers);
         }
     }
 
     pub(super) fn wake_all(&mut self) {
-        for group in self.running.values_mut() {
+        for group in self.view.running.values_mut() {
             self.timetable.check_members(group);
             self.timetable.line_up(group, Line::Host);
             group.is_checking |= group.is_service && !self.timetable.conditions.can_be_quiet;
@@ -90,7 +80,7 @@ impl Groups {
     }
 
     fn load(&self) -> Load {
-        self.timetable.load(self.settings.limits.turns)
+        self.timetable.load(self.view.settings.limits.turns)
     }
 
     /// Returns whether this host wakes many groups for single requests.
@@ -100,7 +90,7 @@ impl Groups {
 
     /// Returns whether many groups wait for a turn that no caller has asked for, as after a restart.
     pub(crate) fn is_behind(&self) -> bool {
-        self.timetable.turns.waiting(Line::Host) > 4 * self.settings.limits.turns
+        self.timetable.turns.waiting(Line::Host) > 4 * self.view.settings.limits.turns
     }
 
     pub(crate) fn has_due_turns(&self) -> bool {
@@ -110,8 +100,8 @@ impl Groups {
     pub(crate) fn begin_turns(&mut self) {
         let load = self.load();
         let Timetable { turns, awake, .. } = &mut self.timetable;
-        turns.begin(load, self.now, |id| {
-            let waiting = self.running.get_mut(&id);
+        turns.begin(load, self.view.now, |id| {
+            let waiting = self.view.running.get_mut(&id);
             let Some(group) = waiting.filter(|it| matches!(it.activity, Activity::InLine(_)))
             else {
                 return false;
@@ -130,9 +120,8 @@ impl Groups {
         has_placement: bool,
         transport: &Transport,
     ) -> Vec<GroupId> {
-        self.now += 1;
-        self.repeats.tick(self.now);
-        self.timetable.opened /= 2;
+        self.view.now += 1;
+        self.repeats.tick(self.view.now);
         self.timetable.served /= 2;
         let own = self.first().filter(|it| it.is_member());
         let last = &self.timetable.conditions;
@@ -158,13 +147,12 @@ impl Groups {
             self.wake_all();
         }
         self.tick_clocks();
-        let lingers = |id| {
-            let group = self.running.get(&id);
-            group.is_some_and(|it| it.activity == Activity::Awake && !it.has_just_woken())
-        };
-        let load = self.load();
-        self.timetable.turns.tick(self.now, load, lingers);
-        let mut due = self.timetable.resting.remove(&self.now).unwrap_or_default();
+        self.timetable.turns.tick(self.view.now);
+        let mut due = self
+            .timetable
+            .resting
+            .remove(&self.view.now)
+            .unwrap_or_default();
         let activity = |id| self.get(id).map(|it| it.activity);
         due.retain(|&id| matches!(activity(id), Some(Activity::Resting | Activity::Dozing)));
         due.extend(&self.timetable.awake);
@@ -181,11 +169,11 @@ impl Groups {
         transport: &mut Transport,
     ) -> Option<Ticked> {
         let load = self.load();
-        let mut group = self.running.get_mut(&id)?;
-        if group.skips_tick(self.now) || load.can_spare_ticks() && group.spares_tick() {
+        let mut group = self.view.running.get_mut(&id)?;
+        if group.skips_tick(self.view.now) {
             return None;
         }
-        group.begin_tick(self.now).then_some(())?;
+        group.begin_tick(self.view.now).then_some(())?;
         let is_removed = self.timetable.conditions.is_removed;
         if is_removed && !group.raft.was_member() && !group.raft.is_placed() {
             // A group that has never added this replica would not report its removal.
@@ -200,20 +188,20 @@ impl Groups {
             Ok(has_work) => has_work,
             Err(error) => return self.check(id, Err(error)),
         };
-        group.review_steadiness(load.can_spare_ticks() && self.timetable.may_sleep(id));
+        group.review_steadiness(load.is_many(load.awake) && self.timetable.may_sleep(id));
         if mem::take(&mut group.has_late_tasks) {
             self.jobs.push(apply_job(&group.applier, false));
         }
         if group.takes_retry() {
             self.jobs.push(apply_job(&group.applier, true));
         }
-        let declines = self.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
+        let declines = self.view.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
         if let Some(leader) = group.other_leader().filter(|_| declines) {
             transport.send(leader, Frame::Unfit(id));
         }
         let shows = has_work || group.activity == Activity::Awake;
         if group.is_checking {
-            let clock = Moment::of(&self.settings, self.instant).clock;
+            let clock = Moment::of(&self.view.settings, self.view.instant).clock;
             group.tick_checks(clock, self.timetable.may_be_quiet(id), hosts);
             let pause = group
                 .checks
@@ -223,30 +211,24 @@ impl Groups {
                 self.offer_results(id, transport);
             }
             self.conclude(id, storage, transport);
-            group = self.running.get_mut(&id)?;
+            group = self.view.running.get_mut(&id)?;
         } else if group.has_near_timer && group.has_duty() {
             self.touched.insert(id);
         }
-        let is_steady = group.is_steady();
-        let lull = (has_work && !is_steady).then(|| self.timetable.try_sleep(group, hosts));
+        let lull = (has_work && !group.is_steady()).then(|| self.timetable.try_sleep(group, hosts));
         let lull = lull.flatten();
         Some(Ticked {
             unsaved: group.unsaved(),
             lull,
             has_work: has_work && lull.is_none(),
             shows,
-            is_steady,
         })
     }
 
     /// Plans the next tick of a group. Returns whether to collect its output at once, like [`step`](Self::step).
     pub(crate) fn end_tick(&mut self, id: GroupId, ticked: &Ticked, hosts: &Liveness) -> bool {
         let is_resting = self.plan_next_tick(id, hosts);
-        let can_wait = !is_resting
-            && !ticked.is_steady
-            && self.load().is_crowded()
-            && self.now.wrapping_add(id.0) % CROWDED_STATUS_TICKS != 0;
-        if ticked.shows && !can_wait {
+        if ticked.shows {
             self.publish(id);
         }
         self.touched
@@ -262,7 +244,7 @@ impl Groups {
     }
 
     pub(super) fn plan_next_tick(&mut self, id: GroupId, hosts: &Liveness) -> bool {
-        let group = self.running.get_mut(&id);
-        group.is_some_and(|it| self.timetable.plan(it, hosts, self.now))
+        let group = self.view.running.get_mut(&id);
+        group.is_some_and(|it| self.timetable.plan(it, hosts, self.view.now))
     }
 }

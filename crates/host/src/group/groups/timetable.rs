@@ -22,8 +22,7 @@ pub(super) struct Timetable {
     /// The resting groups, by their next tick. Some of them may have woken up or ended.
     pub(super) resting: BTreeMap<u64, Vec<GroupId>>,
     pub(super) turns: Turns,
-    /// The numbers of the groups that were opened, and that have rested right after their work. Each tick halves them.
-    pub(super) opened: usize,
+    /// The number of the groups that have rested right after their work. Each tick halves it.
     pub(super) served: usize,
     /// The timers of services that are not near yet, by their times.
     timers: BTreeSet<(u64, GroupId)>,
@@ -51,11 +50,7 @@ pub(super) struct Conditions {
 impl Timetable {
     pub(super) fn load(&self, turns: usize) -> Load {
         let awake = self.awake.len();
-        Load {
-            turns,
-            awake,
-            opened: self.opened,
-        }
+        Load { turns, awake }
     }
 
     pub(super) fn wake(&mut self, group: &mut RunningGroup) {
@@ -161,7 +156,7 @@ impl Timetable {
         if !group.raft.is_occupied() && !self.irregular.contains(&group.id()) {
             self.turns.end(group.id());
             // Most of these groups only wait until they can sleep again.
-            if self.load(turns).is_overcrowded() && group.has_just_woken() && !group.is_steady() {
+            if self.load(turns).is_crowded() && group.has_just_woken() && !group.is_steady() {
                 group.free_buffers();
             }
         }

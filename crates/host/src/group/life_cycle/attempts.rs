@@ -16,7 +16,7 @@ use tokio::sync::oneshot::{self, Sender};
 
 use super::{LifeCycle, LifeDone, LifeEvent};
 use crate::error::OpenError;
-use crate::group::groups::Groups;
+use crate::group::groups::{Groups, GroupsView};
 use crate::group::opener::{OpenResult, Opener};
 use crate::jobs::{Queue, TypedJob, reply};
 use crate::log::GroupId;
@@ -306,7 +306,12 @@ impl LifeCycle {
         }));
     }
 
-    pub(crate) fn open(&mut self, request: OpenRequest, groups: &Groups, storage: &mut Storage) {
+    pub(crate) fn open(
+        &mut self,
+        request: OpenRequest,
+        groups: &GroupsView,
+        storage: &mut Storage,
+    ) {
         let (id, beginning) = (request.group, &request.beginning);
         let attempt = self.attempts.all.get(&id);
         let is_cancelled = attempt.is_some_and(|it| it.caller.is_closed());
@@ -335,7 +340,12 @@ impl LifeCycle {
         self.refuse(vec![(id, request.replica, request.caller, error)]);
     }
 
-    pub(super) fn open_deferred(&mut self, id: GroupId, groups: &Groups, storage: &mut Storage) {
+    pub(super) fn open_deferred(
+        &mut self,
+        id: GroupId,
+        groups: &GroupsView,
+        storage: &mut Storage,
+    ) {
         for request in self.attempts.deferred.remove(&id).into_iter().flatten() {
             self.open(request, groups, storage);
         }
@@ -385,7 +395,7 @@ impl LifeCycle {
         self.refuse(requests.map(OpenRequest::cancel).chain(attempt).collect());
     }
 
-    fn begin_attempt(&mut self, request: OpenRequest, groups: &Groups, storage: &mut Storage) {
+    fn begin_attempt(&mut self, request: OpenRequest, groups: &GroupsView, storage: &mut Storage) {
         let id = request.group;
         let attempt = Attempt {
             replica: request.replica,
@@ -409,7 +419,7 @@ impl LifeCycle {
         &mut self,
         id: GroupId,
         start: u32,
-        groups: &Groups,
+        groups: &GroupsView,
         storage: &Storage,
     ) {
         let Some(attempt) = self.attempts.all.get_mut(&id) else {
@@ -431,7 +441,7 @@ impl LifeCycle {
     }
 
     /// Continues to open a group with its first voters. `None` if the first group has stopped.
-    pub(crate) fn created(&mut self, id: GroupId, voters: Option<Bytes>, groups: &Groups) {
+    pub(crate) fn created(&mut self, id: GroupId, voters: Option<Bytes>, groups: &GroupsView) {
         let is_placed = self.belongs_to_catalog(id);
         let Some(attempt) = self.attempts.all.get_mut(&id) else {
             return;

@@ -7,9 +7,6 @@ use crate::membership::Liveness;
 use crate::service::Checks;
 use crate::tuning::WOKEN_TICKS;
 
-/// The number of ticks that a group can do without after its sleep.
-pub(crate) const SPARE_TICKS: u8 = 3;
-
 /// The place of a group in the timetable of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Activity {
@@ -129,13 +126,6 @@ impl RunningGroup {
         self.applier.callers.shrink_to_fit();
     }
 
-    /// Returns whether the group can do without this tick, as if it had woken later. A single write needs none.
-    pub(crate) const fn spares_tick(&mut self) -> bool {
-        let spares = self.spare_ticks > 0 && matches!(self.activity, Activity::Awake);
-        self.spare_ticks -= spares as u8;
-        spares
-    }
-
     /// Frees the memory that a sleeping group does not need.
     pub(crate) fn fall_asleep(&mut self) {
         self.doze();
@@ -147,7 +137,6 @@ impl RunningGroup {
     /// Like [`fall_asleep`](Self::fall_asleep), while results wait for their comparison. A group that is used again and again keeps its
     /// buffers until then.
     pub(crate) fn doze(&mut self) {
-        self.spare_ticks = SPARE_TICKS;
         (self.steady_until, self.ticked_with) = (0, self.last_entry().index);
         let (checks, now) = (self.checks.as_ref(), self.raft.now());
         if !(self.is_checking && checks.is_some_and(|it| it.is_gathering(now))) {
@@ -173,7 +162,7 @@ impl RunningGroup {
     /// Returns false if the group has had this tick of the engine.
     pub(crate) fn begin_tick(&mut self, tick: u64) -> bool {
         self.catch_up(tick - 1);
-        (self.spare_ticks, self.needs_tick) = (0, false);
+        self.needs_tick = false;
         std::mem::replace(&mut self.ticked, tick) < tick
     }
 }

@@ -9,7 +9,7 @@
 //! It does the same if its child is deleted while no other replica of the parent runs.
 
 use super::{Local, Reconciler, Stage};
-use crate::group::{Groups, RunningGroup};
+use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::RESERVED;
 use crate::placement::copy::CatalogCopy;
@@ -147,7 +147,7 @@ impl Reconciler {
         &mut self,
         snapshot: &Announcement,
         catalog: &CatalogCopy,
-        groups: &Groups,
+        groups: &GroupsView,
         storage: &Storage,
     ) -> bool {
         let (id, now) = (snapshot.group, groups.now());

@@ -1,7 +1,7 @@
 //! What a running replica does for the moves of its group, and what it reports about its health.
 
 use super::{Local, Reconciler, Stage};
-use crate::group::{Groups, LifeCycle, RunningGroup};
+use crate::group::{GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{RESERVED, era_of};
 use crate::placement::catalog::GroupChange;
@@ -128,7 +128,7 @@ impl Reconciler {
         &self,
         (of, ticket): (GroupId, Ticket),
         catalog: &CatalogCopy,
-        groups: &Groups,
+        groups: &GroupsView,
         life_cycle: &LifeCycle,
     ) -> Option<Relay> {
         let is_stalled = |id| match groups.get(id) {

@@ -12,7 +12,7 @@
 //! The command of the parent usually drops data. `children` decides when a host may apply it.
 
 use super::{Local, Reconciler, Stage};
-use crate::group::Groups;
+use crate::group::GroupsView;
 use crate::log::GroupId;
 use crate::membership::{Directive, Split, SplitStage};
 use crate::placement::catalog::GroupChange;
@@ -149,7 +149,7 @@ impl Reconciler {
     }
 
     /// Reviews both groups of a split that has reached another stage.
-    pub(crate) fn split_changed(&mut self, id: GroupId, groups: &Groups) {
+    pub(crate) fn split_changed(&mut self, id: GroupId, groups: &GroupsView) {
         let split = groups.get(id).and_then(|it| it.split());
         self.parents.entry(id).or_default();
         self.due

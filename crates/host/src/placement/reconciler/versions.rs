@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::{Reconciler, Stage};
-use crate::group::Groups;
+use crate::group::{Groups, GroupsView};
 use crate::log::GroupId;
 use crate::placement::catalog::{HELD, Program};
 use crate::placement::copy::CatalogCopy;
@@ -44,7 +44,7 @@ impl Versions {
 }
 
 impl Reconciler {
-    fn replicas_of(&self, kind: &str, groups: &Groups, storage: &Storage) -> Replicas {
+    fn replicas_of(&self, kind: &str, groups: &GroupsView, storage: &Storage) -> Replicas {
         let mut all = Replicas {
             have_read: true,
             version: 1,
@@ -65,7 +65,7 @@ impl Reconciler {
     pub(crate) fn review_versions(
         &mut self,
         catalog: &mut CatalogCopy,
-        groups: &Groups,
+        groups: &GroupsView,
         storage: &Storage,
     ) {
         if groups.now() % PLAN_TICKS != 0 || !catalog.is_usable() {

@@ -7,7 +7,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::watches::Asked;
 use crate::error::WriteError;
-use crate::group::{Groups, RunningGroup};
+use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::placement::machine::{decode, encode};
 use crate::placement::relay::{Outbox, Relay};
@@ -62,7 +62,7 @@ impl Verifications {
     }
 
     /// Sends the results of the comparisons that have ended.
-    pub(super) fn tick(&mut self, groups: &Groups, outbox: &mut Outbox) {
+    pub(super) fn tick(&mut self, groups: &GroupsView, outbox: &mut Outbox) {
         self.0.retain(|&(id, (host, ticket)), verified| {
             let Some(group) = groups.get(id) else {
                 return false;

@@ -3,8 +3,8 @@
 use almadia::NodeId;
 
 use super::Replicas;
-use crate::group::{Groups, RunningGroup};
-use crate::membership::{FIRST_GROUP, Features, Liveness, ReplicaId};
+use crate::group::{GroupsView, RunningGroup};
+use crate::membership::{FIRST_GROUP, Features, Liveness};
 use crate::placement::CatalogCopy;
 use crate::recovery::inventory::{Knowledge, Open};
 use crate::recovery::protocol::Inventory;
@@ -24,17 +24,12 @@ fn open(group: &RunningGroup) -> Open {
 /// Returns an inventory without replicas.
 pub(crate) fn describe_cluster(
     nonce: u64,
-    groups: &Groups,
+    groups: &GroupsView,
     catalog: &CatalogCopy,
     hosts: &Liveness,
     transport: &Transport,
 ) -> Inventory {
-    let is_old = |id: &NodeId| {
-        transport
-            .features
-            .get(&ReplicaId(id.get()))
-            .is_some_and(|it| !it.has(Features::RECOVERY))
-    };
+    let is_old = |id: &NodeId| transport.is_known_to_lack(*id, Features::RECOVERY);
     Inventory {
         nonce,
         fence: transport.fence().cloned(),

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use almadia::{NodeId, Term};
 
-use crate::group::{Groups, RunningGroup};
+use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::Liveness;
 use crate::recovery::protocol::{Lead, Pausing, ReplicaPosition};
@@ -38,7 +38,7 @@ fn position(group: &RunningGroup, led: Option<&BTreeMap<GroupId, Term>>) -> Repl
     }
 }
 
-pub(super) fn running_members(groups: &Groups, hosts: &Liveness) -> BTreeMap<u64, String> {
+pub(super) fn running_members(groups: &GroupsView, hosts: &Liveness) -> BTreeMap<u64, String> {
     let name = |id: NodeId| {
         groups
             .first()
@@ -53,7 +53,7 @@ pub(super) fn running_members(groups: &Groups, hosts: &Liveness) -> BTreeMap<u64
 }
 
 impl Pauses {
-    pub(super) fn answer(&mut self, pausing: Pausing, groups: &Groups) -> Vec<ReplicaPosition> {
+    pub(super) fn answer(&mut self, pausing: Pausing, groups: &GroupsView) -> Vec<ReplicaPosition> {
         let positions = |led| groups.all().map(|it| position(it, led)).collect();
         match pausing {
             Pausing::OnlyMembers => Vec::new(),
@@ -95,7 +95,7 @@ impl Pauses {
         !self.splits.is_empty() && now - self.splits_free_at <= BACKUP_SPLIT_TICKS
     }
 
-    pub(super) fn tick(&mut self, groups: &Groups) {
+    pub(super) fn tick(&mut self, groups: &GroupsView) {
         let now = groups.now();
         self.writes.retain(|_, it| it.0 > groups.instant);
         self.splits.retain(|_, until| *until > now);

@@ -1,0 +1,134 @@
+//! The comparison of one group by the checksums of its replicas.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use super::Admin;
+use super::timeout::{race, within};
+use crate::checkup::CheckupRequest;
+use crate::checkup::local::{Scope, UnreadyGroup};
+use crate::log::GroupId;
+use crate::placement::Question;
+use crate::status::Verification;
+use crate::tuning::{ELECTION_TICKS, VERIFY_PATIENCE};
+
+const SILENT: &str = "it has sent no checksum. The status of its host shows why";
+const LATE: &str = "its comparison has not ended in time. Try again";
+
+/// The group to compare.
+#[derive(Clone, Copy)]
+enum Compared<'a> {
+    OnAllHosts(GroupId),
+    Placed(GroupId, &'a str),
+}
+
+impl Admin {
+    /// Returns the checksum of the [data to verify](crate::DiskStateMachine::data_to_verify) of each replica of the group with this id, or
+    /// the reason why it has none. The keys are the names of the members. A placed group needs no replica on this host.
+    ///
+    /// Unlike [`verify`](crate::Replicated::verify), this gives up on a group that answers no read for five election timeouts. So the
+    /// [time limit](Self::with_timeout) can be as long as your largest group needs.
+    ///
+    /// # Errors
+    ///
+    /// If the group does not exist, does not work or is not compared. Also while a member runs a release without `data_to_verify`,
+    /// which would compare snapshots, and could report equal replicas as diverged.
+    pub async fn checksums(
+        &self,
+        group: u64,
+    ) -> Result<BTreeMap<String, Result<u32, String>>, UnreadyGroup> {
+        let mut group_name = None;
+        let call = async {
+            let name = self
+                .0
+                .watch(move |it| Some(it.view.catalog.get(group).map(|it| it.about.name.clone())));
+            group_name = name.await.map_err(|it| it.to_string())?;
+            self.compare_if_possible(match &group_name {
+                Some(name) => Compared::Placed(GroupId(group), name),
+                None => Compared::OnAllHosts(GroupId(group)),
+            })
+            .await
+        };
+        let found = within(self.0.timeout, pin!(call), LATE.to_owned()).await;
+        found.map(by_member).map_err(|reason| UnreadyGroup {
+            group,
+            group_name,
+            reason,
+        })
+    }
+
+    async fn compare_if_possible(&self, group: Compared<'_>) -> Result<Verification, String> {
+        let obstacle = self.check_up(CheckupRequest::MayCompareChecksums).await;
+        obstacle.map_err(|_| "this host has stopped")??;
+        let failure = async {
+            loop {
+                self.sleep(ELECTION_TICKS).await;
+                self.wait_for_read(group).await?;
+            }
+        };
+        race(self.compare(group), failure).await
+    }
+
+    async fn compare(&self, group: Compared<'_>) -> Result<Verification, String> {
+        match group {
+            Compared::Placed(id, name) => {
+                self.0.verify(id, name).await.map_err(|it| it.to_string())
+            }
+            Compared::OnAllHosts(id) => {
+                let found = self.check_up(|it| CheckupRequest::Verify(id, it)).await;
+                let found = found.map_err(|_| "it does not exist, or does not run on this host")?;
+                let (mut found, status) = (found.map_err(|it| it.to_string())?, self.status());
+                let own = status.replicas.get(&status.replica);
+                found.same.extend(own.map(|it| it.name.clone()));
+                Ok(found)
+            }
+        }
+    }
+
+    /// Waits for a limited time until the group answers a read.
+    async fn wait_for_read(&self, group: Compared<'_>) -> Result<(), String> {
+        match group {
+            Compared::Placed(id, name) => {
+                let patience = async {
+                    self.sleep(VERIFY_PATIENCE).await;
+                    Err("this host reaches no leader with a majority".to_owned())
+                };
+                let read = self.0.ask_patiently(id, name, Question::Ready);
+                race(
+                    async { read.await.map(drop).map_err(|it| it.to_string()) },
+                    patience,
+                )
+                .await
+            }
+            Compared::OnAllHosts(id) => {
+                let mut waiting = [].into();
+                let ready = self
+                    .wait_for_groups(Scope::Only(vec![id]), &mut waiting, VERIFY_PATIENCE)
+                    .await;
+                ready.map_err(|error| {
+                    waiting
+                        .pop_front()
+                        .map_or(error.to_string(), |it| it.reason.into_owned())
+                })
+            }
+        }
+    }
+}
+
+fn by_member(found: Verification) -> BTreeMap<String, Result<u32, String>> {
+    let names = [found.same, found.different, found.unknown]
+        .into_iter()
+        .flatten();
+    let result = |name: String| {
+        let failure = || {
+            found
+                .failures
+                .get(&name)
+                .map_or(SILENT, String::as_str)
+                .to_owned()
+        };
+        let checksum = found.checksums.get(&name).copied().ok_or_else(failure);
+        (name, checksum)
+    };
+    names.map(result).collect()
+}

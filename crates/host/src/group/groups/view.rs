@@ -1,0 +1,95 @@
+//! What other parts can read about the running groups and their host. Most of them need nothing else of [`Groups`](super::Groups).
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use almadia::NodeId;
+
+use crate::group::running::RunningGroup;
+use crate::log::GroupId;
+use crate::membership::{FIRST_GROUP, Features, Wanted};
+use crate::service::Moment;
+use crate::settings::Settings;
+use crate::small::IdMap;
+use crate::storage::Storage;
+use crate::transport::Transport;
+
+pub(crate) struct GroupsView {
+    pub(crate) settings: Arc<Settings>,
+    /// The number of ticks since the start.
+    pub(super) now: u64,
+    /// The time of the current event or round.
+    pub(crate) instant: Instant,
+    /// With the boxes, the map itself stays in the cache of the processor.
+    pub(super) running: IdMap<GroupId, Box<RunningGroup>>,
+    /// The version above which this host lets no service rise.
+    pub(crate) held_version: u32,
+    pub(super) wanted: Wanted,
+    pub(super) is_leaving: bool,
+}
+
+impl GroupsView {
+    pub(crate) const fn now(&self) -> u64 {
+        self.now
+    }
+
+    pub(crate) const fn wanted(&self) -> &Wanted {
+        &self.wanted
+    }
+
+    pub(crate) const fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    /// Returns whether this host stores entries, and is not about to stop.
+    pub(crate) fn is_host_fit(&self, storage: &Storage) -> bool {
+        !self.is_leaving && !storage.is_disk_full() && !storage.is_failing()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.running.len()
+    }
+
+    pub(crate) fn contains(&self, id: GroupId) -> bool {
+        self.running.contains_key(&id)
+    }
+
+    pub(crate) fn get(&self, id: GroupId) -> Option<&RunningGroup> {
+        self.running.get(&id).map(Box::as_ref)
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &RunningGroup> {
+        self.running.values().map(Box::as_ref)
+    }
+
+    pub(crate) fn first(&self) -> Option<&RunningGroup> {
+        self.get(FIRST_GROUP)
+    }
+
+    /// Returns the replicas of the first group, including this one.
+    pub(crate) fn member_ids(&self) -> Vec<NodeId> {
+        let members = self.first().map(|it| it.members().members());
+        members.unwrap_or_default()
+    }
+
+    /// Returns whether all members have announced a feature. Until then, this host does not use it.
+    pub(crate) fn all_members_have(&self, feature: Features, transport: &Transport) -> bool {
+        let lists = self
+            .first()
+            .map(RunningGroup::members)
+            .map(|it| [it.incoming(), it.outgoing(), it.learners()])
+            .unwrap_or_default();
+        lists.iter().any(|it| !it.is_empty())
+            && lists.iter().all(|it| transport.all_have(it, feature))
+    }
+
+    pub(crate) fn moment(&self) -> Moment {
+        Moment::of(&self.settings, self.instant)
+    }
+
+    /// Returns whether work for all groups is due.
+    pub(crate) fn is_time_for_all(&self, period: u64) -> bool {
+        let limits = &self.settings.limits;
+        limits.is_time_for(self.len(), period, self.now)
+    }
+}
