@@ -12,7 +12,7 @@ fn main() -> ExitCode {
     let Some(arguments) = cargo::arguments() else {
         return ExitCode::SUCCESS;
     };
-    if cargo::call(&["bench", "--bench", "layers"], &arguments) {
+    if cargo::call("almadia-peers", &["bench", "--bench", "layers"], &arguments) {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

@@ -14,7 +14,13 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     };
     arguments.retain(|argument| !argument.starts_with('-'));
-    let run = |program| cargo::call(&["run", "--profile", "bench", "--bin", program], &arguments);
+    let run = |program| {
+        cargo::call(
+            "almadia-peers",
+            &["run", "--profile", "bench", "--bin", program],
+            &arguments,
+        )
+    };
     let programs = ["peers", "peers-memory", "peers-groups", "peers-others"];
     if programs.into_iter().all(run) {
         ExitCode::SUCCESS

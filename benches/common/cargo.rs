@@ -1,4 +1,4 @@
-//! How a bench at the root has a workspace member do its work.
+//! How a bench has another workspace member do its work.
 //!
 //! Owns the call of cargo, and what of the command line is passed on. Knows nothing of what is measured.
 
@@ -13,11 +13,11 @@ pub(crate) fn arguments() -> Option<Vec<String>> {
 }
 
 /// Runs cargo, and tells whether it went well.
-pub(crate) fn call(command: &[&str], arguments: &[String]) -> bool {
+pub(crate) fn call(package: &str, command: &[&str], arguments: &[String]) -> bool {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
         .args(command)
-        .args(["--quiet", "--package", "almadia-peers"])
+        .args(["--quiet", "--package", package])
         .arg("--")
         .args(arguments)
         .status();
