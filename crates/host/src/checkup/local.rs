@@ -182,7 +182,7 @@ pub(crate) fn may_compare_checksums(
     let mut members = first.members().members().into_iter();
     match members.find(|&it| transport.is_known_to_lack(it, Features::CHECKSUMS)) {
         Some(old) => Err(format!(
-            "the member {} runs an older release. Ask that member, or finish the upgrade",
+            "the member {} runs an older release. Finish the upgrade first",
             first.name(old).unwrap_or_default()
         )),
         None => Ok(()),
