@@ -199,6 +199,7 @@ pub(super) fn an_operator_gets_checksums_or_their_obstacle(world: &mut World<'_>
     world.calm();
     let error = checksums(world, 0, group + 1).expect_err("no group has this id");
     assert!(error.reason.contains("does not exist"), "{error}");
+    world.operator.is_patient = true;
     check_failing_group(world, group, [0, 1, 2], |world, at| {
         world.close_for_long(at, group);
         world.pass(3 * SECOND);
