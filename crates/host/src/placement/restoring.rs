@@ -112,7 +112,9 @@ impl ClusterView {
             .members()
             .keys()
             .filter(|&&it| self.profile(it).is_none());
-        match wanted > 0 && usable + unknown.count() >= needed {
+        // Just after placement is enabled, the catalog does not list the members yet.
+        let may_suffice = self.catalog.members().is_empty() || usable + unknown.count() >= needed;
+        match wanted > 0 && may_suffice {
             true => Ok(needed),
             false => Err(PlacementError::Replicas { wanted, usable }),
         }
@@ -274,6 +276,14 @@ mod tests {
         let reserve = Change::Reserve(vec![(about.name.clone(), reservation)]);
         view.catalog.apply(reserve).unwrap();
         (view, about)
+    }
+
+    #[test]
+    fn a_restore_waits_until_a_new_catalog_knows_its_hosts() {
+        let (without_profiles, about) = reserved();
+        for view in [ClusterView::default(), without_profiles] {
+            assert_eq!(view.restoring_hosts(&about, Some(1)), Ok(None));
+        }
     }
 
     /// A recovery can bring back such a catalog after the restore has seen the complete group.

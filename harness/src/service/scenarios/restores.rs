@@ -10,7 +10,7 @@ use almadia_host::{
 
 use super::placement::{create_with_data, use_group};
 use crate::service::checks::{Record, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, PlacedHandle, SECOND};
+use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, PlacedHandle, SECOND, backup_reader};
 use crate::service::code::{COPY, Sort, Wrapped};
 use crate::service::faults::Fault;
 use crate::service::operator::Operator;
@@ -394,4 +394,37 @@ pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>)
     // Its timers stay due, so the cluster would not count as healed.
     let id = find(world, 0, &inert).expect("the copy exists").id();
     world.operate(|operator, console| operator.delete_placed(console, 0, id, inert));
+}
+
+/// Each host tries from the first moment, so its catalog does not know the members yet. Only its empty backup may end the call.
+pub(super) fn a_restore_waits_for_the_hosts_of_a_new_catalog(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.wait_until("the hosts do not start", 10 * SECOND, |world| {
+        (0..3).all(|at| world.cluster.handle(at, FIRST).is_some())
+    });
+    let calls = [0, 1, 2].map(|at| {
+        world.call_on(at, "early restore", move |host| async move {
+            let (placement, name) = (host.placement(), format!("{COPY}{at}"));
+            loop {
+                let empty = || backup_reader(Vec::new());
+                let restored = placement.restore_from::<Wrapped<false>>(
+                    Sort::Memory.kind(),
+                    &name,
+                    Policy::replicas(3),
+                    empty,
+                );
+                match restored.await.err() {
+                    Some(PlacementError::NotEnabled) => {}
+                    error => return error,
+                }
+            }
+        })
+    });
+    world.wait_for_calls("early restore");
+    for error in calls.map(|it| it.take().flatten()) {
+        assert!(
+            matches!(error, Some(PlacementError::Backup(_))),
+            "{error:?}"
+        );
+    }
 }

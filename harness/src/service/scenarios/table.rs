@@ -54,6 +54,7 @@ scenarios! {
     members::an_incomplete_replacement_is_reported: Hosts(3), BOTH;
     restores::another_host_continues_a_restore: Placement, ALL;
     restores::only_its_own_backup_continues_a_restore: Placement, IN_MEMORY;
+    restores::a_restore_waits_for_the_hosts_of_a_new_catalog: Placement, MEMORY;
     restores::a_restore_needs_only_a_majority: Placement, BOTH;
     restores::a_restore_avoids_a_disk_that_has_just_filled: Placement, MEMORY;
     restores::a_restore_reports_no_group_that_was_lost_meanwhile: Placement, MEMORY;
