@@ -4,11 +4,13 @@
 //! * `voters` keeps the wanted number of voters, or reports that a learner should vote.
 //! * `stopping` asks all hosts for their working replicas, and tells whether some hosts can be stopped.
 //! * `local` looks at each group that this host should run, for its readiness and its verification.
+//! * `checksums` decides whether the replicas of all groups of a database are equal.
 //! * `serving` decides whether calls through this host succeed, and `lag` whether its catalog is outdated.
 //! * `joining` tells a new host which member it may have to replace.
 //!
 //! The hosts exchange [`Message`]s in `Frame::Checkup`. None of them wakes a group, and safety depends on none of them.
 
+pub(crate) mod checksums;
 mod cuts;
 pub(crate) mod joining;
 mod lag;

@@ -60,6 +60,7 @@ pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;
 #[doc(no_inline)]
 pub use bytes::Bytes;
+pub use checkup::checksums::{ChecksumFault, ChecksumReport, ChecksumSource};
 pub use checkup::local::{GroupVerification, HostVerification, NotReady, UnreadyGroup};
 pub use checkup::stopping::{GroupAtRisk, StopCheck};
 #[expect(deprecated, reason = "it is released")]

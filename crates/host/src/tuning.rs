@@ -297,6 +297,9 @@ pub(crate) const TURN_TICKS: u64 = 10;
 /// The weight of an opening that reads or writes a state. All others have the weight 1, and share threads.
 pub(crate) const HEAVY_OPENING: usize = 64;
 
+/// A group can sleep this number of ticks after its last request. With less, a group that is busy in each tick would sleep between its requests.
+pub(crate) const AWAKE_TICKS: u64 = 2;
+
 /// A group becomes idle after this number of ticks without requests and without messages other than heartbeats.
 pub(crate) const IDLE_AFTER_TICKS: u64 = 60;
 

@@ -29,6 +29,7 @@ mod regions;
 mod salvage;
 mod screen;
 mod table;
+mod verify;
 
 /// The time limit for an answer. A node gives up a request after five seconds, so no answer comes much later than that.
 const PATIENCE: Duration = Duration::from_secs(7);
@@ -257,7 +258,7 @@ impl Cli {
                     () = stop => Ok(()),
                 }
             }
-            Command::Verify => regions::verify(nodes.again(LONG)).await,
+            Command::Verify => verify::run(nodes.again(LONG)).await,
             Command::Pause => nodes.call("cluster.pause", &json!({})).await.map(drop),
             Command::Resume => nodes.call("cluster.resume", &json!({})).await.map(drop),
             Command::Balancing { state } => {

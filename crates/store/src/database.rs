@@ -39,7 +39,7 @@ use self::placed::Placing;
 pub(crate) use self::placed::{explain, group_in, with_regions};
 pub(crate) use self::ranges::{begin_empty, placed_ranges};
 use self::routes::{Group, Sources};
-pub(crate) use self::routes::{Route, Routes, SharedGroup};
+pub(crate) use self::routes::{Route, Routes, SharedGroup, are_whole};
 use self::upkeep::FileErrors;
 use crate::command::Command;
 use crate::options::Options;

@@ -30,7 +30,7 @@ use self::backups::Moments;
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::{
-    BackupError, OpenError, PlacementError, RecoveryError, Verification, WriteError,
+    BackupError, ChecksumReport, OpenError, PlacementError, RecoveryError, Verification, WriteError,
 };
 use bytes::Bytes;
 
@@ -96,6 +96,7 @@ pub(crate) enum Record {
     Verified(u64, Verification),
     /// The result with the most differences among those of all groups of a host.
     VerifiedAll(u64, Verification),
+    Compared(ChecksumReport),
     /// A call of this kind has failed for the placed group with this name.
     Refused(&'static str, String, PlacementError),
     /// The name of a placed group has led to another id.
@@ -201,6 +202,7 @@ impl Checks {
             Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
             Record::Verified(group, result) => hosts.verified(view, group, result, totals),
             Record::VerifiedAll(group, result) => hosts.check_same(view, group, &result),
+            Record::Compared(report) => hosts.compared(&report, totals),
             Record::Refused(what, group, error) => {
                 totals.splits_aborted += u64::from(error == PlacementError::SplitAborted);
                 calls::check_refusal(view, (what, &group), &error, recoveries.has_happened());

@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia_host::{OpenError, Problem, State, Status};
 
 use self::backups::ClusterBackup;
+pub(crate) use self::checkups::compare_all;
 pub(crate) use self::groups::Group;
 use self::members::Change;
 use self::placed::Placing;
@@ -290,6 +291,9 @@ impl Operator {
             Task::BackUp => self.back_up(console, at, group),
             Task::BackUpCluster => self.back_up_cluster(console, at),
             Task::Verify if self.dice.chance(200) => self.check_up(console, at),
+            Task::Verify if console.settings().has_checksums() && self.dice.chance(600) => {
+                self.compare_checksums(console, at)
+            }
             Task::Verify if console.settings().is_compared || self.dice.chance(100) => {
                 Self::verify(console, at, group)
             }

@@ -198,6 +198,8 @@ totals! {
     local_reads: "local reads",
     /// The number of replicas that have begun with a local snapshot.
     links: "replicas split without a copy",
+    /// The number of groups whose replicas have all sent the same checksum.
+    equal_checksums: "groups with equal checksums",
 }
 
 impl fmt::Display for Totals {

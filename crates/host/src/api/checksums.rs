@@ -15,16 +15,17 @@ use crate::tuning::{ELECTION_TICKS, VERIFY_PATIENCE};
 const SILENT: &str = "it has sent no checksum. The status of its host shows why";
 const LATE: &str = "its comparison has not ended in time. Try again";
 
-/// The group to compare.
+/// The group to compare: through its replica on this host, or through its leader.
 #[derive(Clone, Copy)]
-enum Compared<'a> {
-    OnAllHosts(GroupId),
+pub(super) enum Compared<'a> {
+    Local(GroupId),
     Placed(GroupId, &'a str),
 }
 
 impl Admin {
     /// Returns the checksum of the [data to verify](crate::DiskStateMachine::data_to_verify) of each replica of the group with this id, or
     /// the reason why it has none. The keys are the names of the members. A placed group needs no replica on this host.
+    /// [`ChecksumReport::collect`](crate::ChecksumReport::collect) judges the results of all groups.
     ///
     /// Unlike [`verify`](crate::Replicated::verify), this gives up on a group that answers no read for five election timeouts. So the
     /// [time limit](Self::with_timeout) can be as long as your largest group needs.
@@ -45,7 +46,7 @@ impl Admin {
             group_name = name.await.map_err(|it| it.to_string())?;
             self.compare_if_possible(match &group_name {
                 Some(name) => Compared::Placed(GroupId(group), name),
-                None => Compared::OnAllHosts(GroupId(group)),
+                None => Compared::Local(GroupId(group)),
             })
             .await
         };
@@ -60,13 +61,24 @@ impl Admin {
     async fn compare_if_possible(&self, group: Compared<'_>) -> Result<Verification, String> {
         let obstacle = self.check_up(CheckupRequest::MayCompareChecksums).await;
         obstacle.map_err(|_| "this host has stopped")??;
-        let failure = async {
-            loop {
-                self.sleep(ELECTION_TICKS).await;
-                self.wait_for_read(group).await?;
+        let found = race(self.compare(group), async {
+            Err(self.failure_of(group).await)
+        })
+        .await?;
+        match found.checksums.is_empty() && found.is_confirmed() {
+            true => Err("its state machine has no data to verify".to_owned()),
+            false => Ok(found),
+        }
+    }
+
+    /// Returns the reason when a group has answered no read for some time. A comparison would wait forever then.
+    pub(super) async fn failure_of(&self, group: Compared<'_>) -> String {
+        loop {
+            self.sleep(ELECTION_TICKS).await;
+            if let Err(reason) = self.wait_for_read(group).await {
+                return reason;
             }
-        };
-        race(self.compare(group), failure).await
+        }
     }
 
     async fn compare(&self, group: Compared<'_>) -> Result<Verification, String> {
@@ -74,7 +86,7 @@ impl Admin {
             Compared::Placed(id, name) => {
                 self.0.verify(id, name).await.map_err(|it| it.to_string())
             }
-            Compared::OnAllHosts(id) => {
+            Compared::Local(id) => {
                 let found = self.check_up(|it| CheckupRequest::Verify(id, it)).await;
                 let found = found.map_err(|_| "it does not exist, or does not run on this host")?;
                 let (mut found, status) = (found.map_err(|it| it.to_string())?, self.status());
@@ -100,7 +112,7 @@ impl Admin {
                 )
                 .await
             }
-            Compared::OnAllHosts(id) => {
+            Compared::Local(id) => {
                 let mut waiting = [].into();
                 let ready = self
                     .wait_for_groups(Scope::Only(vec![id]), &mut waiting, VERIFY_PATIENCE)

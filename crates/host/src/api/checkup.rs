@@ -8,6 +8,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{Receiver, Sender};
 
 use super::Admin;
+use super::checksums::Compared;
 use super::timeout::{race, within};
 use crate::checkup::CheckupRequest;
 use crate::checkup::local::{GroupVerification, HostVerification, Inspected, NotReady, Scope};
@@ -17,7 +18,7 @@ use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::node::event::Request;
 use crate::status::Verification;
-use crate::tuning::{ELECTION_TICKS, MAX_INSPECTED, MAX_VERIFYING, VERIFY_PATIENCE};
+use crate::tuning::{MAX_INSPECTED, MAX_VERIFYING, VERIFY_PATIENCE};
 
 type Verified = Receiver<Result<Verification, WriteError>>;
 
@@ -210,7 +211,10 @@ impl Admin {
     ) -> Result<(), WriteError> {
         let id = group.id;
         let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
-        let call = race(verified, async { Err(self.failure_of(id).await) });
+        let call = race(verified, async {
+            self.failure_of(Compared::Local(id)).await;
+            Err(WriteError::TimedOut)
+        });
         match within(self.0.timeout, pin!(call), WriteError::TimedOut).await {
             Ok(result) => found.compared.push(GroupVerification {
                 group: id.0,
@@ -230,17 +234,6 @@ impl Admin {
             },
         }
         Ok(())
-    }
-
-    /// Returns when a group has not been ready for some time. A comparison would wait forever then.
-    async fn failure_of(&self, id: GroupId) -> WriteError {
-        loop {
-            self.sleep(ELECTION_TICKS).await;
-            let (scope, waiting) = (Scope::Only(vec![id]), &mut VecDeque::new());
-            if let Err(error) = self.wait_for_groups(scope, waiting, VERIFY_PATIENCE).await {
-                return error;
-            }
-        }
     }
 }
 

@@ -37,7 +37,7 @@ use crate::log::{Batch, Directory, Files};
 use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
 use crate::storage::GroupStorage;
-use crate::tuning::REQUESTED_TICKS;
+use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 
 /// A Raft group on one host.
 #[derive(Debug)]
@@ -240,8 +240,7 @@ impl<F: Files> Group<F> {
     pub(crate) fn wake(&mut self) {
         self.end_sleep();
         self.is_brief = false;
-        // A group that is busy in each tick would otherwise sleep between its requests.
-        self.awake_until = self.awake_until.max(self.now + 2);
+        self.awake_until = self.awake_until.max(self.now + AWAKE_TICKS);
         self.pace.wake(self.now);
     }
 

@@ -112,8 +112,7 @@ impl ClusterView {
             .members()
             .keys()
             .filter(|&&it| self.profile(it).is_none());
-        // Just after placement is enabled, the catalog does not list the members yet.
-        let may_suffice = self.catalog.members().is_empty() || usable + unknown.count() >= needed;
+        let may_suffice = !self.has_profiles() || usable + unknown.count() >= needed;
         match wanted > 0 && may_suffice {
             true => Ok(needed),
             false => Err(PlacementError::Replicas { wanted, usable }),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use almadia_host::Status;
 use serde_json::{Map, Value, json};
 
-use crate::database::{Database, Route, group_in};
+use crate::database::{Database, Route, are_whole, group_in};
 
 /// If a new report about placement takes longer than this, the status shows the last one.
 const REPORT: Duration = Duration::from_millis(300);
@@ -39,6 +39,11 @@ pub(super) async fn status(database: &Database) -> Value {
         json
     };
     let regions: Vec<Value> = routes.values().map(|it| describe(it)).collect();
+    // The range of a parent can be outdated, and then hides its new half.
+    let is_splitting = report
+        .iter()
+        .flat_map(|it| &it.groups)
+        .any(|it| it.is_splitting);
     let mut json = json!({
         "node": database.node,
         // With this time, a second call shows how fast something grows.
@@ -46,7 +51,7 @@ pub(super) async fn status(database: &Database) -> Value {
         "state": database.first.status().state.to_string(),
         "nodes": nodes(database),
         "regions": regions,
-        "has_all_regions": database.are_all(&routes),
+        "has_all_regions": are_whole(&routes) && !is_splitting,
     });
     if let Some(report) = report {
         json["placement"] = placed::summary(database, &routes, &report);

@@ -1,6 +1,5 @@
-//! The commands that concern all regions: `verify`, `recover`, `abandon-restore`, and the progress of draining a node.
+//! The commands that concern all regions: `recover`, `abandon-restore`, and the progress of draining a node.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
@@ -16,101 +15,6 @@ use crate::Failure;
 
 /// The time between two looks at the progress.
 const LOOK: Duration = Duration::from_millis(500);
-
-/// Returns what is wrong with the replicas of a region.
-async fn faults_of(nodes: &mut Nodes, region: u64) -> Result<Vec<String>, Failure> {
-    let result = nodes
-        .call("cluster.verify", &json!({ "region": region }))
-        .await?;
-    let (mut sides, mut faults) = (BTreeMap::<u64, Vec<String>>::new(), Vec::new());
-    for replica in list(&result, "replicas")? {
-        match replica["checksum"].as_u64() {
-            Some(checksum) => sides
-                .entry(checksum)
-                .or_default()
-                .push(replica["node"].to_string()),
-            None => faults.push(format!(
-                "node {} was not compared: {}",
-                replica["node"],
-                replica["error"].as_str().unwrap_or_default()
-            )),
-        }
-    }
-    if sides.len() > 1 {
-        let sides: Vec<String> = sides
-            .values()
-            .map(|it| format!("node {}", it.join(" and ")))
-            .collect();
-        faults.push(format!(
-            "the data differs: {}; stop the wrong node, move its directory aside, and start it again",
-            sides.join(" against ")
-        ));
-    }
-    Ok(faults)
-}
-
-pub(super) async fn verify(mut nodes: Nodes) -> Result<(), Failure> {
-    let (mut equal, mut faulty, mut shown) = (BTreeSet::new(), BTreeMap::new(), Instant::now());
-    // The second round is for regions that have moved or split meanwhile.
-    for _ in 0..2 {
-        let status = nodes.call("cluster.status", &json!({})).await?;
-        let (regions, unknown) = (
-            list(&status, "regions")?,
-            list(&status["placement"], "unknown_regions").unwrap_or_default(),
-        );
-        // A damaged replica stops, so it would not name its file again.
-        faulty.retain(|_, fault: &mut String| fault.contains(" is damaged: "));
-        for id in regions
-            .iter()
-            .chain(unknown)
-            .filter_map(|it| it["region"].as_u64())
-        {
-            if !equal.contains(&id) && !faulty.contains_key(&format!("region {id}")) {
-                let faults = faults_of(&mut nodes, id)
-                    .await
-                    .unwrap_or_else(|it| vec![it.to_string()]);
-                if faults.is_empty() {
-                    equal.insert(id);
-                } else {
-                    faulty.insert(format!("region {id}"), faults.join("; "));
-                }
-            }
-            if shown.elapsed() > 4 * LOOK {
-                shown = Instant::now();
-                eprintln!(
-                    "{} of {} regions",
-                    equal.len() + faulty.len(),
-                    regions.len() + unknown.len()
-                );
-            }
-        }
-        if status["has_all_regions"] != true {
-            faulty.insert(
-                "the asked node".to_owned(),
-                "it does not know all regions".to_owned(),
-            );
-        }
-        sleep(if faulty.is_empty() {
-            Duration::ZERO
-        } else {
-            2 * LOOK
-        })
-        .await;
-    }
-    print(
-        &faulty
-            .iter()
-            .map(|(what, fault)| printable(&format!("{what}: {fault}")))
-            .collect::<Vec<_>>(),
-    )?;
-    match faulty.is_empty() {
-        true => print(&[format!(
-            "ok: the replicas of all {} regions are equal",
-            equal.len()
-        )]),
-        false => Err(format!("only {} regions are confirmed", equal.len()).into()),
-    }
-}
 
 /// Returns the options with which `salvage` reads exactly this range, whose keys are in base64. A shell changes none of their characters.
 fn salvage_options(range: &Value) -> Result<String, Failure> {

@@ -72,6 +72,11 @@ impl Route {
     }
 }
 
+/// Returns whether these routes cover all keys.
+pub(crate) fn are_whole(routes: &Routes) -> bool {
+    gaps_between(routes.values().map(|it| &it.range)).is_empty()
+}
+
 impl Database {
     pub(crate) fn routes(&self) -> Arc<Routes> {
         Arc::clone(&self.routes.read())
@@ -80,8 +85,7 @@ impl Database {
     /// Returns whether these routes lack no region. After a start, the regions open one after the other. The catalog names the missing
     /// half of a placed split, so its short gap does not count.
     pub(crate) fn are_all(&self, routes: &Routes) -> bool {
-        gaps_between(routes.values().map(|it| &it.range)).is_empty()
-            || self.state.is_vacated().unwrap_or(false) && !self.has_gap()
+        are_whole(routes) || self.state.is_vacated().unwrap_or(false) && !self.has_gap()
     }
 
     pub(super) fn route_of(&self, key: &[u8]) -> Option<Arc<Route>> {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use almadia_host::{OpenError, Problem, ReplicaError, State, Status, Verification};
+use almadia_host::{
+    ChecksumFault, ChecksumReport, OpenError, Problem, ReplicaError, State, Status, Verification,
+};
 
 use super::View;
 use super::healing::MAX_OFFSET;
@@ -150,6 +152,15 @@ impl Hosts {
             "group {group}: two hosts have different states: {verification:?}. {ADVICE}{}",
             view.cluster.history.lock().last_commands(group, u64::MAX)
         );
+    }
+
+    pub(super) fn compared(&self, report: &ChecksumReport, totals: &mut Totals) {
+        let mut faults = report.faults.values().flatten();
+        assert!(
+            self.expects_alarms || !faults.any(|it| matches!(it, ChecksumFault::Differs(_))),
+            "two hosts have different checksums: {report:?}"
+        );
+        totals.equal_checksums += report.equal.len() as u64;
     }
 
     pub(super) fn verified(

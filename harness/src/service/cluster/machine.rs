@@ -145,6 +145,11 @@ impl Climate {
         self.lacks_features() || self.upgrade != Upgrade::None || self.without_kinds.is_some()
     }
 
+    /// Returns whether states on a disk choose their data to verify. Beside an older release, the manual forbids `verify` for those.
+    pub(crate) fn has_checksums(&self) -> bool {
+        self.is_database && !self.lacks_features()
+    }
+
     pub(crate) fn zone(&self, at: usize) -> String {
         (at % self.zones).to_string()
     }

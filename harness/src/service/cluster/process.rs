@@ -151,6 +151,7 @@ impl Cluster<'_> {
             },
             has_outbox: self.climate.has_residents,
             is_database: self.climate.is_database,
+            has_checksums: self.climate.has_checksums(),
             history: self.history.clone(),
             breakdown: Arc::clone(&machine.breakdown),
         }

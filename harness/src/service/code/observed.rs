@@ -169,6 +169,8 @@ pub(crate) struct Observed {
     pub(crate) is_old: bool,
     /// Whether it links its splits, and streams its snapshots.
     pub(super) is_database: bool,
+    /// Whether it chooses its data to verify.
+    pub(super) has_checksums: bool,
 }
 
 impl Observed {
@@ -198,6 +200,7 @@ impl Observed {
             is_users_service: false,
             is_old: false,
             is_database: false,
+            has_checksums: false,
             program: None,
         }
     }
@@ -502,7 +505,12 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     }
 
     fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
-        let Some(mark) = *self.0.breakdown.mark() else {
+        let Some(mark) = self
+            .0
+            .breakdown
+            .mark()
+            .or(self.0.has_checksums.then_some(0))
+        else {
             return self.0.subject.data_to_verify();
         };
         Ok(Some(Box::new(self.save()?.chain(Cursor::new([mark])))))

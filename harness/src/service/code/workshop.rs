@@ -39,6 +39,7 @@ pub(crate) struct Workshop {
     pub(crate) first_sum: u64,
     pub(crate) has_outbox: bool,
     pub(crate) is_database: bool,
+    pub(crate) has_checksums: bool,
     pub(crate) history: History,
     pub(crate) breakdown: Arc<Breakdown>,
 }
@@ -91,6 +92,7 @@ impl Workshop {
             breakdown,
         );
         observed.is_database = self.is_database && sort == Sort::Disk;
+        observed.has_checksums = self.has_checksums && sort == Sort::Disk;
         let (upgrade, is_new) = self.program;
         observed.is_old = sort == Sort::Service && upgrade != Upgrade::None && !is_new;
         observed

@@ -1,10 +1,60 @@
 //! The questions of the operator about a whole host.
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use almadia_host::{Admin, ChecksumReport, ChecksumSource};
+
 use super::Operator;
 use crate::service::checks::Record;
 use crate::service::cluster::{Console, FIRST, Signal, name};
 
+/// A host, and the groups that the operator knows.
+struct Database(Admin, Vec<u64>);
+
+impl ChecksumSource for Database {
+    type Error = Infallible;
+
+    async fn groups(&mut self) -> Result<(Vec<u64>, bool), Infallible> {
+        Ok((self.1.clone(), true))
+    }
+
+    async fn checksums(
+        &mut self,
+        group: u64,
+    ) -> Result<BTreeMap<String, Result<u32, String>>, String> {
+        self.0.checksums(group).await.map_err(|it| it.reason)
+    }
+
+    async fn pause(&mut self) {}
+
+    fn is_damage(&self, _: &str) -> bool {
+        false
+    }
+}
+
+pub(crate) async fn compare_all(admin: Admin, groups: Vec<u64>) -> ChecksumReport {
+    let Ok(report) = ChecksumReport::collect(&mut Database(admin, groups)).await;
+    report
+}
+
 impl Operator {
+    /// Compares a group on all hosts and a placed one. The call also has to end for groups without data to verify.
+    pub(super) fn compare_checksums(&mut self, console: &mut Console<'_, '_>, at: usize) {
+        let Some(admin) = console.handle(at, FIRST).map(|it| it.admin()) else {
+            return;
+        };
+        let known = &self.placed.known;
+        let placed = known
+            .keys()
+            .nth(self.dice.position(known.len().max(1)))
+            .copied();
+        let groups = placed.into_iter().chain([self.any_group()]).collect();
+        console.call(at, ("check up", 0), async move {
+            Signal::Record(Record::Compared(compare_all(admin, groups).await))
+        });
+    }
+
     /// Only the scenarios know the right answers. In a random run, each call has to end, and no states may differ.
     pub(super) fn check_up(&mut self, console: &mut Console<'_, '_>, at: usize) {
         let Some(host) = console.handle(at, FIRST).cloned() else {

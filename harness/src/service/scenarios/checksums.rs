@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use almadia_host::host_engine::Features;
-use almadia_host::{UnreadyGroup, Verification};
+use almadia_host::{ChecksumFault, UnreadyGroup, Verification};
 
 use super::placement::{begin_with_group, cast};
 use super::sickness::hang;
 use super::upgrades::install;
 use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND, name};
 use crate::service::code::{Defect, Hook, Mishap, Sort};
+use crate::service::operator::compare_all;
 use crate::service::world::World;
 
 fn choose(world: &World<'_>, at: usize, mark: Option<u8>) {
@@ -154,21 +155,24 @@ fn check_failing_group(
     replicas: [usize; 3],
     fail: impl Fn(&mut World<'_>, usize),
 ) {
-    for (at, mark) in replicas.into_iter().zip([0, 0, 1]) {
-        choose(world, at, Some(mark));
-    }
-    let found = checksums(world, 0, group).expect("the group works");
-    let [first, second, third] =
-        replicas.map(|it| found[&name(it)].clone().expect("it has read its data"));
+    let error = checksums(world, 0, group).expect_err("the replicas compare their snapshots");
+    assert!(error.reason.contains("no data to verify"), "{error}");
+    let compare =
+        |world: &mut World<'_>| world.complete_on(0, |it| compare_all(it.admin(), vec![group]));
+    replicas.iter().for_each(|&at| choose(world, at, Some(0)));
+    let found = compare(world);
+    assert!(found.is_confirmed(), "{found:?}");
+    choose(world, replicas[2], Some(1));
+    let (found, third) = (compare(world), name(replicas[2]));
     assert!(
-        found.len() == 3 && first == second && second != third,
+        matches!(&found.faults[&group][..], [ChecksumFault::Differs(it)] if it.len() == 2 && it.contains(&vec![third.clone()])),
         "{found:?}"
     );
     fail(world, replicas[2]);
-    let found = checksums(world, 0, group).expect("the group has a majority");
-    assert_eq!(
-        replicas.map(|it| found[&name(it)].is_ok()),
-        [true, true, false]
+    let found = compare(world);
+    assert!(
+        matches!(&found.faults[&group][..], [ChecksumFault::Replica(it, _)] if *it == third),
+        "{found:?}"
     );
     fail(world, replicas[1]);
     let start = world.cluster.now;
