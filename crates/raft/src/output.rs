@@ -103,7 +103,10 @@ impl Output {
         let soft_state = raft.soft_state();
         let ss = (soft_state != self.soft_state).then_some(soft_state);
         self.soft_state = soft_state;
-        let next = self.take_next(raft);
+        let mut next = self.take_next(raft);
+        if raft.may_end_delay() {
+            next = self.with_kept_proposals(next, raft);
+        }
         let log = &raft.raft_log;
         self.applicable = log.committed.min(log.persisted);
         raft.delayed.offered = self.applicable;
@@ -204,6 +207,21 @@ impl Output {
             }
             (dropped, next) => next.or(dropped),
         }
+    }
+
+    /// Adds the proposals that wait behind a change to output with entries. Programs assert that these end at `last_index`.
+    #[cold]
+    fn with_kept_proposals<T: Storage>(
+        &mut self,
+        mut next: Option<Box<almadia::Ready>>,
+        raft: &mut Raft<T>,
+    ) -> Option<Box<almadia::Ready>> {
+        let Some(incomplete) = next.take_if(|it| !it.entries.is_empty()) else {
+            return next;
+        };
+        raft.held.add(incomplete);
+        raft.end_delay();
+        self.take_next(raft)
     }
 
     /// Returns whether all messages of a `Ready` are `persisted_messages`. In raft 0.7, only a leader has other messages, and

@@ -91,8 +91,14 @@ impl<T: Storage> Raft<T> {
         self.append_delayed(self.now.wrapping_sub(self.delayed.since) < max_ticks);
     }
 
+    /// Returns whether proposals wait, and the program has to expect their loss. Only a single voter never loses one.
+    #[inline]
+    pub(crate) fn may_end_delay(&self) -> bool {
+        !self.delayed.queue.is_empty() && !self.is_only_voter()
+    }
+
     /// Appends all proposals now. While a change is in progress, further ones become empty entries.
-    pub(super) fn end_delay(&mut self) {
+    pub(crate) fn end_delay(&mut self) {
         if !self.delayed.queue.is_empty() {
             self.append_delayed(false);
             self.continue_election();

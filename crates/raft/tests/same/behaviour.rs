@@ -200,6 +200,7 @@ same! {
     a_single_voter_adds_a_member_in_each_pass: "[3, 5, 7, 9, 11] a+a+a+a+a+, 5 learners";
     the_second_change_of_a_pass_is_dropped: "+_a+_a+_a, 3 learners";
     the_write_of_the_leader_commits_a_change: "++, 2 learners";
+    a_ready_has_the_entries_around_an_early_change: "[3, 4, 5] of 5";
     a_snapshot_has_the_changes_up_to_its_index: "2 learners at 3";
     the_end_of_a_joint_configuration_moves_no_command: "[97], 1 learners";
     an_ignored_change_blocks_no_command: "true";

@@ -113,12 +113,16 @@ pub(crate) fn the_end_of_a_joint_configuration_moves_no_command() -> String {
     format!("{:?}, {learners} learners", entry.get_data())
 }
 
-pub(crate) fn the_write_of_the_leader_commits_a_change() -> String {
-    let mut program = Program::of(leader(&config(1)));
-    let stored = |index| Message {
+fn stored(index: u64) -> Message {
+    Message {
         index,
         ..message(MessageType::MsgAppendResponse, 2, 1)
-    };
+    }
+}
+
+/// Returns a leader of three voters, whose own write has just committed a change.
+fn after_own_write() -> Program {
+    let mut program = Program::of(leader(&config(1)));
     program.add(4);
     let ready = program.node.ready();
     write(&mut program.node, &ready);
@@ -126,6 +130,20 @@ pub(crate) fn the_write_of_the_leader_commits_a_change() -> String {
     let light = program.node.advance(ready);
     program.apply(light.committed_entries());
     program.node.advance_apply();
+    program
+}
+
+pub(crate) fn a_ready_has_the_entries_around_an_early_change() -> String {
+    let mut program = after_own_write();
+    program.node.propose(vec![], b"a".to_vec()).unwrap();
+    program.add(5);
+    program.node.propose(vec![], b"b".to_vec()).unwrap();
+    let indexes = Vec::from_iter(program.node.ready().entries().iter().map(|it| it.index));
+    format!("{indexes:?} of {}", program.node.raft.raft_log.last_index())
+}
+
+pub(crate) fn the_write_of_the_leader_commits_a_change() -> String {
+    let mut program = after_own_write();
     program.add(5);
     (0..2).for_each(|_| program.pass());
     program.node.step(stored(3)).unwrap();
