@@ -135,7 +135,7 @@ impl LifeCycle {
         self.failure.as_ref()
     }
 
-    /// Returns the groups on all hosts that are in the directory or in the list of the cluster, without the first one.
+    /// Returns the groups on all hosts that are in the directory or in the list of the cluster: with the catalog, but without the first one.
     pub(crate) fn listed(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         self.published.groups.lock()
     }

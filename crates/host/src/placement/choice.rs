@@ -70,6 +70,7 @@ impl Choice<'_> {
             let worst = hosts.iter().copied().max_by_key(|&it| {
                 (
                     !view.is_well(it),
+                    view.health.cuts.misses(it, hosts.iter().copied()),
                     self.misfit(it, hosts),
                     !self.is_for_leader(it),
                     view.burden(it, self.weight.bytes),

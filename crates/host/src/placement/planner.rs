@@ -207,12 +207,17 @@ impl Planner {
         hosts
     }
 
-    /// Returns whether a move does not end, and one of its other hosts cannot reach this new replica.
+    /// Returns whether a move does not end because of a cut at this replica: another host cannot reach a new replica, or none of the
+    /// voters that remain of a shrinking group reaches all others.
     fn is_cut_off(&self, id: u64, record: &Record, replica: u64) -> bool {
-        let health = &self.view.health;
+        let (health, target) = (&self.view.health, record.target());
+        let misses = |from, to: &[u64]| health.cuts.misses(from, to.iter().copied()) > 0;
+        let cannot_lead = |it: &u64| record.voters.contains(it) && misses(*it, target);
         health.overdue.contains(&id)
-            && !record.voters.contains(&replica)
-            && health.cuts.misses(replica, record.replicas.iter().copied()) > 0
+            && match record.voters.contains(&replica) {
+                true => target.iter().all(cannot_lead) && misses(record.leader, &[replica]),
+                false => misses(replica, &record.replicas),
+            }
     }
 
     /// Returns why a replica has to leave the target.

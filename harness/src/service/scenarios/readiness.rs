@@ -159,3 +159,12 @@ pub(super) fn only_an_ended_host_needs_a_restart(world: &mut World<'_>) {
         !admin.is_alive()
     });
 }
+
+pub(super) fn hosts_stay_ready_without_the_only_placed_group(world: &mut World<'_>) {
+    let id = begin(world, 1);
+    (1..=3).for_each(|at| hang(world, at, Hook::Apply, id));
+    world.write(0, id, 0);
+    world.pass(2 * SECOND);
+    assert!(world.is_calling("write"), "the group works");
+    assert_eq!(refusal(world, 0), None);
+}

@@ -17,6 +17,7 @@ scenarios! {
     checkups::a_fault_of_the_program_is_reported_and_moves_nothing: Placement, ALL;
     readiness::only_an_ended_host_needs_a_restart: Placement, ALL;
     readiness::hosts_stay_ready_without_the_first_group: Placement, ALL;
+    readiness::hosts_stay_ready_without_the_only_placed_group: Placement, ALL;
     readiness::a_host_is_ready_while_it_reaches_a_group: Placement, ALL;
     readiness::a_host_that_opens_no_replica_or_stops_is_not_ready: Placement, ALL;
     readiness::probes_wake_one_group: Placement, MEMORY;

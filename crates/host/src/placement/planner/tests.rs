@@ -3,7 +3,7 @@ mod weights;
 use std::collections::BTreeSet;
 
 use super::Scope;
-use crate::membership::host_of;
+use crate::membership::{Cuts, host_of};
 use crate::placement::catalog::{Change, GroupChange, Profile, Roster};
 use crate::placement::record::{Description, hosts_of};
 use crate::placement::view::ClusterView;
@@ -272,5 +272,29 @@ fn a_paused_planner_ends_moves_without_new_replicas() {
         assert_eq!(settle(&mut view, true), [MoveReason::Operator]);
         let hosts = BTreeSet::from_iter(hosts_of(&view.catalog.records[&id].replicas));
         assert_eq!(hosts, remaining.into());
+    }
+}
+
+#[test]
+fn a_group_does_not_shrink_to_the_ends_of_a_cut() {
+    for (ends, is_known_in_time) in [(1, 2), (1, 3), (2, 3)]
+        .into_iter()
+        .flat_map(|it| [(it, true), (it, false)])
+    {
+        let mut view = cluster("abc", 1);
+        let id = view.catalog.groups().next().unwrap().0;
+        let mut change = |it| view.catalog.apply(Change::Group(id, None, it)).unwrap();
+        change(GroupChange::Policy(Policy::replicas(2)));
+        if !is_known_in_time {
+            change(GroupChange::Retarget(
+                vec![ends.0, ends.1],
+                MoveReason::Policy,
+            ));
+            view.health.overdue.insert(id);
+        }
+        view.health.cuts = Cuts::new([ends]);
+        assert_eq!(settle(&mut view, false).len(), 1);
+        let voters = &view.catalog.records[&id].voters;
+        assert!(voters.len() == 2 && view.health.cuts.misses(voters[0], [voters[1]]) == 0);
     }
 }
