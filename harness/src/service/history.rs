@@ -57,6 +57,8 @@ pub(crate) struct Facts {
     pub(crate) answers: u64,
     /// The group of each fenced write and the state from which it was computed, by its number.
     pub(crate) fenced: BTreeMap<u64, (u64, Point)>,
+    /// Those of them that a recovered group has refused.
+    refused: BTreeSet<u64>,
     /// The number of replicas that have begun with a local snapshot.
     pub(crate) links: u64,
 }
@@ -253,6 +255,13 @@ impl Facts {
         inherits
     }
 
+    /// The replicas that a recovery has replaced can still apply a fenced write that the group has refused. It is no transaction then.
+    pub(crate) fn note_refusal(&mut self, group: u64, number: u64) {
+        if self.group(group).is_recovered() {
+            self.refused.insert(number);
+        }
+    }
+
     /// Returns whether a command is a fenced write, and this state has changed since its read. Other writes stand for other keys.
     fn loses_update(&self, group: u64, number: u64, state: Point) -> bool {
         let Some(&(_, read)) = self.fenced.get(&number).filter(|it| it.0 == group) else {
@@ -263,7 +272,8 @@ impl Facts {
         let mut between = (read.count..state.count).filter_map(|count| branch?.step(count));
         !order.follows(state, read)
             || between.any(|it| {
-                self.fenced.contains_key(&it.number) || self.splitting.contains(&it.number)
+                self.fenced.contains_key(&it.number) && !self.refused.contains(&it.number)
+                    || self.splitting.contains(&it.number)
             })
     }
 

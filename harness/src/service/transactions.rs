@@ -213,6 +213,9 @@ pub(crate) fn commit(
         Signal::then(move |_, console| {
             console.totals().fenced_writes += u64::from(result.is_ok());
             console.totals().fenced_refusals += u64::from(result == Err(WriteError::Fenced));
+            if result == Err(WriteError::Fenced) {
+                console.history().lock().note_refusal(group, number);
+            }
             console.record(Record::Wrote(ticket, result, false));
         })
     });

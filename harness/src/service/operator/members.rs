@@ -255,7 +255,8 @@ impl Operator {
             name(at)
         ));
         let change = self.changes.iter().find(|it| it.number == number);
-        let may_be_undone = change.is_some_and(|it| it.has_met_recovery && it.remove.is_some());
+        let may_be_undone =
+            change.is_some_and(|it| it.has_met_recovery && (it.remove.is_some() || it.is_learner));
         console.record(Record::Changed(result, may_be_undone));
         let Some(position) = self.changes.iter().position(|it| it.number == number) else {
             return;

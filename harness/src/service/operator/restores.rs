@@ -176,7 +176,10 @@ impl Operator {
         if console.handle(first, FIRST).is_none() || self.dice.chance(100) {
             self.take_over_restore(console, at);
         }
-        self.visit(console, at, host, (group, sort));
+        // A host with an old directory still finds the groups of the lost cluster.
+        if host.status().cluster != Some(file.summary().cluster) {
+            self.visit(console, at, host, (group, sort));
+        }
     }
 
     fn visit(

@@ -288,6 +288,10 @@ fn lose_in_turn(world: &mut World<'_>) {
     for _ in 0..if world.plan.is_placed() { 1 } else { 3 } {
         world.pass(SECOND);
         if !can_bear_loss(world) {
+            // A host can have noticed an earlier loss only now.
+            if !world.view().is_whole() {
+                world.heal();
+            }
             break;
         }
         if world.faults.is_enabled(Fault::OldCopy) && world.dice.chance(200) {
