@@ -21,22 +21,26 @@ pub(crate) fn asked(
     let Some(node) = NodeId::new(replica.0) else {
         return;
     };
-    let (wanted, lacks) = (groups.wanted(), |it| !transport.all_have(&[node], it));
-    if wanted.roles.is_some() && lacks(Features::PLACEMENT)
-        || wanted.roles().voters.is_some() && lacks(Features::CHECKUP)
-    {
-        // An older release would ignore the learners and the placed groups, or could not follow the exchanges of voters.
-        return;
-    }
     // This comes first, because the news of its removal ends the attempts of the replica to open groups.
     if groups.wanted().members.known.contains_key(&replica) && !groups.member_ids().contains(&node)
     {
         report_needed(node, groups, storage, transport);
     }
+    let on_all_hosts = || groups.all().filter(|it| !it.is_placed());
+    let (wanted, lacks) = (groups.wanted(), |it| !transport.all_have(&[node], it));
+    if wanted.roles.is_some() && lacks(Features::PLACEMENT)
+        || wanted.roles().voters.is_some() && lacks(Features::CHECKUP)
+    {
+        // An older release would ignore the learners and the placed groups, or could not follow the exchanges of voters. So it is
+        // not admitted, but it can have missed its removal.
+        for group in on_all_hosts().filter(|it| it.has_removed(replica, &member.name)) {
+            transport.send(node, Frame::Removed(group.id()));
+        }
+        return;
+    }
     // A voter only lacks a heartbeat. It asks for one in the group itself.
     let leader_of = |it: &RunningGroup| (it.id(), it.other_leader());
     let first = groups.get(FIRST_GROUP);
-    let on_all_hosts = || groups.all().filter(|it| !it.is_placed());
     let leaders: BTreeMap<_, _> = match first.filter(|it| it.takes_part(node)) {
         Some(first) => groups.irregular().chain([first]).map(leader_of).collect(),
         None => on_all_hosts().map(leader_of).collect(),

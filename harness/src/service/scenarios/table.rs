@@ -49,6 +49,7 @@ scenarios! {
     members::a_removed_member_opens_a_group_that_it_has_forgotten: Hosts(2), MEMORY;
     members::a_removed_host_stays_while_it_is_needed: Hosts(2), BOTH;
     members::a_removed_host_passes_its_groups_on: Hosts(2), BOTH;
+    members::a_host_with_the_first_release_learns_of_its_removal: Hosts(3), MEMORY;
     members::lost_members_can_be_removed: Hosts(5), BOTH;
     members::names_stay_consistent: Hosts(3), BOTH;
     members::an_outdated_list_refuses_no_replacement: Hosts(3), BOTH;

@@ -56,13 +56,18 @@ impl<F: Files> Group<F> {
     pub fn candidate(&mut self, replica: ReplicaId, member: Member) -> bool {
         let name = member.name.clone();
         self.peers.candidate(replica, member, self.now);
+        self.has_removed(replica, &name)
+    }
+
+    /// Returns whether this leader's group has removed a replica, and does not want it back.
+    pub(crate) fn has_removed(&self, replica: ReplicaId, name: &str) -> bool {
         let Some(id) = NodeId::new(replica.0) else {
             return false;
         };
         let is_member = self.node.membership().contains(id);
         let was_member = self.past.known.contains_key(&replica);
         let is_gone = was_member && !is_member;
-        self.node.role() == RoleKind::Leader && is_gone && !self.has_place(&name)
+        self.node.role() == RoleKind::Leader && is_gone && !self.has_place(name)
     }
 
     /// Returns whether this replica is or was a member of the group, as far as it knows.

@@ -57,6 +57,10 @@ impl RunningGroup {
         self.raft.candidate(replica, member)
     }
 
+    pub(crate) fn has_removed(&self, replica: ReplicaId, name: &str) -> bool {
+        self.raft.has_removed(replica, name)
+    }
+
     /// Records that the replica on a host would pass the leadership on.
     pub(crate) fn note_unfit(&mut self, host: NodeId) {
         self.raft.note_unfit(self.raft.replica_on(host));
