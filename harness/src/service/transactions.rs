@@ -13,7 +13,7 @@ use super::checks::{Record, Ticket};
 use super::cluster::{Console, FIRST, Signal};
 use super::code::Sort;
 use super::history::Point;
-use super::operator::{Operator, find_placed};
+use super::operator::{Operator, Rollout, find_placed};
 use super::residents::RESIDENT;
 use crate::Dice;
 
@@ -210,7 +210,15 @@ pub(crate) fn commit(
         if !result.as_ref().is_err_and(WriteError::may_be_applied) {
             database.0.borrow_mut().locks.remove(&(group, fence.term()));
         }
-        Signal::then(move |_, console| {
+        Signal::then(move |operator, console| {
+            // From now on, the manual demands the new release also for a host that joins.
+            let is_enabled = matches!(result, Ok(_) | Err(WriteError::Fenced));
+            if is_enabled
+                && console.settings().lacks_features()
+                && operator.rollout == Rollout::Gradual
+            {
+                operator.rollout = Rollout::Forward;
+            }
             console.totals().fenced_writes += u64::from(result.is_ok());
             console.totals().fenced_refusals += u64::from(result == Err(WriteError::Fenced));
             if result == Err(WriteError::Fenced) {
