@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use almadia::NodeId;
+use almadia::{LogIndex, NodeId};
 
 use super::{Message, Outbox};
 use crate::group::GroupsView;
@@ -27,6 +27,8 @@ pub(crate) struct CatalogLag {
     leads: BTreeMap<NodeId, Lead>,
     /// The tick since which this host has asked all others.
     asks_since: Option<u64>,
+    /// A committed entry that the replica has not applied, and the tick since which it knows this. Older releases tell no more.
+    unapplied: Option<(LogIndex, u64)>,
 }
 
 impl CatalogLag {
@@ -66,12 +68,21 @@ impl CatalogLag {
             .values()
             .any(|it| now - it.since >= ELECTION_TICKS);
         let Some(replica) = awake else {
+            self.unapplied = None;
             return;
         };
+        let mut entries = self
+            .unapplied
+            .into_iter()
+            .chain([(replica.committed(), now)]);
+        self.unapplied = entries.find(|it| it.0 > replica.applied);
+        let is_stuck = self
+            .unapplied
+            .is_some_and(|it| now - it.1 >= ELECTION_TICKS);
         for host in hosts.running() {
             match transport.all_have(&[host], Features::CATALOG_INDEX) {
                 true => outbox.push((host, Message::CatalogAt(index))),
-                false => copy.is_outdated |= !replica.makes_progress(),
+                false => copy.is_outdated |= is_stuck || !replica.makes_progress(),
             }
         }
     }

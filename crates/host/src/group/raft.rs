@@ -308,7 +308,7 @@ impl<F: Files> Group<F> {
                 self.peers.forget();
             }
         }
-        self.watch_stall();
+        self.watch_stall(hosts);
         match self.abstains() {
             true => self.tick_without_campaign()?,
             false => self.node.tick_many(ticks)?,

@@ -59,6 +59,46 @@ pub(super) fn leaders_avoid_a_cut(world: &mut World<'_>) {
     assert!(can_stop(world, third, &[leader]).is_safe());
 }
 
+pub(super) fn an_idle_leader_at_a_cut_waits_for_its_successor(world: &mut World<'_>) {
+    let group = world.second_group();
+    let leader = (0..3)
+        .find(|&at| world.status(at, group).is_leader)
+        .expect("the group works");
+    let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    // A voter would wake the group with its campaigns.
+    world.operate(|operator, console| operator.begin_role(console, follower, true));
+    world.wait_for_roles();
+    world.complete_on(third, |it| async move { it.hand_over().await });
+    world.cluster.network.cut_until[leader][follower] = FOREVER;
+    world.cluster.network.cut_until[follower][leader] = FOREVER;
+    world.pass(20 * SECOND);
+    assert!(
+        !world.status(third, group).is_leader,
+        "a stopping host leads"
+    );
+    world.write(leader, group, 0);
+    world.pass(SECOND / 2);
+    restart(world, third);
+    world.wait_until("the leader stays at the cut", 15 * SECOND, |it| {
+        !it.status(leader, group).is_leader
+    });
+}
+
+/// The only voter that the leader reaches needs a snapshot, which the leader cannot read.
+pub(super) fn a_stalled_leader_makes_room_for_a_voter_behind_a_cut(world: &mut World<'_>) {
+    let leader = world.calm();
+    let (behind, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    world.stop_for_long(behind);
+    world.fill_log(leader, FIRST);
+    world.cluster.machines[leader].fail_reads(FOREVER);
+    cut(world, leader, third);
+    world.start(behind);
+    world.write(leader, FIRST, 0);
+    world.wait_until("a stalled leader stays", 20 * SECOND, |it| {
+        it.cluster.leader().is_some_and(|it| it != leader)
+    });
+}
+
 pub(super) fn a_move_ends_although_its_leader_cannot_reach_the_receiver(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);
     let [leader, leaving, _] = cast(world, id);

@@ -6,6 +6,8 @@ scenarios! {
     checkups::the_only_receiver_of_a_drain_cannot_be_removed: Placement, MEMORY;
     checkups::a_lost_surplus_voter_counts_as_missing: Placement, MEMORY;
     checkups::leaders_avoid_a_cut: Hosts(3), BOTH;
+    checkups::an_idle_leader_at_a_cut_waits_for_its_successor: Hosts(3), MEMORY;
+    checkups::a_stalled_leader_makes_room_for_a_voter_behind_a_cut: Hosts(3), MEMORY;
     checkups::a_move_ends_although_its_leader_cannot_reach_the_receiver: Placement, ALL;
     checkups::a_single_replica_is_drained_past_a_cut: Placement, BOTH;
     checkups::a_host_can_stop_only_while_the_other_replicas_work: Placement, ALL;
@@ -20,6 +22,7 @@ scenarios! {
     readiness::hosts_stay_ready_without_the_only_placed_group: Placement, ALL;
     readiness::a_host_is_ready_while_it_reaches_a_group: Placement, ALL;
     readiness::a_host_that_opens_no_replica_or_stops_is_not_ready: Placement, ALL;
+    readiness::an_outdated_catalog_ends_readiness_beside_older_hosts: Placement, MEMORY;
     readiness::probes_wake_one_group: Placement, MEMORY;
     readiness::an_outdated_catalog_ends_readiness_and_watches: Placement, ALL;
     following::watches_and_effects_follow_their_group: Placement, ALL;

@@ -26,22 +26,27 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns a voter that reaches more replicas than this one. A voter that has to leave would pass the leadership back.
-    pub(super) fn better_leader(&self, hosts: &Liveness) -> Option<NodeId> {
-        let own = Some(self.misses(self.node.id(), hosts)).filter(|&it| it > 0)?;
-        let is_able = |&id: &NodeId| {
-            self.stays(id) && !self.is_to_learn(id) && self.can_lead(id) && !hosts.is_lost(id)
+    /// Returns the running voters that reach more replicas than this one, each with its misses. A voter that has to leave would pass
+    /// the leadership back.
+    pub(super) fn better_leaders(&self, hosts: &Liveness) -> impl Iterator<Item = (usize, NodeId)> {
+        let own = self.misses(self.node.id(), hosts);
+        let is_able = move |&id: &NodeId| {
+            own > 0 && self.stays(id) && !self.is_to_learn(id) && !hosts.is_lost(id)
         };
         let voters = self.node.membership().incoming().iter().copied();
         let rated = voters
             .filter(is_able)
             .map(|it| (self.misses(it, hosts), it));
-        rated.min().filter(|it| it.0 < own).map(|it| it.1)
+        rated.filter(move |it| it.0 < own)
     }
 
     pub(super) fn avoid_cuts(&mut self, hosts: &Liveness) {
         self.review_wanted_leader(hosts);
-        if let Some(better) = self.better_leader(hosts) {
+        let best = self
+            .better_leaders(hosts)
+            .filter(|it| self.can_lead(it.1))
+            .min();
+        if let Some((_, better)) = best {
             self.transfer_leader(better);
         }
     }

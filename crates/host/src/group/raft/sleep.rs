@@ -105,7 +105,9 @@ impl<F: Files> Group<F> {
         let are_all = supporters.len() + 1 == members.incoming().len() + members.learners().len();
         // A leader that has woken briefly has had no tick.
         self.review_wanted_leader(hosts);
-        if self.awaits_successor(&supporters, hosts) || self.better_leader(hosts).is_some() {
+        // Nothing would wake this leader when a better one becomes able to lead.
+        if self.awaits_successor(&supporters, hosts) || self.better_leaders(hosts).next().is_some()
+        {
             return None;
         }
 

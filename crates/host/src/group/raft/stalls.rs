@@ -7,6 +7,7 @@ use almadia::{LogIndex, NodeId, RoleKind};
 
 use super::Group;
 use crate::log::Files;
+use crate::membership::Liveness;
 use crate::situations::situation;
 use crate::tuning::ELECTION_TICKS;
 
@@ -24,7 +25,7 @@ pub(super) struct Stall {
 }
 
 impl<F: Files> Group<F> {
-    pub(super) fn watch_stall(&mut self) {
+    pub(super) fn watch_stall(&mut self, hosts: &Liveness) {
         let (now, committed) = (self.now, self.node.commit_index());
         if self.node.role() != RoleKind::Leader {
             let is_led = self.node.leader().is_some();
@@ -32,8 +33,9 @@ impl<F: Files> Group<F> {
                 .take_if(|it| is_led || now - it.since >= STALL_TICKS + ABSTENTION_TICKS);
             return;
         }
-        let is_in_the_way =
-            self.has_to_yield() && committed < self.node.last_log().index && self.can_others_work();
+        let is_in_the_way = self.has_to_yield()
+            && committed < self.node.last_log().index
+            && self.can_others_work(hosts);
         match self.stall.as_deref().filter(|it| it.committed == committed) {
             _ if !is_in_the_way => self.stall = None,
             None => {
@@ -56,8 +58,10 @@ impl<F: Files> Group<F> {
     }
 
     /// Returns whether a majority without this leader answers and is healthy. One of these replicas has all committed entries.
-    fn can_others_work(&self) -> bool {
-        let works = |&&id: &&NodeId| self.can_take_over(id);
+    fn can_others_work(&self, hosts: &Liveness) -> bool {
+        // A replica behind a cut runs, and answers the others.
+        let is_behind_cut = |id: NodeId| hosts.cuts().misses(self.node.id().get(), [id.get()]) > 0;
+        let works = |&&id: &&NodeId| self.can_take_over(id) || is_behind_cut(id);
         let membership = self.node.membership();
         [membership.incoming(), membership.outgoing()]
             .iter()
