@@ -245,6 +245,11 @@ pub(super) const OF_9F77F3F: &[Exception] = &[
 /// The exceptions among the tests of commit 2f2ccf8.
 pub(super) const OF_2F2CCF8: &[Exception] = &[
     Exception {
+        part: Part::Harness,
+        scope: Scope::Test("every_clause_is_a_line_of_the_contract"),
+        reason: DOCUMENTATION,
+    },
+    Exception {
         part: Part::Core,
         scope: Scope::Test("the_features_are_those_of_the_manifests"),
         reason: DOCUMENTATION,
