@@ -165,7 +165,7 @@ mod tests {
 
     use super::*;
 
-    /// Both functions get the number of comparisons so far.
+    /// Both functions get the number of earlier comparisons.
     struct Script {
         groups: fn(u64) -> Result<(Vec<u64>, bool), ()>,
         checksums: fn(u64) -> Vec<Result<u32, &'static str>>,
