@@ -165,9 +165,11 @@ mod tests {
 
     use super::*;
 
+    type Listed = Result<(Vec<u64>, bool), ()>;
+
     /// Both functions get the number of earlier comparisons.
     struct Script {
-        groups: fn(u64) -> Result<(Vec<u64>, bool), ()>,
+        groups: fn(u64) -> Listed,
         checksums: fn(u64) -> Vec<Result<u32, &'static str>>,
         calls: u64,
     }
@@ -175,7 +177,7 @@ mod tests {
     impl ChecksumSource for Script {
         type Error = ();
 
-        async fn groups(&mut self) -> Result<(Vec<u64>, bool), ()> {
+        async fn groups(&mut self) -> Listed {
             (self.groups)(self.calls)
         }
 
