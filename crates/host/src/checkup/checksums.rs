@@ -81,6 +81,7 @@ impl ChecksumReport {
                 report
                     .faults
                     .retain(|id, _| groups.contains(id) || proved.contains(id));
+                attempts.retain(|id, _| groups.contains(id));
             }
             let is_due = |id: &u64| {
                 !report.equal.contains(id)
@@ -235,6 +236,16 @@ mod tests {
         assert!(!with(|call| Ok((vec![1], call == 0))).is_confirmed());
         assert!(!with(|call| (call == 0).then(|| (vec![1], true)).ok_or(())).is_confirmed());
         assert!(!with(|_| Ok((Vec::new(), true))).is_confirmed());
+    }
+
+    #[test]
+    fn a_group_that_returns_to_the_list_is_compared_again() {
+        let report = collect(Script {
+            groups: |call| Ok((vec![u64::from(call == 2)], true)),
+            checksums: |call| vec![(call == 2).then_some(0).ok_or("silent")],
+            calls: 0,
+        });
+        assert!(report.faults.contains_key(&0), "{report:?}");
     }
 
     #[test]
