@@ -184,13 +184,17 @@ pub(crate) fn run(root: &Path, all: bool, only: &str) -> Outcome<()> {
     let mut results = Vec::new();
     if !all && only.is_empty() {
         results.push(compile(&target));
-        results.push(test(root, &target, &RELEASES[0], Part::Core));
+        results.push(test(root, &target, &RELEASES[0], Part::Core, false));
     } else {
         for release in &RELEASES {
             let parts = release.parts.iter().map(|(part, _)| *part);
             let parts = parts.filter(|part| release.package(part.name()).contains(only));
             let parts: Vec<Part> = parts.collect();
-            results.extend(parts.iter().map(|it| test(root, &target, release, *it)));
+            results.extend(
+                parts
+                    .iter()
+                    .map(|it| test(root, &target, release, *it, only.is_empty())),
+            );
             if all && parts.iter().any(|part| part.library().is_some()) {
                 results.push(compare_api(root, release, &parts));
             }
@@ -297,15 +301,24 @@ fn compile(target: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Builds and runs the released tests and examples of one package.
-fn test(root: &Path, target: &Path, release: &Release, part: Part) -> Outcome<()> {
+/// Builds and runs the released tests and examples of one package. With `shares_build`, its dependencies get the features that all
+/// packages need.
+fn test(
+    root: &Path,
+    target: &Path,
+    release: &Release,
+    part: Part,
+    shares_build: bool,
+) -> Outcome<()> {
     let package = release.package(part.name());
     if let Some((_, name)) = PROGRAMS.iter().find(|it| it.0 == part) {
         build_program(root, target, part, name)?;
     }
     let mut command = cargo(target);
     command.args(["test", "--no-fail-fast", "--package", &package]);
-    if part == Part::Core {
+    if shares_build {
+        command.args(["--package", manifests::ALL_FEATURES]);
+    } else if part == Part::Core {
         // These tests simulate too little to gain from an optimized harness.
         command.arg("--config=profile.test.package.almadia-harness.opt-level=0");
     }
@@ -388,7 +401,9 @@ fn program_path(target: &Path, part: Part, name: &str) -> PathBuf {
 fn build_program(root: &Path, target: &Path, part: Part, name: &str) -> Outcome<()> {
     let mut command = Command::new("cargo");
     command
-        .args(["build", "--quiet", "--package", part.name(), "--bin", name])
+        .args(["build", "--quiet", "--bin", name])
+        // With all three packages, the programs share one build of the host.
+        .args(PROGRAMS.map(|it| format!("--package={}", it.0.name())))
         // The simulations of the tests need its optimizations.
         .args(["--profile", "test"])
         .current_dir(root);

@@ -33,22 +33,21 @@ const HELPERS: [&str; 4] = [
 /// The optional features that the released tests cover, if their release has them.
 const TESTED_FEATURES: [&str; 3] = ["prost-0_14", "serde", "tracing"];
 
+/// An empty package that depends on all released ones. While it is selected, each dependency has the same features for all tests, so
+/// cargo builds it once.
+pub(super) const ALL_FEATURES: &str = "released-features";
+
 /// Writes the manifest of the workspace in `tree`, and those of the extracted releases.
 pub(super) fn write(root: &Path, tree: &Path) -> Outcome<()> {
     let current = root.to_str().ok_or("the repository's path is not text")?;
-    let mut members = Vec::new();
+    write_package(&tree.join(ALL_FEATURES), &all_features())?;
+    let mut members = vec![ALL_FEATURES.to_owned()];
     for release in &RELEASES {
         let parts = release.parts.iter().map(|(part, it)| (Some(*part), *it));
         for (part, folder) in parts.chain(release.helpers.iter().map(|it| (None, *it))) {
             let text = package(&released(root, release, folder)?, release, part, current)?;
             let member = format!("{}/{folder}", release.name());
-            let folder = tree.join(&member);
-            fs::write(folder.join("Cargo.toml"), text)?;
-            let library = folder.join("no_library.rs");
-            // Cargo builds the tests again if this file is newer than they are.
-            if !library.exists() {
-                fs::write(library, "//! Only the tests of this package are used.\n")?;
-            }
+            write_package(&tree.join(&member), &text)?;
             members.push(member);
         }
     }
@@ -66,6 +65,38 @@ pub(super) fn write(root: &Path, tree: &Path) -> Outcome<()> {
     fs::write(tree.join("Cargo.toml"), text)?;
     fs::copy(root.join("Cargo.lock"), tree.join("Cargo.lock"))?;
     Ok(())
+}
+
+fn write_package(folder: &Path, manifest: &str) -> Outcome<()> {
+    fs::create_dir_all(folder)?;
+    fs::write(folder.join("Cargo.toml"), manifest)?;
+    let library = folder.join("no_library.rs");
+    // Cargo builds the tests again if this file is newer than they are.
+    if !library.exists() {
+        fs::write(library, "//! Only the tests of this package are used.\n")?;
+    }
+    Ok(())
+}
+
+/// Returns the manifest of [`ALL_FEATURES`].
+fn all_features() -> String {
+    let mut lines = vec![
+        format!("[package]\nname = {ALL_FEATURES:?}\nedition = \"2024\""),
+        "[lib]\npath = \"no_library.rs\"\ntest = false\ndoctest = false".to_owned(),
+        "[dependencies]".to_owned(),
+    ];
+    for release in &RELEASES {
+        for (part, folder) in release.parts.iter().filter(|it| it.0 != Part::Example) {
+            let (package, path) = (
+                release.package(part.name()),
+                format!("../{}/{folder}", release.name()),
+            );
+            lines.push(format!(
+                "{package} = {{ package = {package:?}, path = {path:?} }}"
+            ));
+        }
+    }
+    lines.join("\n")
 }
 
 /// Returns the released manifest in this folder.
@@ -95,6 +126,10 @@ fn package(text: &str, release: &Release, part: Option<Part>, current: &str) -> 
         .replace("\nautobenches = false\n", "\n")
         .replacen(&format!("name = \"{name}\"\n"), &renamed, 1)
         .replace(&format!("default-run = \"{name}\"\n"), "");
+    if part.is_some() {
+        // Only ordinary dependencies pass their features on to `ALL_FEATURES`.
+        text = text.replace("[dev-dependencies]", "[target.'cfg(all())'.dependencies]");
+    }
     let library = match part.and_then(Part::library) {
         Some(folder) => {
             let features = sections(&text, |header| header == "[features]");
