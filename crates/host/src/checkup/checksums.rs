@@ -68,7 +68,6 @@ impl ChecksumReport {
     /// If the source cannot list its groups at the start. After that, this only makes the report incomplete.
     pub async fn collect<S: ChecksumSource>(source: &mut S) -> Result<Self, S::Error> {
         let (mut report, mut attempts) = (Self::default(), BTreeMap::<u64, u8>::new());
-        let mut proved = BTreeSet::new();
         for list in 1..=MAX_LISTS {
             let (groups, is_complete) = match source.groups().await {
                 Err(error) if list == 1 => return Err(error),
@@ -80,12 +79,15 @@ impl ChecksumReport {
                 // A group that was deleted meanwhile needs no comparison.
                 report
                     .faults
-                    .retain(|id, _| groups.contains(id) || proved.contains(id));
+                    .retain(|id, faults| groups.contains(id) || has_proof(faults, source));
                 attempts.retain(|id, _| groups.contains(id));
             }
             let is_due = |id: &u64| {
                 !report.equal.contains(id)
-                    && !proved.contains(id)
+                    && !report
+                        .faults
+                        .get(id)
+                        .is_some_and(|it| has_proof(it, source))
                     && attempts.get(id) != Some(&ATTEMPTS)
             };
             let due = Vec::from_iter(groups.iter().copied().filter(is_due));
@@ -108,10 +110,7 @@ impl ChecksumReport {
                     report.faults.remove(&id);
                     report.equal.insert(id);
                 } else {
-                    match faults.iter().any(|it| is_proof(it, source)) {
-                        true => drop(proved.insert(id)),
-                        false => will_repeat |= attempt < ATTEMPTS,
-                    }
+                    will_repeat |= attempt < ATTEMPTS && !has_proof(&faults, source);
                     report.faults.insert(id, faults);
                 }
                 source.progress(attempts.len().min(groups.len()), groups.len());
@@ -131,11 +130,11 @@ impl ChecksumReport {
 }
 
 /// Returns whether a fault proves that a replica is wrong.
-fn is_proof(fault: &ChecksumFault, source: &impl ChecksumSource) -> bool {
-    match fault {
+fn has_proof(faults: &[ChecksumFault], source: &impl ChecksumSource) -> bool {
+    faults.iter().any(|fault| match fault {
         ChecksumFault::Differs(_) => true,
         ChecksumFault::Replica(_, error) | ChecksumFault::Group(error) => source.is_damage(error),
-    }
+    })
 }
 
 fn faults_of(found: Result<Checksums, String>) -> Vec<ChecksumFault> {
@@ -161,9 +160,6 @@ fn faults_of(found: Result<Checksums, String>) -> Vec<ChecksumFault> {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-    use std::task::{Context, Poll, Waker};
-
     use super::*;
 
     type Listed = Result<(Vec<u64>, bool), ()>;
@@ -204,12 +200,7 @@ mod tests {
     };
 
     fn collect(mut script: Script) -> ChecksumReport {
-        match pin!(ChecksumReport::collect(&mut script))
-            .poll(&mut Context::from_waker(Waker::noop()))
-        {
-            Poll::Ready(report) => report.unwrap(),
-            Poll::Pending => unreachable!("a script never waits"),
-        }
+        pollster::block_on(ChecksumReport::collect(&mut script)).unwrap()
     }
 
     #[test]

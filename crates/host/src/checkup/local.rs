@@ -210,8 +210,7 @@ impl Inspector<'_> {
     }
 
     fn further_groups(&self) -> Vec<GroupId> {
-        let listed = self.life_cycle.listed().clone().into_iter().map(GroupId);
-        let on_all_hosts = listed.filter(|&it| !self.life_cycle.belongs_to_catalog(it));
+        let on_all_hosts = self.life_cycle.further_groups(usize::MAX).into_iter();
         let placed = self.catalog.catalog().groups().map(|it| GroupId(it.0));
         on_all_hosts.chain(placed).collect()
     }

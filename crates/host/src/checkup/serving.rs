@@ -200,14 +200,7 @@ impl Prober<'_> {
 
     /// In a cluster with many groups, the first one often has no callers. But one failed group must not turn it off.
     fn does_first_count(&self) -> bool {
-        let life_cycle = self.parts.life_cycle;
-        let is_further = |&&it: &&u64| !life_cycle.belongs_to_catalog(GroupId(it));
-        let on_all = life_cycle
-            .listed()
-            .iter()
-            .filter(is_further)
-            .take(2)
-            .count();
+        let on_all = self.parts.life_cycle.further_groups(2).len();
         on_all + self.placed().take(2).count() < 2
     }
 

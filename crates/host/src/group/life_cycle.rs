@@ -140,6 +140,15 @@ impl LifeCycle {
         self.published.groups.lock()
     }
 
+    /// Returns at most `limit` groups of that list that the application has created.
+    pub(crate) fn further_groups(&self, limit: usize) -> Vec<GroupId> {
+        let listed = self.listed();
+        let ids = listed.iter().copied().map(GroupId);
+        ids.filter(|&it| !self.belongs_to_catalog(it))
+            .take(limit)
+            .collect()
+    }
+
     /// Adds a group to that list. Old entries of the first group, and other hosts, can still name a group that is placed by now.
     fn list(&self, id: GroupId) {
         if !self.placed.contains(&id) {
