@@ -103,7 +103,7 @@ pub(crate) enum Record {
     OtherGroup(String),
     Closed(usize, u64),
     Deleted(Result<(), WriteError>),
-    /// The flag says whether a recovery may have taken back the removal in this change.
+    /// The flag says whether a recovery explains the error.
     Changed(Result<(), WriteError>, bool),
     /// A host has started, and its last process has had no kinds.
     RanWithoutKinds(usize),

@@ -261,8 +261,7 @@ pub(super) fn check_change(
     let is_possible = matches!(result, Ok(()) | Err(WriteError::Stopped))
         // A host may not have heard all members since its start.
         || result == Err(WriteError::NeedsUpgrade) && view.operator.changes.iter().any(|it| it.concerns_role())
-        // A recovery that continues on a host takes back its removal, or the loss of its vote.
-        || matches!(result, Err(WriteError::AlreadyMember | WriteError::Cancelled)) && may_be_undone
+        || may_be_undone
         || result == Err(WriteError::TooFewHosts) && view.operator.placed.is_enabled;
     assert!(
         is_possible,

@@ -41,6 +41,18 @@ impl Change {
         self.is_learner || self.is_member
     }
 
+    /// A recovery that continues on a host takes back its removal, or the loss of its vote.
+    const fn may_be_undone_with(&self, result: Result<(), WriteError>) -> bool {
+        self.has_met_recovery
+            && match result {
+                Err(WriteError::AlreadyMember) => self.remove.is_some(),
+                Err(WriteError::Cancelled) => {
+                    self.remove.is_some() || self.is_member && self.is_learner
+                }
+                _ => false,
+            }
+    }
+
     pub(super) fn stay_with(&mut self, at: usize) {
         self.via.get_or_insert(at);
     }
@@ -255,9 +267,8 @@ impl Operator {
             name(at)
         ));
         let change = self.changes.iter().find(|it| it.number == number);
-        let may_be_undone =
-            change.is_some_and(|it| it.has_met_recovery && (it.remove.is_some() || it.is_learner));
-        console.record(Record::Changed(result, may_be_undone));
+        let is_undone = change.is_some_and(|it| it.may_be_undone_with(result));
+        console.record(Record::Changed(result, is_undone));
         let Some(position) = self.changes.iter().position(|it| it.number == number) else {
             return;
         };
