@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia_host::{OpenError, Problem, State, Status};
 
 use self::backups::ClusterBackup;
-pub(crate) use self::checkups::compare_all;
+pub(crate) use self::checkups::{Listing, compare_all};
 pub(crate) use self::groups::Group;
 use self::members::Change;
 use self::placed::Placing;

@@ -1,22 +1,33 @@
 //! The questions of the operator about a whole host.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
-use almadia_host::{Admin, ChecksumReport, ChecksumSource};
+use almadia_host::{Admin, ChecksumReport, ChecksumSource, Placement, PlacementError};
 
 use super::Operator;
 use crate::service::checks::Record;
 use crate::service::cluster::{Console, FIRST, Signal, name};
 
-/// A host, and the groups that the operator knows.
-struct Database(Admin, Vec<u64>);
+/// The groups to compare.
+pub(crate) enum Listing {
+    Fixed(Vec<u64>),
+    Catalog(Placement),
+}
+
+struct Database(Admin, Listing);
 
 impl ChecksumSource for Database {
-    type Error = Infallible;
+    type Error = PlacementError;
 
-    async fn groups(&mut self) -> Result<(Vec<u64>, bool), Infallible> {
-        Ok((self.1.clone(), true))
+    async fn groups(&mut self) -> Result<(Vec<u64>, bool), PlacementError> {
+        let report = match &self.1 {
+            Listing::Fixed(groups) => return Ok((groups.clone(), true)),
+            Listing::Catalog(placement) => placement.report().await?,
+        };
+        let groups = report.groups.iter().filter(|it| !it.is_splitting);
+        let ids = Vec::from_iter(groups.map(|it| it.id));
+        let is_complete = report.is_current && ids.len() == report.groups.len();
+        Ok((ids, is_complete))
     }
 
     async fn checksums(
@@ -28,14 +39,14 @@ impl ChecksumSource for Database {
 
     async fn pause(&mut self) {}
 
-    fn is_damage(&self, _: &str) -> bool {
-        false
+    fn is_damage(&self, error: &str) -> bool {
+        error.contains("out of order")
     }
 }
 
-pub(crate) async fn compare_all(admin: Admin, groups: Vec<u64>) -> ChecksumReport {
-    let Ok(report) = ChecksumReport::collect(&mut Database(admin, groups)).await;
-    report
+pub(crate) async fn compare_all(admin: Admin, groups: Listing) -> ChecksumReport {
+    let report = ChecksumReport::collect(&mut Database(admin, groups)).await;
+    report.expect("the host lists its groups")
 }
 
 impl Operator {
@@ -49,7 +60,7 @@ impl Operator {
             .keys()
             .nth(self.dice.position(known.len().max(1)))
             .copied();
-        let groups = placed.into_iter().chain([self.any_group()]).collect();
+        let groups = Listing::Fixed(placed.into_iter().chain([self.any_group()]).collect());
         console.call(at, ("check up", 0), async move {
             Signal::Record(Record::Compared(compare_all(admin, groups).await))
         });

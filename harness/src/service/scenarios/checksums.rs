@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use almadia_host::host_engine::Features;
 use almadia_host::{ChecksumFault, UnreadyGroup, Verification};
 
+use super::growth::split_slowly;
 use super::placement::{begin_with_group, cast};
 use super::sickness::hang;
 use super::upgrades::install;
 use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND, name};
 use crate::service::code::{Defect, Hook, Mishap, Sort};
-use crate::service::operator::compare_all;
+use crate::service::operator::{Listing, compare_all};
 use crate::service::world::World;
 
 fn choose(world: &World<'_>, at: usize, mark: Option<u8>) {
@@ -157,8 +158,9 @@ fn check_failing_group(
 ) {
     let error = checksums(world, 0, group).expect_err("the replicas compare their snapshots");
     assert!(error.reason.contains("no data to verify"), "{error}");
-    let compare =
-        |world: &mut World<'_>| world.complete_on(0, |it| compare_all(it.admin(), vec![group]));
+    let compare = |world: &mut World<'_>| {
+        world.complete_on(0, |it| compare_all(it.admin(), Listing::Fixed(vec![group])))
+    };
     replicas.iter().for_each(|&at| choose(world, at, Some(0)));
     let found = compare(world);
     assert!(found.is_confirmed(), "{found:?}");
@@ -218,4 +220,34 @@ pub(super) fn an_operator_gets_the_checksums_of_a_group_on_other_hosts(world: &m
         world.stop_for_long(at);
         world.pass(5 * SECOND);
     });
+}
+
+pub(super) fn a_comparison_hides_neither_a_split_nor_damage(world: &mut World<'_>) {
+    world.cluster.climate.is_compared = true;
+    let id = begin_with_group(world, 4);
+    (0..4).for_each(|at| choose(world, at, Some(0)));
+    let compare = |world: &mut World<'_>| {
+        world.complete_on(0, |it| {
+            compare_all(it.admin(), Listing::Catalog(it.placement()))
+        })
+    };
+    // Each defect ends with its first call. Only the error counts as damage.
+    for (mishap, is_confirmed) in [(Mishap::Fails, false), (Mishap::Panics, true)] {
+        let [_, at, _] = cast(world, id);
+        world.cluster.machines[at].add_defect(Defect {
+            group: Some(id),
+            is_single: true,
+            ..Defect::new(Hook::Snapshot, mishap, FOREVER)
+        });
+        let found = compare(world);
+        assert_eq!(found.is_confirmed(), is_confirmed, "{found:?}");
+    }
+    split_slowly(world, id, id + 1, 12 * SECOND);
+    world.pass(SECOND);
+    let found = compare(world);
+    assert!(!found.is_confirmed() && !found.has_all_groups, "{found:?}");
+    world.wait_for_calls("split");
+    cast(world, id + 1);
+    let found = compare(world);
+    assert!(found.is_confirmed() && found.equal.len() == 2, "{found:?}");
 }

@@ -2,7 +2,9 @@
 
 use almadia_host::{Policy, Problem, State, StopCheck};
 
-use super::placement::{begin_with_group, cast, create_with_data, restart, set_paused, use_group};
+use super::placement::{
+    begin_with_group, cast, create_with_data, leader_of, restart, set_paused, use_group,
+};
 use super::sickness::{hang, hosts_of};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
 use crate::service::code::{Defect, Hook, Mishap};
@@ -85,17 +87,29 @@ pub(super) fn an_idle_leader_at_a_cut_waits_for_its_successor(world: &mut World<
 }
 
 /// The only voter that the leader reaches needs a snapshot, which the leader cannot read.
-pub(super) fn a_stalled_leader_makes_room_for_a_voter_behind_a_cut(world: &mut World<'_>) {
-    let leader = world.calm();
-    let (behind, third) = ((leader + 1) % 3, (leader + 2) % 3);
+fn stall_at_a_cut(world: &mut World<'_>, group: u64, [leader, behind, third]: [usize; 3]) {
     world.stop_for_long(behind);
-    world.fill_log(leader, FIRST);
+    world.fill_log(leader, group);
     world.cluster.machines[leader].fail_reads(FOREVER);
     cut(world, leader, third);
     world.start(behind);
-    world.write(leader, FIRST, 0);
+    world.write(leader, group, 0);
+}
+
+pub(super) fn a_stalled_leader_makes_room_for_a_voter_behind_a_cut(world: &mut World<'_>) {
+    let leader = world.calm();
+    stall_at_a_cut(world, FIRST, [0, 1, 2].map(|it| (leader + it) % 3));
     world.wait_until("a stalled leader stays", 20 * SECOND, |it| {
         it.cluster.leader().is_some_and(|it| it != leader)
+    });
+}
+
+pub(super) fn a_stalled_leader_of_a_placed_group_makes_room(world: &mut World<'_>) {
+    let id = begin_with_group(world, 5);
+    let replicas = cast(world, id);
+    stall_at_a_cut(world, id, replicas);
+    world.wait_until("a stalled leader stays", 20 * SECOND, |it| {
+        leader_of(it, id).is_some_and(|it| it != replicas[0])
     });
 }
 

@@ -9,7 +9,7 @@ use crate::service::code::{Defect, Hook, Mishap, Skew};
 use crate::service::world::World;
 
 /// Begins a split, and lets the copies of its child take this time.
-fn split_slowly(world: &mut World<'_>, id: u64, child: u64, duration: Time) {
+pub(super) fn split_slowly(world: &mut World<'_>, id: u64, child: u64, duration: Time) {
     let defect = Defect {
         group: Some(child),
         ..Defect::new(Hook::Open, Mishap::Hangs, world.now() + duration)

@@ -87,7 +87,7 @@ pub(super) fn split_now(world: &mut World<'_>, id: u64) -> u64 {
     last.filter(|&it| it != id).expect("a split has failed")
 }
 
-fn leader_of(world: &World<'_>, id: u64) -> Option<usize> {
+pub(super) fn leader_of(world: &World<'_>, id: u64) -> Option<usize> {
     running_replicas(&world.cluster, Some(id))
         .iter()
         .find(|it| it.1.is_leader)

@@ -8,6 +8,7 @@ scenarios! {
     checkups::leaders_avoid_a_cut: Hosts(3), BOTH;
     checkups::an_idle_leader_at_a_cut_waits_for_its_successor: Hosts(3), MEMORY;
     checkups::a_stalled_leader_makes_room_for_a_voter_behind_a_cut: Hosts(3), MEMORY;
+    checkups::a_stalled_leader_of_a_placed_group_makes_room: Placement, ALL;
     checkups::a_move_ends_although_its_leader_cannot_reach_the_receiver: Placement, ALL;
     checkups::a_single_replica_is_drained_past_a_cut: Placement, BOTH;
     checkups::a_host_can_stop_only_while_the_other_replicas_work: Placement, ALL;
@@ -191,6 +192,7 @@ scenarios! {
     checksums::checksums_name_each_faulty_replica: Hosts(3), DISK;
     checksums::an_operator_gets_checksums_or_their_obstacle: Hosts(3), DISK;
     checksums::an_operator_gets_the_checksums_of_a_group_on_other_hosts: Placement, DISK;
+    checksums::a_comparison_hides_neither_a_split_nor_damage: Placement, DISK;
     checksums::checksums_name_a_faulty_single_replica: Hosts(1), DISK;
     checksums::checksums_name_each_faulty_placed_replica: Placement, DISK;
     sickness::unanswered_writes_do_not_displace_those_of_other_groups: Placement, IN_MEMORY;
