@@ -470,3 +470,19 @@ async fn regions_with_a_damaged_majority_are_salvaged_and_recovered() {
     .await;
     assert!(cli(&cluster, &["verify"]).0);
 }
+
+/// Other nodes could split a region that `cli verify` would then not compare.
+#[tokio::test]
+async fn a_node_with_an_outdated_catalog_does_not_claim_to_list_all_regions() {
+    let directory = TempDir::new().unwrap();
+    let mut cluster = nodes(directory.path(), 3, &["--replicas=3"]);
+    cluster.start_all().await.unwrap();
+    fill(&cluster, "a").await;
+    at_rest(&cluster, 3).await;
+    let mut client = cluster.client(0, PATIENCE);
+    let claims = |all: bool| move |it: &Value| it["has_all_regions"] == all;
+    until(&mut client, "cluster.status", json!({}), claims(true)).await;
+    cluster.kill(1);
+    cluster.kill(2);
+    until(&mut client, "cluster.status", json!({}), claims(false)).await;
+}

@@ -40,10 +40,10 @@ pub(super) async fn status(database: &Database) -> Value {
     };
     let regions: Vec<Value> = routes.values().map(|it| describe(it)).collect();
     // The range of a parent can be outdated, and then hides its new half.
-    let is_splitting = report
-        .iter()
-        .flat_map(|it| &it.groups)
-        .any(|it| it.is_splitting);
+    let may_split = match &report {
+        Some(it) => !it.is_current || it.groups.iter().any(|it| it.is_splitting),
+        None => database.has_placement(),
+    };
     let mut json = json!({
         "node": database.node,
         // With this time, a second call shows how fast something grows.
@@ -51,7 +51,7 @@ pub(super) async fn status(database: &Database) -> Value {
         "state": database.first.status().state.to_string(),
         "nodes": nodes(database),
         "regions": regions,
-        "has_all_regions": are_whole(&routes) && !is_splitting,
+        "has_all_regions": are_whole(&routes) && !may_split,
     });
     if let Some(report) = report {
         json["placement"] = placed::summary(database, &routes, &report);

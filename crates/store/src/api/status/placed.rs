@@ -56,13 +56,14 @@ pub(super) fn summary(database: &Database, routes: &Routes, report: &PlacementRe
             .iter()
             .all(|it| it.policy == policy && it.missing == 0 && it.leader.is_some())
     });
-    let is_whole = routes
+    // Unlike `are_whole`, this also notices ranges that overlap.
+    let are_adjacent = routes
         .values()
         .zip(routes.keys().skip(1))
         .all(|(it, next)| it.range.end.as_ref() == Some(next));
     json!({
         "replicas": database.state.replicas().ok(),
-        "at_rest": report.is_at_rest && report.is_current && is_placed && has_policy && is_whole && unknown.is_empty(),
+        "at_rest": report.is_at_rest && report.is_current && is_placed && has_policy && are_adjacent && unknown.is_empty(),
         "paused": report.is_paused,
         "balancing": report.is_balancing,
         "unplaced": routes.values().filter(|it| it.shared().is_some()).count(),
