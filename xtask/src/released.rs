@@ -399,7 +399,7 @@ fn program_path(target: &Path, part: Part, name: &str) -> PathBuf {
 
 /// Builds a program of the current version for the released tests.
 fn build_program(root: &Path, target: &Path, part: Part, name: &str) -> Outcome<()> {
-    let mut command = Command::new("cargo");
+    let mut command = cargo(target);
     command
         .args(["build", "--quiet", "--bin", name])
         // With all three packages, the programs share one build of the host.
