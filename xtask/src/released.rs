@@ -26,10 +26,22 @@ struct Release {
     parts: &'static [(Part, &'static str)],
     /// The folders of the unpublished libraries that these tests need.
     helpers: &'static [&'static str],
-    exceptions: &'static [Exception],
+    exceptions: &'static [&'static [Exception]],
 }
 
-const RELEASES: [Release; 4] = [
+const ALL_PARTS: &[(Part, &str)] = &[
+    (Part::Core, "."),
+    (Part::Example, "examples/five_mem_node"),
+    (Part::Codec, "proto"),
+    (Part::Harness, "harness"),
+    (Part::Host, "crates/host"),
+    (Part::HostTests, "crates/host/tests"),
+    (Part::Http, "crates/http"),
+    (Part::Raft, "crates/raft"),
+    (Part::Store, "crates/store"),
+];
+
+const RELEASES: [Release; 5] = [
     Release {
         commit: "875fdeafdaf1",
         parts: &[
@@ -39,7 +51,7 @@ const RELEASES: [Release; 4] = [
             (Part::Store, "store"),
         ],
         helpers: &["proto/oracle"],
-        exceptions: exceptions::OF_875FDEA,
+        exceptions: &[exceptions::OF_875FDEA],
     },
     Release {
         commit: "2f2ccf805507",
@@ -52,7 +64,7 @@ const RELEASES: [Release; 4] = [
             (Part::Store, "crates/store"),
         ],
         helpers: &["proto/oracle", "crates/store-1", "crates/store-front"],
-        exceptions: exceptions::OF_2F2CCF8,
+        exceptions: &[exceptions::OF_2F2CCF8],
     },
     Release {
         commit: "9f77f3f07ab2",
@@ -69,28 +81,30 @@ const RELEASES: [Release; 4] = [
             "crates/store/format-1",
             "crates/store/front",
         ],
-        exceptions: exceptions::OF_9F77F3F,
+        exceptions: &[exceptions::OF_9F77F3F],
     },
     Release {
         commit: "39292e2fa3a8",
-        parts: &[
-            (Part::Core, "."),
-            (Part::Example, "examples/five_mem_node"),
-            (Part::Codec, "proto"),
-            (Part::Harness, "harness"),
-            (Part::Host, "crates/host"),
-            (Part::HostTests, "crates/host/tests"),
-            (Part::Http, "crates/http"),
-            (Part::Raft, "crates/raft"),
-            (Part::Store, "crates/store"),
-        ],
+        parts: ALL_PARTS,
         helpers: &[
             "benches/etcd",
             "proto/oracle",
             "crates/store/format-1",
             "crates/store/front",
         ],
-        exceptions: exceptions::OF_39292E2,
+        exceptions: &[exceptions::OF_39292E2, exceptions::OF_TEXTS],
+    },
+    Release {
+        commit: "c0cd8d3b781b",
+        parts: ALL_PARTS,
+        helpers: &[
+            "benches/etcd",
+            "proto/oracle",
+            "crates/store/format-1",
+            "crates/store/front",
+            "tests/processes",
+        ],
+        exceptions: &[exceptions::OF_C0CD8D3, exceptions::OF_TEXTS],
     },
 ];
 
@@ -107,7 +121,11 @@ impl Release {
     }
 
     fn exceptions(&self, part: Part) -> impl Iterator<Item = &Exception> {
-        self.exceptions.iter().filter(move |it| it.part == part)
+        self.exceptions
+            .iter()
+            .copied()
+            .flatten()
+            .filter(move |it| it.part == part)
     }
 }
 
@@ -329,7 +347,9 @@ fn test(
         }
         println!("  without {}: {}", exception.scope, exception.reason);
     }
-    for (_, module, name, reason) in exceptions::OF_ALL.iter().filter(|it| it.0 == part) {
+    let is_early = RELEASES[..4].iter().any(|it| it.commit == release.commit);
+    let defects = exceptions::UP_TO_39292E2.iter();
+    for (_, module, name, reason) in defects.filter(|it| is_early && it.0 == part) {
         // In early releases, each module is a program of its own.
         command.args(["--skip", name, "--skip", &format!("{module}::{name}")]);
         println!("  without {module}::{name}: {reason}");

@@ -1,8 +1,8 @@
 //! Recordings of released versions, which are still read.
 
-use almadia::{Config, Term};
+use almadia::Term;
 
-use super::{End, Memory, Recorded, Recording, outputs_only, persist, replay, storage};
+use super::{End, Recording, replay};
 
 /// A node of version 0.1.0 of which every call was made.
 const FORMAT_1: &[u8] = include_bytes!("format-1.recording");
@@ -54,6 +54,12 @@ fn a_recording_of_format_5_is_replayed() {
     check_recording(5);
 }
 
+/// Commit c0cd8d3b has written it.
+#[test]
+fn a_recording_of_format_6_is_replayed() {
+    check_recording(6);
+}
+
 /// Commit 39292e2f has written it. The node wins an election and applies a membership change with `drive`.
 #[test]
 fn the_earlier_rules_are_translated_only_for_earlier_formats() {
@@ -72,20 +78,8 @@ fn the_earlier_rules_are_translated_only_for_earlier_formats() {
 
 #[test]
 fn a_node_of_an_earlier_format_waits_after_a_split_vote() {
-    let (memory, id) = (Memory::default(), super::id);
-    let config = Config::builder(id(2)).pre_vote(false).build().unwrap();
-    let mut node = Recorded::new(config, storage(), memory.tape(outputs_only())).unwrap();
-    node.campaign().unwrap();
-    let ready = node.ready().unwrap().unwrap();
-    persist(node.storage_mut(), &ready);
-    let mut rival = ready.messages_after_persist[0].clone();
-    node.advance(ready).unwrap();
-    (rival.from, rival.to) = (id(1), id(2));
-    node.step(rival).unwrap();
-    node.tick_many(9).unwrap();
-    drop(node);
-
-    let mut recording = memory.bytes();
+    // In commit c0cd8d3b, a candidate without pre-votes has received the request of a rival, and then nine ticks.
+    let mut recording = include_bytes!("format-6-split-vote.recording").to_vec();
     for (format, term) in [(6_u32, 2), (5, 1)] {
         recording[8..12].copy_from_slice(&format.to_le_bytes());
         let outcome = replay(recording.clone()).expect("a known format");

@@ -1,7 +1,7 @@
-//! The directories of three hosts of a released commit: the current host opens them, and continues to work on them.
+//! The directories of the hosts of a released commit: the current host opens them, and continues to work on them.
 //!
-//! Those of commit 2f2ccf8 have five groups, and those of commit 9f77f3f have services in placed groups. A running
-//! cluster of each commit is upgraded one host at a time.
+//! Those of commit 2f2ccf8 have five groups, those of commit 9f77f3f have services in placed groups, and those of commit
+//! c0cd8d3b have key ranges on the disk. A running cluster of the first two commits is upgraded one host at a time.
 
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -93,17 +93,20 @@ impl Host {
     }
 }
 
-/// Starts all hosts as soon as their ports are free. Another run of this test can use them.
-fn start_all(program: Program, data: &Path) -> [Host; 3] {
-    let port = program.port;
+/// Waits until the ports of all hosts are free. Another run of this test can use them.
+fn wait_for_ports(first: u16) {
     let deadline = Instant::now() + PATIENCE;
-    while !(1..=3).all(|number| TcpListener::bind(("127.0.0.1", port + number)).is_ok()) {
+    while !(first..first + 4).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
         assert!(
             Instant::now() < deadline,
-            "the ports after {port} are in use"
+            "the ports from {first} on are in use"
         );
         thread::sleep(Duration::from_millis(100));
     }
+}
+
+fn start_all(program: Program, data: &Path) -> [Host; 3] {
+    wait_for_ports(program.port);
     let hosts = [1, 2, 3].map(|number| Host::start(program, data, number));
     if let Some(greeting) = program.greeting {
         for host in &hosts {
@@ -113,7 +116,7 @@ fn start_all(program: Program, data: &Path) -> [Host; 3] {
     hosts
 }
 
-/// Unpacks an archive with the directories `data/1` to `data/3`.
+/// Unpacks an archive with the directories of the hosts below `data`.
 fn unpack(name: &str) -> TempDir {
     let directory = TempDir::new().unwrap();
     let archive = format!("{}/tests/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
@@ -124,6 +127,16 @@ fn unpack(name: &str) -> TempDir {
         .status();
     assert!(unpacked.unwrap().success(), "tar and xz are installed");
     directory
+}
+
+#[test]
+fn released_ranges_and_their_backup_keep_all_fenced_writes() {
+    let directory = unpack("ranges-format-1");
+    wait_for_ports(22700);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ranges-format-1"));
+    let program = Dialogue::start(command.arg("check").arg(directory.path())).unwrap();
+    let line = program.receive(2 * PATIENCE).expect("the check succeeds");
+    assert!(line.contains("have all fenced writes"), "{line}");
 }
 
 #[test]

@@ -47,9 +47,9 @@ const EARLY_REQUEST: &str =
     "expects a vote request before its term is durable; this could elect two leaders in one term";
 const EARLY_CHANGE: &str = "expects a membership change before its commit is durable; a crash could then leave the group without a leader";
 
-/// The tests that require a defect of all releases: the package, the file or folder, the test and the reason.
+/// The tests that require a defect of the first four releases: the package, the file or folder, the test and the reason.
 #[rustfmt::skip]
-pub(super) const OF_ALL: &[(Part, &str, &str, &str)] = &[
+pub(super) const UP_TO_39292E2: &[(Part, &str, &str, &str)] = &[
     (Part::Core, "durability", "votes::b02_request_vote_leaves_at_once_and_the_own_vote_counts_later", EARLY_REQUEST),
     (Part::Core, "durability", "votes::b02_request_vote_waits_for_the_log_that_it_names", EARLY_REQUEST),
     (Part::Core, "bad_calls", "unlucky::a_leader_that_removed_itself_while_the_disk_works", EARLY_CHANGE),
@@ -70,6 +70,9 @@ const OTHER_RUN: &str = "expects the events of one seed, which depend on the tim
 /// Log messages are for people, and can change.
 const LOG_TEXT: &str = "waits for the text of a log message";
 
+/// The exceptions among the tests of commit c0cd8d3b.
+pub(super) const OF_C0CD8D3: &[Exception] = &[];
+
 /// The exceptions among the tests of commit 39292e2f.
 pub(super) const OF_39292E2: &[Exception] = &[
     Exception {
@@ -89,6 +92,10 @@ pub(super) const OF_39292E2: &[Exception] = &[
         scope: Scope::Test("simulation::the_operator_follows_a_recovery"),
         reason: OTHER_RUN,
     },
+];
+
+/// The tests of the repository's text, from commit 39292e2f on.
+pub(super) const OF_TEXTS: &[Exception] = &[
     Exception {
         part: Part::Core,
         scope: Scope::File("tests/architecture.rs"),

@@ -23,8 +23,9 @@ const REMOVED: [&str; 6] = [
 ];
 
 /// The released libraries that tests need, and that are no public API.
-const HELPERS: [&str; 4] = [
+const HELPERS: [&str; 5] = [
     "almadia-etcd",
+    "almadia-processes",
     "almadia-proto-oracle",
     "almadia-store-1",
     "almadia-store-front",
@@ -56,6 +57,8 @@ pub(super) fn write(root: &Path, tree: &Path) -> Outcome<()> {
     let [.., last] = &RELEASES;
     let inherited = ["[workspace.package]", "[workspace.dependencies]"];
     let inherited = sections(&released(root, last, ".")?, |it| inherited.contains(&it));
+    let helper = "tests/processes";
+    let inherited = inherited.replace(helper, &format!("{}/{helper}", last.name()));
     let profiles = fs::read_to_string(root.join("Cargo.toml"))?;
     let text = format!(
         "[workspace]\nmembers = {members:?}\nresolver = \"3\"\n\n{}{}",
