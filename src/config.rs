@@ -208,9 +208,19 @@ pub struct Config {
     /// these changes must be a membership that the group has really had. So begin with one voter, and let
     /// it propose its own addition first. Otherwise a node can miss voters, and become a second leader.
     pub(crate) membership_from_log: bool,
+    /// Whether a membership change waits until its commit index is durable (Deviation D12). Otherwise it waits only
+    /// for its entry, as in raft-rs. Default: true.
+    #[getset(skip)]
+    pub(crate) sync_commit_of_changes: bool,
 }
 
 impl Config {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn sync_commit_of_changes(&self) -> bool {
+        self.sync_commit_of_changes
+    }
+
     /// Returns whether only one election timeout is possible. The embedder has then chosen the order of the campaigns.
     pub(crate) const fn has_fixed_timeout(&self) -> bool {
         self.max_election_timeout_ticks - self.election_timeout_ticks == 1
@@ -251,6 +261,7 @@ impl Config {
                 seed: 0,
                 witness: false,
                 membership_from_log: false,
+                sync_commit_of_changes: true,
             },
         }
     }
@@ -447,6 +458,9 @@ impl ConfigBuilder {
         ///
         /// This is safe only if the log adds every member: see [`Config::membership_from_log`].
         membership_from_log: bool,
+        /// Only `almadia-raft` disables this. A loss of power can then leave the group without a leader.
+        #[doc(hidden)]
+        sync_commit_of_changes: bool,
     }
 
     /// Sets a number that is different at each start of this node, for example a count of its starts.

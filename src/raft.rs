@@ -16,6 +16,7 @@ mod drive;
 mod durability;
 mod explain;
 mod follower;
+mod inquiry;
 mod invariants;
 mod leader;
 mod output;
@@ -133,7 +134,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Processes a message that the fast path in `steady.rs` does not handle.
-    fn step_in_general(&mut self, message: &mut Message) -> Result<(), StepError> {
+    pub(crate) fn step_in_general(&mut self, message: &mut Message) -> Result<(), StepError> {
         let result = self.take(message);
         if let Err(error) = &result {
             self.refused(message, error);
@@ -155,65 +156,6 @@ impl<S: Storage> Raft<S> {
         self.learn_commit(message)?;
         self.core.note_delay(message);
         self.receive(message)
-    }
-
-    /// Learns the commit index of another member from its vote request or refused vote. The message contains
-    /// the index and the term of the last entry that the member knows to be committed. If this node's log
-    /// contains the same entry, raises the commit index to it. A leader ignores this information.
-    ///
-    /// Without this rule, an election can block (etcd#12359). For example, a voter was removed, but the only
-    /// node that can win does not know that its removal is committed. This node would then wait for the vote
-    /// of the removed voter.
-    fn learn_commit(&mut self, message: &Message) -> Result<(), StorageError> {
-        let (Body::RequestVote(RequestVote { commit, .. })
-        | Body::PreVote(RequestVote { commit, .. })
-        | Body::RequestVoteResponse(VoteResponse::Refused { commit })
-        | Body::PreVoteResponse(VoteResponse::Refused { commit })) = &message.body
-        else {
-            return Ok(());
-        };
-        let is_news = commit.index > self.core.log.commit_index();
-        let is_for_us = !matches!(self.role, Role::Leader(_)) && self.core.knows(message.from);
-        if !is_news || !is_for_us || !self.core.log.holds(*commit)? {
-            return Ok(());
-        }
-        if !self.reach_term_of_commit(message, commit.index)? {
-            return Ok(());
-        }
-        self.core.log.commit_to(commit.index);
-        let stands = matches!(self.role, Role::Candidate(_) | Role::PreCandidate(_));
-        // A node must not campaign before it has applied the latest committed membership (Thesis 4.1).
-        if stands && self.core.log.has_unapplied_change()? {
-            self.become_follower(self.core.current_term, None);
-        }
-        Ok(())
-    }
-
-    /// Enters the term of the sender, so that this node can use its commit index (Deviation D13). Returns
-    /// false if the node stays in an earlier term: a correct leader of that term may lack these entries
-    /// (Leader Completeness).
-    fn reach_term_of_commit(
-        &mut self,
-        message: &Message,
-        commit_index: LogIndex,
-    ) -> Result<bool, StorageError> {
-        // A pre-vote request contains the term after that of its sender.
-        let is_pre_vote = matches!(message.body, Body::PreVote(_));
-        let term = Term(message.term.0 - u64::from(is_pre_vote));
-        if term <= self.core.current_term {
-            return Ok(true);
-        }
-        if let Body::RequestVote(request) | Body::PreVote(request) = &message.body {
-            if self.ignores(message.from, request) {
-                return Ok(false);
-            }
-        }
-        // Pre-votes exist to leave terms unchanged. Only a membership change can block an election.
-        if is_pre_vote && !self.core.log.would_commit_change(commit_index)? {
-            return Ok(false);
-        }
-        self.become_follower(term, None);
-        Ok(true)
     }
 
     /// Processes a valid message: compares the terms (Raft 5.1), then calls the role's handler.
@@ -418,7 +360,7 @@ impl<S: Storage> Raft<S> {
                 Err(refusal) => {
                     self.core.tell(&Event::CampaignRefused(&refusal));
                     self.become_follower(self.core.current_term, None);
-                    Ok(())
+                    self.core.inquire_without_campaign(&refusal)
                 }
             },
             Next::TakeOver => self.take_over(),

@@ -77,7 +77,7 @@ pub struct BasicStatus {
     /// other nodes.
     pub transferee: Option<NodeId>,
     /// Whether only one voter is known to have stored the data of the newest committed entry, although
-    /// the group has several voters that store data.
+    /// the group has several voters.
     ///
     /// Only the leader of a group with witnesses can report `true`. Witnesses are voters that store no
     /// data. If the voter with the only copy fails now, the group has no leader until it returns.

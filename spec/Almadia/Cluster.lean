@@ -49,7 +49,7 @@ inductive Action
   | beginWrite
   | completeWrite
   | sendPromise (term : Nat) (promise : Promise)
-  | handOut (index early : Nat)
+  | handOut (index early : Nat) (awaitsCommit : Bool)
   | apply (index : Nat)
   | restart (applied : Nat)
   | read (action : ReadAction)
@@ -80,7 +80,7 @@ def Action.rule (group : Group) (self : NodeId) (node : Node) : Action → Rule
   | .beginWrite => .beginWrite node
   | .completeWrite => .completeWrite node
   | .sendPromise term promise => .sendPromise node term promise
-  | .handOut index early => .handOut node index early
+  | .handOut index early awaitsCommit => .handOut node index early awaitsCommit
   | .apply index => .apply node index
   | .restart applied => .restart node applied
   | .read action => action.rule group self node

@@ -18,10 +18,15 @@ These are the only premises of the theorems. They are built into the definitions
    the state machine has at least these (`snapshotIsRestored`).
 9. An id belongs to one node with one disk, and is never reused (`Cluster.node`). Neither is an incarnation (`tokenIsNew`).
 10. The network invents no messages, and has none of other groups (`Cluster.network`). It changes a message only
-    with `remove_payloads` (`hasPayloads`).
+    with `remove_payloads`. The messages of the specification always have their data, so the condition `hasPayloads`
+    excludes no run. Only the trace check uses it, to reject a real data node that accepts a message without data.
 11. A node is a witness always or never (`Group.witnesses`). One theorem needs a node with data in every quorum
     (`Group.quorumsHaveData`).
-12. All nodes follow the rules from their first start: they run this core with `validate_conf_changes`. -/
+12. All nodes follow the rules from their first start: they run this core with `validate_conf_changes`.
+13. The embedder serves a read only when its state machine has applied the read index. `read_contains_committed` is about
+    this index.
+
+The rustdoc of each call states the duties that concern it. `tests/duties.rs` lists these places. -/
 
 namespace Almadia
 
@@ -60,7 +65,8 @@ def Node.knownMembership (node : Node) (group : Group) : Membership :=
 
 /-- No membership up to the end of this log has a quorum that consists of witnesses. -/
 def Group.quorumsHaveData (group : Group) (log : Log) : Prop :=
-  ∀ before quorum, before <+: log → (group.membershipAfter before).isQuorum quorum → ∃ id, quorum id ∧ id ∉ group.witnesses
+  ∀ before quorum, before <+: log → (group.membershipAfter before).isQuorum quorum →
+    ∃ id, quorum id ∧ (group.membershipAfter before).isVoter id ∧ id ∉ group.witnesses
 
 /-- The oldest write becomes durable as a whole. -/
 def Node.completeWrite (node : Node) : Node :=

@@ -68,10 +68,12 @@ theorem read_contains_committed (run : Moments group earlier later) (entries : L
 theorem witness_never_leads (run : Moments group earlier later) : (later.node a).isLeader → a ∉ group.witnesses :=
   run.leader_stores_data
 
-/-- A committed command stays durable on a node with data. -/
+/-- The quorum that keeps a committed command has a voter with data. -/
 theorem committed_keeps_data (run : Moments group earlier later) (entries : Log) :
     group.quorumsHaveData entries → (earlier.node a).hasCommitted entries → entries ≠ [] →
-    ∃ id, id ∉ group.witnesses ∧ entries <+: (later.node id).disk.log :=
+    ∃ before, before <+: entries ∧ changeCount entries ≤ changeCount before + 1 ∧
+      ∃ quorum, (group.membershipAfter before).isQuorum quorum ∧ (∀ id, quorum id → entries <+: (later.node id).disk.log) ∧
+        ∃ id, quorum id ∧ (group.membershipAfter before).isVoter id ∧ id ∉ group.witnesses :=
   run.data
 
 /-- A log has at most one change beyond its commit index: in memory, in each write, and on the disk. -/

@@ -95,7 +95,7 @@ impl<S: Storage> Log<S> {
     /// true. Returns the index of the first one. If `Storage` cannot return an entry now, returns the index
     /// of this entry, because it could be such a change. The caller must have called [`seal`](Self::seal)
     /// after the last proposal.
-    fn find_change(
+    pub(crate) fn find_change(
         &self,
         mut index: LogIndex,
         last: LogIndex,

@@ -1,6 +1,7 @@
 //! Requests that only `almadia-raft` makes, because programs for raft-rs rely on them.
 //!
-//! Owns reads that end with the leadership, and commits without a quorum. The latter are outside the proof.
+//! Owns reads that end with the leadership, memberships that the caller computes, and commits without a quorum. The
+//! last two are outside the proof.
 
 use alloc::vec::Vec;
 use core::mem::take;
@@ -9,6 +10,7 @@ use bytes::Bytes;
 
 use super::{Raft, Role};
 use crate::error::ReadError;
+use crate::membership::Membership;
 use crate::message::Token;
 use crate::ready::ReadState;
 use crate::storage::Storage;
@@ -42,6 +44,20 @@ impl<S: Storage> Raft<S> {
             }
         }
         take(&mut core.next_ready().read_states)
+    }
+
+    pub(crate) fn set_membership(&mut self, membership: Membership) {
+        let result = self.use_membership(membership);
+        drop(self.finish(result));
+    }
+
+    pub(crate) fn finish_changes(&mut self, index: LogIndex) {
+        let core = &mut self.core;
+        core.restored_through(index);
+        if let Some(applied) = core.unapplied.finish_changes(index, &core.membership) {
+            let result = self.count_as_applied(applied);
+            drop(self.finish(result));
+        }
     }
 
     pub(crate) fn commit_without_quorum(&mut self, index: LogIndex) {

@@ -195,8 +195,15 @@ impl<S: Storage> Raft<S> {
                     progress.fetching = false;
                 }
             }
-            Purpose::Scan if self.leader().is_none() && self.core.halted.is_none() => {
-                if let Err(error) = self.core.resume_search() {
+            Purpose::Scan if self.core.halted.is_none() => {
+                let result = match self.leader() {
+                    None => self.core.resume_search(),
+                    Some(leader) if leader == self.core.id() => {
+                        self.core.resume_search_for_removal()
+                    }
+                    Some(_) => Ok(()),
+                };
+                if let Err(error) = result {
                     self.core.halt(error);
                 }
             }

@@ -397,10 +397,11 @@ impl<S: Storage> Core<S> {
         self.log.restore(snapshot);
         let last_included = last;
         self.tell(&Event::SnapshotAccepted { last_included });
-        // A state machine that is exactly at this index already has the membership.
-        let is_there = self.log.last_applied() == last.index;
-        self.unapplied
-            .await_restored((!is_there).then_some((last.index, membership)));
+        self.unapplied.await_restored(last.index, membership);
+        // The embedder need not report this index again. But the node may have started with other members.
+        if self.log.last_applied() == last.index {
+            self.restored_through(last.index);
+        }
         self.accept(leader, last.index);
     }
 

@@ -170,7 +170,7 @@ impl<S: Storage> Raft<S> {
                 .committed_entries
                 .iter()
                 .any(has_change);
-            if !has_changes || self.core.commit_of_changes_is_durable() {
+            if !has_changes || self.core.may_apply_changes() {
                 break (last, has_changes);
             }
             waiting = Some(last);
@@ -315,13 +315,13 @@ impl<S: Storage> Core<S> {
         Ok(taken.map(|(last, _)| last))
     }
 
-    /// Returns whether the durable commit index covers all changes among the entries to apply.
+    /// Returns whether no change among the entries to apply needs a further write.
     #[cold]
-    fn commit_of_changes_is_durable(&mut self) -> bool {
-        let durable_commit = self.durability.commit_index();
+    fn may_apply_changes(&mut self) -> bool {
+        let limit = self.durability.change_limit(&self.config);
         let entries = self.next_ready().committed_entries.iter().flatten();
         let mut changes = entries.filter(|it| matches!(it.payload, Payload::Change(_)));
-        changes.all(|it| it.index() <= durable_commit)
+        changes.all(|it| it.index() <= limit)
     }
 
     /// Passes the results of reads and transfers to the embedder. Also requests a snapshot if a peer needs

@@ -15,6 +15,7 @@
 use alloc::collections::VecDeque;
 
 use crate::buffer::{give_back, give_back_all, pop_front_if};
+use crate::config::Config;
 use crate::error::AcknowledgeError;
 use crate::types::{LogIndex, NodeId, Term};
 
@@ -46,8 +47,8 @@ pub(crate) struct Durability {
     vote: Vote,
     /// After a crash, the stored commit index is at least this value.
     commit_index: LogIndex,
-    /// The index of the last membership change that has waited for a durable commit index.
-    awaited_commit: LogIndex,
+    /// The index of the last membership change that has waited for a write.
+    awaited_change: LogIndex,
 }
 
 impl Durability {
@@ -60,7 +61,7 @@ impl Durability {
             log,
             vote,
             commit_index,
-            awaited_commit: LogIndex::ZERO,
+            awaited_change: LogIndex::ZERO,
         }
     }
 
@@ -79,14 +80,23 @@ impl Durability {
         self.commit_index
     }
 
-    /// Notes that the change at this index waits until the durable commit index reaches it.
-    pub(crate) const fn await_commit(&mut self, index: LogIndex) {
-        self.awaited_commit = index;
+    /// Returns the index up to which membership changes may be applied (Deviation D12).
+    pub(crate) const fn change_limit(&self, config: &Config) -> LogIndex {
+        match config.sync_commit_of_changes {
+            true => self.commit_index,
+            false => self.log,
+        }
     }
 
-    /// Returns whether a change waits for a durable commit index.
-    pub(crate) fn awaits_commit(&self) -> bool {
-        self.commit_index < self.awaited_commit
+    /// Notes that the change at this index waits until [`change_limit`](Self::change_limit) reaches it.
+    pub(crate) const fn withhold_change(&mut self, index: LogIndex) {
+        self.awaited_change = index;
+    }
+
+    /// Returns whether a change waits for a write.
+    #[inline]
+    pub(crate) fn withholds_change(&self, config: &Config) -> bool {
+        self.commit_index < self.awaited_change && self.change_limit(config) < self.awaited_change
     }
 
     pub(crate) fn is_writing(&self) -> bool {

@@ -132,7 +132,8 @@ impl Leader {
                 }
             }
             let has_quorum = self.check_quorum(core);
-            let may_lead = has_quorum || !core.config.check_quorum;
+            let may_lead =
+                has_quorum || !(core.config.check_quorum || self.has_outdated_members(core)?);
             if !core.patience.keeps_leading(may_lead, &core.config) {
                 let term = core.current_term;
                 core.patience.time_out(term, &core.config);

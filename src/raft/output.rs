@@ -68,13 +68,13 @@ impl<S: Storage> Core<S> {
     /// receives no entries. The entries could contain membership changes, which cannot be applied to an
     /// unknown membership.
     ///
-    /// A membership change waits until its commit is durable (Thesis 4.1, Deviation D12).
+    /// A membership change waits for a write (Thesis 4.1, Deviation D12).
     #[inline(always)]
     fn may_apply(&self) -> LogIndex {
         if self.awaits_membership() {
             return LogIndex::ZERO;
         }
-        if self.durability.awaits_commit() || self.awaits_term() {
+        if self.durability.withholds_change(&self.config) || self.awaits_term() {
             return self.durability.commit_index();
         }
         self.durability.log() + self.config.max_apply_unpersisted_entries
@@ -93,7 +93,7 @@ impl<S: Storage> Core<S> {
     /// the log. But entries from index `needed_from` on stay in this memory, because peers may still
     /// need them.
     ///
-    /// Stops before a membership change whose commit is not durable, and requests an fsync.
+    /// Stops before a membership change that waits for a write. Requests an fsync if that is the write of its commit.
     fn take_unapplied(
         &mut self,
         ready: &mut Ready,
@@ -106,11 +106,11 @@ impl<S: Storage> Core<S> {
         let mut taken = self
             .log
             .take_unapplied(may_apply, unneeded, max_bytes, committed)?;
-        let durable_commit = self.durability.commit_index();
-        if let Some(change) = self.unapplied.note_changes(committed, durable_commit) {
+        let limit = self.durability.change_limit(&self.config);
+        if let Some(change) = self.unapplied.note_changes(committed, limit) {
             taken = self.log.put_back(change, committed);
-            self.durability.await_commit(change);
-            ready.must_sync = true;
+            self.durability.withhold_change(change);
+            ready.must_sync = self.config.sync_commit_of_changes;
         }
         if let Some((last, bytes)) = taken {
             self.log.await_applied(last, bytes);

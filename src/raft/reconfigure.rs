@@ -51,6 +51,12 @@ impl<S: Storage> Raft<S> {
 
     pub(super) fn change_membership(&mut self, membership: Membership) -> Result<(), StorageError> {
         let applied_late = self.core.unapplied.change_applied(&membership);
+        self.use_membership(membership)?;
+        applied_late.map_or(Ok(()), |index| self.count_as_applied(index))
+    }
+
+    /// Replaces the membership, and adapts the role to it.
+    pub(super) fn use_membership(&mut self, membership: Membership) -> Result<(), StorageError> {
         self.core.membership = membership;
         self.core
             .tell(&Event::MembershipChanged(&self.core.membership));
@@ -66,8 +72,7 @@ impl<S: Storage> Raft<S> {
             }
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => Next::Stay,
         };
-        self.go(next)?;
-        applied_late.map_or(Ok(()), |index| self.count_as_applied(index))
+        self.go(next)
     }
 }
 

@@ -203,13 +203,31 @@ impl Unapplied {
         waiting.first_change().filter(|_| is_due)
     }
 
-    /// Notes the last index and the membership of an accepted snapshot. The membership takes effect when the
-    /// snapshot is restored. Pass `None` if the state machine already contains the state of the snapshot.
-    pub(super) fn await_restored(&mut self, restoring: Option<(LogIndex, Membership)>) {
-        if restoring.is_some() || self.0.is_some() {
-            self.0.get_or_insert_default().restoring = restoring;
-            self.forget_if_empty();
+    /// Forgets the changes up to `index`, and those in a restored snapshot, as if they had had their calls. Returns
+    /// the same as [`change_applied`](Self::change_applied).
+    pub(super) fn finish_changes(
+        &mut self,
+        index: LogIndex,
+        membership: &Membership,
+    ) -> Option<LogIndex> {
+        self.0.as_mut()?.superseded.clear();
+        let mut applied = None;
+        while self
+            .0
+            .as_ref()
+            .and_then(|it| it.first_change())
+            .is_some_and(|it| it <= index)
+        {
+            applied = self.change_applied(membership).or(applied);
         }
+        self.forget_if_empty();
+        applied
+    }
+
+    /// Notes the last index and the membership of an accepted snapshot. The membership takes effect when the
+    /// snapshot is restored.
+    pub(super) fn await_restored(&mut self, index: LogIndex, membership: Membership) {
+        self.0.get_or_insert_default().restoring = Some((index, membership));
     }
 
     /// Notes that the state machine contains everything up to `index`. If this includes a snapshot that was

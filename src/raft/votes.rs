@@ -11,9 +11,6 @@ use crate::message::{Body, Message, RequestVote, VoteResponse};
 use crate::storage::{Storage, StorageError};
 use crate::types::{LogIndex, NodeId, Term};
 
-/// After this number of failed elections, a node suspects that it waits for a removed voter.
-const ROUNDS_BEFORE_INQUIRY: u32 = 2;
-
 impl<S: Storage> Core<S> {
     /// Processes RequestVote in the current term (Figure 2).
     pub(crate) fn on_request_vote(
@@ -106,7 +103,10 @@ impl<S: Storage> Core<S> {
     }
 
     /// Builds the request that this node sends as a candidate.
-    fn vote_request(&self, leadership_transfer: bool) -> Result<RequestVote, StorageError> {
+    pub(super) fn vote_request(
+        &self,
+        leadership_transfer: bool,
+    ) -> Result<RequestVote, StorageError> {
         Ok(RequestVote {
             last_log: self.log.last(),
             commit: self.log.id_or_zero(self.log.commit_index())?,
@@ -138,30 +138,7 @@ impl<S: Storage> Core<S> {
         self.inquire_about_commit()
     }
 
-    /// Asks all members for their commit index, if elections fail while the log has an uncommitted change
-    /// (Thesis 4.1, Deviation D13). Only a learner or a witness may know that it is committed,
-    /// and these never campaign.
-    ///
-    /// The question is a pre-vote request that names only the committed part of the log. Each member that
-    /// has the change refuses it, and a refusal contains the commit index.
-    fn inquire_about_commit(&mut self) -> Result<(), StorageError> {
-        if self.failed_rounds % (ROUNDS_BEFORE_INQUIRY + 1) < ROUNDS_BEFORE_INQUIRY
-            || self.current_term >= Term::MAX
-            || self.log.find_unapplied_change(|_| true)?.is_none()
-        {
-            return Ok(());
-        }
-        // The refusals can overtake granted pre-votes. So the inquiry counts as a round, and the next one has none.
-        self.failed_rounds = self.failed_rounds.saturating_add(1);
-        let mut request = self.vote_request(false)?;
-        request.last_log = request.commit;
-        let (members, term) = (self.membership.members(), self.current_term.next());
-        let messages = self.to_peers(members, term, &Body::PreVote(request));
-        self.next_ready().messages.extend(messages);
-        Ok(())
-    }
-
-    fn to_peers(&self, nodes: Vec<NodeId>, term: Term, body: &Body) -> Vec<Message> {
+    pub(super) fn to_peers(&self, nodes: Vec<NodeId>, term: Term, body: &Body) -> Vec<Message> {
         let from = self.id();
         let peers = nodes.into_iter().filter(|&to| to != from);
         peers

@@ -164,18 +164,24 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Returns whether the log may contain a change that will remove the vote of this leader.
-    fn may_lose_vote(&self) -> bool {
-        let removal = self.witnesses().and_then(|it| it.removal);
-        removal.is_some() && self.membership.is_voter(self.id())
+    /// Continues the search for the removal of this leader, because `Storage` may have lacked the entries. It may
+    /// never have all of them at once, so the search must not begin again.
+    pub(super) fn resume_search_for_removal(&mut self) -> Result<(), StorageError> {
+        match self.witnesses().and_then(|it| it.removal) {
+            Some(index) if self.membership.is_voter(self.id()) => self.find_removal(index),
+            Some(_) | None => Ok(()),
+        }
     }
 
-    /// Finds a membership change that removes the vote of this leader and is not applied yet. If `Storage`
-    /// cannot return an entry now, the entry counts as such a change.
-    fn find_removal(&mut self) -> Result<(), StorageError> {
+    /// Finds a membership change that removes the vote of this leader and is not applied yet, from the index
+    /// `first` on. If `Storage` cannot return an entry now, the entry counts as such a change.
+    fn find_removal(&mut self, first: LogIndex) -> Result<(), StorageError> {
         self.log.seal();
         let loses_vote = |change: &MembershipChange| self.loses_vote_after(change);
-        let removal = self.log.find_unapplied_change(loses_vote)?;
+        let first = first.max(self.log.last_applied().next());
+        let removal = self
+            .log
+            .find_change(first, self.log.last_index(), loses_vote)?;
         self.note_removal(removal);
         Ok(())
     }
@@ -211,7 +217,7 @@ impl<S: Storage> Raft<S> {
         if let Role::Leader(leader) = &mut self.role {
             if !knew_witnesses {
                 leader.wait_for_all_peers();
-                if let Err(error) = self.core.find_removal() {
+                if let Err(error) = self.core.find_removal(LogIndex::ZERO) {
                     self.core.halt(error);
                     return;
                 }
@@ -260,7 +266,7 @@ impl Leader {
         if let Some(progress) = lost_leader.and_then(|leader| self.progress_mut(leader)) {
             progress.is_behind = true;
         }
-        core.find_removal()
+        core.find_removal(LogIndex::ZERO)
     }
 
     /// Makes witnesses wait for all data voters until the next quorum check. Until then, they receive an
@@ -286,11 +292,7 @@ impl Leader {
         for (_, progress) in &mut self.peers {
             progress.is_behind = !progress.recently_active || progress.match_index < needed;
         }
-        // In an earlier search, the storage may have been unable to return the entries.
-        if core.may_lose_vote() {
-            core.find_removal()?;
-        }
-        Ok(())
+        core.resume_search_for_removal()
     }
 
     /// Returns the last entry that witnesses may receive now, or `None` if no witness is known.
@@ -331,13 +333,20 @@ impl Leader {
             .filter(|progress| counts(progress))
             .map(Progress::match_index)
             .fold(core.durability.log(), LogIndex::min);
-        let can_commit = core.membership.quorum_index(|voter| {
+        let acknowledged = |voter| {
             if witnesses.contains(voter) {
                 LogIndex::MAX
             } else {
                 self.acknowledged(core, voter)
             }
-        });
+        };
+        let can_commit = match &core.traits {
+            Some(traits) if traits.groups.are_in_force => {
+                let group = |voter| traits.group(voter, core.id());
+                core.membership.grouped_index(acknowledged, group).index
+            }
+            Some(_) | None => core.membership.quorum_index(acknowledged),
+        };
         let end = stored.min(can_commit);
         match witnesses.removal {
             Some(removal) if removal > core.log.last_applied() => {
@@ -377,7 +386,7 @@ impl Leader {
     }
 
     /// Returns whether only one data voter has stored the newest committed entry, although there are
-    /// several data voters.
+    /// several voters.
     fn has_single_copy<S: Storage>(&self, core: &Core<S>) -> bool {
         let Some(witnesses) = core.witnesses() else {
             return false;
@@ -391,13 +400,9 @@ impl Leader {
         let own = core.membership.is_voter(core.id());
         let own_copy = own && core.durability.log() >= commit_index;
         let peers = self.data_voters(core, witnesses);
-        let (voters, copies) = peers.fold(
-            (usize::from(own), usize::from(own_copy)),
-            |(voters, copies), peer| {
-                let has_copy = peer.match_index >= commit_index;
-                (voters + 1, copies + usize::from(has_copy))
-            },
-        );
-        voters > 1 && copies <= 1
+        let copies =
+            peers.filter(|it| it.match_index >= commit_index).count() + usize::from(own_copy);
+        let mut peers = self.peers.iter();
+        copies <= 1 && peers.any(|&(peer, _)| core.membership.is_voter(peer))
     }
 }

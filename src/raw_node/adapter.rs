@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::RawNode;
 use crate::entry::Snapshot;
 use crate::error::ReadError;
+use crate::membership::Membership;
 use crate::progress::ProgressState;
 use crate::ready::ReadState;
 use crate::storage::Storage;
@@ -68,6 +69,17 @@ impl<S: Storage> RawNode<S> {
     /// have applied their membership changes. Returns the index that it must now report as applied, if any.
     pub fn skip_committed(&mut self, index: LogIndex) -> Option<LogIndex> {
         self.active().core.log.skip_committed(index)
+    }
+
+    /// Replaces the membership. Unlike [`apply_conf_change`](Self::apply_conf_change), this ends the wait for no entry.
+    pub fn set_membership(&mut self, membership: Membership) {
+        self.active().set_membership(membership);
+    }
+
+    /// Ends the wait for calls of [`apply_conf_change`](Self::apply_conf_change) for the entries up to `index`. The
+    /// membership of a snapshot up to this index takes effect now.
+    pub fn finish_changes(&mut self, index: LogIndex) {
+        self.active().finish_changes(index);
     }
 
     /// Makes a leader commit its durable entries up to `index`, without a quorum. This breaks the rules of Raft:

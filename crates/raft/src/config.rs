@@ -213,6 +213,8 @@ impl Config {
             .validate_conf_changes(false)
             .max_pending_reads(usize::MAX)
             .membership_from_log(true)
+            // Programs rely on receiving a change together with its commit index.
+            .sync_commit_of_changes(false)
             .max_committed_bytes_per_ready(self.max_committed_size_per_ready.max(MAX_APPLYING))
             .skip_commit_broadcast(self.skip_bcast_commit)
             .applied(applied)

@@ -23,23 +23,17 @@ use crate::storage::{GetEntriesContext, RaftState, Storage};
 #[derive(Debug)]
 pub struct Place<T> {
     storage: Option<Box<T>>,
-    /// The last index that a snapshot for another node may contain now.
-    pub(crate) snapshot_limit: u64,
 }
 
 impl<T> Place<T> {
     pub(crate) fn new(storage: T) -> Self {
         Self {
             storage: Some(Box::new(storage)),
-            snapshot_limit: u64::MAX,
         }
     }
 
     pub(crate) const fn empty() -> Self {
-        Self {
-            storage: None,
-            snapshot_limit: u64::MAX,
-        }
+        Self { storage: None }
     }
 
     /// Returns the storage.
@@ -208,12 +202,7 @@ impl<T: Storage> almadia::Storage for Place<T> {
         let storage = self.get()?;
         let mut snapshot = snapshot_with(storage, request_index.0, to.get()).map_err(error)?;
         let index = snapshot.get_metadata().index;
-        if index
-            > storage
-                .last_index()
-                .map_err(error)?
-                .min(self.snapshot_limit)
-        {
+        if index > storage.last_index().map_err(error)? {
             return Err(StorageError::TemporarilyUnavailable);
         }
         // Some storages write their current term into the snapshot.

@@ -40,8 +40,6 @@ pub(crate) struct Output {
     hard_states: HardStates,
     /// The last entry that was committed and durable before the last `Ready`. raft 0.7 returns it in that `Ready`.
     applicable: u64,
-    /// The commit index of the last `LightReady` whose writes had to wait for a `Ready`.
-    held_commit: Option<u64>,
 }
 
 /// The two numbers of a `Ready`. `own` counts the `Ready`s that the application receives, so it increases with each of them.
@@ -72,7 +70,6 @@ impl Output {
             number: Number::default(),
             hard_states: HardStates::new(raft.raft_log.committed, is_repaired),
             applicable: 0,
-            held_commit: None,
         }
     }
 
@@ -82,17 +79,11 @@ impl Output {
             || self.returned.as_ref().is_some_and(|it| has_writes(it))
             || raft.held.ready.is_some()
             || self.hard_states.is_due
-            || !self.committed.is_empty() && self.limit(raft).is_none()
+            || !self.committed.is_empty()
             || !raft.read_states.is_empty()
             || raft.is_commit_raised() && raft.accepts_raised_commit()
             || !raft.outgoing.outbox.msgs.is_empty()
             || self.soft_state != raft.soft_state()
-    }
-
-    /// Returns the last index that the application may apply, if later entries wait for a hard state.
-    #[inline]
-    fn limit<T: Storage>(&self, raft: &Raft<T>) -> Option<u64> {
-        self.hard_states.limit(raft.writes.durable)
     }
 
     pub(crate) fn ready<T: Storage>(&mut self, raft: &mut Raft<T>) -> Ready {
@@ -103,14 +94,10 @@ impl Output {
         let soft_state = raft.soft_state();
         let ss = (soft_state != self.soft_state).then_some(soft_state);
         self.soft_state = soft_state;
-        let mut next = self.take_next(raft);
-        if raft.may_end_delay() {
-            next = self.with_kept_proposals(next, raft);
-        }
+        let next = self.take_next(raft);
         let log = &raft.raft_log;
         self.applicable = log.committed.min(log.persisted);
-        raft.delayed.offered = self.applicable;
-        let (hs, must_sync) = self.hard_states.next(next.as_deref(), log, self.applying);
+        let (hs, must_sync) = self.hard_states.next(next.as_deref(), log);
         let hs = hs.map(convert::hard_state);
         let Some(mut next) = next else {
             let committed_entries = self.take_committed(raft);
@@ -150,10 +137,6 @@ impl Output {
             None => RareSnapshot::default(),
         };
         let entries = convert::entries(&next.entries);
-        // raft 0.7 has no `Ready` whose only write is the commit index of a `LightReady`. So its `advance` reports nothing more.
-        if self.held_commit.take() == Some(raft.raft_log.committed) && entries.is_empty() {
-            self.applicable = 0;
-        }
         Ready {
             number: self.number,
             ss,
@@ -165,21 +148,6 @@ impl Output {
             light,
             must_sync,
         }
-    }
-
-    /// Refuses snapshots with entries that the application has not received, although raft 0.7 would have returned them.
-    ///
-    /// Some storages give a snapshot their stored commit index, because their program applies all committed entries at once. But a
-    /// membership change comes after its commit index (Deviation D12), so such a snapshot would lack the change.
-    #[inline]
-    pub(crate) fn limit_snapshots<T: Storage>(&self, raft: &mut Raft<T>) {
-        let is_behind = self.applying < raft.delayed.offered
-            && (self.committed.is_empty() || self.limit(raft).is_some());
-        raft.raft_log.node.storage_mut().snapshot_limit = match is_behind {
-            // The application can have applied and removed entries without receiving them.
-            true => (self.applying).max(raft.raft_log.first_index().saturating_sub(1)),
-            false => u64::MAX,
-        };
     }
 
     /// Drops the [skipped entry](crate::start::Start::skipped), if the application has removed it before its first `Ready`.
@@ -207,21 +175,6 @@ impl Output {
             }
             (dropped, next) => next.or(dropped),
         }
-    }
-
-    /// Adds the proposals that wait behind a change to output with entries. Programs assert that these end at `last_index`.
-    #[cold]
-    fn with_kept_proposals<T: Storage>(
-        &mut self,
-        mut next: Option<Box<almadia::Ready>>,
-        raft: &mut Raft<T>,
-    ) -> Option<Box<almadia::Ready>> {
-        let Some(incomplete) = next.take_if(|it| !it.entries.is_empty()) else {
-            return next;
-        };
-        raft.held.add(incomplete);
-        raft.end_delay();
-        self.take_next(raft)
     }
 
     /// Returns whether all messages of a `Ready` are `persisted_messages`. In raft 0.7, only a leader has other messages, and
@@ -275,7 +228,6 @@ impl Output {
         let committed_entries = match self.committed.is_empty()
             && raft.max_committed_size == NO_LIMIT
             && !self.is_limited
-            && self.limit(raft).is_none()
         {
             true => self.return_committed(&from.committed_entries, raft),
             false => {
@@ -296,11 +248,10 @@ impl Output {
     #[inline(never)]
     fn take_committed<T: Storage>(&mut self, raft: &mut Raft<T>) -> Vec<Entry> {
         let (mut runs, mut bytes, mut is_first) = (Vec::new(), 0, true);
-        let limit = self.limit(raft).unwrap_or(u64::MAX);
         // At least one entry fits. Like raft 0.7, this counts the encoded entries.
         let mut fits = |entry: &&almadia::Entry| {
             bytes += entry.encoded_len() as u64;
-            entry.id.index.0 <= limit && (take(&mut is_first) || bytes <= raft.max_committed_size)
+            take(&mut is_first) || bytes <= raft.max_committed_size
         };
         while let Some(run) = self.committed.pop_front() {
             let part = run.slice(0, run.iter().take_while(&mut fits).count());
@@ -325,8 +276,8 @@ impl Output {
         }
         for entry in runs.iter().flatten() {
             self.applying = entry.id.index.0;
-            if let Payload::Change(_) = &entry.payload {
-                raft.await_change(self.applying);
+            if let Payload::Change(change) = &entry.payload {
+                raft.await_change(self.applying, change);
             }
         }
         raft.note_committed(runs);
@@ -357,11 +308,10 @@ impl Output {
         raft.outgoing.snapshot = None;
         let applied = applied.filter(|&index| raft.is_news(index, true));
         self.vote = None;
-        let has_returned_all = self.committed.is_empty();
-        let is_plain = has_returned_all && !self.is_combined;
+        let is_plain = self.committed.is_empty() && !self.is_combined;
         let restored = returned.as_deref().and_then(restored);
         let restored = restored.max(raft.writes.complete(number.own));
-        self.hard_states.written(number.own);
+        self.hard_states.written();
         raft.call(|node| {
             // The node has returned this number and this index, so it refuses neither.
             match (returned, applied) {
@@ -375,6 +325,17 @@ impl Output {
             note_applied(node, applied.max(restored));
         });
         raft.skip_compacted();
+        let mut light = self.light(raft);
+        if let Some(commit) = self.hard_states.postponed {
+            light.commit_index.get_or_insert(commit);
+        }
+        light
+    }
+
+    /// Returns the output that is available after a write.
+    #[inline(always)]
+    fn light<T: Storage>(&mut self, raft: &mut Raft<T>) -> LightReady {
+        let has_returned_all = self.committed.is_empty();
         if has_returned_all && !raft.raft_log.node.has_ready() {
             return LightReady::default();
         }
@@ -415,7 +376,6 @@ impl Output {
         raft: &mut Raft<T>,
     ) -> LightReady {
         raft.held.add(next);
-        raft.delayed.offered = raft.raft_log.committed.min(raft.raft_log.persisted);
         let has_vote = raft.held.has_vote;
         let Some(mut held) = raft
             .held
@@ -429,7 +389,6 @@ impl Output {
         light.commit_index = held
             .hard_state
             .map(|it| it.commit_index.0.min(raft.raft_log.persisted));
-        self.held_commit = light.commit_index;
         raft.held.ready = Some(held);
         light
     }
@@ -444,7 +403,7 @@ impl Output {
             || snapshot.is_some()
             || returned.as_ref().is_some_and(|it| !it.entries.is_empty());
         if number == self.number {
-            self.hard_states.written(number.own);
+            self.hard_states.written();
         }
         if snapshot.is_some() {
             raft.outgoing.snapshot = None;

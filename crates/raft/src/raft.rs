@@ -6,7 +6,6 @@
 //! * `elections` lets a single voter lead at once, and forces elections.
 //! * `leading` has the clock of a leader, and checks its majority.
 //! * `proposals` limits, forwards and queues proposals.
-//! * `delayed` keeps proposals while a membership change takes longer than in raft 0.7.
 //! * `changes` applies and rejects membership changes.
 //! * `transfers` starts, redirects and cancels transfers of the leadership.
 //! * `reads` forwards and confirms reads.
@@ -16,7 +15,6 @@
 //! * `settings` and `queries` contain the remaining methods.
 
 mod changes;
-mod delayed;
 mod elections;
 mod fields;
 mod leading;
@@ -33,8 +31,7 @@ use std::sync::OnceLock;
 use almadia::{NodeId, RoleKind};
 use slog::Logger;
 
-use self::changes::Change;
-use self::delayed::Delayed;
+use self::changes::Changes;
 use self::elections::Elections;
 pub use self::elections::{
     CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, vote_resp_msg_type,
@@ -139,14 +136,10 @@ pub struct Raft<T: Storage> {
     pub(crate) held: Held,
     pub(crate) max_committed_size: u64,
     proposals: Proposals,
-    pub(crate) delayed: Delayed,
     elections: Elections,
-    /// The committed membership changes that the application has received, but has not passed to `apply_conf_change` yet.
-    changes: Vec<Change>,
+    changes: Changes,
     /// The index of the [skipped entry](crate::start::Start::skipped), while it is a membership change that is not applied.
     pub(crate) skipped_change: Option<u64>,
-    /// The index of the last change that the application has passed to `apply_conf_change`.
-    applied_change: u64,
     groups: Groups,
     tracker: OnceLock<ProgressTracker>,
     election_tick: usize,
@@ -186,11 +179,9 @@ impl<T: Storage> Raft<T> {
             held: Held::default(),
             max_committed_size: config.max_committed_size_per_ready,
             proposals: Proposals::new(config),
-            delayed: Delayed::default(),
             elections: Elections::default(),
-            changes: Vec::new(),
+            changes: Changes::default(),
             skipped_change: None,
-            applied_change: 0,
             groups: Groups::default(),
             tracker: OnceLock::new(),
             election_tick: config.election_tick,

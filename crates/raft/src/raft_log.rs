@@ -38,6 +38,7 @@ pub struct RaftLog<T: Storage> {
     /// The number of accepted entries that the `almadia` node has not appended to its log yet. It appends them when it is
     /// the leader. [`last_index`](Self::last_index) already counts them.
     pub(crate) queued: u64,
+    pub(crate) queued_term: u64,
 }
 
 impl<T: Storage> fmt::Display for RaftLog<T> {
@@ -70,6 +71,7 @@ impl<T: Storage> RaftLog<T> {
             max_apply_unpersisted_log_limit: 0,
             node,
             queued: 0,
+            queued_term: 0,
         }
     }
 
@@ -95,7 +97,7 @@ impl<T: Storage> RaftLog<T> {
     pub fn last_term(&self) -> u64 {
         match self.queued {
             0 => self.node.last_log().term.0,
-            _ => self.node.current_term().0,
+            _ => self.queued_term,
         }
     }
 

@@ -82,7 +82,7 @@ impl<T: Storage> RawNode<T> {
             applied,
             skipped,
             is_repaired,
-        } = Start::of(config, &store)?;
+        } = Start::of(config, &store, logger)?;
         let node =
             almadia::RawNode::with_logger(config.to_native(applied)?, Place::new(store), logger);
         let mut raft = Raft::new(node.map_err(Error::other)?, config, logger);
@@ -288,9 +288,7 @@ impl<T: Storage> RawNode<T> {
         self.raft.adopt_fields();
         self.adopt_applied();
         self.raft.skip_compacted();
-        let ready = self.output.ready(&mut self.raft);
-        self.output.limit_snapshots(&mut self.raft);
-        ready
+        self.output.ready(&mut self.raft)
     }
 
     /// Reports that the application has done all work in this [`Ready`]: everything is stored, applied and sent.
@@ -299,9 +297,7 @@ impl<T: Storage> RawNode<T> {
     /// [`advance_apply`](Self::advance_apply).
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
     pub fn advance(&mut self, rd: Ready) -> LightReady {
-        let light = self.output.advance(&mut self.raft, rd.number);
-        self.output.limit_snapshots(&mut self.raft);
-        light
+        self.output.advance(&mut self.raft, rd.number)
     }
 
     /// Reports that everything in this [`Ready`] is stored and sent. The committed entries need not be applied yet: report this
@@ -310,9 +306,7 @@ impl<T: Storage> RawNode<T> {
     /// Returns the output that is available as a result.
     #[expect(clippy::needless_pass_by_value, reason = "raft 0.7 has this signature")]
     pub fn advance_append(&mut self, rd: Ready) -> LightReady {
-        let light = self.output.finish(&mut self.raft, rd.number, None);
-        self.output.limit_snapshots(&mut self.raft);
-        light
+        self.output.finish(&mut self.raft, rd.number, None)
     }
 
     /// Reports that the application has written the data in this [`Ready`] to the storage, but without an fsync.

@@ -1,10 +1,12 @@
 //! The position at which a node continues after a start.
 
 use almadia::{Entries, LogId, StartError, Term};
+use slog::Logger;
 
 use crate::config::Config;
 use crate::convert::entry_to_native;
 use crate::disk::{first_known, repair, term};
+use crate::eraftpb::HardState;
 use crate::errors::{Error, Result, StorageError};
 use crate::storage::{GetEntriesContext, RaftState, Storage};
 
@@ -20,7 +22,7 @@ pub(crate) struct Start {
 }
 
 impl Start {
-    pub(crate) fn of<T: Storage>(config: &Config, store: &T) -> Result<Self> {
+    pub(crate) fn of<T: Storage>(config: &Config, store: &T, logger: &Logger) -> Result<Self> {
         let start = first_known(store)?.saturating_sub(1);
         let is_skipped = start >= store.first_index()? && config.applied < start;
         let skipped = is_skipped
@@ -37,12 +39,59 @@ impl Start {
         check_hard_state(config, store, &stored)?;
         let mut repaired = stored.hard_state.clone();
         repair(&mut repaired, store)?;
+        check_applied(config.applied, store, &repaired)?;
+        if repaired.commit < stored.hard_state.commit {
+            slog::warn!(logger, "{}", missing_commits(stored.hard_state.commit, store.last_index()?); "id" => config.id);
+        }
         Ok(Self {
             applied,
             skipped,
             is_repaired: repaired != stored.hard_state,
         })
     }
+}
+
+/// Checks that the log reaches the stored commit index. raft 0.7 has no such function, but panics without these entries.
+///
+/// [`RawNode::new`](crate::RawNode::new) only logs a warning, because a program that stores the hard state first can crash before
+/// it stores the rest. If your program never stores the hard state first, call this function before each start.
+///
+/// # Errors
+///
+/// Returns an error if committed entries or a snapshot are missing. Do not start the node then, but replace it by one with a new id.
+/// Also returns the errors of the storage.
+pub fn check_commit_index<T: Storage>(store: &T) -> Result<()> {
+    let (commit, last) = (
+        store.initial_state()?.hard_state.commit,
+        store.last_index()?,
+    );
+    match commit <= last {
+        true => Ok(()),
+        false => Err(Error::other(missing_commits(commit, last))),
+    }
+}
+
+fn missing_commits(commit: u64, last: u64) -> String {
+    format!(
+        "the stored commit index is {commit}, but the log ends at {last}: unless the program stores the hard state first, it has \
+         lost entries or a snapshot, and you must replace the node by one with a new id"
+    )
+}
+
+/// Returns an error if the log may have another entry at the index `applied` than the state machine. The node would commit it.
+///
+/// This happens if the program restores a snapshot, and crashes before it has replaced its log. A node stores the term of a leader
+/// before it gets that leader's snapshot. So a log that ends in the stored term agrees with each snapshot that the node has received.
+fn check_applied<T: Storage>(applied: u64, store: &T, state: &HardState) -> Result<()> {
+    let (commit, last) = (state.commit, store.last_index()?);
+    if commit < applied && applied <= last && term(store, last)? < Some(state.term) {
+        return Err(Error::other(format!(
+            "`Config::applied` is {applied}, but the log is committed only up to {commit}, and its later entries may be outdated: \
+             finish storing the snapshot that the state machine has restored, or replace the node by one with a new id; only if \
+             the state machine has applied the entries of this log, store {applied} as the commit index"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns an error if a member has no hard state, and a crash during its first write cannot explain this.

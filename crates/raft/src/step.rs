@@ -63,17 +63,14 @@ impl<T: Storage> Raft<T> {
         if self.state != StateRole::Leader {
             self.note_answer(message);
         }
-        let (from, term, index) = (message.from, message.term, message.index);
+        let (from, term) = (message.from, message.term);
         if !self.step_native(message)? {
             return Ok(());
         }
         if is_answer && term == self.term && self.state == StateRole::Leader {
             self.activity.note(term, from);
-            if kind == MessageType::MsgHeartbeatResponse && index != 0 {
-                self.append_after(index);
-            }
-        } else if kind == MessageType::MsgHeartbeat && self.writes.needs_entry {
-            self.ask_for_entry();
+        } else if kind == MessageType::MsgSnapshot {
+            self.adopt_members_of_snapshot();
         }
         Ok(())
     }

@@ -222,7 +222,7 @@ impl<S: Storage + Clone> Replay<S> {
     #[doc(hidden)]
     #[must_use]
     pub const fn has_earlier_rules(&self) -> bool {
-        self.recording.version <= earlier::LAST_VERSION
+        self.recording.version < super::format::VERSION
     }
 
     /// Returns the number and the text of the next step, without replaying it. For the command `replay`.
@@ -356,7 +356,8 @@ impl<S: Storage + Clone> Replay<S> {
         match action {
             Action::Start(start) => {
                 self.readies.clear();
-                self.earlier = self.has_earlier_rules().then(EarlierRules::default);
+                let is_translated = self.recording.version <= earlier::LAST_VERSION;
+                self.earlier = is_translated.then(EarlierRules::default);
                 self.known = start.names_entries.then(BTreeMap::new);
                 self.agreed = None;
                 self.release = Some(start.release);

@@ -34,13 +34,14 @@ fn changing_methods(source: &str) -> BTreeSet<String> {
 fn every_method_that_changes_a_node_is_recorded_and_was_called_here() {
     let mut methods = changing_methods(&read("../src/raw_node.rs"));
     methods.extend(changing_methods(&read("../src/raw_node/leadership.rs")));
+    methods.extend(changing_methods(&read("../src/raw_node/peers.rs")));
     assert!(methods.len() > 20, "the methods are found: {methods:?}");
     assert!(
         methods.contains("set_priority"),
         "also those that are const"
     );
-    // Another way to do what `tick` does, for tests.
-    assert!(methods.remove("tick_in_full"));
+    // Other ways to do what `tick` and `step` do, for tests.
+    assert!(methods.remove("tick_in_full") && methods.remove("step_in_full"));
     // These return or free memory, and change nothing else.
     assert!(methods.remove("recycle"));
     assert!(methods.remove("shrink_to_fit"));

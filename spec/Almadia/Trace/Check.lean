@@ -128,7 +128,10 @@ def actions : List (String × (Group → Cluster → NodeId → Parser Cluster))
     ("completeWrite", plain do return .completeWrite),
     ("sendPromise", plain do return .sendPromise (← number) (← promise)),
     ("handOut", fun group cluster id => do
-      let next ← take group cluster id (.handOut (← number) (← number))
+      let (index, limit, awaitsCommit) := (← number, ← number, ← number)
+      -- The trace has the limit for early entries, which applies only after the last change.
+      let commands := ((cluster.node id).log.take index).reverse.takeWhile (!·.payload.isChange)
+      let next ← take group cluster id (.handOut index (min limit commands.length) (awaitsCommit = 1))
       same "the batch to apply" (← entries) (stored group id ((next.node id).handedOut.drop (cluster.node id).handedOut.length))
       return next),
     ("apply", plain do return .apply (← number)),

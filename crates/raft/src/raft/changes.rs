@@ -1,11 +1,18 @@
 //! Committed membership changes.
 //!
-//! The `almadia` node counts a change as applied only after a call of `apply_conf_change`. With raft 0.7, an application rejects a
-//! change by omitting this call. So this module makes the call for the application, with a change that has no effect.
+//! A call of `apply_conf_change` does not name its entry. With raft 0.7, an application can omit the call to reject a change, pass
+//! another change, or make a call without any entry. So this module keeps two things apart:
+//!
+//! * Each call changes the members, and a snapshot replaces them when it arrives. Only a call for an entry that this snapshot contains
+//!   has no effect, because it could undo a later change.
+//! * An entry with a change prevents elections and further changes until it is finished. A report of applied entries finishes it. So
+//!   does a call with its change, but only if all earlier entries are finished.
 
+use std::collections::VecDeque;
 use std::ops::Deref;
+use std::sync::Arc;
 
-use almadia::{ChangeError, LogIndex, MemberChange, MembershipChange, MembershipError};
+use almadia::{LogIndex, Membership, MembershipChange, MembershipError};
 
 use super::{Raft, StateRole};
 use crate::codec::ConfChangeI;
@@ -15,12 +22,54 @@ use crate::errors::{Error, Result};
 use crate::output::note_applied;
 use crate::storage::{GetEntriesContext, Storage};
 
-/// A committed membership change that the application has received, but has not passed to `apply_conf_change` yet.
-pub(super) struct Change {
+#[derive(Default)]
+pub(super) struct Changes {
+    /// The changes that the application has received, and may still pass to `apply_conf_change`, in the order of the log.
+    waiting: VecDeque<Change>,
+    /// The index of the last change that a call has finished.
+    applied: u64,
+    /// The last snapshot, if changes were waiting when it arrived.
+    overtaking: Option<Box<Overtaking>>,
+}
+
+struct Overtaking {
     index: u64,
+    members: Membership,
+    /// The members after the entries that the application has applied without the snapshot.
+    earlier: Membership,
+}
+
+struct Change {
+    index: u64,
+    content: Arc<MembershipChange>,
     /// Whether a call of `advance` has already reported this change as applied. If so, the next report of applied entries
     /// rejects the change. Until then, the application can still pass the change to `apply_conf_change`.
     is_late: bool,
+}
+
+impl Change {
+    /// Ignores the context and the encoding, which applications change.
+    fn is(&self, called: &MembershipChange) -> bool {
+        (&self.content.changes, self.content.transition) == (&called.changes, called.transition)
+    }
+}
+
+impl Changes {
+    /// Returns the position of the waiting change in the last snapshot to which this call belongs, if there is one.
+    ///
+    /// A later entry can be equal. The call then counts for that one if it is possible, because most applications omit the earlier call.
+    fn overtaken(&self, called: &MembershipChange, is_possible: bool) -> Option<usize> {
+        let end = self.overtaking.as_ref()?.index;
+        let position = self
+            .waiting
+            .iter()
+            .position(|it| it.index <= end && it.is(called))?;
+        let is_repeated = self
+            .waiting
+            .iter()
+            .any(|it| it.index > end && it.is(called));
+        (!is_repeated || !is_possible).then_some(position)
+    }
 }
 
 /// A membership change, or a pointer to one, such as a `Box`. The compiler infers `Path`.
@@ -42,11 +91,35 @@ impl<Path: 'static, P: Deref<Target: AnyChange<Path>>> AnyChange<(Path,)> for P 
 }
 
 impl<T: Storage> Raft<T> {
-    /// Adds a committed membership change to `changes`, because the application receives it now. `index` is the index of its
-    /// log entry.
-    pub(crate) fn await_change(&mut self, index: u64) {
-        let is_late = false;
-        self.changes.push(Change { index, is_late });
+    /// Notes that the application receives the committed membership change at this index now.
+    pub(crate) fn await_change(&mut self, index: u64, content: &Arc<MembershipChange>) {
+        self.changes.waiting.push_back(Change {
+            index,
+            content: Arc::clone(content),
+            is_late: false,
+        });
+    }
+
+    /// Puts the members of a snapshot into effect, if the node has just accepted one. It cannot campaign before it is stored.
+    #[cold]
+    pub(crate) fn adopt_members_of_snapshot(&mut self) {
+        let node = &self.raft_log.node;
+        let Some(index) = node.next_snapshot().map(|it| it.last_included.index.0) else {
+            return;
+        };
+        let earlier = match self.changes.overtaking.take() {
+            Some(previous) if self.raft_log.first_index() <= previous.index => previous.earlier,
+            Some(_) | None => node.membership().clone(),
+        };
+        self.finish_changes(index);
+        if !self.changes.waiting.is_empty() {
+            let members = self.raft_log.node.membership().clone();
+            self.changes.overtaking = Some(Box::new(Overtaking {
+                index,
+                members,
+                earlier,
+            }));
+        }
     }
 
     /// Does the same as [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change).
@@ -57,33 +130,18 @@ impl<T: Storage> Raft<T> {
     pub fn apply_conf_change<Path>(&mut self, cc: &impl AnyChange<Path>) -> Result<ConfState> {
         let cc = cc.change();
         let change = convert::change_to_native(cc)?;
-        let before = self.raft_log.node.membership().members();
-        let awaited = self.changes.drain(..self.changes.len().min(1)).next();
-        let applied = self.call(|node| node.apply_conf_change(&change));
-        if let Some(Change { index, .. }) = awaited {
-            if applied.is_err() {
-                self.reject();
-            }
-            self.applied_change = index;
-            if self.elections.waits_for_changes() || !self.delayed.queue.is_empty() {
-                self.report_applied_change();
-            }
+        let before = self.raft_log.node.membership();
+        let (mut result, is_empty) = (before.changed(&change), before.is_empty());
+        let position = self.changes.overtaken(&change, result.is_ok());
+        match position.and_then(|it| self.apply_overtaken(it, &change)) {
+            Some(shown) => result = shown,
+            None => self.apply(&change, result.clone().ok()),
         }
-        // A new member has time to answer.
-        for id in self.raft_log.node.membership().members() {
-            if self.state == StateRole::Leader && !before.contains(&id) {
-                self.activity.note(self.term, id.get());
-            }
-        }
-        let error = match applied {
-            Ok(members) => return Ok(convert::conf_state(&members)),
+        let error = match result {
+            Ok(members) => return Ok(convert::conf_state(&members.to_conf_state())),
             Err(error) => error,
         };
         let is_joint = cc.as_v2().enter_joint().is_some();
-        let ChangeError::Membership(error) = error else {
-            return Err(Error::ConfChangeError(error.to_string()));
-        };
-        let is_empty = self.raft_log.node.membership().is_empty();
         let text = match (error, is_joint) {
             (MembershipError::AlreadyJoint, true) => "config is already joint",
             (MembershipError::AlreadyJoint, false) => {
@@ -100,6 +158,61 @@ impl<T: Storage> Raft<T> {
         Err(Error::ConfChangeError(text.to_owned()))
     }
 
+    /// Puts the result of a call into effect, unless its change is impossible.
+    fn apply(&mut self, called: &MembershipChange, result: Option<Membership>) {
+        if let Some(members) = result {
+            let mut added = members.members();
+            added.retain(|&id| !self.raft_log.node.membership().contains(id));
+            self.call(|node| node.set_membership(members));
+            // A new member has time to answer.
+            if self.state == StateRole::Leader {
+                added
+                    .iter()
+                    .for_each(|id| self.activity.note(self.term, id.get()));
+            }
+        }
+        let changes = &mut self.changes;
+        let position = changes.waiting.iter().position(|it| it.is(called));
+        let Some(index) = position.map(|it| changes.waiting[it].index) else {
+            return;
+        };
+        // Calls come in the order of the log, so none follows for an entry in the snapshot.
+        if let Some(snapshot) = changes.overtaking.take_if(|it| it.index < index) {
+            changes.waiting.retain(|it| it.index > snapshot.index);
+        }
+        if changes.waiting[0].index == index {
+            changes.applied = index;
+            self.finish_waiting(1);
+            if self.elections.waits_for_changes() {
+                self.report_applied_change();
+            }
+        }
+    }
+
+    /// Processes the call for a change that the last snapshot contains. Returns the members that belong to the stored state.
+    fn apply_overtaken(
+        &mut self,
+        position: usize,
+        called: &MembershipChange,
+    ) -> Option<std::result::Result<Membership, MembershipError>> {
+        self.changes.waiting.remove(position);
+        let snapshot = self.changes.overtaking.as_mut()?;
+        if self.raft_log.first_index() <= snapshot.index {
+            return Some(
+                snapshot
+                    .earlier
+                    .changed(called)
+                    .inspect(|it| snapshot.earlier = it.clone()),
+            );
+        }
+        // An earlier call that has counted for an equal entry after the snapshot was late too.
+        if called.changes.iter().any(|it| it.node().is_some()) {
+            let members = snapshot.members.clone();
+            self.call(|node| node.set_membership(members));
+        }
+        Some(Ok(self.raft_log.node.membership().clone()))
+    }
+
     /// Processes a report that the application has applied all entries up to `applied`. Returns false if the `almadia` node
     /// already knows this, and so does not need the report.
     ///
@@ -114,72 +227,68 @@ impl<T: Storage> Raft<T> {
         self.raft_log.applied = self.raft_log.applied.max(applied);
         self.raft_log.reported = self.raft_log.reported.max(applied);
         self.skipped_change.take_if(|index| *index <= applied);
-        if !self.changes.is_empty() {
-            let is_pending = |it: &Change| it.index > applied || is_advance && !it.is_late;
-            let before = self.changes.len();
-            self.changes.retain(is_pending);
-            for change in &mut self.changes {
-                change.is_late = change.index <= applied;
-            }
-            (self.changes.len()..before).for_each(|_| self.reject());
+        let waiting = &self.changes.waiting;
+        if !waiting.is_empty() {
+            let count =
+                waiting.partition_point(|it| it.index <= applied && (!is_advance || it.is_late));
+            self.mark_late(applied);
+            self.finish_waiting(count);
         }
         applied > self.raft_log.node.last_applied().0 || self.elections.is_special
     }
 
-    /// Extends the report of `advance` to the entries of its `LightReady` up to `index`, which have only waited for the hard state.
-    /// raft 0.7 returns them in the `Ready`, so the application may never report them separately.
+    /// Extends the report of `advance` to the entries of its `LightReady` up to `index`, which have only waited for the term
+    /// (Deviation D13). raft 0.7 returns them in the `Ready`, so the application may never report them separately.
     #[cold]
     pub(crate) fn report_delayed(&mut self, index: u64) {
-        for change in &mut self.changes {
-            change.is_late |= change.index <= index;
-        }
+        self.mark_late(index);
         self.call(|node| note_applied(node, Some(index)));
     }
 
     /// Returns whether a committed membership change follows the entries that the application has reported as applied.
     pub(crate) fn has_unapplied_change(&self) -> bool {
-        self.has_change_after(0).unwrap_or(false)
-    }
-
-    /// Returns whether the application may still have to receive a committed membership change.
-    pub(super) fn withholds_change(&self) -> bool {
-        let received = self.changes.last().map_or(0, |it| it.index);
-        self.has_change_after(received).unwrap_or(true)
-    }
-
-    fn has_change_after(&self, index: u64) -> Result<bool> {
         let log = &self.raft_log;
-        let first = (log.applied.max(self.applied_change).max(index) + 1).max(log.first_index());
+        let first = (log.applied.max(self.changes.applied) + 1).max(log.first_index());
         let context = GetEntriesContext::empty(false);
         let is_change = |it: &Entry| it.get_entry_type() != EntryType::EntryNormal;
-        Ok(first <= log.committed
+        first <= log.committed
             && log
-                .slice(first, log.committed + 1, None, context)?
-                .iter()
-                .any(is_change))
+                .slice(first, log.committed + 1, None, context)
+                .is_ok_and(|it| it.iter().any(is_change))
     }
 
     /// Reports the entry of the last applied change as applied, so that this node can campaign. Some applications report entries
     /// only with the next `Ready`, and a node without a leader may never have one.
     pub(super) fn report_applied_change(&mut self) {
-        if self.applied_change > self.raft_log.node.last_applied().0 {
-            let index = LogIndex(self.applied_change);
+        if self.changes.applied > self.raft_log.node.last_applied().0 {
+            let index = LogIndex(self.changes.applied);
             drop(self.call(|node| node.applied(index)));
         }
     }
 
     /// Rejects the changes that `advance` has reported as applied. They would prevent elections and further changes.
     pub(super) fn reject_late_changes(&mut self) {
-        while self.changes.first().is_some_and(|it| it.is_late) {
-            self.changes.remove(0);
-            self.reject();
+        self.finish_waiting(self.changes.waiting.partition_point(|it| it.is_late));
+    }
+
+    fn mark_late(&mut self, through: u64) {
+        let waiting = self.changes.waiting.iter_mut();
+        waiting
+            .take_while(|it| it.index <= through)
+            .for_each(|it| it.is_late = true);
+    }
+
+    /// Finishes the oldest `count` waiting changes.
+    #[inline]
+    fn finish_waiting(&mut self, count: usize) {
+        if count > 0 {
+            let index = self.changes.waiting[count - 1].index;
+            self.changes.waiting.drain(..count);
+            self.finish_changes(index);
         }
     }
 
-    /// Rejects the oldest committed membership change that is not applied yet. The change then has no effect.
-    fn reject(&mut self) {
-        let nothing = MembershipChange::of([MemberChange::Nothing]);
-        // The node expects no call for an impossible change, so it may refuse this one.
-        drop(self.call(|node| node.apply_conf_change(&nothing)));
+    fn finish_changes(&mut self, through: u64) {
+        self.call(|node| node.finish_changes(LogIndex(through)));
     }
 }

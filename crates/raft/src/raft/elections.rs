@@ -48,6 +48,8 @@ pub(super) struct Elections {
     pub(super) has_claim: bool,
     /// The last applied entry when the campaign for the claim had to wait for a membership change.
     refused_at: Option<LogIndex>,
+    /// The term of the planned campaign, if the application already sees this node as its leader.
+    pub(super) shown_term: Option<Term>,
     /// The last term in which this node was a candidate.
     term: Term,
     /// Whether that election needs votes of other nodes. Even a single voter can need them (Deviation D15).
@@ -197,6 +199,7 @@ impl<T: Storage> Raft<T> {
     pub fn become_follower(&mut self, term: u64, leader_id: u64) {
         self.elections = Elections {
             is_special: true,
+            shown_term: self.elections.shown_term,
             term: self.elections.term,
             named: Some((Term(term), leader_id))
                 .filter(|_| ![INVALID_ID, self.id].contains(&leader_id)),
@@ -241,7 +244,7 @@ impl<T: Storage> Raft<T> {
         self.elections.refused_at = waits.then(|| self.raft_log.node.last_applied());
     }
 
-    pub(super) fn is_only_voter(&self) -> bool {
+    fn is_only_voter(&self) -> bool {
         let node = &self.raft_log.node;
         node.membership().is_voter(node.id()) && node.membership().has_quorum(|it| it == node.id())
     }
@@ -306,9 +309,24 @@ impl<T: Storage> Raft<T> {
             .named
             .take_if(|it| has_leader || now != (it.0, RoleKind::Follower));
         self.release_queue();
-        self.release_delayed();
+        self.enter_shown_term();
         self.refresh();
         self.show_election();
+    }
+
+    /// Keeps the field `term` from falling, if the campaign for the shown term no longer waits.
+    fn enter_shown_term(&mut self) {
+        let (current, waits) = (
+            self.raft_log.node.current_term(),
+            self.elections.refused_at.is_some(),
+        );
+        let shown = self
+            .elections
+            .shown_term
+            .take_if(|it| *it <= current || !waits);
+        if let Some(term) = shown.filter(|&it| it > current) {
+            self.peek(|node| node.step_down(term));
+        }
     }
 
     /// Adds to the public fields what the `almadia` node does not know.
@@ -320,15 +338,22 @@ impl<T: Storage> Raft<T> {
         if leads_soon {
             (self.state, self.leader_id) = (StateRole::Leader, self.id);
         }
+        // Programs file the callback of a proposal under this term.
+        if leads_soon && !has_won {
+            self.elections.shown_term = Some(Term(self.term + 1));
+        }
+        let elections = &self.elections;
+        if let Some(term) = elections.shown_term {
+            (self.term, self.vote) = (term.0, self.id);
+        }
+        self.raft_log.queued_term = self.term;
         // This also counts the entry that opens the term.
         let queued = self.proposals.queue.len() as u64 + 1;
-        self.raft_log.queued =
-            if leads_soon || queued > 1 { queued } else { 0 } + self.delayed.queue.len() as u64;
+        self.raft_log.queued = if leads_soon || queued > 1 { queued } else { 0 };
         self.elections.is_special = leads_soon
             || elections.has_claim
             || elections.named.is_some()
             || elections.deferred.is_some()
-            || !self.delayed.queue.is_empty()
             || !self.proposals.queue.is_empty();
         self.note_shown();
     }

@@ -65,7 +65,6 @@ impl<T: Storage> Raft<T> {
                 .filter(|_| self.state == StateRole::Leader);
             self.lead_transferee = self.shown.transferee;
             self.note_shown();
-            self.end_delay();
             self.peek(|node| {
                 node.cancel_transfer();
                 transferee.map(|it| node.transfer_leader(it))

@@ -73,7 +73,6 @@ impl<T: Storage> Raft<T> {
     ) -> Result<()> {
         if self.proposals.max_bytes != NO_LIMIT
             || self.raft_log.node.role() != RoleKind::Leader
-            || !self.delayed.queue.is_empty()
             || self.lead_transferee.is_some()
             || self.shown.transferee.is_some()
         {
@@ -145,8 +144,7 @@ impl<T: Storage> Raft<T> {
         if self.proposals.max_bytes == NO_LIMIT {
             return Ok(());
         }
-        let delayed = self.delayed.queue.iter().map(|it| size_bytes(&it.1));
-        let used = self.uncommitted_size() as u64 + delayed.sum::<u64>();
+        let used = self.uncommitted_size() as u64;
         match bytes == 0 || used == 0 || used + bytes <= self.proposals.max_bytes {
             true => Ok(()),
             false => Err(Error::ProposalDropped),
@@ -170,7 +168,7 @@ impl<T: Storage> Raft<T> {
     fn accept(&mut self, proposed: Proposed) -> Result<()> {
         self.adopt_fields();
         if self.raft_log.node.role() == RoleKind::Leader {
-            return self.delay(proposed).map_or(Ok(()), |it| self.append(it));
+            return self.append(proposed);
         }
         if self.elections.has_claim || self.state == StateRole::Leader {
             self.proposals.queue.push(proposed);
@@ -197,7 +195,7 @@ impl<T: Storage> Raft<T> {
 
     /// Appends a command or a membership change to the log. This node must be the leader.
     #[inline]
-    pub(super) fn append(&mut self, (context, payload): Proposed) -> Result<()> {
+    fn append(&mut self, (context, payload): Proposed) -> Result<()> {
         let mut bytes = size_bytes(&payload);
         let appended = match payload {
             Payload::Data(data) => self.peek(|node| node.propose(context, data)),

@@ -49,7 +49,11 @@ impl<T: Storage> Raft<T> {
     /// Returns the hard state: the term, the vote and the commit index.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
-        convert::hard_state(self.raft_log.node.hard_state())
+        let mut state = convert::hard_state(self.raft_log.node.hard_state());
+        if let Some(term) = self.elections.shown_term {
+            (state.term, state.vote) = (term.0, self.id);
+        }
+        state
     }
 
     /// Returns the storage.

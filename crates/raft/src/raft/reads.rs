@@ -7,8 +7,8 @@
 //! answer the request themselves. Contexts need not be unique, so the field `context` of the entry has a token. The follower accepts
 //! one answer for each of its tokens.
 //!
-//! Leaders with `almadia-proto`, or with an earlier version of this crate, return only the data. When a follower notices this, it
-//! sends its tokens as the data for the rest of the term.
+//! An answer without a token comes from the application, from a leader with `almadia-proto`, or from an earlier version of this crate.
+//! The follower cannot distinguish these, and accepts each such answer, like raft 0.7.
 
 #![allow(
     clippy::useless_conversion,
@@ -32,6 +32,9 @@ use crate::storage::Storage;
 /// The number of election timeouts after which a forwarded read counts as lost, if a later one is answered.
 const LOST_AFTER_TIMEOUTS: usize = 16;
 
+/// Begins each token, so that no bytes of the application look like one.
+const MARK: &[u8] = b"\0almadia";
+
 pub(super) struct Reads {
     id: u64,
     /// The random number that each token adds to the number of its read. So no token of an earlier start is valid.
@@ -40,8 +43,6 @@ pub(super) struct Reads {
     /// The context and the time of each forwarded read without an answer, by its number.
     forwarded: BTreeMap<u64, (Bytes, usize)>,
     contexts: HashMap<Bytes, Context>,
-    /// The last term whose leader has returned only the data of an entry.
-    plain_term: Option<u64>,
 }
 
 /// The forwarded reads that share a context.
@@ -60,25 +61,20 @@ impl Reads {
             last_number: 0,
             forwarded: BTreeMap::new(),
             contexts: HashMap::new(),
-            plain_term: None,
         }
     }
 
     fn token(&self, number: u64) -> Vec<u8> {
         let parts = [self.id, number.wrapping_add(self.offset)];
-        parts.map(u64::to_be_bytes).concat()
+        [MARK, parts.map(u64::to_be_bytes).as_flattened()].concat()
     }
 
     /// Returns the number in these bytes, if they have the form of a token of this node.
     fn number(&self, token: &[u8]) -> Option<u64> {
-        let number = token.strip_prefix(&self.id.to_be_bytes())?;
+        let number = token
+            .strip_prefix(MARK)?
+            .strip_prefix(&self.id.to_be_bytes())?;
         Some(u64::from_be_bytes(number.try_into().ok()?).wrapping_sub(self.offset))
-    }
-
-    /// Returns the number in these bytes, if they are the token of a read without an answer.
-    fn waiting(&self, token: &[u8]) -> Option<u64> {
-        self.number(token)
-            .filter(|it| self.forwarded.contains_key(it))
     }
 
     fn add(&mut self, context: Bytes, now: usize) -> u64 {
@@ -88,16 +84,24 @@ impl Reads {
         self.last_number
     }
 
-    /// Removes a read for which an answer has this index. Returns its context, and the index for the application.
-    fn remove(&mut self, number: u64, index: u64) -> Option<(Bytes, u64)> {
+    /// Notes the index in an answer with this context, and returns the index for the application.
+    fn answer(&mut self, context: &[u8], index: u64) -> u64 {
+        self.contexts.get_mut(context).map_or(index, |shared| {
+            shared.index = shared.index.max(index);
+            shared.index
+        })
+    }
+
+    /// Removes a read for which an answer has this index. Returns the index for the application.
+    fn remove(&mut self, number: u64, index: u64) -> Option<u64> {
         let (context, _) = self.forwarded.remove(&number)?;
+        let index = self.answer(&context, index);
         let shared = self.contexts.get_mut(&context)?;
-        (shared.waiting, shared.index) = (shared.waiting - 1, shared.index.max(index));
-        let index = shared.index;
+        shared.waiting -= 1;
         if shared.waiting == 0 {
             self.contexts.remove(&context);
         }
-        Some((context, index))
+        Some(index)
     }
 
     /// Removes the reads before this number that have waited for more than `ticks`.
@@ -129,13 +133,9 @@ impl<T: Storage> Raft<T> {
     }
 
     fn forward_read(&mut self, number: u64, context: Bytes) {
-        let (token, mut entry) = (self.reads.token(number), Entry::default());
-        if self.reads.plain_term == Some(self.term) {
-            entry.set_data(token.into());
-        } else {
-            entry.set_data(context.into());
-            entry.set_context(token.into());
-        }
+        let mut entry = Entry::default();
+        entry.set_data(context.into());
+        entry.set_context(self.reads.token(number).into());
         let mut request = Message::default();
         request.set_msg_type(MessageType::MsgReadIndex);
         request.from = self.id;
@@ -148,9 +148,7 @@ impl<T: Storage> Raft<T> {
         let Some(from) = NodeId::new(request.from).filter(|it| it.get() != self.id) else {
             for mut entry in request.take_entries() {
                 // With a token, a former leader has returned the request. It may be a duplicate, or from an earlier role.
-                if self.reads.number(&entry.context).is_none()
-                    && self.reads.waiting(&entry.data).is_none()
-                {
+                if self.reads.number(&entry.context).is_none() {
                     self.read_index(entry.take_data().into());
                 }
             }
@@ -187,35 +185,18 @@ impl<T: Storage> Raft<T> {
             self.step_native(&mut answer.clone())?;
         }
         if self.state == StateRole::Follower && [0, self.term].contains(&answer.term) {
-            let result = self.result_of(&answer.entries[0], answer.index, is_from_peer);
+            let result = self.result_of(&answer.entries[0], answer.index);
             self.read_states.extend(result);
         }
         Ok(())
     }
 
     /// Returns what the application receives for an answer with this entry and this index.
-    fn result_of(&mut self, entry: &Entry, index: u64, is_from_peer: bool) -> Option<ReadState> {
-        let (reads, data) = (&mut self.reads, &entry.data[..]);
-        let is_waiting = reads.contexts.contains_key(data);
-        let (number, request_ctx, index) = if let Some(number) = reads.number(&entry.context) {
-            (number, data.to_vec(), reads.remove(number, index)?.1)
-        } else if let Some(number) = reads.waiting(data) {
-            let (context, index) = reads.remove(number, index)?;
-            (number, context.to_vec(), index)
-        } else if is_from_peer && reads.plain_term == Some(self.term) {
-            return None;
-        } else if is_from_peer && is_waiting {
-            // The answer may belong to an earlier read with the same context.
-            reads.plain_term = Some(self.term);
-            for (number, (context, _)) in reads.forwarded.clone() {
-                self.forward_read(number, context);
-            }
-            return None;
-        } else if reads.number(data).is_some() && !is_waiting {
-            return None;
-        } else {
-            // The application has created the request or the entry itself, so it is responsible for the context.
-            (u64::MAX, data.to_vec(), index)
+    fn result_of(&mut self, entry: &Entry, index: u64) -> Option<ReadState> {
+        let (reads, request_ctx) = (&mut self.reads, entry.data.to_vec());
+        let (number, index) = match reads.number(&entry.context) {
+            Some(number) => (number, reads.remove(number, index)?),
+            None => (u64::MAX, reads.answer(&request_ctx, index)),
         };
         let ticks = self.election_tick.saturating_mul(LOST_AFTER_TIMEOUTS);
         reads.forget_lost(number, self.now, ticks);

@@ -20,7 +20,6 @@ impl<T: Storage> Raft<T> {
             return self.send_to_leader(request);
         }
         self.adopt_fields();
-        self.end_delay();
         let earlier = self.lead_transferee;
         self.call(|node| {
             let result = node.transfer_leader(id);

@@ -1,27 +1,19 @@
 //! The writes that the application completes in the background.
 //!
 //! raft 0.7 needs `on_persist_ready` only for entries and snapshots, so some programs report nothing else. The `almadia` node also
-//! waits for its term, for its vote, and for the commit index of a membership change. This module finds out whether the program
-//! reports such a write, and otherwise reports it for the program.
-//!
-//! An early report of a vote cannot elect a second leader, because the messages still wait for the real write. But after an early
-//! report of a commit index, a loss of power could undo an applied change. So the leader appends an empty entry, whose `Ready` each
-//! program reports. This report includes all earlier writes. Only a node that gets no such entry in time continues without a report.
+//! waits for its term and its vote. This module finds out whether the program reports such a write, and otherwise reports it for the
+//! program. An early report of a vote cannot elect a second leader, because the messages still wait for the real write.
 
 use std::collections::VecDeque;
 
 use almadia::RoleKind;
 
-use super::{Raft, StateRole};
-use crate::eraftpb::{Message, MessageType};
+use super::Raft;
 use crate::output::{Number, note_applied};
 use crate::storage::Storage;
 
 /// A program may report only some of its hard states. So a node waits for at most this number of election timeouts.
 const MAX_TIMEOUTS: usize = 32;
-
-/// The least number of election timeouts for which a change waits for the empty entry.
-const TIMEOUTS_FOR_ENTRY: usize = 4;
 
 /// A `Ready` that the application has passed to `advance_append_async`.
 pub(crate) struct Write {
@@ -50,12 +42,8 @@ pub(crate) struct Writes {
     /// The [`Number::own`] of the last write with data.
     last_with_data: u64,
     /// The [`Number::own`] of the last write that counts as durable.
-    pub(crate) durable: u64,
-    /// The time from the beginning of the last reported fsync to its report.
-    reported_ticks: usize,
+    durable: u64,
     habit: Habit,
-    /// Whether a change waits for a report that only a further entry can cause.
-    pub(crate) needs_entry: bool,
 }
 
 impl Writes {
@@ -66,7 +54,6 @@ impl Writes {
         if self.pending.is_empty() {
             return None;
         }
-        self.needs_entry = false;
         self.pending.drain(..).filter_map(|it| it.0.snapshot).max()
     }
 }
@@ -83,14 +70,11 @@ impl<T: Storage> Raft<T> {
     /// Processes the report of the application that all writes up to this [`Number::own`] are durable.
     pub(crate) fn end_writes(&mut self, own: u64) {
         let writes = &mut self.writes;
-        for (write, begun) in writes
+        for (write, _) in writes
             .pending
             .iter()
             .take_while(|it| it.0.number.own <= own)
         {
-            if write.must_sync {
-                writes.reported_ticks = self.now.wrapping_sub(*begun);
-            }
             if !write.has_data && write.number.own == own {
                 writes.habit = Habit::All;
             } else if !write.has_data && write.has_hard_state && writes.habit == Habit::Unknown {
@@ -112,61 +96,23 @@ impl<T: Storage> Raft<T> {
         oldest.map(|it| self.now.wrapping_sub(it.1))
     }
 
-    /// Causes or replaces the report of the pending writes, if the program will probably omit it.
+    /// Replaces the report of the pending writes, if the program will probably omit it.
     pub(super) fn replace_missing_report(&mut self) {
-        self.writes.needs_entry = false;
         if self.writes.pending.is_empty() || self.is_writing_data() {
             return;
         }
         let Some(waited) = self.write_ticks().map(|it| it / self.election_tick) else {
             return;
         };
-        let (suspect_after, mut assume_after) = match self.writes.habit {
-            Habit::OnlyData => (0, 0),
-            Habit::Unknown => (1, 1),
-            Habit::All => (1, MAX_TIMEOUTS),
+        let assume_after = match self.writes.habit {
+            Habit::OnlyData => 0,
+            Habit::Unknown => 1,
+            Habit::All => MAX_TIMEOUTS,
         };
-        if waited >= suspect_after && self.withholds_change() {
-            if self.append_after(self.raft_log.persisted) {
-                return;
-            }
-            self.writes.needs_entry = true;
-            // The write may have to wait for an earlier one.
-            let two_writes = self.writes.reported_ticks.saturating_mul(2) / self.election_tick;
-            let patience = TIMEOUTS_FOR_ENTRY.saturating_add(two_writes);
-            assume_after = assume_after.max(patience.min(MAX_TIMEOUTS));
-        }
         if waited >= assume_after {
             self.writes.habit = Habit::OnlyData;
-            self.writes.needs_entry = false;
             self.assume_durable();
         }
-    }
-
-    /// Lets a leader append an empty entry if its log ends at this index. Returns whether the log is longer now.
-    #[cold]
-    pub(crate) fn append_after(&mut self, index: u64) -> bool {
-        if self.raft_log.node.last_log().index.0 == index {
-            self.end_delay();
-        }
-        if self.state == StateRole::Leader
-            && self.shown.transferee.is_none()
-            && self.raft_log.last_index() == index
-        {
-            // After a refusal, the next tick or heartbeat causes another attempt.
-            drop(self.call(|node| node.propose(Vec::new(), Vec::new())));
-        }
-        self.raft_log.last_index() > index
-    }
-
-    /// Asks the leader for an empty entry, with a further answer to its heartbeat. raft 0.7 ignores the index in this answer.
-    #[cold]
-    pub(crate) fn ask_for_entry(&mut self) {
-        let mut request = Message::default();
-        request.set_msg_type(MessageType::MsgHeartbeatResponse);
-        (request.from, request.term) = (self.id, self.term);
-        (request.commit, request.index) = (self.raft_log.committed, self.raft_log.last_index());
-        self.send_to_leader(request);
     }
 
     /// Lets a candidate count its own vote, because a peer has granted a request that had to wait for this write.

@@ -283,4 +283,5 @@ coded_config!(
     membership_from_log,
     campaign_delay_ticks,
     lead_until_replaced,
+    sync_commit_of_changes,
 );
