@@ -66,6 +66,9 @@ pub enum Action {
     /// Ends all faults except cut links. If the remaining links connect a quorum of voters, checks that
     /// this quorum elects a leader and continues to commit entries.
     RecoverPartitioned,
+    /// Checks on a copy of the cluster that a minimal quorum elects a leader and commits, if only it continues
+    /// without faults. The number selects the quorum. The cluster itself does not change.
+    TryQuorum(u64),
 }
 
 /// An event on one simulated machine. A machine consists of a node, a disk and a state machine.
@@ -135,6 +138,12 @@ pub enum MachineAction {
     /// The disk of a stopped machine keeps its entries, but loses their commit index. This breaks the contract of
     /// a log store, but programs for raft-rs have written such logs. A recovery returns the index.
     LoseCommit,
+    /// From its next start on, the node returns a membership change before its commit is durable, as in `almadia-raft`.
+    ApplyChangesEarly,
+    /// Like `Compact`, but removes all entries before `RawNode::needed_log_start`, and syncs nothing first.
+    CompactUnneeded,
+    /// Like `Start`, but with an empty state machine, if `RawNode::drive` can restore it from the snapshot of the log.
+    StartEmpty,
 }
 
 /// A request of a user or an operator to a node.

@@ -457,6 +457,14 @@ impl Checker {
         known.find(|known| known.term == id.term).copied()
     }
 
+    /// Returns the number of committed membership changes up to this index.
+    pub(crate) fn changes_through(&self, index: LogIndex) -> usize {
+        let committed = self.committed.iter().take_while(|it| it.index <= index);
+        committed
+            .filter(|&&id| self.known(id).is_some_and(|it| it.is_change))
+            .count()
+    }
+
     /// Checks an entry before a state machine applies it.
     pub(crate) fn before_apply<E: Embedder>(&self, host: &Host<E>, entry: LogId) -> Checked {
         let applied = host.machine.applied_index();

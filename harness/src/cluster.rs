@@ -5,6 +5,8 @@
 //! processes the output of nodes. `simulation.rs` uses this API for random runs.
 
 mod ask;
+mod compaction;
+mod dead_ends;
 mod drive;
 mod driven;
 mod mixing;

@@ -103,6 +103,7 @@ pub(crate) struct Host<E: Embedder> {
     /// The settings of `Config` with these names.
     pub(crate) lead_until_replaced: bool,
     pub(crate) campaign_delay_ticks: u32,
+    pub(crate) sync_commit_of_changes: bool,
     /// Membership changes that the state machine has applied, but that the node has not received yet. Only
     /// a run loop that omits `Duty::ApplyChangeFirst` delays these changes.
     pub(crate) late_changes: VecDeque<MembershipChange>,
@@ -329,6 +330,7 @@ impl<E: Embedder> Host<E> {
             replays_members: false,
             lead_until_replaced: false,
             campaign_delay_ticks: 0,
+            sync_commit_of_changes: true,
             late_changes: VecDeque::new(),
             groups: Groups::default(),
             was_eager: false,
@@ -353,6 +355,39 @@ impl<E: Embedder> Host<E> {
             replays_members: self.replays_members,
             prefers_drive: self.prefers_drive,
             ..Self::new(id, &ConfState::default(), &machine, self.recording)
+        }
+    }
+
+    /// Returns a copy of a machine with almadia, which is not recorded. Its node reports to the same observer.
+    pub(crate) fn copy(&self) -> Self {
+        let mut node = self
+            .node
+            .as_ref()
+            .and_then(Node::as_almadia)
+            .map(Recorded::unrecorded_copy);
+        // A `Ready` has no copy, so the run loop reports its write and its entries separately.
+        if let (Some(node), Some(_), true) = (&mut node, &self.busy, self.jobs.is_empty()) {
+            drop(node.applied(self.machine.applied_index()));
+        }
+        Self {
+            node: node.map(|it| Node::Almadia(Box::new(it))),
+            disk: self.disk.clone(),
+            machine: self.machine.clone(),
+            earlier_memberships: Vec::new(),
+            busy: None,
+            mode: if self.busy.is_some() {
+                DiskMode::Asynchronous
+            } else {
+                self.mode
+            },
+            jobs: self.jobs.clone(),
+            late_changes: self.late_changes.clone(),
+            groups: self.groups.clone(),
+            tap: Arc::clone(&self.tap),
+            recording: None,
+            reel: Reel::default(),
+            lives: Vec::new(),
+            ..*self
         }
     }
 
@@ -424,6 +459,7 @@ impl<E: Embedder> Host<E> {
             .membership_from_log(self.replays_members)
             .lead_until_replaced(self.lead_until_replaced)
             .campaign_delay_ticks(self.campaign_delay_ticks)
+            .sync_commit_of_changes(self.sync_commit_of_changes)
             .build()
             .unwrap_or_else(|error| {
                 panic!("the settings of node {} are invalid: {error}", self.id)

@@ -2,6 +2,7 @@
 //!
 //! Owns the rates, in thousandths. Must not know how faults are injected, because `simulation.rs` does that.
 
+mod directed;
 mod hurried;
 #[cfg(feature = "raft-rs")]
 mod mixed;

@@ -155,6 +155,16 @@ impl<S: Storage> Recorded<S> {
         })
     }
 
+    pub(crate) fn unrecorded_copy(&self) -> Self
+    where
+        S: Clone,
+    {
+        Self {
+            node: self.node.clone(),
+            tape: None,
+        }
+    }
+
     fn open(
         config: Config,
         storage: S,

@@ -186,6 +186,10 @@ fn names(action: &Action, node: u64) -> bool {
         | Action::Duplicate(place) => place.from == node || place.to == node,
         Action::Cut { from, to } => *from == node || *to == node,
         Action::Join { node: new, like } => *new == node || *like == node,
-        Action::Step | Action::Heal | Action::RecoverPartitioned | Action::Recover => false,
+        Action::Step
+        | Action::Heal
+        | Action::RecoverPartitioned
+        | Action::Recover
+        | Action::TryQuorum(_) => false,
     }
 }

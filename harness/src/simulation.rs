@@ -4,6 +4,7 @@
 //! checkers decide that.
 
 mod calls;
+mod directed;
 mod faults;
 mod partition;
 mod replacement;
@@ -208,6 +209,9 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         if self.profile.replays_members() {
             self.begin_with_log();
         }
+        if self.profile.has_early_changes() {
+            self.apply_changes_early();
+        }
         if self.profile.has_late_calls() {
             for at in 0..self.cluster.hosts.len() {
                 self.act(MachineAction::Omit(Duty::ApplyChangeFirst).at(self.id(at)));
@@ -277,6 +281,10 @@ impl<'a, E: Embedder> Simulation<'a, E> {
                 self.work(at);
             }
         }
+        if self.profile.keeps_acknowledgements() {
+            self.keep_acknowledgements();
+        }
+        self.try_quorum();
         self.deliver();
     }
 
@@ -319,7 +327,11 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         if self.dice.chance(profile.compact) {
             let at = self.any_host();
             if !self.is_paused(at) {
-                self.act(MachineAction::Compact.at(self.id(at)));
+                let action = match self.profile.compacts_unneeded() {
+                    true => MachineAction::CompactUnneeded,
+                    false => MachineAction::Compact,
+                };
+                self.act(action.at(self.id(at)));
             }
         }
     }

@@ -63,6 +63,8 @@ struct Known {
     is_witness: bool,
     /// The value of `max_apply_unpersisted_entries`.
     early_entries: u64,
+    /// Whether a membership change waits until its commit is durable.
+    awaits_commit: bool,
     /// The terms that the node has led since its start, by the indexes of their first entries.
     led: Vec<(LogIndex, Term)>,
     /// The last entry that was handed out to apply, and the end of the last snapshot that has replaced the log.
@@ -154,6 +156,7 @@ impl NodeTrace<'_> {
             last_index: node.last_log().index,
             is_witness: config.witness(),
             early_entries: config.max_apply_unpersisted_entries(),
+            awaits_commit: config.sync_commit_of_changes(),
             reads: Reads::new(config.incarnation()),
             applied: applied.index,
             ..Known::default()

@@ -19,6 +19,7 @@ const CONF_CHANGE_V2: u64 = 2;
 /// The number of the field `data` in the protobuf message `Entry`. In the messages of a read, this
 /// field contains the token that identifies the read.
 pub(crate) const DATA: u32 = 4;
+pub(crate) const CONTEXT: u32 = 6;
 
 impl Fields for Entry {
     #[inline(always)]
@@ -57,7 +58,7 @@ fn put(id: LogId, payload: &Payload, context: &Bytes, sink: &mut impl Sink) {
             }
         }
     }
-    sink.payload(6, context);
+    sink.payload(CONTEXT, context);
 }
 
 pub(crate) static ENTRY: Schema = Schema {
@@ -140,6 +141,10 @@ impl Raw {
     /// change.
     pub(crate) fn plain_data(&self) -> Option<Part> {
         self.change.is_none().then_some(self.data)
+    }
+
+    pub(crate) const fn context(&self) -> Part {
+        self.context
     }
 
     /// Returns the final entry. Its data and context share the memory of the input `bytes`.

@@ -59,7 +59,8 @@
 //!
 //! A [`Token::Number`](almadia::Token::Number) is encoded as eight bytes. In the messages of a read, the
 //! id of the requesting node precedes these bytes. So two nodes never send the same token. This is
-//! necessary because a raft-rs leader identifies a read only by its token.
+//! necessary because a raft-rs leader identifies a read only by its token. A follower of `almadia-raft` puts a
+//! further token into the context of the entry. The decoded token includes it, so that the answer returns it.
 //!
 //! If you decode a value that raft-rs has written and encode it again, the new bytes lack unknown fields
 //! and the obsolete field `sync_log`. They can also differ for a membership change of node 0, which has

@@ -14,6 +14,11 @@ pub(crate) use self::write::{put_head, put_log_entries};
 /// The value of the field `context` in a vote request that belongs to a leadership transfer.
 const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
+/// The beginning and the length of the token with which a follower of `almadia-raft` recognizes the answer to a read. It is
+/// in the field `context` of the entry. A decoded token consists of it and of the data.
+const READ_MARK: &[u8] = b"\0almadia";
+const MARKED_BYTES: usize = 24;
+
 /// The numbers of the kinds of messages in the protobuf enum `MessageType`. Omits the kinds that a
 /// raft-rs node sends only to itself: MsgHup, MsgBeat, MsgUnreachable, MsgSnapStatus, MsgCheckQuorum.
 mod kinds {

@@ -30,6 +30,12 @@ pub(crate) const MISSES: &[(&str, &str)] = &[
     ("K5", "model"),
     ("K6", "model"),
     ("K7", "model"),
+    ("K8", "model"),
+    ("K8-witness", "model"),
+    ("K8-leader", "model"),
+    ("K11", "model"),
+    ("K11-compaction", "model"),
+    ("K11-start", "model"),
     ("W3", "model"),
     ("W4", "model"),
 ];
@@ -70,6 +76,8 @@ pub(crate) const SPECIFIED: &[&str] = &[
     "K4",
     "K6",
     "K7",
+    "K11",
+    "K11-compaction",
     "W1",
     "W3",
 ];
@@ -203,23 +211,42 @@ pub(crate) const BUGS: &[Bug] = &[
     ]),
     bug!("K2", "a change is applied before it is stored, and the next one does not wait for the commit index", Some("hurried-unpersisted"), ["two-changes-unpersisted"], [
         ("raft/reconfigure.rs", ".min(core.log.commit_index())", ".min(if crate::bug(\"K2\") { LogIndex::MAX } else { core.log.commit_index() })"),
-        ("raft/output.rs", "        if let Some(change) = self.unapplied", "        let durable_commit = if crate::bug(\"K2\") && self.log.applying() > self.durability.log() { LogIndex::MAX } else { durable_commit };\n        if let Some(change) = self.unapplied"),
+        ("raft/output.rs", "        if let Some(change) = self.unapplied", "        let limit = if crate::bug(\"K2\") && self.log.applying() > self.durability.log() { LogIndex::MAX } else { limit };\n        if let Some(change) = self.unapplied"),
     ]),
     bug!("K3", "a node with several uncommitted changes needs only a quorum of its own membership", Some("hurried-lost-commits"), [], [
         ("raft/backlog.rs", "if !self.may_have_backlog() {", "if !self.may_have_backlog() || crate::bug(\"K3\") {"),
     ]),
     bug!("K4", "a change is applied before its commit is durable", Some("hurried"), ["two-changes"], [
-        ("raft/output.rs", "let durable_commit = self.durability.commit_index();", "let durable_commit = if crate::bug(\"K4\") { self.durability.log() } else { self.durability.commit_index() };"),
+        ("raft/output.rs", "let limit = self.durability.change_limit(&self.config);", "let limit = if crate::bug(\"K4\") { self.durability.log() } else { self.durability.change_limit(&self.config) };"),
         ("raft/drive.rs", "if !has_changes ||", "if !has_changes || crate::bug(\"K4\") ||"),
     ]),
     bug!("K5", "a voter campaigns while it stores its vote", Some("asynchronous"), [], [
         ("raft/clock.rs", "follower.leader.is_none() &&", "follower.leader.is_none() && !crate::bug(\"K5\") &&"),
     ]),
     bug!("K6", "a node takes a commit index without its term", Some("seven"), [], [
-        ("raft.rs", "if !self.reach_term_of_commit(", "if !crate::bug(\"K6\") && !self.reach_term_of_commit("),
+        ("raft/inquiry.rs", "if !self.reach_term_of_commit(", "if !crate::bug(\"K6\") && !self.reach_term_of_commit("),
     ]),
     bug!("K7", "a late call changes the membership of a later snapshot", Some("hurried-late-calls"), [], [
         ("raft/reconfigure.rs", "if core.unapplied.take_superseded(", "if !crate::bug(\"K7\") && core.unapplied.take_superseded("),
+    ]),
+    bug!("K8", "a node ignores the commit index of a voter that it does not know yet", Some("dead-ends"), [], [
+        ("raft/inquiry.rs", "if !is_news || is_checked", "if crate::bug(\"K8\") && !is_member || !is_news || is_checked"),
+    ]),
+    bug!("K8-witness", "only a campaign asks for commit indexes", Some("witness-dead-ends"), [], [
+        ("raft/inquiry.rs", "if !is_needed {", "if !is_needed || crate::bug(\"K8-witness\") {"),
+    ]),
+    bug!("K8-leader", "a leader without check-quorum keeps outdated members", Some("dead-ends-pre-vote-only"), [], [
+        ("raft/leader.rs", "self.has_outdated_members(core)?", "!crate::bug(\"K8-leader\") && self.has_outdated_members(core)?"),
+        ("raft/inquiry.rs", "leads && (is_member", "leads && (crate::bug(\"K8-leader\") || is_member"),
+    ]),
+    bug!("K11", "the fast path counts acknowledgements of an earlier term", Some("reelections"), [], [
+        ("raft/steady.rs", "message.term != core.current_term {", "message.term != core.current_term && !(crate::bug(\"K11\") && message.term < core.current_term && matches!(self.role, Role::Leader(_))) {"),
+    ]),
+    bug!("K11-compaction", "needed_log_start ignores the stored commit index", Some("unneeded-entries"), [], [
+        ("raft/explain.rs", "let unneeded = self.core.durability.commit_index();", "let unneeded = if crate::bug(\"K11-compaction\") { LogIndex::MAX } else { self.core.durability.commit_index() };"),
+    ]),
+    bug!("K11-start", "drive ignores the membership of the snapshot that it restores at a start", Some("empty-starts"), [], [
+        ("raft/drive.rs", "if self.core.membership != membership {", "if self.core.membership != membership && !crate::bug(\"K11-start\") {"),
     ]),
     bug!("W1", "a witness campaigns", Some("witness"), ["witness"], [
         ("raft.rs", "        self.check_stores_data()?;\n", "        if !crate::bug(\"W1\") {\n            self.check_stores_data()?;\n        }\n"),

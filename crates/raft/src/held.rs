@@ -35,8 +35,27 @@ impl Held {
 pub(crate) fn next<S: almadia::Storage>(
     node: &mut almadia::RawNode<S>,
 ) -> Option<Box<almadia::Ready>> {
+    if node.applies_from_storage() {
+        return next_from_storage(node);
+    }
     // An error can only mean that the node has halted. Then this crate panics.
     node.ready().ok().flatten()
+}
+
+/// The node returns the committed entries in its storage and those in its memory separately. Programs expect them together.
+#[cold]
+fn next_from_storage<S: almadia::Storage>(
+    node: &mut almadia::RawNode<S>,
+) -> Option<Box<almadia::Ready>> {
+    let mut both = Held::default();
+    both.add(node.ready().ok().flatten()?);
+    if !node.applies_from_storage() {
+        node.ready()
+            .into_iter()
+            .flatten()
+            .for_each(|it| both.add(it));
+    }
+    both.ready
 }
 
 pub(crate) fn prepend<T>(list: &mut Vec<T>, earlier: &mut Vec<T>) {

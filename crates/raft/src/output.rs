@@ -163,7 +163,7 @@ impl Output {
     /// Returns all output of the `almadia` node, including the writes of a dropped `Ready`.
     #[inline(always)]
     fn take_next<T: Storage>(&mut self, raft: &mut Raft<T>) -> Option<Box<almadia::Ready>> {
-        self.is_combined = raft.held.ready.is_some();
+        self.is_combined = raft.held.ready.is_some() || raft.raft_log.node.applies_from_storage();
         let next = match self.is_combined {
             true => self.take_held(raft),
             false => raft.peek(next),

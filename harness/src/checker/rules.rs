@@ -74,6 +74,18 @@ impl Checker {
         if !self.checks.durability || host.kind != Kind::Almadia {
             return Ok(());
         }
+        if !host.sync_commit_of_changes {
+            return match matches!(entry.payload, Payload::Change(_)) && !host.disk.holds(entry.id) {
+                true => broken(
+                    host.id,
+                    format!(
+                        "applied the membership change {} before it was durable",
+                        entry.id
+                    ),
+                ),
+                false => Ok(()),
+            };
+        }
         check_applied_change(host.id, entry, host.disk.durable.hard_state())
     }
 

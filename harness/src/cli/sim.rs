@@ -72,7 +72,8 @@ pub(super) fn known() -> impl Iterator<Item = Profile> {
         .chain(Profile::with_witness())
         .chain(Profile::replaying())
         .chain(Profile::steered())
-        .chain(Profile::hurried());
+        .chain(Profile::hurried())
+        .chain(Profile::directed());
     #[cfg(feature = "raft-rs")]
     let all = all.chain(Profile::mixed()).chain(Profile::calibration());
     all

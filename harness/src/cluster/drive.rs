@@ -12,7 +12,7 @@ use crate::checker::last_of;
 use crate::digest::Digest;
 use crate::disk::{EmbedderFault, Write};
 use crate::duty::Duty;
-use crate::embedder::{Embedder, Store};
+use crate::embedder::Embedder;
 use crate::host::{ApplyJob, DiskMode};
 use crate::node::{Batch, Node, Refusal};
 use crate::spec::NodeTrace;
@@ -545,7 +545,7 @@ impl<E: Embedder> Cluster<E> {
         self.trace(&(at, entry.id, self.hosts[at].machine.hash()));
     }
 
-    // --- Crashes and compaction ---
+    // --- Crashes ---
 
     /// Starts the node, unless its disk is lost.
     pub(crate) fn start(&mut self, at: usize) {
@@ -588,56 +588,6 @@ impl<E: Embedder> Cluster<E> {
         self.hosts[at].stop();
         let result = self.hosts[at].disk.crash(kept, synced);
         self.expect(at, "the write", result.map_err(|error| error.to_string()));
-    }
-
-    /// Saves a snapshot of the applied state, but does not compact the log.
-    pub(super) fn save_snapshot_at(&mut self, at: usize) {
-        let host = &mut self.hosts[at];
-        let writes = &host.disk.pending;
-        let is_installing = writes.iter().any(|write| write.snapshot.is_some());
-        let Some(node) = host.node.as_mut().filter(|_| !is_installing) else {
-            return;
-        };
-        // The disk syncs before it saves a snapshot.
-        self.translator
-            .iter_mut()
-            .for_each(|it| it.of(host.id).sync());
-        if host.disk.save_snapshot(&host.machine).is_some() {
-            let snapshot = host.machine.snapshot();
-            let result = node.store_mut().save_snapshot(snapshot);
-            self.expect(at, "save", result.map_err(|error| error.to_string()));
-        }
-    }
-
-    pub(crate) fn compact_at(&mut self, at: usize) -> Option<LogIndex> {
-        let host = &mut self.hosts[at];
-        // If a snapshot is still being written, it is ahead of the state machine.
-        let is_installing = host
-            .disk
-            .pending
-            .iter()
-            .any(|write| write.snapshot.is_some());
-        let node = host.node.as_mut().filter(|_| !is_installing)?;
-        self.translator
-            .iter_mut()
-            .for_each(|it| it.of(host.id).sync());
-        let through = host.disk.save_snapshot(&host.machine)?;
-        let through = through.min(node.compacts_to());
-        let storage = node.store_mut();
-        let mut result = storage.save_snapshot(host.machine.snapshot());
-        let is_compacted = host.disk.compact(through);
-        if is_compacted {
-            result = result.and_then(|()| storage.compact(through));
-        }
-        self.expect(at, "compact", result.map_err(|error| error.to_string()));
-        if !is_compacted {
-            return None;
-        }
-        self.stats.compactions += 1;
-        self.translate(at, |it, _| it.compact(through));
-        self.tell(at, || What::Compacted { through });
-        self.trace(&(at, "compact", through));
-        Some(through)
     }
 
     // --- Checks ---

@@ -61,6 +61,7 @@ impl<E: Embedder> Cluster<E> {
                 }
             }
             Action::Join { node, like } => self.join(*node, *like),
+            Action::TryQuorum(choice) => self.try_quorum(*choice),
             Action::Heal => self.heal(),
             Action::RecoverPartitioned => {
                 self.return_commits();
@@ -102,6 +103,9 @@ impl<E: Embedder> Cluster<E> {
                     self.start(at);
                 }
             }
+            MachineAction::StartEmpty => self.start_empty(at),
+            MachineAction::CompactUnneeded => self.compact_unneeded(at),
+            MachineAction::ApplyChangesEarly => self.hosts[at].sync_commit_of_changes = false,
             MachineAction::Omit(duty) => self.omit_at(at, duty),
             MachineAction::LoseCommit => self.lose_commit_at(at),
             MachineAction::LoseDisk => self.lose_disk_at(at),

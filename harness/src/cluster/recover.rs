@@ -178,7 +178,7 @@ impl<E: Embedder> Cluster<E> {
         Ok(())
     }
 
-    fn is_in_log(&self, leader: u64, id: LogId) -> bool {
+    pub(super) fn is_in_log(&self, leader: u64, id: LogId) -> bool {
         let node = self.running(leader);
         self.is_committed(id) || (node.role() == RoleKind::Leader && node.current_term() == id.term)
     }

@@ -37,7 +37,11 @@ impl<E: Embedder> Simulation<'_, E> {
         }
         for at in 0..self.cluster.hosts.len() {
             if self.cluster.hosts[at].node.is_none() && self.dice.chance(profile.restart) {
-                self.act(MachineAction::Start.at(self.id(at)));
+                let action = match profile.starts_empty() {
+                    true => MachineAction::StartEmpty,
+                    false => MachineAction::Start,
+                };
+                self.act(action.at(self.id(at)));
             }
         }
         if self.dice.chance(profile.partition) {

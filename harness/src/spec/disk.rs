@@ -72,9 +72,10 @@ impl NodeTrace<'_> {
         self.known.changes.extend(changes.cloned());
         self.known.handed_out = last.index();
         self.act(&format!(
-            "handOut {} {} {}",
+            "handOut {} {} {} {}",
             last.index(),
             self.known.early_entries,
+            u8::from(self.known.awaits_commit),
             entries(committed)
         ));
     }

@@ -321,14 +321,16 @@ impl Raw {
     /// Returns the token that identifies a read. The message must contain exactly one entry, whose data
     /// is the token. `asks` is the node that has requested the read.
     fn token_of_entry(&self, asks: NodeId, bytes: &mut Bytes) -> Result<Token, DecodeError> {
-        let data = match self.entries.entries.as_slice() {
-            [only] => only.plain_data(),
+        let parts = match self.entries.entries.as_slice() {
+            [only] => only.plain_data().map(|data| (data, only.context())),
             _ => None,
         };
-        match data {
-            Some(data) => Ok(token_of_read(asks, data, bytes)),
-            None => Err(self.entries.refused(Reason::WrongEntryCount)),
+        let (data, context) = parts.ok_or_else(|| self.entries.refused(Reason::WrongEntryCount))?;
+        let context = context.of(bytes);
+        if context.len() == super::MARKED_BYTES && context.starts_with(super::READ_MARK) {
+            return Ok(Token::Bytes([context, data.of(bytes)].concat().into()));
         }
+        Ok(token_of_read(asks, data, bytes))
     }
 }
 

@@ -218,6 +218,13 @@ impl Fields for EntryOfToken<'_> {
             Token::Number(mark) => {
                 sink.bytes(entry::DATA, &own_token(self.asks, *mark).to_be_bytes());
             }
+            Token::Bytes(token)
+                if token.len() >= super::MARKED_BYTES && token.starts_with(super::READ_MARK) =>
+            {
+                let (context, data) = token.split_at(super::MARKED_BYTES);
+                sink.bytes(entry::DATA, data);
+                sink.bytes(entry::CONTEXT, context);
+            }
             Token::None | Token::Bytes(_) => put_token(entry::DATA, self.token, sink),
         }
     }

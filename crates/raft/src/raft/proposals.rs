@@ -171,7 +171,12 @@ impl<T: Storage> Raft<T> {
             return self.append(proposed);
         }
         if self.elections.has_claim || self.state == StateRole::Leader {
-            self.proposals.queue.push(proposed);
+            // The application has checked a change against members that it is about to replace.
+            let is_early = matches!(proposed.1, Payload::Change(_)) && self.has_unapplied_change();
+            let empty = (Bytes::new(), Payload::Data(Bytes::new()));
+            self.proposals
+                .queue
+                .push(if is_early { empty } else { proposed });
             self.continue_election();
             return Ok(());
         }

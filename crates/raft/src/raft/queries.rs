@@ -71,6 +71,7 @@ impl<T: Storage> Raft<T> {
     #[must_use]
     pub fn has_pending_conf(&self) -> bool {
         self.raft_log.node.has_pending_conf_change()
+            || self.elections.has_claim && self.has_unapplied_change()
             || self.proposals.has_queued_change()
             || self.lead.changes_from > self.raft_log.applied
     }

@@ -7,7 +7,7 @@
 //! answer the request themselves. Contexts need not be unique, so the field `context` of the entry has a token. The follower accepts
 //! one answer for each of its tokens.
 //!
-//! An answer without a token comes from the application, from a leader with `almadia-proto`, or from an earlier version of this crate.
+//! An answer without a token comes from the application, or from a leader with an earlier version of almadia.
 //! The follower cannot distinguish these, and accepts each such answer, like raft 0.7.
 
 #![allow(
@@ -32,7 +32,7 @@ use crate::storage::Storage;
 /// The number of election timeouts after which a forwarded read counts as lost, if a later one is answered.
 const LOST_AFTER_TIMEOUTS: usize = 16;
 
-/// Begins each token, so that no bytes of the application look like one.
+/// Begins each token, so that no bytes of the application look like one. `almadia-proto` knows it too.
 const MARK: &[u8] = b"\0almadia";
 
 pub(super) struct Reads {

@@ -162,6 +162,8 @@ same! {
     a_leader_returns_the_whole_entry: "true, 1 for 3";
     the_application_answers_from_its_lease: "[a@0][a@0][a@0][a@0][a@0][]";
     the_application_creates_the_entry_of_an_answer: "[a@7][changed@7]";
+    a_leader_returns_only_the_data: "[a@5][][a@5 a@9]";
+    a_context_looks_like_a_token: "1 1";
     a_lost_read_is_not_repeated: "0 requests, 0 wait";
     a_late_answer_still_counts: "[a@7 b@7]";
     a_read_ends_with_the_leadership: "1 0 [MsgHeartbeatResponse]";
@@ -174,7 +176,7 @@ different! {
     an_answer_arrives_twice: "[a@5][a@5 a@7]", "[a@5][a@7]";
     an_answer_arrives_after_a_restart: "[a@5 a@7]", "[a@7]";
     answers_with_one_context_change_their_order: "[a@7 b@6 a@5]", "[a@7 b@6 a@7]";
-    a_leader_returns_only_the_data: "[a@5][][a@5 a@9]", "[][a@7][a@9]";
+    a_leader_has_the_native_api: "[a@5 a@5 a@7]", "[a@5 a@7]";
     a_request_returns_to_its_node: "1 wait", "0 wait";
     a_request_has_no_entry: "panics", "Io";
 }

@@ -416,6 +416,32 @@ fn a_node_with_applied_entries_needs_a_hard_state() {
 }
 
 #[test]
+fn a_start_commits_applied_entries_only_in_a_log_of_the_stored_term() {
+    let logger = slog::Logger::root(slog::Discard, slog::o!());
+    let config = Config {
+        applied: 2,
+        ..Config::new(1)
+    };
+    let start = |terms, commit| {
+        RawNode::new(&config, log_with(terms, 2, commit), &logger)
+            .map(|it| it.raft.raft_log.committed)
+    };
+    assert_eq!(start(&[1, 1, 2], 1), Ok(2));
+    assert_eq!(start(&[1, 1, 1], 2), Ok(2));
+    for commit in [1, 9] {
+        let error = start(&[1, 1, 1], commit).unwrap_err().to_string();
+        assert!(error.contains("finish storing the snapshot"), "{error}");
+    }
+}
+
+#[test]
+fn a_program_can_check_that_its_log_reaches_the_commit_index() {
+    assert_eq!(raft::check_commit_index(&log_with(&[1, 1], 1, 2)), Ok(()));
+    let error = raft::check_commit_index(&log_with(&[1, 1], 1, 3)).unwrap_err();
+    assert!(error.to_string().contains("replace the node"), "{error}");
+}
+
+#[test]
 fn a_hard_state_does_not_commit_the_entries_that_its_ready_replaces() {
     let mut append = from_2(MessageType::MsgAppend, 2);
     (append.index, append.log_term, append.commit) = (1, 1, 2);
@@ -425,15 +451,26 @@ fn a_hard_state_does_not_commit_the_entries_that_its_ready_replaces() {
     (metadata.index, metadata.term) = (2, 2);
     metadata.mut_conf_state().voters = vec![1, 2, 3];
 
-    for message in [append, install] {
+    for (message, skips_light_commit) in [
+        (&append, true),
+        (&append, false),
+        (&install, true),
+        (&install, false),
+    ] {
         let log = log_with(&[1, 1, 1], 1, 1);
-        let mut group = Group::default();
+        let mut group = Group {
+            skips_light_commit,
+            ..Group::default()
+        };
         group.nodes.push(start(1, log.clone()).unwrap());
-        group.node(1).step(message).unwrap();
+        group.node(1).step(message.clone()).unwrap();
         group.process(1, None);
-        assert_eq!(log.rl().hard_state().commit, 1);
+        assert_eq!(
+            log.rl().hard_state().commit,
+            if skips_light_commit { 1 } else { 2 }
+        );
         assert_eq!(log.term(2), Ok(2));
-        assert!(!group.applied.contains_key(&2));
+        assert_eq!(group.node(1).raft.raft_log.applied, 2);
         group.work(1);
         assert_eq!(log.rl().hard_state().commit, 2);
         assert_eq!(group.node(1).raft.raft_log.applied, 2);
@@ -441,7 +478,7 @@ fn a_hard_state_does_not_commit_the_entries_that_its_ready_replaces() {
 }
 
 #[test]
-fn an_fsync_includes_the_commit_index_of_entries_that_still_wait() {
+fn a_ready_repeats_no_hard_state() {
     let log = log_with(&[1], 1, 1);
     let mut node = start(1, log.clone()).unwrap();
     let writes = [(1, 1, true), (2, 2, false), (2, 2, true)].map(|(index, commit, has_entry)| {
@@ -457,7 +494,7 @@ fn an_fsync_includes_the_commit_index_of_entries_that_still_wait() {
         node.advance_append_async(ready);
         write
     });
-    assert_eq!(writes, [(None, true), (Some(2), false), (Some(2), true)]);
+    assert_eq!(writes, [(None, true), (Some(2), false), (None, true)]);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Generated programs do the same with both crates.
 //!
 //! A seed selects the `choices` of a program, and a list of operations. `program.rs` and `storage.rs` are this program. `world.rs`
-//! runs it three times: with raft 0.7.0, with this crate, and with both in one cluster.
+//! runs it three times: with raft 0.7.0, with this crate, and with both in one cluster. These runs have equal crashes and repairs.
+//! A fourth run has only this crate, all crashes, and no repair.
 //!
 //! `ALMADIA_RAFT_SEEDS` and `ALMADIA_RAFT_FIRST` set the number of seeds and the first one. `ALMADIA_RAFT_TRACE` prints the nodes after each
 //! operation.
@@ -35,13 +36,25 @@ fn compare(seed: u64) -> Result<&'static str, String> {
     let expected = match run(seed, choices, Crates::Theirs) {
         Ok(result) => result,
         Err(Failure::TheirPanic(_)) => return Ok("raft 0.7.0 panics"),
-        Err(Failure::Other(_) | Failure::TheirStall) => {
+        Err(Failure::Other(_) | Failure::TheirStall | Failure::LostChange) => {
             return Ok("raft 0.7.0 ends without equal replicas");
         }
     };
-    for crates in [Crates::Ours, Crates::Both] {
+    for (crates, is_unrepaired) in [
+        (Crates::Ours, false),
+        (Crates::Ours, true),
+        (Crates::Both, false),
+    ] {
+        let choices = Choices {
+            is_unrepaired,
+            ..choices
+        };
         let difference = match run(seed, choices, crates) {
-            Ok(result) if result == expected || choices.weather != Weather::Calm => continue,
+            Ok(result)
+                if result == expected || is_unrepaired || choices.weather != Weather::Calm =>
+            {
+                continue;
+            }
             Ok(result) => format!("{result:?}\nin place of\n{expected:?}"),
             Err(Failure::TheirPanic(_)) => {
                 return Ok("the same, but raft 0.7.0 panics in the mixed cluster");
@@ -49,6 +62,7 @@ fn compare(seed: u64) -> Result<&'static str, String> {
             Err(Failure::TheirStall) => {
                 return Ok("the same, but two nodes of raft 0.7.0 stall in the mixed cluster");
             }
+            Err(Failure::LostChange) => continue,
             Err(Failure::Other(text)) => text,
         };
         return Err(format!(

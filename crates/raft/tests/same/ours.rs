@@ -6,8 +6,6 @@ pub(crate) use prost::Message as Codec;
 #[cfg(any(feature = "protobuf-codec", not(feature = "prost-codec")))]
 pub(crate) use protobuf::Message as Codec;
 
-const IS_RAFT_0_7: bool = false;
-
 #[path = "disk.rs"]
 mod disk;
 #[path = "fetching.rs"]

@@ -1,5 +1,10 @@
 //! Small programs for raft 0.7 that look at the messages of reads, change them, or answer them.
 
+#[allow(
+    unused_imports,
+    reason = "prost needs it for nothing that is used here"
+)]
+use super::Codec as _;
 use super::items::{acknowledge, leader};
 use super::raft::prelude::*;
 use super::raft::storage::MemStorage;
@@ -185,7 +190,40 @@ pub(crate) fn answers_with_one_context_change_their_order() -> String {
     results(&mut node, [new, other, old])
 }
 
-/// Such a leader has the native API, or an earlier version of this crate.
+pub(crate) fn a_context_looks_like_a_token() -> String {
+    let counts = [true, false].map(|is_data| {
+        let (mut node, mut request, mut entry) =
+            (follower(&config(1)), Message::default(), Entry::default());
+        let field = if is_data {
+            &mut entry.data
+        } else {
+            &mut entry.context
+        };
+        *field = "\0\0\0\0\0\0\0\x01counter.".into();
+        request.mut_entries().push(entry);
+        node.step(answer(&request, 7)).unwrap();
+        node.raft.ready_read_count().to_string()
+    });
+    counts.join(" ")
+}
+
+pub(crate) fn a_leader_has_the_native_api() -> String {
+    let mut node = follower(&config(1));
+    let [old, new] = [5, 7].map(|index| {
+        let bytes = answer(&request(&mut node, "a"), index)
+            .write_to_bytes()
+            .unwrap();
+        let native = <almadia::Message as almadia_proto::Decode>::decode(bytes.into()).unwrap();
+        let mut answer = Message::default();
+        answer
+            .merge_from_bytes(&almadia_proto::Encode::encode(&native))
+            .unwrap();
+        answer
+    });
+    results(&mut node, [old.clone(), old, new])
+}
+
+/// Its application creates the answers, or it has an earlier version.
 pub(crate) fn a_leader_returns_only_the_data() -> String {
     let plain_answer = |request: &Message, index| {
         let mut answer = answer(request, index);

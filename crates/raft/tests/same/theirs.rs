@@ -3,8 +3,6 @@
 pub(crate) use protobuf::Message as Codec;
 pub(crate) use raft_rs as raft;
 
-const IS_RAFT_0_7: bool = true;
-
 #[path = "disk.rs"]
 mod disk;
 #[path = "fetching.rs"]

@@ -22,7 +22,7 @@ enum Program {
 struct Write {
     done_at: usize,
     report: Option<u64>,
-    commit: u64,
+    last_index: u64,
     messages: Vec<Message>,
 }
 
@@ -30,7 +30,7 @@ struct Member {
     node: Node,
     inbox: Vec<Message>,
     writes: VecDeque<Write>,
-    durable_commit: u64,
+    durable_index: u64,
     sync_ticks: usize,
     program: Program,
 }
@@ -39,7 +39,7 @@ impl Member {
     fn work(&mut self, now: usize, sent: &mut Vec<Message>) {
         while self.writes.front().is_some_and(|it| it.done_at <= now) {
             let write = self.writes.pop_front().unwrap();
-            self.durable_commit = self.durable_commit.max(write.commit);
+            self.durable_index = self.durable_index.max(write.last_index);
             sent.extend(write.messages);
             if let Some(number) = write.report {
                 self.node.on_persist_ready(number);
@@ -69,17 +69,14 @@ impl Member {
         self.writes.push_back(Write {
             done_at: now + self.sync_ticks * usize::from(ready.must_sync()),
             report: reports.then(|| ready.number()),
-            commit: ready
-                .hs()
-                .filter(|_| ready.must_sync())
-                .map_or(0, |it| it.commit),
+            last_index: log.last_index().unwrap(),
             messages: ready.take_persisted_messages(),
         });
         let committed = ready.take_committed_entries();
         self.node.advance_append_async(ready);
         for entry in committed {
             if apply_change(&mut self.node, &entry).is_some() {
-                assert!(entry.index <= self.durable_commit);
+                assert!(entry.index <= self.durable_index);
             }
         }
         self.node.advance_apply();
@@ -112,7 +109,7 @@ impl Group {
                 node: RawNode::new(&config, log, &logger).unwrap(),
                 inbox: Vec::new(),
                 writes: VecDeque::new(),
-                durable_commit: 0,
+                durable_index: 0,
                 sync_ticks,
                 program,
             }
@@ -230,79 +227,23 @@ fn missing_reports_block_no_voter_and_no_change() {
     }
 }
 
-/// `Member::work` checks the commit index on the disk.
+/// `Member::work` checks that the change is on the disk.
 #[test]
-fn a_change_waits_for_a_disk_whose_writes_are_not_reported() {
-    for program in [Program::ReportsEntries, Program::ReportsTerms] {
+fn a_change_needs_one_write_and_no_further_entry() {
+    for program in [
+        Program::ReportsAll,
+        Program::ReportsEntries,
+        Program::ReportsTerms,
+    ] {
         for size in [1, 2, 3] {
             let mut group = Group::new(program, &vec![0; size], false, false);
-            assert!(group.adds(4, 100));
+            assert!(group.adds(4, 1000));
+            let last = group.leader().unwrap().raft.raft_log.last_index();
             group.members.iter_mut().for_each(|it| it.sync_ticks = 500);
-            assert!(group.adds(5, 1100), "{program:?} {size}");
-            (0..20).for_each(|_| group.tick());
+            assert!(group.adds(5, 505), "{program:?} {size}");
             assert_eq!(group.count_with(5), size);
+            (0..100).for_each(|_| group.tick());
+            assert_eq!(group.leader().unwrap().raft.raft_log.last_index(), last + 1);
         }
     }
-}
-
-/// Returns two voters, of which only the leader reports all writes. Only the leader has added the learner 4.
-fn follower_without_report() -> Group {
-    let mut group = Group::new(Program::ReportsEntries, &[0, 2], false, false);
-    group.members[0].program = Program::ReportsAll;
-    group.members[0].node.campaign().unwrap();
-    assert!(group.adds(4, 100));
-    assert_eq!(group.count_with(4), 1);
-    group
-}
-
-#[test]
-fn a_follower_without_a_report_asks_for_one_entry() {
-    let mut group = follower_without_report();
-    let last = group.members[0].node.raft.raft_log.last_index();
-    (0..10).for_each(|_| group.tick());
-    assert_eq!(group.count_with(4), 2);
-    (0..100).for_each(|_| group.tick());
-    assert_eq!(group.members[0].node.raft.raft_log.last_index(), last + 1);
-}
-
-#[test]
-fn a_follower_without_a_report_and_without_a_leader_continues_after_four_timeouts() {
-    let mut group = follower_without_report();
-    group.isolated = 1;
-    (0..39).for_each(|_| group.tick());
-    assert_eq!(group.count_with(4), 1);
-    group.tick();
-    assert_eq!(group.count_with(4), 2);
-}
-
-/// The follower cannot ask for an entry, because its request waits for the same write.
-#[test]
-fn a_follower_without_a_report_allows_for_the_measured_speed_of_its_disk() {
-    for (has_leader, is_queued) in [(true, false), (false, false), (false, true)] {
-        let mut group = follower_without_report();
-        (0..20).for_each(|_| group.tick());
-        group.members[1].sync_ticks = 100;
-        assert!(group.adds(5, 110));
-        if is_queued {
-            group.members[1].writes[0].done_at += 100;
-        }
-        group.isolated = u64::from(!has_leader);
-        (0..240).for_each(|_| group.tick());
-        assert_eq!(group.count_with(5), 2);
-    }
-}
-
-#[test]
-fn one_hanging_write_delays_a_change_by_at_most_32_timeouts() {
-    let mut group = follower_without_report();
-    (0..20).for_each(|_| group.tick());
-    group.members[1].sync_ticks = 1000;
-    assert!(!group.adds(5, 10));
-    group.members[1].sync_ticks = 2;
-    assert!(group.adds(5, 1000));
-    group.isolated = 1;
-    (0..319).for_each(|_| group.tick());
-    assert_eq!(group.count_with(5), 1);
-    group.tick();
-    assert_eq!(group.count_with(5), 2);
 }

@@ -198,6 +198,12 @@ pub(crate) struct Choices {
     pub(crate) reading: Reading,
     /// Whether a restart applies the committed entries directly from the storage, and compacts it before the first `Ready`.
     pub(crate) catches_up_at_start: bool,
+    /// Whether a snapshot replaces the entries that wait for the thread that applies them. Otherwise it waits for them.
+    pub(crate) drops_unapplied: bool,
+    /// Whether the program asks for the members by applying an empty change.
+    pub(crate) applies_nothing: bool,
+    /// Whether the run has crashes from which raft 0.7 cannot start, and the program repairs nothing before a start.
+    pub(crate) is_unrepaired: bool,
 }
 
 /// Removes one digit from a number, and returns the variant that it selects.
@@ -253,6 +259,9 @@ impl Choices {
             stores_light_commit: true,
             reading: Reading::Unchanged,
             catches_up_at_start: false,
+            drops_unapplied: false,
+            applies_nothing: false,
+            is_unrepaired: false,
         };
         if choices.first == First::Proposed {
             choices.founders = 1;
@@ -271,20 +280,20 @@ impl Choices {
         if choices.weather == Weather::Calm && choices.founders == 1 && dice.chance(5) {
             choices.command_bytes = HUGE_BYTES;
         }
-        choices.storing = dice.pick([
+        choices.draw_habits(dice);
+        choices
+    }
+
+    /// Chooses how the program stores, reads and applies.
+    fn draw_habits(&mut self, dice: &mut Dice) {
+        self.storing = dice.pick([
             Storing::Atomic,
             Storing::HardStateLast,
             Storing::HardStateLast,
             Storing::HardStateFirst,
             Storing::HardStateAfterSnapshot,
         ]);
-        choices.stores_light_commit = dice.chance(60);
-        choices.draw_habits(dice);
-        choices
-    }
-
-    /// Chooses the habits that only large programs have.
-    fn draw_habits(&mut self, dice: &mut Dice) {
+        self.stores_light_commit = dice.chance(60);
         self.reading = match dice.pick([Reading::Unchanged, Reading::Marked, Reading::Leased]) {
             // The programs have no clock that could end their lease.
             Reading::Leased if self.weather == Weather::Stormy => Reading::Marked,
@@ -292,11 +301,13 @@ impl Choices {
         };
         self.catches_up_at_start =
             dice.chance(60) && self.compacts && self.stores_applied && self.stores_members;
+        self.drops_unapplied = dice.chance(60);
+        self.applies_nothing = dice.chance(20);
     }
 
     /// Returns whether each node always ends up with the true members. Otherwise the program breaks a rule of Raft with both
     /// crates, and luck decides whether an election does harm.
-    fn knows_members(self) -> bool {
+    pub(crate) fn knows_members(self) -> bool {
         let joins_well = match self.joiner {
             Joiner::Empty => matches!(
                 self.first,
@@ -307,6 +318,13 @@ impl Choices {
         };
         // Only additions and removals of voters have the same result when they are repeated.
         joins_well && (!self.repeats_changes() || self.changes == Changes::Voters)
+    }
+
+    pub(crate) const fn applies_in_background(self) -> bool {
+        matches!(
+            self.style,
+            crate::Style::ApplyLater | crate::Style::PersistLater
+        )
     }
 
     /// Returns whether a single node does the same in each round with both crates.

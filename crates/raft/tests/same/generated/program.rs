@@ -1,6 +1,11 @@
 //! A generated program: how it starts a node, and its run loop.
 
-use std::collections::BTreeSet;
+#[path = "program/decisions.rs"]
+mod decisions;
+#[path = "program/restarts.rs"]
+mod restarts;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 #[allow(
@@ -8,12 +13,11 @@ use std::mem::take;
     reason = "prost needs it for nothing that is used here"
 )]
 use super::Codec as _;
-use super::IS_RAFT_0_7;
 use super::node::apply_change;
 use super::raft::prelude::*;
 use super::raft::{CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, Error, StateRole};
-use super::storage::{Disk, Log, Machine};
-use crate::generated::choices::{Choices, First, Reading, Sending, Storing};
+use super::storage::{Disk, Log};
+use crate::generated::choices::{Choices, First, Reading, Sending};
 use crate::generated::world::{Crash, Election, Members, Process, Steering, View};
 use crate::{Change, Mail, Style};
 
@@ -40,13 +44,16 @@ struct Program {
     /// The term and the sender of each granted vote.
     votes: BTreeSet<(u64, u64)>,
     has_outdated_quorum: bool,
-}
-
-#[derive(Clone, Copy)]
-enum Part {
-    Snapshot,
-    Entries,
-    HardState,
+    /// The context of each proposal of this leader, by the index and the term that it has shown.
+    callbacks: BTreeMap<(u64, u64), Vec<u8>>,
+    /// Whether the thread that applies entries stands still.
+    is_stalled: bool,
+    /// The index of a restored snapshot that this thread has not reported.
+    restored: Option<u64>,
+    /// The commit index at the last fsync.
+    synced_commit: u64,
+    /// The last membership change that any run has applied.
+    reached_change: u64,
 }
 
 fn is_change(entry: &Entry) -> bool {
@@ -101,8 +108,8 @@ pub(crate) fn start(
             disk.machine.members = ConfState::default();
         }
     }
-    let applied = disk.machine.applied;
-    let node = open(id, choices, disk, applied);
+    let (applied, synced_commit) = (disk.machine.applied, disk.log.hard_state.commit);
+    let node = open(id, choices, disk, applied).unwrap();
     let mut program = Program {
         choices,
         node,
@@ -117,6 +124,11 @@ pub(crate) fn start(
         crash: None,
         votes: BTreeSet::new(),
         has_outdated_quorum: false,
+        callbacks: BTreeMap::new(),
+        is_stalled: false,
+        restored: None,
+        synced_commit,
+        reached_change: 0,
     };
     program.apply_first_members();
     Box::new(program)
@@ -153,7 +165,7 @@ fn config(id: u64, choices: Choices) -> Config {
     }
 }
 
-fn open(id: u64, choices: Choices, disk: Disk, applied: u64) -> RawNode<Disk> {
+fn open(id: u64, choices: Choices, disk: Disk, applied: u64) -> Result<RawNode<Disk>, Error> {
     let mut config = config(id, choices);
     if choices.stores_applied && disk.log.hard_state.term != 0 {
         config.applied = applied;
@@ -163,7 +175,6 @@ fn open(id: u64, choices: Choices, disk: Disk, applied: u64) -> RawNode<Disk> {
         disk,
         &slog::Logger::root(slog::Discard, slog::o!()),
     )
-    .unwrap()
 }
 
 impl Program {
@@ -179,7 +190,12 @@ impl Program {
     }
 
     fn apply_change(&mut self, entry: &Entry) {
+        if decisions::is_rejected(entry) {
+            return;
+        }
         if let Some(members) = apply_change(&mut self.node, entry) {
+            decisions::check_effect(entry, &members);
+            self.reached_change = self.reached_change.max(entry.index);
             self.node.mut_store().machine.members = members;
         }
     }
@@ -198,6 +214,7 @@ impl Program {
             }
             self.applied.push((entry.index, entry.term));
             self.reached = self.reached.max(entry.index);
+            self.check_proposal(&entry);
             self.apply_change(&entry);
         }
     }
@@ -207,6 +224,15 @@ impl Program {
         if let Some((number, waiting, _)) = self.unpersisted.take() {
             self.node.on_persist_ready(number);
             messages.extend(waiting);
+        }
+        if self.choices.applies_nothing && self.node.snap().is_none() {
+            drop(self.node.apply_conf_change(&ConfChange::default()));
+        }
+        if self.is_stalled {
+            return;
+        }
+        if let Some(index) = self.restored.take() {
+            self.node.advance_apply_to(index);
         }
         if let Some(last) = self.unapplied.last().map(|it| it.index) {
             let entries = take(&mut self.unapplied);
@@ -218,7 +244,10 @@ impl Program {
     fn write(&mut self, ready: &Ready, messages: &mut Vec<Message>) {
         if !ready.snapshot().is_empty() {
             let entries = take(&mut self.unapplied);
-            self.apply(entries);
+            match self.choices.drops_unapplied && self.choices.applies_in_background() {
+                true => self.restored = Some(ready.snapshot().get_metadata().index),
+                false => self.apply(entries),
+            }
             self.node.mut_store().restore(ready.snapshot());
         } else if self.choices.style == Style::PersistLater && self.unpersisted.is_none() {
             self.unpersisted = Some((0, Vec::new(), self.node.store().log.clone()));
@@ -240,6 +269,9 @@ impl Program {
         disk.append(ready.entries());
         if let Some(hard_state) = ready.hs() {
             disk.log.hard_state = hard_state.clone();
+        }
+        if ready.must_sync() {
+            self.synced_commit = disk.log.hard_state.commit;
         }
     }
 
@@ -277,58 +309,6 @@ impl Program {
         assert_eq!(self.node.store().fetches.get(), fetches);
     }
 
-    /// Applies the committed entries without a `Ready`, and removes them.
-    fn catch_up(&mut self) {
-        let committed = self.node.raft.raft_log.committed;
-        let mut entries = self.node.store().log.entries.clone();
-        entries.retain(|it| it.index <= committed);
-        self.apply(entries);
-        self.compact();
-        // Without a report, raft 0.7 would look for the removed entries in its next election.
-        if !self.choices.forgets_term {
-            self.node.advance_apply_to(committed);
-        }
-    }
-
-    /// Stores only some parts of this `Ready` and restarts, if a crash is due. Returns whether it was.
-    fn crashes_in(&mut self, ready: &Ready) -> bool {
-        let mut parts = match self.choices.storing {
-            // raft 0.7 does not start with a commit index beyond its log.
-            Storing::HardStateFirst if !IS_RAFT_0_7 => {
-                vec![Part::HardState, Part::Snapshot, Part::Entries]
-            }
-            Storing::HardStateAfterSnapshot if !IS_RAFT_0_7 => {
-                vec![Part::Snapshot, Part::HardState, Part::Entries]
-            }
-            Storing::HardStateLast | Storing::HardStateFirst | Storing::HardStateAfterSnapshot => {
-                vec![Part::Snapshot, Part::Entries, Part::HardState]
-            }
-            Storing::Atomic => return false,
-        };
-        parts.retain(|part| match part {
-            Part::Snapshot => !ready.snapshot().is_empty(),
-            Part::Entries => !ready.entries().is_empty(),
-            Part::HardState => ready.hs().is_some(),
-        });
-        let changes = ready.entries().iter().filter(|it| is_change(it));
-        let is_due = |it: &mut Crash| parts.len() > 1 && changes.count() >= it.changes;
-        let Some(Crash { writes, .. }) = self.crash.take_if(is_due) else {
-            return false;
-        };
-        // The disk completes the earlier writes first.
-        self.unpersisted = None;
-        let disk = self.node.mut_store();
-        for part in &parts[..writes.min(parts.len() - 1)] {
-            match part {
-                Part::Snapshot => disk.restore(ready.snapshot()),
-                Part::Entries => disk.append(ready.entries()),
-                Part::HardState => disk.log.hard_state = ready.hs().unwrap().clone(),
-            }
-        }
-        self.restart();
-        true
-    }
-
     /// Returns whether this new leader has two changes beyond its commit index, but no majority in the members between them.
     /// The members after the second change can then have a leader of their own.
     fn lacks_votes(&self) -> bool {
@@ -347,12 +327,16 @@ impl Program {
             outgoing,
             ..
         } = self.members();
-        if first.get_entry_type() != EntryType::EntryConfChange || !outgoing.is_empty() {
+        if first.get_entry_type() != EntryType::EntryConfChange
+            || !outgoing.is_empty()
+            || decisions::is_rejected(first)
+        {
             return false;
         }
         let mut change = ConfChange::default();
         change.merge_from_bytes(&first.data).unwrap();
         match change.get_change_type() {
+            _ if change.node_id == 0 => false,
             ConfChangeType::AddNode => voters.insert(change.node_id),
             ConfChangeType::AddLearnerNode | ConfChangeType::RemoveNode => {
                 voters.remove(&change.node_id)
@@ -397,28 +381,26 @@ impl Program {
             return;
         }
         self.write(&ready, messages);
-        let (committed, persisted) = (
+        let (mut committed, persisted) = (
             ready.take_committed_entries(),
             ready.take_persisted_messages(),
         );
         let mut light = match self.choices.style {
             Style::Plain => {
-                self.apply(committed);
+                self.apply(take(&mut committed));
                 self.node.advance(ready)
             }
-            Style::AdvanceFirst => {
-                let light = self.node.advance(ready);
-                self.apply(committed);
-                light
-            }
+            Style::AdvanceFirst => self.node.advance(ready),
             Style::ApplyLater => {
-                self.unapplied.extend(committed);
+                self.unapplied.append(&mut committed);
                 self.node.advance_append(ready)
             }
             Style::PersistLater => {
                 return self.persist_later(ready, committed, persisted, messages);
             }
         };
+        let shown = self.node.raft.raft_log.committed;
+        self.apply(committed);
         let is_request = |it: &Message| it.get_msg_type() == MessageType::MsgReadIndex;
         assert!(!light.messages().iter().any(is_request));
         messages.extend(persisted.into_iter().chain(light.take_messages()));
@@ -432,6 +414,7 @@ impl Program {
             return self.unapplied.extend(light.take_committed_entries());
         }
         self.apply(light.take_committed_entries());
+        self.check_commit_index(shown);
         if self.choices.reports_applied {
             self.node.advance_apply();
         }
@@ -484,10 +467,10 @@ impl Process for Program {
     fn propose(&mut self, command: u8) -> bool {
         let mut data = vec![0; [self.choices.command_bytes, 1][usize::from(command % 2)]];
         data[0] = command;
-        self.node.propose(vec![], data).is_ok()
+        self.propose_with(false, |node, context| node.propose(context, data))
     }
 
-    fn change(&mut self, change: &Change) {
+    fn propose_change(&mut self, change: &Change, is_rejected: bool) {
         let kinds = [
             (ConfChangeType::AddNode, &change.voters),
             (ConfChangeType::AddLearnerNode, &change.learners),
@@ -498,7 +481,10 @@ impl Process for Program {
             .flat_map(|(kind, ids)| ids.iter().map(|&id| single(*kind, id)))
             .collect();
         if let [only] = &singles[..] {
-            return drop(self.node.propose_conf_change(vec![], only.clone()));
+            self.propose_with(is_rejected, |node, context| {
+                node.propose_conf_change(context, only.clone())
+            });
+            return;
         }
         let mut joint = ConfChangeV2::default();
         for it in singles {
@@ -507,7 +493,9 @@ impl Process for Program {
             part.set_node_id(it.node_id);
             joint.mut_changes().push(part);
         }
-        drop(self.node.propose_conf_change(vec![], joint));
+        self.propose_with(is_rejected, |node, context| {
+            node.propose_conf_change(context, joint)
+        });
     }
 
     fn transfer(&mut self, to: u64) {
@@ -561,6 +549,7 @@ impl Process for Program {
                 assert_eq!(raft.raft_log.committed, index);
             }
             Steering::Commit => {}
+            Steering::Stall(is_stalled) => self.is_stalled = is_stalled,
         }
     }
 
@@ -589,7 +578,11 @@ impl Process for Program {
             return;
         }
         let was_candidate = self.node.raft.state == StateRole::Candidate;
+        let had_snapshot = self.node.snap().is_some();
         let result = self.node.step(message);
+        if !had_snapshot {
+            self.check_members_of_snapshot();
+        }
         self.ask_cheaply();
         self.has_outdated_quorum |=
             was_candidate && self.node.raft.state == StateRole::Leader && self.lacks_votes();
@@ -615,6 +608,7 @@ impl Process for Program {
         let disk = self.node.mut_store();
         if disk.machine.applied >= self.reached {
             disk.compact();
+            self.synced_commit = disk.log.hard_state.commit;
             if let Some((.., durable)) = &mut self.unpersisted {
                 *durable = disk.log.clone();
             }
@@ -626,46 +620,7 @@ impl Process for Program {
     }
 
     fn restart(&mut self) {
-        let mut disk = self.node.store().clone();
-        if let Some((.., durable)) = self.unpersisted.take() {
-            disk.log = durable;
-        }
-        self.unapplied.clear();
-        let hard_state = &mut disk.log.hard_state;
-        // raft 0.7 does not start with a commit index below the applied entries.
-        if hard_state.term > 0 && (IS_RAFT_0_7 || self.choices.storing == Storing::Atomic) {
-            hard_state.commit = hard_state.commit.max(disk.machine.applied);
-        } else if hard_state.term > 0 && self.choices.forgets_term {
-            hard_state.commit = hard_state
-                .commit
-                .max(disk.log.snapshot.get_metadata().index);
-        }
-        let mut saved = Machine::of(&disk.log.snapshot);
-        if disk.log.snapshot.is_empty() {
-            saved.members = self.first.clone();
-        }
-        if !self.choices.stores_members {
-            disk.machine.members = saved.members;
-        }
-        if !self.choices.stores_applied {
-            (disk.machine.applied, disk.machine.commands) = (saved.applied, saved.commands);
-        }
-        let mut entries = disk.log.entries.clone();
-        entries.retain(|it| {
-            saved.applied < it.index
-                && it.index <= disk.machine.applied
-                && !self.choices.stores_members
-        });
-        let applied = match self.choices.trusts_applied && self.choices.stores_members {
-            true => self.node.raft.raft_log.applied.max(saved.applied),
-            false => disk.machine.applied,
-        };
-        self.node = open(self.node.raft.id, self.choices, disk, applied);
-        self.apply_first_members();
-        entries.iter().for_each(|it| self.apply_change(it));
-        if self.choices.catches_up_at_start {
-            self.catch_up();
-        }
+        self.start_again(None);
     }
 
     fn work(&mut self) -> Vec<Mail> {
@@ -714,6 +669,7 @@ impl Process for Program {
             applied: machine.applied,
             commands: &machine.commands,
             is_busy,
+            has_lost_change: machine.applied < self.reached_change,
             will_crash: self.crash.is_some(),
             has_outdated_quorum: self.has_outdated_quorum,
         }

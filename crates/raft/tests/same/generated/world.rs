@@ -1,6 +1,7 @@
 //! A cluster of generated programs, its network, and the operations of its users.
 
 mod crashes;
+mod snapshots;
 mod steering;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ const CALM_ROUNDS: usize = 120;
 const HEALING_ROUNDS: usize = 2000;
 /// The command that shows that the cluster still makes progress.
 const LAST: u8 = u8::MAX;
+const NO_PROGRESS: &str = "the cluster makes no progress";
 pub(super) const OUTDATED_QUORUM: &str = "has won with an outdated quorum";
 
 /// What the world does with a program, whichever crate it uses.
@@ -25,7 +27,10 @@ pub(crate) trait Process {
     fn tick(&mut self);
     fn lead(&mut self, may_force: bool);
     fn propose(&mut self, command: u8) -> bool;
-    fn change(&mut self, change: &Change);
+    fn propose_change(&mut self, change: &Change, is_rejected: bool);
+    fn change(&mut self, change: &Change) {
+        self.propose_change(change, false);
+    }
     fn transfer(&mut self, to: u64);
     fn steer(&mut self, steering: Steering);
     /// Returns the other members without `recent_active`.
@@ -55,6 +60,8 @@ pub(crate) struct View<'a> {
     pub(crate) applied: u64,
     pub(crate) commands: &'a [u8],
     pub(crate) is_busy: bool,
+    /// Whether a restart has undone a membership change, which the node has not applied again.
+    pub(crate) has_lost_change: bool,
     pub(crate) will_crash: bool,
     /// Whether the node has ever won an election only among members that may be two changes old.
     pub(crate) has_outdated_quorum: bool,
@@ -89,6 +96,8 @@ pub(super) enum Failure {
     TheirPanic(#[expect(dead_code, reason = "it helps to debug")] String),
     /// A leader and a voter of raft 0.7 ignore each other forever.
     TheirStall,
+    /// The group has no leader, because a loss of power has undone the commit of a change. Both crates have this fault.
+    LostChange,
     Other(String),
 }
 
@@ -149,6 +158,9 @@ pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Fa
     }));
     let panic = match result {
         Ok(Err(_)) if world.has_their_stall() => return Err(Failure::TheirStall),
+        Ok(Err(text)) if text == NO_PROGRESS && world.waits_for_lost_change() => {
+            return Err(Failure::LostChange);
+        }
         Ok(end) => {
             return end.map_err(|text| Failure::Other(format!("{text}\n{}", world.describe())));
         }
@@ -253,7 +265,11 @@ impl World {
             .unwrap_or(leader);
         self.known.extend(&all);
         match kind {
-            0..35 => (0..if variant < 15 { 3 } else { 1 })
+            0..4 => self.change_nothing(leader, id, variant),
+            4..9 if weather != Weather::Calm && self.choices.compacts => {
+                self.interrupt_by_snapshot(command, leader, id, variant)
+            }
+            4..35 => (0..if variant < 15 { 3 } else { 1 })
                 .for_each(|_| _ = self.node(id).propose(command)),
             35..50 => self.add(leader, id, variant),
             // The removal of the last voter fails now, but would succeed when it is repeated.
@@ -296,6 +312,17 @@ impl World {
             100.. => self.steer(command, leader, id, [kind - 100, variant]),
             _ => {}
         }
+    }
+
+    /// Proposes a change that all nodes reject, that is empty, or that repeats the addition of a voter.
+    fn change_nothing(&mut self, leader: u64, id: u64, variant: usize) {
+        let mut change = Change::default();
+        match variant % 3 {
+            0 => change.removed.push(id),
+            1 => change.voters.push(0),
+            _ => change.voters.push(leader),
+        }
+        self.node(leader).propose_change(&change, variant % 3 == 0);
     }
 
     fn can_lead(&self, id: u64, leader: u64) -> bool {
@@ -480,7 +507,14 @@ impl World {
                 return end.ok_or_else(|| "a member lacks commands".to_owned());
             }
         }
-        Err("the cluster makes no progress".to_owned())
+        self.check_history()?;
+        Err(NO_PROGRESS.to_owned())
+    }
+
+    fn waits_for_lost_change(&self) -> bool {
+        self.choices.is_unrepaired
+            && self.leader().is_none()
+            && self.nodes.values().any(|it| it.view().has_lost_change)
     }
 
     /// Returns whether the leader needs a voter of raft 0.7 that has a later term, and does not know the leader as a member.

@@ -29,6 +29,8 @@ pub(crate) enum Steering {
     Read(u8),
     /// Raises `raft_log.committed` to the durable entries.
     Commit,
+    /// Stops the thread that applies entries, or lets it continue.
+    Stall(bool),
 }
 
 /// The number of rounds in which a message and its answer arrive, with any run loop. It is below all election timeouts.
@@ -85,7 +87,7 @@ impl World {
     }
 
     /// Returns the voters, if all members know the same members, and there is a majority without any one of them.
-    fn robust_voters(&self, leader: u64) -> Option<Vec<u64>> {
+    pub(super) fn robust_voters(&self, leader: u64) -> Option<Vec<u64>> {
         let members = self.nodes[&leader].members();
         let is_known = members
             .all()
