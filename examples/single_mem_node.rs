@@ -28,10 +28,11 @@ impl Duties<MemStorage> for Counter {
         log.write(write)
     }
 
-    /// Replaces the state by a snapshot from the leader.
-    fn restore(&mut self, _: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
+    /// Replaces the state by a snapshot from the leader. On a disk, store all three values in one transaction.
+    fn restore(&mut self, log: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.sum = number(&snapshot.data)?;
         self.applied = snapshot.last_included;
+        log.set_conf_state(snapshot.conf_state.clone());
         Ok(())
     }
 

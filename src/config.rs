@@ -127,6 +127,9 @@ pub struct Config {
     ///
     /// Disable this check only in tools that repair a group. Without the check, the leader appends even
     /// an impossible change to the log. Such a change is rejected only when it is applied.
+    ///
+    /// Overlapping changes are unsafe: two quorums can commit different entries. So without the check, propose a change
+    /// only while [`RawNode::has_pending_conf_change`](crate::RawNode::has_pending_conf_change) is false.
     pub(crate) validate_conf_changes: bool,
     /// The priority of this node in elections. Default: 0.
     ///
@@ -380,7 +383,7 @@ impl ConfigBuilder {
         /// Enables or disables the check of proposed membership changes (Raft 6). Default: true.
         ///
         /// Disable the check only in tools that repair a group. Only the setting on the leader has an
-        /// effect. If changes overlap, an election needs a quorum in each membership between them.
+        /// effect. Overlapping changes are unsafe: see [`Config::validate_conf_changes`].
         validate_conf_changes: bool,
         /// Sets the priority of this node in elections. Default: 0.
         ///

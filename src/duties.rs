@@ -41,7 +41,7 @@ pub trait Duties<S> {
 
     /// Stores all parts of `write` in the log, as one atomic write. After a crash, the log must contain
     /// either the whole write or nothing of it. If [`must_sync`](LogWrite::must_sync) is set, returns
-    /// only when the write is durable.
+    /// only when this write and all earlier ones are durable.
     ///
     /// # Errors
     ///
@@ -92,7 +92,7 @@ pub trait Duties<S> {
     ///
     /// `snapshot` already contains the membership, and the position of the last applied entry. Add the
     /// current data of the state machine, and make the result available through
-    /// [`Storage::snapshot`](crate::Storage::snapshot).
+    /// [`Storage::snapshot`](crate::Storage::snapshot). The data must contain exactly the entries up to this position.
     ///
     /// You can create the snapshot in the background, from a consistent view of the state. Until the
     /// snapshot is available, the node calls this method again after each heartbeat that the peer
@@ -137,7 +137,7 @@ pub struct LogWrite<'a> {
     /// second time in the same term.
     pub hard_state: Option<HardState>,
     /// Whether the write must be durable when [`Duties::persist`] returns. If `false`, the write contains
-    /// only a new commit index, and a crash is allowed to undo the whole write.
+    /// only a new commit index, and a crash is allowed to undo the whole write, unless a later write is durable.
     pub must_sync: bool,
 }
 

@@ -13,10 +13,14 @@
 //!
 //! ```
 //! use almadia::{Committed, ConfState, Config, Duties, MemStorage, Message, NodeId, RawNode};
-//! use almadia::{LogWrite, ReadState, RoleKind, Snapshot, StorageError};
+//! use almadia::{LogId, LogWrite, ReadState, RoleKind, Snapshot, StorageError};
 //!
 //! /// Counts the commands that were applied.
-//! struct Counter(usize);
+//! #[derive(Default)]
+//! struct Counter {
+//!     count: usize,
+//!     applied: LogId,
+//! }
 //!
 //! impl Duties<MemStorage> for Counter {
 //!     fn send(&mut self, messages: &mut Vec<Message>) {
@@ -25,34 +29,41 @@
 //!     fn persist(&mut self, log: &mut MemStorage, write: LogWrite) -> Result<(), StorageError> {
 //!         log.write(write) // One atomic write, with an fsync if `write.must_sync`.
 //!     }
-//!     fn restore(&mut self, _: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
-//!         self.0 = snapshot.data.len();
+//!     fn restore(&mut self, log: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
+//!         self.count = snapshot.data.len();
+//!         self.applied = snapshot.last_included;
+//!         log.set_conf_state(snapshot.conf_state.clone());
 //!         Ok(())
 //!     }
 //!     fn apply(
 //!         &mut self,
-//!         _: &mut MemStorage,
+//!         log: &mut MemStorage,
 //!         committed: &Committed,
-//!         _membership: Option<&ConfState>,
+//!         members: Option<&ConfState>,
 //!     ) -> Result<(), StorageError> {
-//!         // Store `committed.last_id()` and the new membership, if there is one, together with the state.
-//!         self.0 += committed.commands().count();
+//!         // On a disk, store the state, its position and the members in one transaction.
+//!         self.count += committed.commands().count();
+//!         self.applied = committed.last_id();
+//!         if let Some(members) = members {
+//!             log.set_conf_state(members.clone());
+//!         }
 //!         Ok(())
 //!     }
 //!     fn answer_read(&mut self, read: ReadState) {
 //!         println!("{:?}", read.outcome);
 //!     }
 //!     fn create_snapshot(&mut self, log: &mut MemStorage, mut snapshot: Snapshot) {
-//!         snapshot.data = vec![0; self.0].into();
+//!         snapshot.data = vec![0; self.count].into();
 //!         log.save_snapshot(snapshot).expect("the applied entries are in the log");
 //!     }
 //! }
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let id = NodeId::new(1).ok_or("node ids start at 1")?;
-//! let mut node = RawNode::new(Config::new(id), MemStorage::with_voters([id]))?;
-//! let mut counter = Counter(0);
-//! while counter.0 == 0 {
+//! let mut counter = Counter::default();
+//! let config = Config::builder(id).applied(counter.applied).build()?;
+//! let mut node = RawNode::new(config, MemStorage::with_voters([id]))?;
+//! while counter.count == 0 {
 //!     node.tick()?; // At regular intervals.
 //!     if node.role() == RoleKind::Leader {
 //!         node.propose("", "hello")?;

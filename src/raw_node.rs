@@ -55,6 +55,15 @@ pub enum SnapshotStatus {
 impl<S: Storage> RawNode<S> {
     /// Starts a node as a follower, from the data in its storage.
     ///
+    /// The safety of the group depends on these duties, which no node can check:
+    ///
+    /// * All first members begin with the same membership, and with an empty log or the same snapshot. Any other node
+    ///   begins with the same, or with no membership and no log.
+    /// * [`Config::applied`] and [`InitialState::conf_state`](crate::InitialState::conf_state) match the state machine.
+    ///   If it begins empty again, the membership is the first one again.
+    /// * The state machine has all compacted entries, unless [`drive`](Self::drive) can restore them from the snapshot.
+    /// * An id belongs to one disk. Replace a node that has lost its disk by one with a new id.
+    ///
     /// # Errors
     ///
     /// Returns an error if the storage cannot be read, or if its data is incomplete or inconsistent. See
@@ -187,6 +196,9 @@ impl<S: Storage> RawNode<S> {
 
     /// Processes a message from a peer.
     ///
+    /// Pass only messages that a node of this group has sent. The transport can lose, delay and duplicate them, but may
+    /// change them only with [`Message::remove_payloads`].
+    ///
     /// # Errors
     ///
     /// Returns [`StepError::Halted`] if the storage fails or has failed before. In this case, stop the
@@ -294,7 +306,7 @@ impl<S: Storage> RawNode<S> {
     /// * [`drive`](Self::drive) passes the result to [`Duties::answer_read`]. If the result is an
     ///   index, `drive` first applies the entry at this index.
     /// * [`ready`](Self::ready) returns the result in [`Ready::read_states`], even if the index is not
-    ///   applied yet.
+    ///   applied yet. Serve the read only after the state machine has applied this index.
     ///
     /// The result also contains the `context`, so that you can recognize the read. Several reads can
     /// have the same context. All reads that you request between two calls of `drive` or `ready` share
@@ -340,6 +352,10 @@ impl<S: Storage> RawNode<S> {
     /// First, durably store that the state machine is empty, and pass [`LogId::ZERO`] to
     /// [`Config::applied`](crate::Config::applied) at the next start. Otherwise, if the node crashes
     /// before the snapshot is restored, it starts with the old state again.
+    ///
+    /// In the same write, reset the stored membership to the one before the first entry of the log. That is the
+    /// membership of the log's snapshot, or the one with which this node has first started. Otherwise the node applies
+    /// old changes to its latest members after a crash, and can become a second leader.
     ///
     /// The node sends the request as soon as its log contains an entry from the leader's term. It
     /// repeats the request until it has received a snapshot that covers its whole log. Until then, its
@@ -465,6 +481,8 @@ impl<S: Storage> RawNode<S> {
 
     /// Reports that the writes of the `Ready` with this number, and of all earlier ones, are durable.
     ///
+    /// Call this only after the fsync, if the `Ready` needs one. The node counts on these writes in elections and commits.
+    ///
     /// # Errors
     ///
     /// Returns an error if there was no such `Ready`, or if the node has [`Halted`].
@@ -500,6 +518,9 @@ impl<S: Storage> RawNode<S> {
     // --- Storage ---
 
     /// Returns the storage, so that you can write the data of a [`Ready`] to it and compact it.
+    ///
+    /// Compact only applied entries that a durable snapshot and the durable commit index cover. The entries before
+    /// [`needed_log_start`](Self::needed_log_start) are applied and within this index.
     pub fn storage_mut(&mut self) -> &mut S {
         self.raft.core.log.storage_mut()
     }

@@ -143,9 +143,10 @@ impl Duties<MemStorage> for NodeDuties {
     }
 
     /// Replaces the state machine by the leader's snapshot.
-    fn restore(&mut self, _: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
+    fn restore(&mut self, log: &mut MemStorage, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.machine = StateMachine::from_snapshot(&snapshot.data).map_err(failed)?;
         self.applied = snapshot.last_included;
+        log.set_conf_state(snapshot.conf_state.clone());
         let restored = What::Snapshot {
             stage: SnapshotStage::Restored,
             last_included: self.applied,

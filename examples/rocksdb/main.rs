@@ -7,7 +7,7 @@ mod snapshot;
 
 use std::sync::Arc;
 
-use almadia_host::WriteError;
+use almadia_host::{Fence, WriteError};
 use tokio::sync::Mutex;
 
 use self::cluster::{Cluster, Handle, roles, split};
@@ -28,8 +28,8 @@ fn put(key: &str, number: u64) -> Change {
 /// Orders the transactions of one range on its leader. A real database has a lock for each key.
 struct Transactions {
     range: Handle,
-    /// The term of a write whose outcome is unknown.
-    lock: Mutex<Option<u64>>,
+    /// The fence of a write whose outcome is unknown.
+    lock: Mutex<Option<Fence>>,
 }
 
 impl Transactions {
@@ -43,7 +43,7 @@ impl Transactions {
         let mut in_doubt = self.lock.lock().await;
         let (old, fence) = self.range.read_fenced(|it| number(it, key)).await?;
         let new = old? + amount;
-        if in_doubt.replace(fence.term()) == Some(fence.term()) {
+        if in_doubt.replace(fence) == Some(fence) {
             return Err("an earlier write may still be applied. Move the leader first".into());
         }
         let written = self.range.write_fenced(fence, put(key, new)).await;

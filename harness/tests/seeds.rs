@@ -110,6 +110,19 @@ fn changes_in_quick_succession_keep_every_promise() {
 }
 
 #[test]
+fn directed_runs_keep_every_promise() {
+    for profile in Profile::directed() {
+        let runs = (0..30)
+            .map(|seed| run(seed, &profile).unwrap_or_else(|it| panic!("{}: {it}", profile.name)));
+        assert!(
+            runs.map(|it| it.applied).sum::<u64>() > 1000,
+            "{}",
+            profile.name
+        );
+    }
+}
+
+#[test]
 fn forced_elections_and_cancelled_transfers_keep_every_promise() {
     for profile in Profile::steered() {
         let runs = (0..40)

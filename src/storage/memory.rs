@@ -79,6 +79,7 @@ impl MemStorage {
     ///
     /// If the group still has its whole log, a new node can also start with
     /// [`with_voters`](Self::with_voters). In this case, pass the voters with which the group was created.
+    /// A group that has begun with a snapshot never has its whole log.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -101,6 +102,10 @@ impl MemStorage {
     }
 
     /// Creates a log that begins directly after this snapshot. It contains no entries yet.
+    ///
+    /// To found a group with existing data, give each first member the same snapshot, or let the others join with
+    /// [`new`](Self::new). Never combine it with [`with_voters`](Self::with_voters): those nodes could commit other
+    /// entries in place of the snapshot, and would have another state.
     #[must_use]
     pub fn with_snapshot(snapshot: Snapshot) -> Self {
         Self {
@@ -241,7 +246,7 @@ impl MemStorage {
     }
 
     /// Removes the entries up to and including `index`. The saved snapshot must contain them. Keeps a part of
-    /// the freed memory for new entries.
+    /// the freed memory for new entries. The stored commit index must cover them too.
     ///
     /// # Errors
     ///

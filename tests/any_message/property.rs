@@ -296,7 +296,9 @@ impl Run {
         let node = self.network.node(number);
         let message = message(lie, node);
         let before = node.clone();
-        let result = node.step(message);
+        let (mut general, result) = (node.clone(), node.step(message.clone()));
+        assert_eq!(result, general.step_in_full(message));
+        assert_eq!(&general, node, "the fast path has the same result");
         assert_eq!(node.halted(), None, "no peer stops a node");
         if let Err(error) = result {
             assert!(!matches!(error, StepError::Halted(_)));

@@ -1,5 +1,9 @@
 //! The additions of the master branch of raft-rs. The tests of `almadia-raft` cover the shared behaviour.
 
+#[cfg(not(feature = "prost-codec"))]
+#[path = "../tests/same/loops/mod.rs"]
+mod loops;
+
 use bytes::Bytes;
 use raft::prelude::*;
 use raft::protocompat::*;

@@ -75,7 +75,8 @@ impl<T: Storage> RawNode<T> {
     ///
     /// # Errors
     ///
-    /// Returns an error if a setting is invalid, if the storage cannot be read, or if data in the storage is missing.
+    /// Returns an error if a setting is invalid, if the storage cannot be read, or if data in the storage is missing. Also if
+    /// [`Config::applied`] is above the stored commit index, while the log ends in an earlier term than the stored one.
     pub fn new(config: &Config, store: T, logger: &Logger) -> Result<Self> {
         config.validate()?;
         let Start {

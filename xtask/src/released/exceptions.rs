@@ -70,8 +70,34 @@ const OTHER_RUN: &str = "expects the events of one seed, which depend on the tim
 /// Log messages are for people, and can change.
 const LOG_TEXT: &str = "waits for the text of a log message";
 
+const WITHHELD_CHANGE: &str = "expects that entries wait for the write of their commit index; programs for raft 0.7 then lost commands";
+
+const fn test(part: Part, name: &'static str, reason: &'static str) -> Exception {
+    Exception {
+        part,
+        scope: Scope::Test(name),
+        reason,
+    }
+}
+
 /// The exceptions among the tests of commit c0cd8d3b.
-pub(super) const OF_C0CD8D3: &[Exception] = &[];
+#[rustfmt::skip]
+pub(super) const OF_C0CD8D3: &[Exception] = &[
+    test(Part::Raft, "durability::a_hard_state_does_not_commit_the_entries_that_its_ready_replaces", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::an_fsync_includes_the_commit_index_of_entries_that_still_wait", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::background::a_change_waits_for_a_disk_whose_writes_are_not_reported", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::background::a_follower_without_a_report_allows_for_the_measured_speed_of_its_disk", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::background::a_follower_without_a_report_and_without_a_leader_continues_after_four_timeouts", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::background::a_follower_without_a_report_asks_for_one_entry", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::background::a_leader_stays_when_all_disks_become_slow", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::background::an_isolated_leader_with_a_fast_disk_steps_down_in_time", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::background::missing_reports_block_no_voter_and_no_change", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::background::one_hanging_write_delays_a_change_by_at_most_32_timeouts", WITHHELD_CHANGE),
+    test(Part::Raft, "durability::background::groups_with_slow_disks_commit", WITHHELD_CHANGE),
+    test(Part::Raft, "behaviour::a_leader_returns_only_the_data", "expects a token in place of the context of a read; a program on the leader could then not read the context"),
+    test(Part::Raft, "generated::generated_programs_do_the_same", "expects a start with applied entries that may be outdated; this could commit two histories"),
+    test(Part::Harness, "recorder::formats::a_node_of_an_earlier_format_waits_after_a_split_vote", "expects that new recordings have the format 6"),
+];
 
 /// The exceptions among the tests of commit 39292e2f.
 pub(super) const OF_39292E2: &[Exception] = &[

@@ -21,18 +21,27 @@ use crate::service::{Served, Service, decode_reply, encode_call};
 /// An ordinary write is repeated under the next leader, where it could overwrite a newer value. A fenced write is refused instead.
 ///
 /// A fence does not order the writes under one leader, with or without a fence. Lock your keys in this process from the read until the write
-/// has returned. If the write [may still be applied](WriteError::may_be_applied), or if you drop its future, keep them locked until a read
-/// returns a later [term](Self::term).
+/// has returned. If the write [may still be applied](WriteError::may_be_applied), or if you drop its future, write none of them until a read
+/// returns another fence. Compare whole fences, because a split can move a key to a group with a lower [term](Self::term).
 ///
 /// ```
-/// # use almadia_host::{Replicated, StateMachine};
-/// # async fn increment<M: StateMachine>(group: Replicated<M>, value_of: fn(&M) -> u64) -> Result<(), Box<dyn std::error::Error>> {
-/// # let lock = tokio::sync::Mutex::new(());
-/// let _locked = lock.lock().await;
-/// let (value, fence) = group.read_fenced(value_of).await?;
-/// group.write_fenced(fence, (value + 1).to_string()).await?;
-/// # Ok(())
-/// # }
+/// # use almadia_host::{Fence, Replicated, StateMachine, WriteError};
+/// # use tokio::sync::Mutex;
+/// /// Run this in a task of its own. If its future is dropped, the key stays blocked until the fence ends.
+/// async fn increment<M: StateMachine>(
+///     group: &Replicated<M>,
+///     lock: &Mutex<Option<Fence>>,
+///     value_of: fn(&M) -> u64,
+/// ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+///     let mut in_doubt = lock.lock().await;
+///     let (value, fence) = group.read_fenced(value_of).await?;
+///     if in_doubt.replace(fence) == Some(fence) {
+///         return Err("an earlier write may still be applied".into());
+///     }
+///     let result = group.write_fenced(fence, (value + 1).to_string()).await;
+///     in_doubt.take_if(|_| !result.as_ref().is_err_and(WriteError::may_be_applied));
+///     Ok(result.map(drop)?)
+/// }
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Fence {

@@ -27,7 +27,8 @@ pub struct LeadershipEvent {
 
 /// The changes of the groups that a host leads. [`Replicated::leadership_events`](crate::Replicated::leadership_events) returns this.
 ///
-/// Use them to start and stop the work of a leader, and to drop its locks and caches. A host can learn late that it was replaced, so only a
+/// Use them to start and stop the work of a leader, and to drop its caches. Never drop locks at an event, because a transaction of the
+/// new term can already hold them. A host can learn late that it was replaced, so only a
 /// [`Fence`](crate::Fence) protects writes. Unlike a handle, this value does not keep its host running.
 #[derive(Debug)]
 pub struct LeadershipEvents {

@@ -13,6 +13,8 @@ mod behaviour;
 mod cluster;
 mod durability;
 mod generated;
+#[cfg(feature = "protobuf-codec")]
+mod loops;
 mod ours;
 mod scenarios;
 mod theirs;

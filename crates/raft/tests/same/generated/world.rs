@@ -544,6 +544,7 @@ impl World {
         let is_slow = !settings.pre_vote && settings.delay_ticks >= settings.election_tick;
         let mut slow = Vec::from_iter(self.nodes.keys().copied());
         slow.retain(|&id| is_slow && id % 2 == 1 && self.is_theirs(id));
+        slow.retain(|id| self.nodes[id].members().voters.contains(id));
         if let Some(id) = slow
             .into_iter()
             .max_by_key(|id| self.nodes[id].view().last_index)
