@@ -284,6 +284,9 @@ impl<'a, E: Embedder> Simulation<'a, E> {
         if self.profile.keeps_acknowledgements() {
             self.keep_acknowledgements();
         }
+        if self.profile.hides_commits() {
+            self.hide_commits();
+        }
         self.try_quorum();
         self.deliver();
     }

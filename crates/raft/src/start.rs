@@ -43,6 +43,12 @@ impl Start {
         if repaired.commit < stored.hard_state.commit {
             slog::warn!(logger, "{}", missing_commits(stored.hard_state.commit, store.last_index()?); "id" => config.id);
         }
+        if 0 < config.applied && config.applied + 1 < store.first_index()? {
+            slog::warn!(
+                logger, "the log begins after `Config::applied`: restore its snapshot, unless the state machine already contains it";
+                "id" => config.id, "applied" => config.applied,
+            );
+        }
         Ok(Self {
             applied,
             skipped,

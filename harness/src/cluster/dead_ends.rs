@@ -109,7 +109,7 @@ impl<E: Embedder> Cluster<E> {
         Some(quorum)
     }
 
-    /// Stops all other machines, and ends the faults of these. Commit groups could need the others.
+    /// Stops all other machines, and ends the faults of these.
     fn run_only(&mut self, quorum: &[NodeId]) {
         for at in 0..self.hosts.len() {
             self.hosts[at].is_lost = !quorum.contains(&self.hosts[at].id);
@@ -118,11 +118,29 @@ impl<E: Embedder> Cluster<E> {
             }
         }
         self.end_faults();
-        (0..self.hosts.len()).for_each(|at| self.set_group_commit_at(at, false));
+    }
+
+    /// Disables group commit on a leader whose commit groups this quorum cannot meet.
+    fn drop_unmet_groups(&mut self, quorum: &[NodeId]) {
+        let Some(leader) = self.leader() else { return };
+        let at = self.position(leader);
+        let stored = |id| LogIndex(quorum.contains(&id).into());
+        let group = |id| self.hosts[at].groups.of(id)?.try_into().ok();
+        if self.hosts[at].groups.in_force
+            && self
+                .running(leader)
+                .membership()
+                .grouped_index(stored, group)
+                .index
+                == LogIndex::ZERO
+        {
+            self.set_group_commit_at(at, false);
+        }
     }
 
     fn continue_with_quorum(&mut self, dice: &mut Dice) {
         let (mut quorum, mut proposed, mut changes) = (Vec::new(), None, None);
+        let mut was_witness_ahead = false;
         for tick in 1..=RECOVERY_TICKS {
             // The quorum can apply a further change, after which it needs further nodes.
             if changes.replace((self.stats.changes, self.stats.snapshots)) != changes {
@@ -131,7 +149,9 @@ impl<E: Embedder> Cluster<E> {
                     self.run_only(&next);
                     quorum = next;
                 }
+                was_witness_ahead = self.has_witness_with_longest_log();
             }
+            self.drop_unmet_groups(&quorum);
             self.pass_tick(tick);
             if self.violation.is_some() || proposed.is_some_and(|id| self.is_committed(id)) {
                 return;
@@ -143,7 +163,8 @@ impl<E: Embedder> Cluster<E> {
                 proposed = self.propose_own(self.position(leader));
             }
         }
-        if !self.has_witness_with_longest_log() && !self.waits_for_removal() {
+        let lacks_data = was_witness_ahead && self.has_witness_with_longest_log();
+        if !lacks_data && !self.waits_for_removal() {
             let missing = format!(
                 "the quorum {quorum:?} is in a dead end\n{}",
                 self.describe()
@@ -192,7 +213,8 @@ impl<E: Embedder> Cluster<E> {
                 .entries(&EntriesRequest::new(index, index, u64::MAX, Purpose::Scan))
         };
         let unapplied = (leader.last_applied().0 + 1..=leader.last_log().index.0).map(LogIndex);
-        self.running_voters(true).count() > 0
+        leader.membership().is_voter(leader.id())
+            && self.running_voters(true).count() > 0
             && self.running_voters(false).count() == 1
             && unapplied.flat_map(read).any(|it| it.iter().any(removes))
     }

@@ -22,23 +22,28 @@ impl Profile {
             change: 500,
             ..Self::faulty(name, voters).changing(membership)
         };
-        let lossy = |name, voters, membership| Self {
-            drop: 150,
+        let hiding = |name, voters, membership| Self {
+            drop: 20,
             propose: 500,
             crash: 5,
             partition: 10,
-            compact: 10,
+            compact: 100,
             ..changing(name, voters, membership)
         };
         vec![
-            lossy("dead-ends", 2, Membership::OneStep),
-            lossy("dead-ends-joint", 2, Membership::Joint),
-            lossy("dead-ends-bare", 2, Membership::Joint).bare(),
-            lossy("dead-ends-pre-vote-only", 2, Membership::OneStep)
+            hiding("dead-ends", 2, Membership::OneStep),
+            hiding("dead-ends-joint", 2, Membership::Joint),
+            hiding("dead-ends-bare", 2, Membership::Joint).bare(),
+            hiding("dead-ends-pre-vote-only", 2, Membership::OneStep)
                 .electing(true, false)
                 .transferring(),
-            lossy("witness-dead-ends", 2, Membership::OneStep),
-            lossy("witness-dead-ends-joint", 3, Membership::Joint),
+            Self {
+                learners: 2,
+                others: 0,
+                propose: 50,
+                ..hiding("witness-dead-ends", 2, Membership::OneStep)
+            },
+            hiding("witness-dead-ends-joint", 3, Membership::Joint),
             changing("early-changes", 3, Membership::Joint).crashing(),
             changing("early-changes-unpersisted", 3, Membership::OneStep)
                 .asynchronous()
@@ -65,11 +70,11 @@ impl Profile {
 
     /// Returns the rate of checks for dead ends.
     pub(crate) fn quorum_trials(&self) -> u64 {
-        if self.name.contains("dead-ends") {
-            100
-        } else {
-            5
-        }
+        if self.hides_commits() { 100 } else { 5 }
+    }
+
+    pub(crate) fn hides_commits(&self) -> bool {
+        self.name.contains("dead-ends")
     }
 
     pub(crate) fn has_early_changes(&self) -> bool {

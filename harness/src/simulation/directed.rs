@@ -2,7 +2,9 @@
 //!
 //! Owns their moments. Must not check their results.
 
-use almadia::{AppendEntriesResponse, Body, RoleKind};
+use std::collections::BTreeMap;
+
+use almadia::{AppendEntries, AppendEntriesResponse, Body, Heartbeat, LogIndex, NodeId, RoleKind};
 
 use super::Simulation;
 use crate::action::{Action, MachineAction};
@@ -30,6 +32,42 @@ impl<E: Embedder> Simulation<'_, E> {
                 MachineAction::Start,
             ] {
                 self.act(action.at(self.id(at)));
+            }
+        }
+    }
+
+    /// For some time, loses the messages that would report the commit of a change to some nodes. The nodes that know of it
+    /// get no further entries, so that their logs can stay shorter.
+    pub(super) fn hide_commits(&mut self) {
+        /// The number of steps after which other nodes are affected.
+        const PERIOD: u64 = 30;
+        let changes = self.cluster.checker.changes_through(LogIndex::MAX);
+        let nodes = self.cluster.hosts.iter().filter_map(|it| it.node.as_ref());
+        let unaware =
+            nodes.filter(|it| self.cluster.checker.changes_through(it.commit_index()) < changes);
+        let has_change = |last| self.cluster.checker.changes_through(last) == changes;
+        let period = (self.scenario.seed, self.cluster.now / PERIOD);
+        let unaware = unaware.map(|it| {
+            (
+                it.id(),
+                has_change(it.last_log().index) && Digest::of(&(period, it.id())) % 3 > 0,
+            )
+        });
+        let is_hidden: BTreeMap<NodeId, bool> = unaware.collect();
+        if !is_hidden.values().any(|&it| it) {
+            return;
+        }
+        for position in (0..self.cluster.network.len()).rev() {
+            let message = &self.cluster.network.messages()[position];
+            let (Body::AppendEntries(AppendEntries { leader_commit, .. })
+            | Body::Heartbeat(Heartbeat { leader_commit, .. })) = message.body
+            else {
+                continue;
+            };
+            let is_lost = is_hidden.get(&message.to) != Some(&false)
+                && self.cluster.checker.changes_through(leader_commit) == changes;
+            if let Some(place) = self.cluster.network.place(position).filter(|_| is_lost) {
+                self.act(Action::Lose(place));
             }
         }
     }

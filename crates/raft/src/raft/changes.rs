@@ -3,8 +3,8 @@
 //! A call of `apply_conf_change` does not name its entry. With raft 0.7, an application can omit the call to reject a change, pass
 //! another change, or make a call without any entry. So this module keeps two things apart:
 //!
-//! * Each call changes the members, and a snapshot replaces them when it arrives. Only a call for an entry that this snapshot contains
-//!   has no effect, because it could undo a later change.
+//! * Each call changes the members, and a snapshot replaces them when it arrives. Until the snapshot is stored, a call for an entry
+//!   that it contains has no effect, because it could undo a later change.
 //! * An entry with a change prevents elections and further changes until it is finished. A report of applied entries finishes it. So
 //!   does a call with its change, but only if all earlier entries are finished.
 
@@ -34,7 +34,6 @@ pub(super) struct Changes {
 
 struct Overtaking {
     index: u64,
-    members: Membership,
     /// The members after the entries that the application has applied without the snapshot.
     earlier: Membership,
 }
@@ -51,24 +50,6 @@ impl Change {
     /// Ignores the context and the encoding, which applications change.
     fn is(&self, called: &MembershipChange) -> bool {
         (&self.content.changes, self.content.transition) == (&called.changes, called.transition)
-    }
-}
-
-impl Changes {
-    /// Returns the position of the waiting change in the last snapshot to which this call belongs, if there is one.
-    ///
-    /// A later entry can be equal. The call then counts for that one if it is possible, because most applications omit the earlier call.
-    fn overtaken(&self, called: &MembershipChange, is_possible: bool) -> Option<usize> {
-        let end = self.overtaking.as_ref()?.index;
-        let position = self
-            .waiting
-            .iter()
-            .position(|it| it.index <= end && it.is(called))?;
-        let is_repeated = self
-            .waiting
-            .iter()
-            .any(|it| it.index > end && it.is(called));
-        (!is_repeated || !is_possible).then_some(position)
     }
 }
 
@@ -113,12 +94,7 @@ impl<T: Storage> Raft<T> {
         };
         self.finish_changes(index);
         if !self.changes.waiting.is_empty() {
-            let members = self.raft_log.node.membership().clone();
-            self.changes.overtaking = Some(Box::new(Overtaking {
-                index,
-                members,
-                earlier,
-            }));
+            self.changes.overtaking = Some(Box::new(Overtaking { index, earlier }));
         }
     }
 
@@ -132,8 +108,7 @@ impl<T: Storage> Raft<T> {
         let change = convert::change_to_native(cc)?;
         let before = self.raft_log.node.membership();
         let (mut result, is_empty) = (before.changed(&change), before.is_empty());
-        let position = self.changes.overtaken(&change, result.is_ok());
-        match position.and_then(|it| self.apply_overtaken(it, &change)) {
+        match self.apply_overtaken(&change, result.is_ok()) {
             Some(shown) => result = shown,
             None => self.apply(&change, result.clone().ok()),
         }
@@ -172,16 +147,8 @@ impl<T: Storage> Raft<T> {
             }
         }
         let changes = &mut self.changes;
-        let position = changes.waiting.iter().position(|it| it.is(called));
-        let Some(index) = position.map(|it| changes.waiting[it].index) else {
-            return;
-        };
-        // Calls come in the order of the log, so none follows for an entry in the snapshot.
-        if let Some(snapshot) = changes.overtaking.take_if(|it| it.index < index) {
-            changes.waiting.retain(|it| it.index > snapshot.index);
-        }
-        if changes.waiting[0].index == index {
-            changes.applied = index;
+        if let Some(first) = changes.waiting.front().filter(|it| it.is(called)) {
+            changes.applied = first.index;
             self.finish_waiting(1);
             if self.elections.waits_for_changes() {
                 self.report_applied_change();
@@ -189,15 +156,19 @@ impl<T: Storage> Raft<T> {
         }
     }
 
-    /// Processes the call for a change that the last snapshot contains. Returns the members that belong to the stored state.
+    /// Processes a call that can only be for an entry in the last snapshot. Returns the members that belong to the stored state.
     fn apply_overtaken(
         &mut self,
-        position: usize,
         called: &MembershipChange,
+        is_possible: bool,
     ) -> Option<std::result::Result<Membership, MembershipError>> {
-        self.changes.waiting.remove(position);
-        let snapshot = self.changes.overtaking.as_mut()?;
+        let (snapshot, waiting) = (self.changes.overtaking.as_mut()?, &mut self.changes.waiting);
+        let position = waiting
+            .iter()
+            .rposition(|it| it.is(called))
+            .filter(|&it| waiting[it].index <= snapshot.index)?;
         if self.raft_log.first_index() <= snapshot.index {
+            waiting.remove(position);
             return Some(
                 snapshot
                     .earlier
@@ -205,12 +176,9 @@ impl<T: Storage> Raft<T> {
                     .inspect(|it| snapshot.earlier = it.clone()),
             );
         }
-        // An earlier call that has counted for an equal entry after the snapshot was late too.
-        if called.changes.iter().any(|it| it.node().is_some()) {
-            let members = snapshot.members.clone();
-            self.call(|node| node.set_membership(members));
-        }
-        Some(Ok(self.raft_log.node.membership().clone()))
+        // The call that has entered this joint configuration came before the write, and so had no effect.
+        (!is_possible && called.changes.is_empty())
+            .then(|| Ok(self.raft_log.node.membership().clone()))
     }
 
     /// Processes a report that the application has applied all entries up to `applied`. Returns false if the `almadia` node

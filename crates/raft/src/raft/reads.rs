@@ -117,12 +117,25 @@ impl Reads {
 
 impl<T: Storage> Raft<T> {
     pub(crate) fn read_index(&mut self, context: Bytes) {
+        let (mut request, mut entry) = (Message::default(), Entry::default());
+        request.set_msg_type(MessageType::MsgReadIndex);
+        entry.set_data(context.into());
+        self.begin_read(request, entry);
+    }
+
+    /// Starts a read of this node. `request` has no entries.
+    fn begin_read(&mut self, mut request: Message, mut entry: Entry) {
         self.adopt_fields();
         if self.state == StateRole::Leader && self.commit_to_current_term() {
-            self.confirm_read(self.raft_log.node.id(), context);
+            self.confirm_read(self.raft_log.node.id(), entry.take_data().into());
         } else if self.state == StateRole::Follower && self.leader_id != INVALID_ID {
-            let number = self.reads.add(context.clone(), self.now);
-            self.forward_read(number, context);
+            if entry.context.is_empty() {
+                let number = self.reads.add(entry.data.clone().into(), self.now);
+                entry.set_context(self.reads.token(number).into());
+            }
+            (request.from, request.term) = (self.id, 0);
+            request.mut_entries().push(entry);
+            self.send_to_leader(request);
         }
         // Otherwise raft 0.7 drops the read, and its caller tries again.
     }
@@ -132,24 +145,13 @@ impl<T: Storage> Raft<T> {
         drop(self.call(|node| node.read_index_for(from, token)));
     }
 
-    fn forward_read(&mut self, number: u64, context: Bytes) {
-        let mut entry = Entry::default();
-        entry.set_data(context.into());
-        entry.set_context(self.reads.token(number).into());
-        let mut request = Message::default();
-        request.set_msg_type(MessageType::MsgReadIndex);
-        request.from = self.id;
-        request.mut_entries().push(entry);
-        self.send_to_leader(request);
-    }
-
     /// Processes the request for a read, from any node or from the application.
     pub(crate) fn step_read(&mut self, request: &mut Message) -> Result<()> {
         let Some(from) = NodeId::new(request.from).filter(|it| it.get() != self.id) else {
-            for mut entry in request.take_entries() {
+            for entry in request.take_entries() {
                 // With a token, a former leader has returned the request. It may be a duplicate, or from an earlier role.
                 if self.reads.number(&entry.context).is_none() {
-                    self.read_index(entry.take_data().into());
+                    self.begin_read(request.clone(), entry);
                 }
             }
             return Ok(());

@@ -115,28 +115,40 @@ fn asking_for_the_members_with_an_empty_change_completes_no_other_change() {
     );
 }
 
-/// The program makes the calls for two changes only after it has stored a snapshot that contains them.
+/// raft 0.7.0 adds the learner again.
 #[test]
-fn late_calls_keep_the_members_of_a_snapshot() {
-    for is_repeated in [false, true] {
-        let mut group = Group::new(3);
-        group.at(3).queue = Some(vec![]);
-        group.change(b"", &[(AddLearnerNode, 4)]);
-        group.change(b"", &[(RemoveNode, 2)]);
-        let late = group.at(3).queue.clone().unwrap();
-        group.change(b"", &[(AddNode, 2)]);
-        group.change(b"", &[(RemoveNode, 4)]);
-        group.tick(3);
-        send_snapshot_to_3(&mut group);
-        if is_repeated {
-            group.change(INVALID, &[(AddLearnerNode, 4)]);
-        }
-        group.at(3).queue.as_mut().unwrap().splice(..0, late);
-        group.at(3).apply_queue();
-        assert!(group.at(3).disk().base() > 0);
-        assert_eq!(group.at(3).voters(), [1, 2, 3]);
-        assert_eq!(group.at(3).disk().members.learners, [0; 0]);
+fn a_call_before_the_write_of_a_snapshot_keeps_its_members() {
+    let mut group = Group::new(3);
+    group.at(3).queue = Some(vec![]);
+    group.change(b"", &[(AddLearnerNode, 4)]);
+    group.apart = vec![3];
+    group.change(b"", &[(RemoveNode, 4)]);
+    group.at(1).compact();
+    group.apart.clear();
+    wait_for_snapshot(&mut group, 3);
+    group.at(3).apply_queue();
+    assert_eq!(group.at(3).disk().members.learners, [4]);
+    group.at(3).pass();
+    assert!(group.at(3).raw.raft.prs().get(4).is_none());
+}
+
+#[test]
+fn a_call_without_an_entry_takes_effect_after_a_snapshot() {
+    let mut group = Group::new(3);
+    group.at(3).queue = Some(vec![]);
+    group.change(INVALID, &[(AddNode, 5)]);
+    send_snapshot_to_3(&mut group);
+    for node_id in [4, 5] {
+        group
+            .at(3)
+            .raw
+            .apply_conf_change(&ConfChange {
+                node_id,
+                ..Default::default()
+            })
+            .unwrap();
     }
+    assert_eq!(group.at(3).voters(), [1, 2, 3, 4, 5]);
 }
 
 // --- The members in a snapshot ---
@@ -550,4 +562,33 @@ fn own_request(context: Vec<u8>) {
 fn a_context_may_begin_with_the_id_of_the_node() {
     own_request([2, 1].map(u64::to_le_bytes).concat());
     own_request([2, 1].map(u64::to_be_bytes).concat());
+}
+
+#[test]
+fn a_follower_forwards_the_contexts_of_a_request() {
+    let mut group = Group::new(3);
+    let entries = vec![Entry {
+        data: "a".into(),
+        context: "b".into(),
+        ..Default::default()
+    }]
+    .into();
+    let request = Message {
+        msg_type: MessageType::MsgReadIndex,
+        context: "c".into(),
+        entries,
+        ..Default::default()
+    };
+    group.at(2).raw.step(request.clone()).unwrap();
+    group.at(2).pass();
+    assert_eq!(
+        group.at(2).sent,
+        [Message {
+            from: 2,
+            to: 1,
+            ..request
+        }]
+    );
+    group.settle();
+    assert_eq!(group.at(2).reads.len(), 1);
 }
