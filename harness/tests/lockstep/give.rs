@@ -193,6 +193,7 @@ impl Pair {
         let raft = &mut self.theirs.node.raft;
         let is_due = raft.state == StateRole::Follower && raft.election_elapsed >= timeout;
         if is_due && !raft.promotable() {
+            self.waits.has_timed_out_without_vote = true;
             raft.election_elapsed = 0;
             if raft.leader_id != raft::INVALID_ID {
                 self.rules.apply(Rule::LeaderForgotten);

@@ -132,6 +132,18 @@ impl Theirs {
             .any(|entry| entry.get_entry_type() != EntryType::EntryNormal)
     }
 
+    /// Whether an entry that is not committed gives this node a vote.
+    pub(crate) fn awaits_promotion(&self, id: NodeId) -> bool {
+        let log = &self.node.raft.raft_log;
+        let entries = log.entries(
+            log.committed + 1,
+            None,
+            raft::GetEntriesContext::empty(false),
+        );
+        entries.expect("they are in the log").iter().any(|it| { let entry: almadia::Entry = from_raft_rs(it);
+  matches!(entry.payload, Payload::Change(change) if change.changes.contains(&almadia::MemberChange::AddVoter(id))) })
+    }
+
     /// The membership that is in force.
     pub(crate) fn conf_state(&self) -> ConfState {
         in_order(&from_raft_rs(&self.node.raft.prs().conf().to_conf_state()))

@@ -5,7 +5,7 @@
 
 use std::mem::take;
 
-use almadia::{AppendEntriesResponse, Body, Message, RequestVote, RoleKind, Term};
+use almadia::{AppendEntriesResponse, Body, LogId, LogIndex, Message, RequestVote, RoleKind, Term};
 use raft::StateRole;
 
 use crate::lockstep::pair::{Before, Pair};
@@ -28,6 +28,8 @@ pub(crate) struct Waits {
     failed_checks: usize,
     /// The term and the vote before the current message.
     vote: (u64, u64),
+    /// Whether the current tick would have begun a campaign of a voter.
+    pub(crate) has_timed_out_without_vote: bool,
 }
 
 #[derive(Default)]
@@ -188,6 +190,22 @@ impl Pair {
                 self.waits.evidence = Evidence::default();
             }
         }
+        if take(&mut self.waits.has_timed_out_without_vote)
+            && self.theirs.awaits_promotion(self.id())
+        {
+            let (index, term) = raft.raft_log.commit_info();
+            let commit = LogId {
+                index: LogIndex(index),
+                term: Term(term),
+            };
+            let request = RequestVote {
+                last_log: commit,
+                commit,
+                priority: raft.priority,
+                leadership_transfer: false,
+            };
+            return self.inquire(before, request, theirs);
+        }
         let request = theirs.iter().find_map(|message| {
             let (Body::RequestVote(request) | Body::PreVote(request)) = message.body else {
                 return None;
@@ -200,8 +218,13 @@ impl Pair {
         {
             return;
         }
-        self.rules.apply(Rule::CommitInquiry);
         self.waits.failed_elections += 1;
+        self.inquire(before, request, theirs);
+    }
+
+    fn inquire(&mut self, before: &Before, request: RequestVote, theirs: &mut Vec<Message>) {
+        self.rules.apply(Rule::CommitInquiry);
+        let raft = &self.theirs.node.raft;
         let from = self.id();
         let members = before.membership.members().into_iter();
         theirs.extend(members.filter(|&to| to != from).map(|to| Message {
