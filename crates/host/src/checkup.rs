@@ -90,3 +90,10 @@ pub(crate) fn send(messages: Outbox, transport: &mut Transport) {
         transport.send(to, Frame::Checkup(encode(&message).into()));
     }
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin::<Message>("checkup", encode, crate::placement::machine::decode);
+}

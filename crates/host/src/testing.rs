@@ -1,5 +1,8 @@
 //! What the tests of single parts share: the lower parts of a host that forms a cluster with only itself.
 
+mod examples;
+pub(crate) mod samples;
+
 use std::cell::RefCell;
 use std::io::{self, Read};
 use std::sync::Arc;

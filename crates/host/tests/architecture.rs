@@ -61,6 +61,9 @@ fn sources() -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let (mut paths, mut sources) = (vec![root.clone()], BTreeMap::new());
     while let Some(path) = paths.pop() {
+        if path.ends_with("testing") {
+            continue;
+        }
         if path.is_dir() {
             paths.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()));
         } else if !path.ends_with("tests.rs") && !path.ends_with("testing.rs") {

@@ -281,3 +281,14 @@ impl fmt::Display for BackupSummary {
         }
     }
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin::<(u64, Item)>(
+        "backup",
+        |it| rmp_serde::to_vec_named(it).unwrap(),
+        |it| decode_own(it).ok(),
+    );
+}

@@ -68,6 +68,11 @@ pub(super) enum Record {
 }
 
 impl Batch {
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Returns whether the batch contains no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -320,6 +320,39 @@ impl Decoded {
 }
 
 #[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    let id = RequestId {
+        origin: Origin {
+            replica: 1,
+            start: 2,
+        },
+        number: 7,
+    };
+    let period = Period::decode(&Vec::from_iter(0..Period::BYTES as u8));
+    let commands = [
+        LogCommand::write(&mut BytesMut::new(), id, 3, b"data"),
+        LogCommand::write_in(period.as_ref(), &mut BytesMut::new(), id, 3, b"data"),
+        LogCommand::change_names(id, 3, &NamesChange::default()),
+        LogCommand::create_group(id, 3, GroupId(5)),
+        LogCommand::delete_group(id, 3, GroupId(5)),
+        LogCommand::verify(id, 3),
+        LogCommand::change_cluster(id, 3, &ClusterChange::EnablePlacement),
+        LogCommand::directive(&Directive::Freeze(5)),
+        LogCommand::thaw(5, b"data"),
+        LogCommand::reset(&Reset::default()),
+        LogCommand::write_of_recovery(5, b"data"),
+    ];
+    assert!(commands.iter().all(|it| Decoded::of(it).is_some()));
+    samples::pin_kinds("command", &commands, include_str!("command.rs"));
+    samples::pin_json::<NamesChange>("names-change");
+    samples::pin_json::<ClusterChange>("cluster-change");
+    samples::pin_json::<Directive>("directive");
+    samples::pin_json::<Reset>("reset");
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

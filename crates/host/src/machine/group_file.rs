@@ -148,3 +148,10 @@ pub(crate) fn read(files: &impl Files, mark: Mark) -> io::Result<Vec<Record>> {
     let records = serde_json::Deserializer::from_slice(&bytes).into_iter();
     Ok(records.collect::<Result<_, _>>()?)
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin_json::<Record>("group-file");
+}

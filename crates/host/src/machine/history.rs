@@ -192,3 +192,10 @@ impl History {
         Ok(())
     }
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin_json::<Preface>("provisional");
+}

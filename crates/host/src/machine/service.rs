@@ -208,3 +208,16 @@ impl Inspection {
         self.flaw.lock().clone()
     }
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    let stamp = Stamp {
+        time: 1,
+        version: 2,
+        passed: 3,
+        lineage: 4,
+    };
+    samples::pin_bytes("stamp", &[stamp.encode(b""), stamp.encode(b"state")]);
+}

@@ -363,3 +363,26 @@ fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
     };
     Ok((members, groups, extras))
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    let mut state = State {
+        last_applied: LogId::new(1, 2),
+        replicas: ConfState::of_voters(NodeId::new(3)),
+        ..State::default()
+    };
+    let id = super::RequestId {
+        origin: super::Origin {
+            replica: 4,
+            start: 5,
+        },
+        number: 7,
+    };
+    state.requests.admit(id, 6);
+    state.requests.applied(id, "result".into());
+    state.create_group(GroupId(8));
+    samples::pin_json::<(Members, Groups, Extras)>("state-parts");
+    samples::pin_bytes("state", &[state.to_bytes(), state.position().into()]);
+}

@@ -148,3 +148,18 @@ pub(crate) fn restore_catalog(mut snapshot: &[u8]) -> Option<Catalog> {
     machine.restore(&mut snapshot).ok()?;
     Some(machine.catalog)
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    let snapshot = |Stored(head, records, reserved): &Stored| {
+        let (mut machine, mut bytes) = (CatalogMachine::default(), Vec::new());
+        machine.catalog.head = head.clone();
+        (machine.catalog.records, machine.catalog.reserved) = (records.clone(), reserved.clone());
+        machine.snapshot().unwrap().read_to_end(&mut bytes).unwrap();
+        bytes
+    };
+    samples::pin::<Change>("catalog-change", encode, decode);
+    samples::pin("catalog", snapshot, decode);
+}

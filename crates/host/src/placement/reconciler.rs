@@ -531,3 +531,10 @@ impl Reconciler {
         }
     }
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin::<Mark>("mark", encode, decode);
+}

@@ -110,3 +110,10 @@ impl Relay {
         Frame::Relay(id, encode(self).into())
     }
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin::<Relay>("relay", encode, super::machine::decode);
+}

@@ -279,3 +279,11 @@ pub(super) fn decode_entries(bytes: Bytes) -> Result<AppendEntries, Failure> {
     };
     Ok(entries)
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin::<Request>("recovery-request", encode, |it| decode_own(it).ok());
+    samples::pin::<Outcome>("recovery-reply", encode, |it| decode_own(it).ok());
+}

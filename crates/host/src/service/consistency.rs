@@ -637,3 +637,11 @@ impl Checks {
         }
     }
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin_msgpack::<Note>("note");
+    samples::pin_msgpack::<Supplement>("supplement");
+}

@@ -288,3 +288,39 @@ pub fn decode_reply<S: Service>(mut result: &[u8]) -> Result<S::Reply, CallError
         _ => Err(WriteError::ResultLost.into()),
     }
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+
+    #[derive(Clone, PartialEq, Serialize, serde::Deserialize)]
+    struct Sink;
+
+    impl Service for Sink {
+        type Command = u8;
+        type Reply = ();
+
+        fn apply(&mut self, _: u8, _: &super::Context) {}
+    }
+
+    let key = |is_strict| Key {
+        name: "key".into(),
+        keep_milliseconds: 2,
+        max_bytes: 3,
+        is_strict,
+    };
+    let call = |key: Option<Key>| encode_call::<Sink>(&4, key.as_ref()).unwrap();
+    let all = [
+        call(None),
+        call(Some(key(false))),
+        call(Some(key(true))),
+        encode_timer::<Sink>(&4).unwrap(),
+        STAMP.into(),
+        encode_reply(&"reply".to_owned()),
+        encode_refusal(2),
+        NOTHING.into(),
+        OTHER_COMMAND.into(),
+    ];
+    samples::pin_kinds("envelope", &all, include_str!("envelope.rs"));
+}

@@ -194,6 +194,18 @@ impl<S: Service> Read for Lazy<S> {
 }
 
 #[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin("service-header", format::encoded, |it| {
+        Header::decode(it).ok()
+    });
+    samples::pin::<Remarks>("service-remarks", format::encoded, |it| {
+        format::decode(it).ok()
+    });
+}
+
+#[cfg(test)]
 mod tests {
     use std::collections::HashMap;
     use std::io::Write;

@@ -360,3 +360,34 @@ pub(crate) fn write_blank<F: Files>(batch: &mut Batch, log: &GroupLog<F>, term: 
     };
     batch.set_hard_state(log.id(), hard_state);
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    let (mut batch, id) = (Batch::default(), GroupId(1));
+    write_first_voters(&mut batch, id, &[2; 8]);
+    write_to_recover(&mut batch, id, true);
+    write_version(&mut batch, id, 3);
+    write_diverged(&mut batch, id, Some((4, 5)));
+    write_durable(&mut batch, id, LogId::new(6, 7));
+    let snapshot = Snapshot {
+        last_included: LogId::new(8, 9),
+        conf_state: ConfState::of_voters(NodeId::new(10)),
+        data: Bytes::new(),
+    };
+    write(
+        &mut batch,
+        id,
+        Some(&snapshot),
+        &[],
+        Some(HardState::default()),
+    );
+    samples::pin_bytes(
+        "group-keys",
+        &[[
+            SNAPSHOT, FIRST, RECOVER, VERSION, DIVERGED, PLACED, HOLD, ON_DISK,
+        ]],
+    );
+    samples::pin_bytes("group-values", &[batch.bytes()]);
+}

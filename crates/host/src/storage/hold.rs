@@ -25,3 +25,10 @@ pub(crate) fn write_hold(batch: &mut Batch, group: GroupId, hold: &Hold) {
 pub(crate) fn read_hold<F: Files>(log: &GroupLog<F>) -> Option<Hold> {
     rmp_serde::from_slice(&log.value(HOLD)?).ok()
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin_msgpack::<Hold>("hold");
+}

@@ -240,3 +240,17 @@ pub(crate) fn write_acted(batch: &mut Batch, index: u64) {
 pub(crate) fn read_acted(log: &GroupLog<AnyFiles>) -> Option<u64> {
     serde_json::from_slice(&log.other(HOST).value(ACTED)?).ok()
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin_json::<About>("about");
+    samples::pin_json::<Starts>("starts");
+    samples::pin_json::<BTreeMap<ReplicaId, Features>>("features");
+    samples::pin_json::<Fence>("fence");
+    samples::pin_bytes(
+        "host-keys",
+        &[[ABOUT, STARTS, OUTDATED, FEATURES, ACTED, FENCE]],
+    );
+}

@@ -221,3 +221,10 @@ pub fn reaches<F: Files>(log: &GroupLog<F>) -> Result<Vec<Reach>, StorageError> 
     let groups = log.groups().into_iter().filter(|&group| group > GroupId(0));
     groups.map(|group| Reach::of(&log.other(group))).collect()
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin_json::<Reach>("reach");
+}

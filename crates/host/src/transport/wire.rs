@@ -401,7 +401,7 @@ pub(crate) fn in_parts<T>(
 mod tests {
     use super::*;
 
-    fn frames() -> [Frame; 16] {
+    fn frames() -> [Frame; 18] {
         let message = Message {
             from: NodeId::new(7).unwrap(),
             to: NodeId::new(1 << 52).unwrap(),
@@ -442,9 +442,29 @@ mod tests {
             Frame::Sign(GroupId(2), Sign::Awake),
             Frame::Sign(GroupId(2), Sign::NotLeading),
             Frame::Unfit(GroupId(4)),
+            Frame::Relay(GroupId(7), Bytes::from_static(b"relay")),
+            Frame::Checkup(Bytes::from_static(b"checkup")),
             Frame::Note(GroupId(6), Bytes::from_static(b"note")),
             Frame::Needed(GroupId(5), Bytes::from_static(&[7; 16])),
         ]
+    }
+
+    #[test]
+    fn the_released_bytes_stay() {
+        use crate::testing::samples;
+        let whole = frames().map(|it| {
+            let mut bytes = BytesMut::new();
+            it.encode(&mut bytes);
+            bytes
+        });
+        samples::pin_bytes("frame-header", &whole[..1]);
+        samples::pin_kinds(
+            "frame",
+            &whole.each_ref().map(|it| &it[HEADER_BYTES..]),
+            include_str!("wire.rs"),
+        );
+        samples::pin_json::<Hello>("hello");
+        samples::pin_json::<Answer>("answer");
     }
 
     #[test]

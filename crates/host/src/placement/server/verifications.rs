@@ -89,3 +89,15 @@ impl Verifications {
         });
     }
 }
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    let mut found = Verification::at(1);
+    [found.same, found.different, found.unknown] = ["a", "b", "c"].map(|it| vec![it.to_owned()]);
+    let plain = encode_verification(&found);
+    found.checksums.insert("a".to_owned(), 2);
+    found.failures.insert("c".to_owned(), "why".to_owned());
+    samples::pin_bytes("verification", &[plain, encode_verification(&found)]);
+}

@@ -1,0 +1,163 @@
+//! Compares the messages and the stored values of this code with the bytes of the last release, in `tests/samples`.
+//!
+//! A line there has the name of a format, and then `bytes` with a sample in hexadecimal, or `type` with a description.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::sync::LazyLock;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::examples;
+
+static LINES: LazyLock<String> = LazyLock::new(|| {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
+    ["c0cd8d3b.txt", "added.txt"]
+        .map(|it| fs::read_to_string(folder.join(it)).unwrap())
+        .concat()
+});
+
+fn line(name: &str, bytes: &[u8]) -> String {
+    let digits = Vec::from_iter(bytes.iter().map(|it| format!("{it:02x}")));
+    format!("{name} bytes {}", digits.concat())
+}
+
+/// Returns the ends of the recorded lines with this beginning.
+fn recorded(start: &str) -> impl Iterator<Item = &'static str> {
+    LINES.lines().filter_map(move |it| it.strip_prefix(start))
+}
+
+fn require(mut lines: BTreeSet<String>) {
+    recorded("").for_each(|it| _ = lines.remove(it));
+    assert!(
+        lines.is_empty(),
+        "a format has changed. Make sure that released hosts never get these values, and add them to tests/samples/added.txt:\n{}\n",
+        Vec::from_iter(lines).join("\n")
+    );
+}
+
+/// Checks that each recorded sample is decoded and encoded without a change, and that each variant and each field has a sample.
+pub(crate) fn pin<T: DeserializeOwned>(
+    name: &str,
+    encode: impl Fn(&T) -> Vec<u8>,
+    decode: impl Fn(&[u8]) -> Option<T>,
+) {
+    for hex in recorded(&line(name, &[])) {
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let bytes = Vec::from_iter((0..hex.len()).step_by(2).map(byte));
+        let again = decode(&bytes).map(|it| encode(&it));
+        assert_eq!(
+            again.as_ref(),
+            Some(&bytes),
+            "{name} no longer keeps {}",
+            bytes.escape_ascii()
+        );
+    }
+    let (values, shapes) = examples::of::<T>();
+    for old in recorded(&format!("{name} type ")) {
+        assert!(
+            shapes.iter().any(|it| it.starts_with(old)),
+            "{name} has lost `{old}`. Add new fields at the end"
+        );
+    }
+    let shapes = shapes.iter().map(|it| format!("{name} type {it}"));
+    require(
+        values
+            .iter()
+            .map(|it| line(name, &encode(it)))
+            .chain(shapes)
+            .collect(),
+    );
+}
+
+pub(crate) fn pin_json<T: Serialize + DeserializeOwned>(name: &str) {
+    pin::<T>(
+        name,
+        |it| serde_json::to_vec(it).unwrap(),
+        |it| serde_json::from_slice(it).ok(),
+    );
+}
+
+pub(crate) fn pin_msgpack<T: Serialize + DeserializeOwned>(name: &str) {
+    pin::<T>(
+        name,
+        |it| rmp_serde::to_vec(it).unwrap(),
+        |it| rmp_serde::from_slice(it).ok(),
+    );
+}
+
+/// Checks that a format without serde has exactly these samples.
+pub(crate) fn pin_bytes(name: &str, samples: &[impl AsRef<[u8]>]) {
+    let lines = BTreeSet::from_iter(samples.iter().map(|it| line(name, it.as_ref())));
+    let start = line(name, &[]);
+    for hex in recorded(&start) {
+        assert!(
+            lines.contains(&format!("{start}{hex}")),
+            "{name} no longer writes {hex}"
+        );
+    }
+    require(lines);
+}
+
+/// Like [`pin_bytes`], for a format that begins with a kind. Each constant of the type `u8` in `source` is a kind, and needs a sample.
+pub(crate) fn pin_kinds(name: &str, samples: &[impl AsRef<[u8]>], source: &str) {
+    pin_bytes(name, samples);
+    let kinds = source.lines().filter_map(|it| {
+        it.split_once(": u8 = ")?
+            .1
+            .strip_suffix(';')?
+            .parse::<u8>()
+            .ok()
+    });
+    for kind in kinds {
+        assert!(
+            samples.iter().any(|it| it.as_ref()[0] == kind),
+            "{name} has no sample of the kind {kind}"
+        );
+    }
+}
+
+#[test]
+fn each_type_that_is_decoded_has_samples() {
+    /// Hosts neither store nor send the public ones, and `Time` is a part of a header.
+    const OTHERS: [&str; 6] = [
+        "Config",
+        "Divergence",
+        "GroupRecovery",
+        "RecoveryOutcome",
+        "RecoveryPlan",
+        "Time",
+    ];
+    fn first_word(text: &str) -> Option<&str> {
+        text.split(|it: char| !it.is_alphanumeric()).next()
+    }
+    let known = BTreeSet::from_iter(
+        recorded("")
+            .filter_map(|it| first_word(it.split_once(" type ")?.1))
+            .chain(OTHERS),
+    );
+    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    while let Some(path) = paths.pop() {
+        let Ok(source) = fs::read_to_string(&path) else {
+            paths.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()));
+            continue;
+        };
+        let items = source
+            .split("\n#[derive(")
+            .skip(1)
+            .filter_map(|it| it.split_once(")]"));
+        for (_, item) in items.filter(|it| it.0.contains("Deserialize")) {
+            let mut words = item
+                .split_whitespace()
+                .skip_while(|it| !["struct", "enum"].contains(it));
+            let name = words.nth(1).and_then(first_word).unwrap();
+            assert!(
+                known.contains(name),
+                "`{name}` in {} is in no format with samples",
+                path.display()
+            );
+        }
+    }
+}
