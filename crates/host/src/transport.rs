@@ -68,7 +68,9 @@ pub(crate) use self::receiving::{Accepts, Announcement};
 pub(crate) use self::sending::{SendError, Transferred};
 pub(crate) use self::streams::StreamHead;
 pub(crate) use self::survey::Survey;
-pub(crate) use self::wire::{Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts};
+pub(crate) use self::wire::{
+    Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts, report_undecodable,
+};
 
 /// Something that the engine has to process.
 pub(crate) enum Report {

@@ -4,7 +4,7 @@ use metrics::counter;
 
 use crate::placement::MoveReason;
 
-const PLAIN: [&str; 8] = [
+const PLAIN: [&str; 9] = [
     "almadia_damaged_files",
     "almadia_keys_dropped_early",
     "almadia_leader_changes",
@@ -13,6 +13,7 @@ const PLAIN: [&str; 8] = [
     "almadia_scrub_passes",
     "almadia_snapshot_bytes_sent",
     "almadia_snapshots_restored",
+    "almadia_undecodable_messages",
 ];
 
 const BY_OUTCOME: [(&str, &[&str]); 5] = [

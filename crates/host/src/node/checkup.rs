@@ -11,6 +11,7 @@ use crate::error::WriteError;
 use crate::jobs::reply;
 use crate::membership::{Features, Member, ReplicaId};
 use crate::placement::machine::decode;
+use crate::transport::report_undecodable;
 use crate::tuning::PROBE_TICKS;
 
 impl Engine {
@@ -93,7 +94,7 @@ impl Engine {
                 outbox.extend((own > index).then_some((from, Message::CatalogAhead(own))));
             }
             Some(Message::CatalogAhead(index)) => part.lag.note_lead(from, index, now),
-            None => {}
+            None => report_undecodable("checkup", Some(from)),
         }
         checkup::send(outbox, &mut self.transport);
     }

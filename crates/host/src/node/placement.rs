@@ -21,6 +21,7 @@ use crate::placement::{
 use crate::status::published::Published;
 use crate::storage::Storage;
 use crate::transport::Transport;
+use crate::transport::report_undecodable;
 
 pub(super) struct PlacementParts {
     pub(super) catalog: CatalogCopy,
@@ -176,8 +177,9 @@ impl Engine {
     }
 
     pub(super) fn receive_relay(&mut self, from: NodeId, id: GroupId, content: &[u8]) {
-        if let Some(relay) = decode(content) {
-            self.relayed(from.get(), id, relay);
+        match decode(content) {
+            Some(relay) => self.relayed(from.get(), id, relay),
+            None => report_undecodable("relay", Some(from)),
         }
     }
 
@@ -216,11 +218,10 @@ impl Engine {
             Relay::Stalled(ticket, replicas) => {
                 surveys.receive(ticket, Part::Stalled(replicas), outbox)
             }
-            Relay::Via(origin, to, content) if to == self.storage.me() => {
-                if let Some(relay) = decode(&content).filter(|it| !matches!(it, Relay::Via(..))) {
-                    self.relayed(origin, id, relay);
-                }
-            }
+            Relay::Via(origin, to, content) if to == self.storage.me() => match decode(&content) {
+                None | Some(Relay::Via(..)) => report_undecodable("relay", NodeId::new(origin)),
+                Some(relay) => self.relayed(origin, id, relay),
+            },
             Relay::Via(origin, to, _) => {
                 if let Some(to) = NodeId::new(to).filter(|_| origin == from) {
                     self.transport.send(to, relay.to_frame(id));

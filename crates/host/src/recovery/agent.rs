@@ -34,6 +34,7 @@ use crate::placement::Reconciler;
 use crate::service::format::decode_own;
 use crate::status::State;
 use crate::storage::Storage;
+use crate::transport::report_undecodable;
 use crate::transport::{Link, NoReply, Transport};
 use crate::tuning::REQUEST_TICKS;
 
@@ -163,7 +164,10 @@ impl Agent {
     pub(crate) fn asked(&mut self, link: Link, request: &[u8]) {
         match decode_own(request) {
             Ok(request) => self.inbox.push_back((Asker::Other(link), request)),
-            Err(_) => self.outbox.push((link, Err(Failure::OldRelease))),
+            Err(_) => {
+                report_undecodable("request", None);
+                self.outbox.push((link, Err(Failure::OldRelease)));
+            }
         }
     }
 

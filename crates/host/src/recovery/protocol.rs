@@ -12,6 +12,7 @@ use crate::placement::Amendment;
 use crate::service::format::decode_own;
 use crate::storage::Reach;
 use crate::transport::NoReply;
+use crate::transport::report_undecodable;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -268,7 +269,9 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(super) fn decode_outcome(reply: Result<Bytes, NoReply>) -> Outcome {
-    decode_own(&reply?).map_err(failed)?
+    decode_own(&reply?)
+        .inspect_err(|_| report_undecodable("reply", None))
+        .map_err(failed)?
 }
 
 pub(super) fn decode_entries(bytes: Bytes) -> Result<AppendEntries, Failure> {

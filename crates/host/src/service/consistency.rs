@@ -39,6 +39,7 @@ use crate::membership::{Features, host_of};
 use crate::settings::{Divergence, Settings};
 use crate::situations::situation;
 use crate::small::{SMALL_BYTES, grow_map};
+use crate::transport::report_undecodable;
 use crate::tuning::{
     BUSY_STANDING_TICKS, ELECTION_TICKS, FRESH_STANDING_TICKS, IDLE_STANDING_TICKS, RESULT_LIMITS,
     STATE_LIMITS, UNANSWERED_TICKS,
@@ -489,7 +490,8 @@ impl Checks {
         note_clock: impl FnOnce(u64),
     ) -> Option<DecodedCheck> {
         let mut check = None;
-        match decode_own(note).ok()? {
+        let decoded = decode_own(note).inspect_err(|_| report_undecodable("note", Some(from)));
+        match decoded.ok()? {
             Note::Standing(standing) => {
                 note_clock(standing.clock);
                 let is_foreign = standing.mistakes(from) || standing.mistakes(self.me);

@@ -11,6 +11,7 @@ use super::asking::Exchange;
 use super::connections::Connections;
 use super::lane::Lane;
 use super::net::Link;
+use super::wire::report_undecodable;
 use super::wire::{Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame};
 use super::{Report, Role, Transport};
 use crate::membership::{ClusterId, Features, Member, ReplicaId, Start, Verdict};
@@ -220,6 +221,7 @@ impl Transport {
             let frame = content.and_then(|content| Frame::decode_from(content, from));
             let is_known = |it: &Frame| inbound.confirms || !it.needs_supervision();
             let Some(mut frame) = frame.ok().filter(is_known) else {
+                report_undecodable("frame", Some(from));
                 return self.connections.close(link);
             };
             if let Frame::Alive(life) = frame {

@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::connections::Connections;
 use super::net::Link;
+use super::wire::report_undecodable;
 use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, write_frame};
 use super::{Report, Role, Transport};
 use crate::membership::{Features, Member, Members, ReplicaId};
@@ -128,7 +129,10 @@ impl Transport {
                     exchange.is_working = true;
                     self.reports.push_back(Report::Asked(link, request));
                 }
-                Err(_) => self.connections.close(link),
+                Err(_) => {
+                    report_undecodable("frame", None);
+                    self.connections.close(link);
+                }
             }
         }
     }

@@ -11,6 +11,7 @@ use bytes::BytesMut;
 
 use super::connections::Connections;
 use super::net::Link;
+use super::wire::report_undecodable;
 use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_frame};
 use super::{Done, Job, job};
 use crate::files::AnyFiles;
@@ -73,6 +74,7 @@ impl Comparing {
             Err(_) => None,
         };
         let Some(others) = others else {
+            report_undecodable("request", Some(to));
             return connections.close(link);
         };
         *stage = Stage::Reading;

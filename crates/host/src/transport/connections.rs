@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::names::Names;
 use super::net::{ConnectionId, Link, NetEffect, NetEvent};
+use super::wire::report_undecodable;
 use super::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, write_json};
 use crate::settings::Limits;
 use crate::status::problem::Problem;
@@ -342,7 +343,10 @@ impl Connections {
         let frame = match read_frame(&mut connection.buffer, MAX_HELLO_BYTES) {
             Ok(Some(frame)) => frame,
             Ok(None) => return,
-            Err(_) => return self.try_next(link),
+            Err(_) => {
+                report_undecodable("handshake", None);
+                return self.try_next(link);
+            }
         };
         let notice = match &connection.dial {
             Some(dial) => serde_json::from_slice(&frame)
@@ -350,6 +354,7 @@ impl Connections {
             None => serde_json::from_slice(&frame).map(|hello| Notice::Called(link, hello)),
         };
         let Ok(notice) = notice else {
+            report_undecodable("handshake", None);
             return self.try_next(link);
         };
         connection.stage = Stage::Open;

@@ -14,6 +14,7 @@ use crc32fast::Hasher;
 use super::connections::Connections;
 use super::net::Link;
 use super::streams::{PIECE_WRITTEN, UNKNOWN_SIZE, take_pieces};
+use super::wire::report_undecodable;
 use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, snapshot_id};
 use super::{Done, Job, job};
 use crate::files::{AnyFiles, is_disk_full};
@@ -415,7 +416,9 @@ impl Transfer {
             let Some(frame) = read_frame(buffer, MAX_HELLO_BYTES)? else {
                 return Ok(None);
             };
-            if let Frame::Message(group, message) = Frame::decode_from(frame, self.from)? {
+            let frame = Frame::decode_from(frame, self.from)
+                .inspect_err(|_| report_undecodable("snapshot", Some(self.from)));
+            if let Frame::Message(group, message) = frame? {
                 self.message = Some((group, message));
             }
         }

@@ -13,6 +13,7 @@ use almadia::{Body, LogId, LogIndex, Message, NodeId, Term};
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::log::GroupId;
 use crate::membership::{
@@ -174,6 +175,23 @@ pub(crate) struct Life {
 /// The error for bytes that are not a frame of this format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
+
+/// Counts a message that this host drops, because it cannot decode it. The warnings become rarer, so a peer cannot flood the log.
+pub(crate) fn report_undecodable(sort: &str, from: Option<NodeId>) {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    metrics::counter!("almadia_undecodable_messages").increment(1);
+    let (count, peer) = (COUNT.fetch_add(1, Relaxed) + 1, from.map(NodeId::get));
+    if count <= 16 || count.is_power_of_two() {
+        tracing::warn!(
+            sort,
+            peer,
+            count,
+            "a message cannot be decoded. Check the release of its sender, and the network"
+        );
+    } else {
+        tracing::debug!(sort, peer, count, "a message cannot be decoded");
+    }
+}
 
 /// Appends a frame to `out`. The closure `content` writes its content.
 pub(crate) fn write_frame(out: &mut BytesMut, content: impl FnOnce(&mut BytesMut)) {

@@ -15,6 +15,7 @@ use crate::machine::{Decoded, LogCommand, Period, RequestId, Stamp, is_routed, i
 use crate::membership::{ClusterChange, NamesChange};
 use crate::small::grow_queue;
 use crate::storage::GroupStorage;
+use crate::transport::report_undecodable;
 use crate::tuning::MAX_FORWARDED_BYTES;
 
 /// Writes of callers on other hosts that the leader has not appended yet.
@@ -245,9 +246,11 @@ impl<F: Files> Group<F> {
         if self.node.role() != RoleKind::Leader {
             return;
         }
-        // A command of a later release would stop every replica.
-        let with_id = |command: Bytes| Some((Decoded::of(&command)?.id, command));
-        for (id, command) in commands.into_iter().map_while(with_id) {
+        for command in commands {
+            // A command of a later release would stop every replica.
+            let Some(Decoded { id, .. }) = Decoded::of(&command) else {
+                return report_undecodable("command", None);
+            };
             if !is_write(&command) {
                 drop(self.node.propose("", command));
             } else if !self.is_disk_full {
