@@ -19,9 +19,11 @@ mod health;
 pub(crate) mod inquiry;
 mod members;
 
+mod promise;
 pub(crate) mod report;
 pub(crate) mod roll_calls;
 pub(crate) mod start;
+pub(crate) mod upgrade;
 
 pub(crate) use self::bootstrap::Bootstrap;
 pub(crate) use self::hand_over::HandOver;
@@ -29,5 +31,6 @@ pub(crate) use self::health::Neighbors;
 pub(crate) use self::inquiry::{Conversation, Network};
 pub(crate) use self::members::{MemberChanges, OwnRequest, PlacedGroups};
 
+pub(crate) use self::promise::OldPromise;
 pub(crate) use self::report::Reporter;
 pub(crate) use self::start::{find_cluster, has_changes};

@@ -167,6 +167,11 @@ pub enum OpenError {
         "`cluster` has only empty addresses. List the addresses of all hosts. For a single host, remove the setting"
     )]
     BlankAddresses,
+    /// [`compatible_with`](crate::HostBuilder::compatible_with) names no release to which a cluster can keep the way back.
+    #[error(
+        "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"c0cd8d3b\". To be able to go back further, leave one member at that release"
+    )]
+    UnknownRelease(String),
 }
 
 /// Why a write has no result.

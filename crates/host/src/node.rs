@@ -43,6 +43,7 @@ use self::placement::PlacementParts;
 use self::polling::Polling;
 use crate::checkup::Checkup;
 use crate::clock::Clock;
+use crate::cluster::OldPromise;
 use crate::cluster::{Bootstrap, HandOver, MemberChanges, Neighbors, Reporter};
 use crate::error::OpenError;
 use crate::group::{Compaction, Groups, LifeCycle, Scrubber};
@@ -76,6 +77,7 @@ pub struct Engine {
     neighbors: Neighbors,
     members: MemberChanges,
     hand_over: HandOver,
+    promise: OldPromise,
     /// The calls that wait until their changes of [`About`](crate::storage::About) are durable.
     storers: Vec<Sender<()>>,
     reporter: Reporter,
@@ -117,6 +119,7 @@ impl Engine {
             neighbors: Neighbors::new(settings.clone(), storage.me()),
             members: MemberChanges::new(),
             hand_over: HandOver::default(),
+            promise: OldPromise::new(&settings, &storage, now),
             storers: Vec::new(),
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),

@@ -140,4 +140,5 @@ pub(crate) enum Fault {
     ServiceRestoreOnTrial,
     SavesAtOnce,
     WritersUnbraked,
+    OtherTimeout,
 }

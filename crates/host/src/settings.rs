@@ -145,6 +145,8 @@ pub struct Settings {
     pub(crate) key_limits: (Duration, u64),
     /// No version of a service rises above this one.
     pub(crate) held_version: u32,
+    /// The release that has to be able to read all stored data.
+    pub(crate) compatible_with: Option<String>,
     /// Returns a number that differs between builds of the program, even with the same version. It can block.
     pub(crate) build: fn() -> u64,
     /// The clock for the stamps of services.
@@ -192,12 +194,30 @@ impl Settings {
             max_clock_offset: Duration::from_secs(1),
             key_limits: (Self::KEY_TIME, 64 << 20),
             held_version: u32::MAX,
+            compatible_with: None,
             build: || 0,
             clock: WallClock(Arc::new(|_| 0)),
             features: Features::ALL,
             limits: Limits::default(),
             seed: 0,
         }
+    }
+
+    /// Returns the stored formats that this host lets its cluster begin.
+    pub(crate) fn allowed_formats(&self) -> Features {
+        let release = self
+            .compatible_with
+            .as_deref()
+            .and_then(Features::formats_of);
+        release
+            .unwrap_or(Features::FORMATS)
+            .shared_with(self.features)
+    }
+
+    /// Returns for how long this host votes for no other one after it has heard a leader, if it promises this.
+    pub(crate) fn lease_millis(&self) -> Option<u64> {
+        self.has_leases
+            .then_some(self.election_timeout.as_millis() as u64)
     }
 
     pub(crate) fn tick(&self) -> Duration {

@@ -78,6 +78,10 @@ pub struct Status {
     pub version: Option<u32>,
     /// The version at which this host [holds](crate::HostBuilder::hold_version) all services, if it does.
     pub held_version: Option<u32>,
+    /// The setting [`compatible_with`](crate::HostBuilder::compatible_with) of this host.
+    pub compatible_with: Option<String>,
+    /// Whether the cluster has begun the stored formats of this release, so that no host can go back to an earlier one.
+    pub has_ended_upgrade: bool,
     /// The current version of each kind of placed services that this host knows, by the name of the kind.
     pub kind_versions: BTreeMap<String, u32>,
     /// What an operator should know about an upgrade of the services on this host, or about a recovery.

@@ -5,7 +5,7 @@
 //!
 //! * `connections` opens links, and `names` keeps the results of DNS.
 //! * `dialing` begins handshakes, and `lane` sends frames. `admission` answers handshakes, and receives frames.
-//! * `paths` finds the peers that only small packets reach.
+//! * `paths` finds the peers that only small packets reach. `terms` compares the settings of the hosts.
 //! * `sending` and `receiving` transfer snapshots. `streams` reads those that have no file.
 //! * `asking` carries the requests of a recovery, and `fencing` refuses the hosts that it has excluded. `comparing` serves the recovery
 //!   of an earlier release.
@@ -28,6 +28,7 @@ mod receiving;
 mod sending;
 mod streams;
 mod survey;
+mod terms;
 #[cfg(test)]
 mod tests;
 pub(crate) mod wire;
@@ -47,6 +48,7 @@ use self::paths::PathTest;
 use self::receiving::{Appended, Receiving};
 use self::sending::{Offer, Piece, Sending};
 use self::streams::{Capture, Produced};
+use self::terms::AllTerms;
 use self::wire::Purpose;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
@@ -157,6 +159,7 @@ pub(crate) struct Transport {
     /// The features that each other host has announced last.
     pub(crate) features: BTreeMap<ReplicaId, Features>,
     own_features: Features,
+    terms: AllTerms,
     fence: Option<Fence>,
     start: Start,
     /// The address at which other hosts reach this host. If the host reaches itself at a listed address, it is that one.
@@ -201,6 +204,7 @@ impl Transport {
             starts: directory.starts(),
             features: directory.features(),
             own_features: settings.features,
+            terms: AllTerms::new(settings),
             fence: directory.fence(),
             start: directory.start,
             address: settings.address(),

@@ -14,6 +14,7 @@ use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::files::directory::{Directory, Lock};
 use crate::machine::{AnyReplica, Machine, SharedReplica};
+use crate::membership::Features;
 use crate::node::launch;
 use crate::placement::{GroupInfo, Kinds, Placeable};
 use crate::runtime::tls::{self, Tls};
@@ -155,8 +156,9 @@ impl HostBuilder {
         self
     }
 
-    /// Enables lease reads: the leader answers reads immediately, without asking the other hosts. All hosts of the cluster must
-    /// have the same setting, so stop all of them before you change it.
+    /// Enables lease reads: the leader answers reads immediately, without asking the other hosts. A host uses no lease
+    /// while another one lacks this setting or has a shorter election timeout, and reports [`Notice::NoLeases`](crate::Notice::NoLeases).
+    /// Hosts of commit c0cd8d3b and earlier do not check this, so change neither setting beside them.
     ///
     /// Lease reads are safe only under two conditions. The clocks of all hosts must run at the same speed, to within 5 percent.
     /// And a running host must never be suspended, or moved to another machine. Otherwise, a read can miss recent writes for a
@@ -215,6 +217,17 @@ impl HostBuilder {
     /// a second application.
     pub fn max_key_bytes(mut self, bytes: u64) -> Self {
         self.settings.key_limits.1 = bytes.max(4 << 10);
+        self
+    }
+
+    /// Keeps the stored data of the cluster readable for an earlier release of this crate, so that you can upgrade all hosts and still go
+    /// back. The only name is `c0cd8d3b`. The setting of one member is enough. To end the upgrade, restart the hosts without it.
+    ///
+    /// Without the setting, the upgrade ends as soon as all members run this release. The cluster then admits no earlier one, and the
+    /// setting causes [`Problem::UpgradeEnded`](crate::Problem::UpgradeEnded). Until then, replicas cannot refuse a
+    /// [call](Replicated::call_once) that has waited for longer than its key is kept.
+    pub fn compatible_with(mut self, release: impl AsRef<str>) -> Self {
+        self.settings.compatible_with = Some(release.as_ref().trim().to_lowercase());
         self
     }
 
@@ -386,6 +399,10 @@ impl HostBuilder {
         let is_safe = self.is_insecure || self.tls.is_some();
         if let Some(address) = listening.filter(|it| !it.ip().is_loopback() && !is_safe) {
             return Err(OpenError::Insecure(address));
+        }
+        let release = self.settings.compatible_with.clone();
+        if let Some(name) = release.filter(|it| Features::formats_of(it).is_none()) {
+            return Err(OpenError::UnknownRelease(name));
         }
         let timeout = self.settings.election_timeout;
         let is_in_range = (MIN_TIMEOUT..=MAX_TIMEOUT).contains(&timeout);

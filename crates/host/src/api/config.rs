@@ -103,6 +103,8 @@ pub struct Config {
     pub min_free_bytes: Option<u64>,
     /// See [`HostBuilder::apply_threads`].
     pub apply_threads: Option<usize>,
+    /// See [`HostBuilder::compatible_with`].
+    pub compatible_with: Option<String>,
 }
 
 fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Error> {
@@ -221,6 +223,7 @@ impl Host {
             .with(config.max_key_bytes, HostBuilder::max_key_bytes)
             .with(config.on_divergence, HostBuilder::on_divergence)
             .with(config.hold_version, HostBuilder::hold_version)
+            .with(config.compatible_with, HostBuilder::compatible_with)
             .with(config.polling, HostBuilder::polling)
             .with(config.apply_threads, HostBuilder::apply_threads)
             .with(config.zone, HostBuilder::zone)

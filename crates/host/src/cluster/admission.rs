@@ -30,8 +30,9 @@ pub(crate) fn asked(
     let (wanted, lacks) = (groups.wanted(), |it| !transport.all_have(&[node], it));
     if wanted.roles.is_some() && lacks(Features::PLACEMENT)
         || wanted.roles().voters.is_some() && lacks(Features::CHECKUP)
+        || !storage.about.formats.is_empty() && lacks(storage.about.formats)
     {
-        // An older release would ignore the learners and the placed groups, or could not follow the exchanges of voters. So it is
+        // An older release would ignore the learners and the placed groups, or could not follow the later entries. So it is
         // not admitted, but it can have missed its removal.
         for group in on_all_hosts().filter(|it| it.has_removed(replica, &member.name)) {
             transport.send(node, Frame::Removed(group.id()));

@@ -321,7 +321,7 @@ impl<F: Files> Group<F> {
     fn is_due(&mut self, hosts: &Liveness) -> bool {
         if self.is_asleep() {
             if self.node.role() != RoleKind::Leader || !self.has_to_yield() {
-                self.miss_ticks();
+                self.end_lease();
                 return false;
             }
             self.wake();
@@ -369,10 +369,11 @@ impl<F: Files> Group<F> {
     /// Advances the clock by ticks that the Raft node does not get, for example during a [rest](Self::rest).
     pub(crate) fn skip(&mut self, ticks: u64) {
         self.now += ticks;
-        self.miss_ticks();
+        self.end_lease();
     }
 
-    fn miss_ticks(&mut self) {
+    /// Lets reads ask a majority, until all answers that the Raft node has received so far are too old for a lease.
+    pub(super) fn end_lease(&mut self) {
         self.leases_from = self.now + u64::from(self.node.config().election_timeout_ticks());
     }
 

@@ -110,6 +110,11 @@ impl State {
                 self.roles_mut().0.has_fenced_writes = true;
                 true
             }
+            ClusterChange::BeginFormats(formats) => {
+                let (roles, _) = self.roles_mut();
+                roles.formats = roles.formats.with(formats);
+                true
+            }
             ClusterChange::Exchange(exchange) => {
                 let (roles, members) = self.roles_mut();
                 roles.exchange(members, exchange)

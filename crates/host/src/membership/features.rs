@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The additions to the first release of the protocol that a host knows, as bits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Features(u32);
 
 impl Features {
@@ -49,17 +49,36 @@ impl Features {
     pub(crate) const BALANCE: Self = Self(262144);
     /// The checksums of the data that a state machine chooses for `verify`.
     pub(crate) const CHECKSUMS: Self = Self(524288);
+    /// The terms in a `Hello`, the record that ends an upgrade, the second hash in notes, and the relays about deleted groups and kept
+    /// results. As a stored format: the bounds of calls with keys.
+    pub(crate) const BOUNDS: Self = Self(1048576);
+    /// The stored formats that begin only with the record that ends an upgrade.
+    pub(crate) const FORMATS: Self = Self::BOUNDS;
     /// All features of this release.
-    pub const ALL: Self = Self(1048575);
+    pub const ALL: Self = Self(2097151);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
-    /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f and 39292e2f.
-    pub const RELEASED: [Self; 3] = [Self::NONE, Self(127), Self(4095)];
+    /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f and c0cd8d3b.
+    pub const RELEASED: [Self; 4] = [Self::NONE, Self(127), Self(4095), Self(1048575)];
 
     /// Returns these features without the balance by size and by load, for the simulator.
     #[must_use]
     pub const fn without_balance(self) -> Self {
         Self(self.0 & !Self::BALANCE.0)
+    }
+
+    /// Returns the [formats](Self::FORMATS) that the release with this name reads. Earlier releases cannot be chosen, because hosts do not
+    /// wait for a record before they use the features that those lack.
+    pub(crate) fn formats_of(release: &str) -> Option<Self> {
+        (release == "c0cd8d3b").then_some(Self::NONE)
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0 == 0
+    }
+
+    pub(crate) const fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 
     pub(crate) const fn has(self, feature: Self) -> bool {

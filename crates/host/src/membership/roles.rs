@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::features::Features;
 use super::members::{Members, NamesChange};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -20,6 +21,9 @@ pub(crate) struct Roles {
     /// Whether all members have known fenced writes. A later member needs this record, because it may never hear a failed one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_fenced_writes: bool,
+    /// The stored formats that have begun.
+    #[serde(default, skip_serializing_if = "Features::is_empty")]
+    pub(crate) formats: Features,
 }
 
 pub(crate) static NO_ROLES: Roles = Roles {
@@ -28,6 +32,7 @@ pub(crate) static NO_ROLES: Roles = Roles {
     has_placement: false,
     voters: None,
     has_fenced_writes: false,
+    formats: Features::NONE,
 };
 
 /// A command of the first group. Its result is false if it is refused.
@@ -42,6 +47,8 @@ pub(crate) enum ClusterChange {
     KeepVoters(Option<usize>),
     Exchange(Exchange),
     EnableFencedWrites,
+    /// Ends an upgrade: hosts may store these formats from now on, and admit no host without them.
+    BeginFormats(Features),
 }
 
 /// Changes the roles of two members at once, so that each group can do so in one step.

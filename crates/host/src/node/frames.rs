@@ -82,6 +82,7 @@ impl Engine {
             {
                 transport.send(message.from, Frame::Removed(id))
             }
+            Frame::Message(_, message) if self.promise.forbids(&message) => {}
             Frame::Message(id, message) => {
                 let is_accepted = self.compaction.accepts(id, &message, groups, storage);
                 if is_accepted && groups.step(id, message, &neighbors.hosts) {

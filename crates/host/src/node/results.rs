@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Engine;
 use super::event::Outcome;
 use crate::cluster::OwnRequest;
+use crate::cluster::upgrade;
 use crate::group::{GroupDone, LifeEvent};
 use crate::jobs::reply;
 use crate::log::GroupId;
@@ -120,6 +121,7 @@ impl Engine {
             self.learn(finished.summary);
             let (members, catalog) = (&mut self.members, &self.placement.catalog);
             members.finished(results, &self.groups, &mut self.life_cycle, catalog);
+            self.end_upgrade();
         } else if id == CATALOG {
             placement.catalog.follow(results);
         } else if groups.take_if_steady(id) {
@@ -133,6 +135,12 @@ impl Engine {
         if !Arc::ptr_eq(&self.groups.wanted().members, &members) {
             self.transport.learn(&members);
             self.groups.set_wanted(Wanted { members, roles });
+            upgrade::follow(
+                &self.groups,
+                &mut self.storage,
+                &mut self.transport,
+                &self.reporter.published,
+            );
             if self.groups.wanted().roles().has_placement {
                 self.placement.catalog.enable(&mut self.storage);
             }
@@ -192,6 +200,17 @@ impl Engine {
             LifeEvent::FilesRemoved(id, result) => {
                 parts.reconciler.cleared(id, result, groups.now(), storage)
             }
+        }
+    }
+
+    pub(super) fn end_upgrade(&mut self) {
+        if let Some(record) = upgrade::record(
+            &self.groups,
+            &self.neighbors.hosts,
+            &self.storage,
+            &self.transport,
+        ) {
+            self.members.request_once(record);
         }
     }
 

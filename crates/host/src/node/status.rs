@@ -1,12 +1,16 @@
 //! The status of the whole host, from the problems and the work of all parts.
 
 use super::Engine;
+use crate::cluster::upgrade;
 use crate::group::RunningGroup;
 use crate::log::GroupId;
+use crate::membership::Features;
 use crate::membership::host_of;
+use crate::status::notice::Notice;
 use crate::status::problem::{HostKey, Problem};
 use crate::status::published::HostStatus;
 use crate::tuning::MAX_GROUP_PROBLEMS;
+use almadia::NodeId;
 
 impl Engine {
     pub(super) fn publish_hosts(&self) {
@@ -39,6 +43,7 @@ impl Engine {
             .chain(self.compaction.problems(now))
             .chain(self.reporter.joining_problem(&self.groups, &self.transport))
             .chain(self.groups.clock_problems())
+            .chain(upgrade::problem(&self.settings, &self.storage))
             .chain(of_groups.take(MAX_GROUP_PROBLEMS))
             .chain(self.transport.problems())
             .chain(self.neighbors.problems(&self.groups, &self.transport))
@@ -56,6 +61,25 @@ impl Engine {
         all.iter_mut()
             .for_each(|it| it.add_names(|id| self.group_name(id), member_name));
         all
+    }
+
+    fn notices_about_members(&self) -> impl Iterator<Item = Notice> {
+        // After a start, the others need time to connect.
+        let first = self.groups.first().filter(|it| it.is_current());
+        let names = |ids: Vec<NodeId>| {
+            let names = Vec::from_iter(ids.into_iter().filter_map(|it| first?.name(it)));
+            (!names.is_empty()).then_some(names)
+        };
+        let awaited = upgrade::awaited(
+            &self.groups,
+            &self.neighbors.hosts,
+            &self.storage,
+            &self.transport,
+        );
+        let upgrade = names(awaited).map(|members| Notice::UpgradeWaits { members });
+        let leases = names(self.transport.against_leases().collect())
+            .map(|members| Notice::NoLeases { members });
+        upgrade.into_iter().chain(leases)
     }
 
     pub(super) fn publish_host(&mut self) {
@@ -76,6 +100,7 @@ impl Engine {
                 .reconciler
                 .notices(catalog)
                 .chain(self.compaction.notices())
+                .chain(self.notices_about_members())
                 .chain(self.placement.reconciler.set_aside.iter().cloned())
                 .map(|it| it.named(|id| self.group_name(id)))
                 .collect(),
@@ -86,6 +111,8 @@ impl Engine {
                 .pending(groups, life_cycle, storage, neighbors, catalog),
             transfers,
             held_version: Some(groups.held_version).filter(|&it| it != u32::MAX),
+            compatible_with: self.settings.compatible_with.clone(),
+            has_ended_upgrade: storage.about.formats.has(Features::FORMATS),
             kind_versions: catalog.versions.clone(),
             log_bytes: storage.size_bytes(),
             max_log_bytes: storage.max_bytes(),

@@ -51,12 +51,14 @@ impl Engine {
         self.tick_checkup();
         self.tick_placement();
         self.tick_members();
+        self.end_upgrade();
         self.with_agent(|agent, host, _| agent.tick(host));
         self.allow_kept_files();
         let (groups, storage, transport) =
             (&mut self.groups, &mut self.storage, &mut self.transport);
         self.compaction.tick(groups, storage, transport);
         self.scrubber.tick(groups, storage);
+        self.promise.tick(&self.settings, storage, groups.instant);
         let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
         self.neighbors.lacks_catalog = self.placement.catalog.has_failed(groups);
         self.neighbors.tick(stage, groups, storage, transport);

@@ -61,6 +61,18 @@ pub enum Notice {
         /// with `damaged`.
         file: String,
     },
+    /// The cluster does not use the stored formats of this release yet. See [`compatible_with`](crate::HostBuilder::compatible_with).
+    #[non_exhaustive]
+    UpgradeWaits {
+        /// The members that have this setting, run an earlier release, or do not answer.
+        members: Vec<String>,
+    },
+    /// The leaders on this host ask a majority for each read, although it has [`lease_reads`](crate::HostBuilder::lease_reads).
+    #[non_exhaustive]
+    NoLeases {
+        /// The members that lack this setting, or have a shorter election timeout.
+        members: Vec<String>,
+    },
 }
 
 /// A field whose values a program loses or changes when it reads stored data. See [`BackupFile::check`](crate::BackupFile::check).
@@ -152,6 +164,16 @@ impl fmt::Display for Notice {
             Self::WritesSetAside { name, file, .. } => write!(
                 f,
                 "group {name:?} was recovered without this host, whose replica may have acknowledged further writes. They are set aside in {file}"
+            ),
+            Self::UpgradeWaits { members } => write!(
+                f,
+                "the end of the upgrade waits for {}: each needs this release, and no `compatible_with`",
+                members.join(", ")
+            ),
+            Self::NoLeases { members } => write!(
+                f,
+                "reads use no leases, because `lease_reads` or `election_timeout` differs on {}",
+                members.join(", ")
             ),
             Self::KeepsEntries { groups: 1, bytes } => {
                 write!(f, "a group keeps {bytes} bytes of entries beside the log")

@@ -48,7 +48,7 @@ impl Serialize for Status {
             done_bytes: it.done_bytes,
             size_bytes: it.size_bytes,
         });
-        let mut out = serializer.serialize_struct("Status", 27)?;
+        let mut out = serializer.serialize_struct("Status", 29)?;
         out.serialize_field("name", &self.name_of(self.replica))?;
         out.serialize_field("leader", &self.leader.and_then(|it| self.name_of(it)))?;
         out.serialize_field("members", &Vec::from_iter(self.members.keys()))?;
@@ -61,7 +61,7 @@ impl Serialize for Status {
         }
         fields!(state version no_leader is_leader replica cluster term last_applied committed last_entry log_entries);
         fields!(is_idle is_disk_hanging wanted_members learners pending_changes log_bytes max_log_bytes notices);
-        fields!(held_version kind_versions);
+        fields!(held_version kind_versions compatible_with has_ended_upgrade);
         out.end()
     }
 }
@@ -85,6 +85,13 @@ impl fmt::Display for Status {
         }
         for (kind, version) in &self.kind_versions {
             write!(f, "\nversion of the kind {kind:?}: {version}")?;
+        }
+        if let Some(release) = self
+            .compatible_with
+            .as_ref()
+            .filter(|_| !self.has_ended_upgrade)
+        {
+            write!(f, "\ncompatible with: {release}")?;
         }
         if let Some(version) = self.held_version {
             write!(f, "\nheld version: {version}")?;

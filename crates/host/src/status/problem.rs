@@ -318,6 +318,12 @@ pub enum Problem {
         /// The distance from the clocks of the hosts.
         seconds: u64,
     },
+    /// The setting [`compatible_with`](crate::HostBuilder::compatible_with) has come too late.
+    #[non_exhaustive]
+    UpgradeEnded {
+        /// The release in the setting.
+        release: String,
+    },
 }
 
 /// An operation of a state machine.
@@ -438,6 +444,9 @@ impl Problem {
             Self::EntriesPileUp { .. } => {
                 "Complete the upgrade or take it back, or correct the state that cannot be saved. Otherwise the disk fills. \
                  The old program may be unable to read the snapshots from now on, so try a rollback on one host first"
+            }
+            Self::UpgradeEnded { .. } => {
+                "Remove `compatible_with`. To go back, restore a backup from before the upgrade in a new cluster"
             }
             Self::Clock => "Synchronize the clocks of all hosts",
             Self::TimeAhead { .. } => {

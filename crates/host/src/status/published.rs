@@ -78,6 +78,8 @@ pub(crate) struct HostStatus {
     pub(crate) problems: Vec<Problem>,
     pub(crate) notices: Vec<Notice>,
     pub(crate) held_version: Option<u32>,
+    pub(crate) compatible_with: Option<String>,
+    pub(crate) has_ended_upgrade: bool,
     pub(crate) kind_versions: BTreeMap<String, u32>,
     pub(crate) wanted_members: BTreeSet<String>,
     pub(crate) learners: BTreeSet<String>,
@@ -235,6 +237,8 @@ impl GroupStatus {
             max_log_bytes: host.max_log_bytes,
             version: self.version,
             held_version: host.held_version,
+            compatible_with: host.compatible_with,
+            has_ended_upgrade: host.has_ended_upgrade,
             kind_versions: host.kind_versions,
             state: self.state,
         }
@@ -254,6 +258,8 @@ pub(crate) struct Published {
     pub(crate) key_limits: (Duration, u64),
     /// Whether placement is enabled. Then `groups` contains the catalog, which users do not see.
     has_placement: AtomicBool,
+    /// Whether calls with keys may have bounds.
+    pub(crate) has_bounds: AtomicBool,
 }
 
 impl Published {
@@ -266,6 +272,7 @@ impl Published {
             ticked: Notify::new(),
             key_limits,
             has_placement: AtomicBool::new(false),
+            has_bounds: AtomicBool::new(false),
         }
     }
 

@@ -82,6 +82,12 @@ pub(crate) struct About {
     /// The version above which an operator lets no service rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) held_version: Option<u32>,
+    /// The stored formats that the cluster has begun. After a start, the first group may report them only when it has a leader.
+    #[serde(default, skip_serializing_if = "Features::is_empty")]
+    pub(crate) formats: Features,
+    /// The longest time for which a leader can still rely on this host not to vote, in milliseconds. `None` without leases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lease_millis: Option<u64>,
 }
 
 /// Returns the data that a host has stored about itself, and whether the other hosts refuse its directory.
@@ -135,11 +141,14 @@ impl HostDirectory {
                     restoring: None,
                     restore_stage: RestoreStage::Begun,
                     held_version: None,
+                    formats: Features::NONE,
+                    lease_millis: None,
                 },
             },
         };
         planted!(StartUncounted => about.starts = 0);
         about.starts += 1;
+        about.lease_millis = about.lease_millis.max(settings.lease_millis());
         let start = Start {
             count: about.starts,
             random: random.id(),

@@ -103,7 +103,13 @@ impl Transport {
         if let Some(cluster) = hello.cluster.filter(|_| !is_of_cluster) {
             self.note_stranger(hello, cluster);
         }
-        if let Some(refusal) = is_of_cluster.then(|| self.check_fences(hello)).flatten() {
+        if let Some(refusal) = is_of_cluster
+            .then(|| {
+                self.check_fences(hello)
+                    .or_else(|| self.terms.refusal(hello))
+            })
+            .flatten()
+        {
             return refusal;
         }
         let (Purpose::Frames(cluster, to)
@@ -154,6 +160,7 @@ impl Transport {
     }
 
     fn note_features(&mut self, hello: &Hello) {
+        self.terms.note(hello);
         let count = self.features.len();
         for &(id, features) in &hello.others {
             self.features.entry(id).or_insert(features);

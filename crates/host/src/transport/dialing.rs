@@ -24,6 +24,10 @@ impl Transport {
             others: self.features_of_peers(),
             fence: self.fence.clone(),
             is_blank: self.standing().is_blank,
+            terms: self
+                .own_features
+                .has(Features::BOUNDS)
+                .then_some(self.terms.own),
         }
     }
 

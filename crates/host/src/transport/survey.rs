@@ -45,6 +45,7 @@ impl Survey {
             let is_wanted = !question.was_asked || now < self.duration;
             if is_wanted && question.link.is_none() && now >= question.next {
                 let hello = Hello {
+                    terms: None,
                     version: VERSION,
                     from: ReplicaId(0),
                     cluster: None,

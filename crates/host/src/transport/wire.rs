@@ -74,6 +74,17 @@ pub(crate) struct Hello {
     pub(crate) fence: Option<Fence>,
     #[serde(default)]
     pub(crate) is_blank: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) terms: Option<Terms>,
+}
+
+/// The settings of a host on which others depend. Unlike features, these are neither stored nor passed on.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    /// The stored formats that the cluster may begin.
+    pub(super) formats: Features,
+    /// See [`Settings::lease_millis`](crate::settings::Settings::lease_millis).
+    pub(super) lease_millis: Option<u64>,
 }
 
 /// The purpose for which a host has opened a connection.

@@ -159,6 +159,9 @@ impl Groups {
         if let Some(leader) = group.other_leader().filter(|_| group.raft.has_writes()) {
             room = transport.room(leader);
         }
+        if transport.against_leases().next().is_some() && !planted!(OtherTimeout) {
+            group.raft.end_lease();
+        }
         group.stamp(&self.view.settings, &self.clocks, self.view.instant);
         let is_brief = group.raft.has_woken_briefly();
         let lull = is_brief.then(|| self.timetable.try_sleep(group, hosts));

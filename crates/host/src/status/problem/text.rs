@@ -335,6 +335,10 @@ impl fmt::Display for Problem {
                 f,
                 "the time of {group} is ahead of the clocks: its timers wait for {seconds} s"
             ),
+            Self::UpgradeEnded { release } => write!(
+                f,
+                "no host can go back to {release}: the upgrade had ended before `compatible_with` was set"
+            ),
             Self::Clock => {
                 f.write_str("the clock of this host differs from those of other members")
             }

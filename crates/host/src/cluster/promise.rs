@@ -1,0 +1,40 @@
+//! The leases that rely on the last process of this host.
+
+use std::time::{Duration, Instant};
+
+use almadia::{Body, Message};
+
+use crate::settings::Settings;
+use crate::storage::{Storage, Written};
+
+/// After a start, a Raft node waits for its own election timeout before it votes. If the last process has promised a longer time, the
+/// host takes part in no election until this moment.
+pub(crate) struct OldPromise(Option<Instant>);
+
+impl OldPromise {
+    pub(crate) fn new(settings: &Settings, storage: &Storage, now: Instant) -> Self {
+        let longer = storage
+            .about
+            .lease_millis
+            .filter(|&it| Some(it) > settings.lease_millis());
+        Self(longer.map(|it| now + Duration::from_millis(it)))
+    }
+
+    pub(crate) const fn forbids(&self, message: &Message) -> bool {
+        self.0.is_some()
+            && matches!(
+                message.body,
+                Body::PreVote(_)
+                    | Body::PreVoteResponse(_)
+                    | Body::RequestVote(_)
+                    | Body::RequestVoteResponse(_)
+            )
+    }
+
+    pub(crate) fn tick(&mut self, settings: &Settings, storage: &mut Storage, now: Instant) {
+        if self.0.take_if(|it| *it <= now).is_some() {
+            storage.about.lease_millis = settings.lease_millis();
+            storage.store_about(Written::Nothing);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! What follows from the settings and the releases of other hosts: whether an upgrade may end, and whether leases are safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use almadia::NodeId;
+
+use super::Transport;
+use super::wire::{Answer, Hello, Terms};
+use crate::membership::{Features, ReplicaId};
+use crate::settings::Settings;
+
+pub(super) struct AllTerms {
+    pub(super) own: Terms,
+    others: BTreeMap<ReplicaId, Terms>,
+    /// The hosts that can vote for another leader while a lease of this one lasts.
+    hasty: BTreeSet<ReplicaId>,
+    /// The formats that the cluster has begun, and the hosts that it has removed.
+    required: Features,
+    removed: BTreeSet<ReplicaId>,
+}
+
+impl AllTerms {
+    pub(super) fn new(settings: &Settings) -> Self {
+        Self {
+            own: Terms {
+                formats: settings.allowed_formats(),
+                lease_millis: settings.lease_millis(),
+            },
+            others: BTreeMap::new(),
+            hasty: BTreeSet::new(),
+            required: Features::NONE,
+            removed: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn note(&mut self, hello: &Hello) {
+        self.others.remove(&hello.from);
+        self.hasty.remove(&hello.from);
+        if let Some(terms) = hello.terms {
+            self.others.insert(hello.from, terms);
+            self.hasty
+                .extend((terms.lease_millis < self.own.lease_millis).then_some(hello.from));
+        }
+    }
+
+    /// Refuses an earlier release after the end of an upgrade. A removed host can still have to leave further groups.
+    pub(super) fn refusal(&self, hello: &Hello) -> Option<Answer> {
+        let is_admitted = hello.features.has(self.required) || self.removed.contains(&hello.from);
+        let reason = "this cluster has ended an upgrade, and the release of the other host cannot read its data. Upgrade that host";
+        (!is_admitted).then(|| Answer::Refused(reason.to_owned()))
+    }
+}
+
+impl Transport {
+    /// Returns whether a host has told this process that the cluster may begin these formats.
+    pub(crate) fn allows(&self, host: NodeId, formats: Features) -> bool {
+        let terms = match ReplicaId(host.get()) {
+            id if id == self.identity().replica => Some(&self.terms.own),
+            id => self.terms.others.get(&id),
+        };
+        terms.is_some_and(|it| it.formats.has(formats))
+    }
+
+    pub(crate) fn require(&mut self, formats: Features, removed: BTreeSet<ReplicaId>) {
+        (self.terms.required, self.terms.removed) = (formats, removed);
+    }
+
+    /// Returns the hosts whose recent answers promise less than a lease of this one assumes.
+    pub(crate) fn against_leases(&self) -> impl Iterator<Item = NodeId> {
+        let hasty = self.terms.hasty.iter().filter_map(|it| NodeId::new(it.0));
+        hasty.filter(|id| {
+            let lease = Duration::from_millis(self.terms.own.lease_millis.unwrap_or(0));
+            self.peers
+                .get(id)
+                .is_some_and(|it| self.connections.now - it.heard <= 2 * lease)
+        })
+    }
+}
