@@ -140,5 +140,8 @@ pub(crate) enum Fault {
     ServiceRestoreOnTrial,
     SavesAtOnce,
     WritersUnbraked,
+    ChosenDestroyed,
+    GivenUpKept,
+    RivalsSucceed,
     OtherTimeout,
 }

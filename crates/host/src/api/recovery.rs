@@ -155,7 +155,22 @@ impl Hosts for Client {
         );
     }
 
-    async fn amend(&mut self, amendment: Amendment) -> bool {
-        self.order(Order::Amend(amendment)).await.is_ok()
+    async fn amend(&mut self, amendment: Amendment) -> Result<(), RecoveryError> {
+        let groups = amendment.groups.clone();
+        self.order(Order::Amend(amendment))
+            .await
+            .map_err(|_| RecoveryError::Stopped)?;
+        let has_won = self.watch(move |it| {
+            let catalog = &it.view.catalog;
+            Some(
+                groups
+                    .iter()
+                    .all(|own| catalog.get(own.id).is_none_or(|it| it.follows(own))),
+            )
+        });
+        let has_won = has_won.await.map_err(|_| RecoveryError::Stopped)?;
+        (has_won || planted!(RivalsSucceed))
+            .then_some(())
+            .ok_or(RecoveryError::Superseded)
     }
 }

@@ -115,6 +115,8 @@ pub struct Group<F: Files = Directory> {
     has_first_state: bool,
     /// Whether each new commit index is made durable.
     pub(super) stores_commits: bool,
+    /// Whether a leader has sent an entry that contradicts a committed one.
+    pub(super) has_other_history: bool,
     stamping: Stamping,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
     unfit_until: BTreeMap<NodeId, u64>,
@@ -185,6 +187,7 @@ impl<F: Files> Group<F> {
             is_leaving: false,
             has_first_state: false,
             stores_commits: false,
+            has_other_history: false,
             forwarded: None,
             stamping: Stamping::default(),
             is_unfit: false,
@@ -418,6 +421,7 @@ impl<F: Files> Group<F> {
         if self.node.leader() != leader {
             self.led_since = self.now;
         }
+        self.has_other_history |= matches!(refused, Some(StepError::ConflictsWithCommitted { .. }));
         let reply = refused.and_then(StepError::into_reply);
         if let Some(reply) = reply {
             self.work.get_or_insert_default().messages.push(reply);

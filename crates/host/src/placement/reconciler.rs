@@ -76,9 +76,9 @@ pub(crate) fn write_mark(batch: &mut Batch, id: GroupId, mark: &Mark) {
 
 impl Local<'_> {
     fn awaits_recovery(&self, id: GroupId, record: &Record) -> bool {
-        let log = self.storage.log(id);
-        let last_term = log.term(log.last_index()).map_or(0, |it| it.0);
-        record.awaits(self.storage.hold(id), last_term)
+        let (log, hold) = (self.storage.log(id), self.storage.hold(id));
+        planted!(ChosenDestroyed => return record.awaits(hold.filter(|hold| log.term(log.last_index()).is_ok_and(|it| it.0 < hold.term))));
+        record.awaits(hold)
     }
 }
 

@@ -307,10 +307,14 @@ impl Record {
         })
     }
 
-    /// Returns whether the recovery with this hold has not reached the catalog yet. `last_term` is that of the replica's last entry: the
-    /// catalog learns only later of a recovery from before an adoption.
-    pub(super) fn awaits(&self, hold: Option<Hold>, last_term: u64) -> bool {
-        !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term().max(last_term))
+    /// Returns whether the recovery with this hold has not reached this copy of the catalog yet. The replica can already have continued.
+    pub(super) fn awaits(&self, hold: Option<Hold>) -> bool {
+        !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term())
+    }
+
+    /// Returns whether the group continues as this recovery has decided, and not as a rival has. Ask before the survivor has its reset.
+    pub(crate) fn follows(&self, recovery: &Continuation) -> bool {
+        self.recovery_term() == recovery.term && self.voters.first() == recovery.target.first()
     }
 
     /// Returns the entry after which a log that ends with `last` may have writes that a recovery has dropped. `None` if it has none.

@@ -152,7 +152,14 @@ impl Disk {
         let stored = positions
             .map(|it| (it.last_included.index, it.conf_state.clone()))
             .max_by_key(|it| it.0);
+        // A Raft node gets the members of a snapshot only when its state machine has restored it.
+        let has_restored = |it: &&Open| {
+            snapshot
+                .iter()
+                .all(|file| file.last_included.index <= it.applied)
+        };
         let base = open
+            .filter(has_restored)
             .map(|it| it.members.clone())
             .or(stored)
             .unwrap_or((LogIndex::ZERO, first.clone()));

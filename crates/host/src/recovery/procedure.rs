@@ -312,12 +312,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
                 .await?;
         } else {
             for amendment in amendments {
-                self.survey
-                    .hosts
-                    .amend(amendment)
-                    .await
-                    .then_some(())
-                    .ok_or(RecoveryError::Stopped)?;
+                self.survey.hosts.amend(amendment).await?;
             }
         }
         self.continue_groups(|id| id != CATALOG.0, Vec::new())
@@ -432,10 +427,11 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     pub(super) fn amendments(&self) -> Vec<Amendment> {
         let cases = self.cases();
         let placed = self.choices().filter(|it| cases[&it.0].is_placed);
-        let all =
-            Vec::from_iter(placed.map(|(id, choice)| {
-                cases[&id].continuation(choice, self.term_of(id), self.is_single)
-            }));
+        let all = Vec::from_iter(placed.map(|(id, choice)| {
+            cases[&id].continuation(choice, self.term_of(id), self.is_single, |it| {
+                self.survey.takes_part(it)
+            })
+        }));
         let mut amendments = Vec::from_iter(all.chunks(AMENDED_GROUPS).map(|it| Amendment {
             groups: it.to_vec(),
             ..Amendment::default()
@@ -523,10 +519,21 @@ impl Case<'_> {
         })
     }
 
-    /// `may_return` says whether the lost replicas can come back, because their hosts are not fenced.
-    fn continuation(&self, choice: &Choice, term: u64, may_return: bool) -> Continuation {
+    /// `may_return` says whether the lost replicas can come back, because their hosts are not fenced. A replica whose host does
+    /// not take part is lost too: it is neither held nor emptied, so it would serve its old history if it stayed in the record.
+    fn continuation(
+        &self,
+        choice: &Choice,
+        term: u64,
+        may_return: bool,
+        takes_part: impl Fn(u64) -> bool,
+    ) -> Continuation {
         let last = choice.donor.reach.last();
-        let unreadable = || self.copies.iter().filter(|it| !it.is_readable());
+        let unreadable = || {
+            self.copies
+                .iter()
+                .filter(|it| !it.is_readable() && (takes_part(it.host) || planted!(GivenUpKept)))
+        };
         Continuation {
             id: choice.survivor.group(),
             term,

@@ -7,6 +7,7 @@ use almadia_proto::Decode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::error::recovery::RecoveryError;
 use crate::membership::{Fence, Member};
 use crate::placement::Amendment;
 use crate::service::format::decode_own;
@@ -159,8 +160,8 @@ pub(crate) trait Hosts {
 
     async fn pause(&mut self, ticks: u64);
 
-    /// Commits a command in a catalog that has a majority. Returns false if this host cannot follow the catalog.
-    async fn amend(&mut self, amendment: Amendment) -> bool;
+    /// Commits a command in a catalog that has a majority. Fails if another recovery has come first for one of its groups.
+    async fn amend(&mut self, amendment: Amendment) -> Result<(), RecoveryError>;
 }
 
 /// What a host has stored.

@@ -219,7 +219,7 @@ impl Hosts for Alone {
 
     async fn pause(&mut self, _: u64) {}
 
-    async fn amend(&mut self, _: Amendment) -> bool {
+    async fn amend(&mut self, _: Amendment) -> Result<(), crate::RecoveryError> {
         unreachable!("a plan changes nothing")
     }
 }

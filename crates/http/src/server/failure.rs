@@ -146,7 +146,7 @@ impl From<PlacementError> for Error {
     fn from(error: PlacementError) -> Self {
         let (kind, may_be_applied) = match error {
             PlacementError::NoSuchGroup(name) => return no_group(&name),
-            PlacementError::Recovery(error) => return error.into(),
+            PlacementError::Recovery(error) => return Self::of_begun_recovery(error),
             PlacementError::NotEnabled => {
                 let text = "this cluster has no placed groups yet. Create one with `almadiactl group create`";
                 return Self::new(ErrorKind::NotFound, text);
@@ -203,4 +203,17 @@ pub(super) fn no_group(name: &str) -> Error {
         "there is no group {name:?}. `almadiactl groups` lists the groups, and `almadiactl group create` adds one"
     );
     Error::new(ErrorKind::NotFound, text)
+}
+
+impl Error {
+    /// Only the checks at the beginning of a recovery fail before it has changed anything.
+    pub(super) fn of_begun_recovery(error: RecoveryError) -> Self {
+        let is_refusal = matches!(
+            error,
+            RecoveryError::UnknownMember(_)
+                | RecoveryError::StillAnswers(_)
+                | RecoveryError::OutdatedPlan(_)
+        );
+        Self::from(error).maybe_applied(!is_refusal)
+    }
 }

@@ -14,6 +14,9 @@ use crate::settings::Settings;
 use crate::storage::{Storage, Written};
 use crate::transport::{Frame, SendError, Sign, Transferred, Transport, in_parts};
 
+const OTHER_HISTORY: &str = "the leader contradicts an entry that this replica has committed, so the two have different histories. \
+                             Keep a copy of the directories of both hosts, and then replace this replica";
+
 /// The part of the output of a group that concerns other parts.
 pub(crate) struct GroupOutput {
     pub(crate) has_reads: bool,
@@ -80,6 +83,10 @@ impl Groups {
             group.raft.replace_lost_leader(hosts);
         }
         let stepped = group.raft.step(message);
+        if group.raft.has_other_history {
+            self.fail(id, &OTHER_HISTORY);
+            return false;
+        }
         let is_resting = group.activity == Activity::Resting && group.raft.is_idle();
         let is_due = is_resting || group.is_steady() && !group.is_leader();
         self.touched.extend((!is_due).then_some(id));

@@ -11,6 +11,7 @@ use crate::clock::Clock;
 use crate::cluster::start::first_replica;
 use crate::cluster::{Conversation, Network};
 use crate::error::OpenError;
+use crate::error::recovery::RecoveryError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId};
 use crate::machine::{Machine, while_opening};
@@ -295,7 +296,7 @@ impl Hosts for Stopped<'_> {
     }
 
     /// This recovery always includes the catalog.
-    async fn amend(&mut self, _: Amendment) -> bool {
-        false
+    async fn amend(&mut self, _: Amendment) -> Result<(), RecoveryError> {
+        Err(RecoveryError::Stopped)
     }
 }

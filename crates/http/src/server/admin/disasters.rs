@@ -88,7 +88,10 @@ pub(super) fn recoveries(admin: &Arc<Admin>) -> Vec<Route> {
             |it, _, Planned { plan }| async move {
                 // The groups would wait for the end of a recovery whose connection has broken.
                 let recovery = tokio::spawn(async move { it.host.apply_recovery(plan).await });
-                let plan = recovery.await.map_err(failed)??;
+                let plan = recovery
+                    .await
+                    .map_err(|it| failed(it).maybe_applied(true))?
+                    .map_err(Error::of_begun_recovery)?;
                 Reply::new(&plan, next_steps(&plan))
             },
         ),
