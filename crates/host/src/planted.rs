@@ -140,6 +140,8 @@ pub(crate) enum Fault {
     ServiceRestoreOnTrial,
     SavesAtOnce,
     WritersUnbraked,
+    RoutedResult,
+    RestoredResults,
     ChosenDestroyed,
     GivenUpKept,
     RivalsSucceed,

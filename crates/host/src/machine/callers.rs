@@ -129,7 +129,11 @@ impl Callers {
     pub(crate) fn take(&self, writes: &[Applied]) -> Vec<(Caller, Option<Bytes>)> {
         let mut waiting = self.waiting.lock();
         let mut taken = Vec::with_capacity(writes.len().min(waiting.callers.len()));
-        for write in writes {
+        // The list also has the writes that any host has routed to this group, and their numbers are independent.
+        let is_own = |it: &&Applied| {
+            it.id.origin == self.origin || planted!(OtherOrigin) || planted!(RoutedResult)
+        };
+        for write in writes.iter().filter(is_own) {
             let Some(position) = write.id.number.checked_sub(waiting.first) else {
                 continue;
             };

@@ -129,6 +129,9 @@ impl Opening {
                 replica
                     .restore_backup(self.watched(open()?))
                     .map_err(OpenError::State)?;
+                if !planted!(RestoredResults) {
+                    replica.forget_results();
+                }
                 self.begin_again(replica)?
             }
         };

@@ -9,6 +9,7 @@ use crate::error::replica::ReplicaError;
 use crate::log::GroupId;
 use crate::machine::Machine;
 use crate::machine::group_list::GroupList;
+use crate::machine::results::Requests;
 use crate::membership::{Members, Plan};
 
 impl<M: Machine> Replica<M> {
@@ -18,6 +19,11 @@ impl<M: Machine> Replica<M> {
         self.state.members = Arc::default();
         self.state.groups = GroupList::default();
         self.state.roles = None;
+    }
+
+    /// Prepares the data from a backup for another group. A host counts the writes of each group from 0, so they would look like repetitions.
+    pub(crate) fn forget_results(&mut self) {
+        self.state.requests = Requests::default();
     }
 
     /// Adds a group to the list of a new cluster. [`continue_in`](Self::continue_in) gives it its first voters.
