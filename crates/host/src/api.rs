@@ -27,6 +27,7 @@ mod founding;
 mod groups;
 mod health;
 mod inspection;
+mod keyed;
 mod local;
 mod members;
 mod placed;
@@ -76,6 +77,7 @@ use crate::node::Engine;
 use crate::node::event::{Call, Event, Request};
 use crate::placement::Kinds;
 use crate::runtime::mailbox::{Address, Mailbox};
+use crate::service::Bounds;
 use crate::status::published::Published;
 
 /// The number of calls of [`Placement::create`] that run at the same time on one host.
@@ -88,6 +90,7 @@ pub struct Host {
     kinds: Kinds,
     /// The turns of the calls that create placed groups.
     creations: Semaphore,
+    bounds: Mutex<Bounds>,
     /// Whether the first group has a state machine of the user.
     has_first_state: bool,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -114,6 +117,7 @@ impl Host {
             published: engine.published(),
             kinds: engine.kinds(),
             creations: Semaphore::new(MAX_CREATIONS),
+            bounds: Mutex::default(),
             has_first_state: first != TypeId::of::<()>(),
             thread: Mutex::default(),
         };

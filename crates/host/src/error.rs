@@ -308,7 +308,7 @@ pub enum CallError {
     /// An earlier [strict call](crate::Replicated::call_once_strict) had the same key and another command.
     #[error("not applied: an earlier call had this key and another command. Use a new key")]
     OtherCommand,
-    /// A [repetition](crate::Replicated::call_again) was not sent, because the group may have forgotten the key of the earlier call.
+    /// A call with a key has come so late that the group may have forgotten another attempt with this key. This attempt has no effect.
     #[error(
         "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys` and `max_key_bytes`"
     )]

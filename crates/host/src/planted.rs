@@ -140,6 +140,7 @@ pub(crate) enum Fault {
     ServiceRestoreOnTrial,
     SavesAtOnce,
     WritersUnbraked,
+    ServiceBoundIgnored,
     RoutedResult,
     RestoredResults,
     ChosenDestroyed,

@@ -12,6 +12,7 @@
 //! `snapshot` encodes the whole state, and checks that it comes back. For a large one, it compares only a `fingerprint`.
 //! `effects` is the work that follows a command outside of the state.
 
+mod bounds;
 pub(crate) mod consistency;
 mod depth;
 pub(crate) mod effects;
@@ -33,6 +34,7 @@ use almadia::LogIndex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::bounds::Bounds;
 pub(crate) use self::consistency::{
     CheckResult, Checks, Checksum, Clocks, Condition, Due, KindVersion, Likeness, Moment, Progress,
 };

@@ -321,7 +321,10 @@ impl<S: Service + Placeable> Placed<Served<S>> {
     ///
     /// [`CallError::may_be_applied`] returns whether the command may have had an effect.
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, None).await
+        let encoded = encode_call::<S>(&command, None)?;
+        // A command can need far more memory than its encoding.
+        drop(command);
+        decode_reply::<S>(&self.write_bytes(encoded, None).await?)
     }
 
     /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
@@ -344,7 +347,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
         let key = self.client.host.key(key.as_ref(), false);
-        self.call_with_key(command, Some(key)).await
+        self.call_with_key(command, key, None).await
     }
 
     /// Like [`Replicated::call_again`](crate::Replicated::call_again). It waits while the leader runs a release without this call.
@@ -371,7 +374,12 @@ impl<S: Service + Placeable> Placed<Served<S>> {
             }
         })?;
         check_key_span((&span[..]).try_get_u64_le().unwrap_or(0), first.elapsed())?;
-        self.call_once(key, command).await
+        self.call_with_key(
+            command,
+            self.client.host.key(key.as_ref(), false),
+            Some(first),
+        )
+        .await
     }
 
     /// Like [`Replicated::call_once_strict`](crate::Replicated::call_once_strict).
@@ -385,18 +393,25 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
         let key = self.client.host.key(key.as_ref(), true);
-        self.call_with_key(command, Some(key)).await
+        self.call_with_key(command, key, None).await
     }
 
     async fn call_with_key(
         &self,
         command: S::Command,
-        key: Option<Key>,
+        key: Key,
+        earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
-        let encoded = encode_call::<S>(&command, key.as_ref())?;
-        // A command can need far more memory than its encoding.
+        let call = encode_call::<S>(&command, Some(&key))?;
         drop(command);
-        decode_reply::<S>(&self.write_bytes(encoded, None).await?)
+        let Client { host, timeout } = &self.client;
+        decode_reply::<S>(
+            &host
+                .send_keyed((self.id.0, *timeout), (call, earlier), |it| {
+                    self.write_bytes(it, None)
+                })
+                .await?,
+        )
     }
 
     /// Like [`split`](Self::split), with typed commands.

@@ -9,6 +9,7 @@ use super::builder::HostBuilder;
 use super::replicated::Replicated;
 use crate::error::{CallError, OpenError, WriteError};
 use crate::machine::Machine;
+use crate::membership::FIRST_GROUP;
 use crate::runtime::block_on;
 use crate::service::{Key, Served, Service, decode_reply, encode_call};
 
@@ -63,14 +64,16 @@ impl<S: Service> ServiceHandle<S> {
     ///
     /// [`CallError::may_be_applied`] returns whether the command may have had an effect.
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, CallError> {
-        decode_reply::<S>(&self.begin_call(command, None)?.await?)
+        decode_reply::<S>(&self.begin_call(command)?.await?)
     }
 
     /// Like [`call`](Self::call), but applies only the first command with this key. Later calls with the key return the first reply, on
     /// any host, even if their command differs. So a client can repeat a call after any error.
     ///
     /// The key is a request id of the client, with 1 to 1,024 bytes. [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept.
-    /// If you drop the future, this host soon stops sending the command, so that it cannot arrive after that time.
+    /// If
+    /// the call waits for so long that the group drops a key from after its beginning, the replicas refuse it: see
+    /// [`CallError::KeyForgotten`]. This needs the [end of the upgrade](HostBuilder::compatible_with) from an earlier release.
     ///
     /// # Errors
     ///
@@ -81,14 +84,15 @@ impl<S: Service> ServiceHandle<S> {
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
         let key = self.host.key(key.as_ref(), false);
-        decode_reply::<S>(&self.begin_call(command, Some(key))?.await?)
+        self.call_with_key(command, key, None).await
     }
 
     /// Repeats a [`call_once`](Self::call_once) that was first made at the time `first`, unless the group may have forgotten its key.
     ///
     /// Under a high load, [`max_key_bytes`](HostBuilder::max_key_bytes) ends the life of a key long before
     /// [`keep_keys`](HostBuilder::keep_keys) does. So the call first asks for how long the group has all keys. It continues only if that is
-    /// twice the time since `first`. All hosts need the same two settings for this.
+    /// twice the time since `first`. All hosts need the same two settings for this. The replicas check the time
+    /// `first` again when they apply the call.
     ///
     /// # Errors
     ///
@@ -105,7 +109,8 @@ impl<S: Service> ServiceHandle<S> {
             false => WriteError::Stopped,
         })?;
         check_key_span(span, first.elapsed())?;
-        self.call_once(key, command).await
+        self.call_with_key(command, self.host.key(key.as_ref(), false), Some(first))
+            .await
     }
 
     /// Like [`call_once`](Self::call_once), but returns [`CallError::OtherCommand`] if an earlier strict call had this key and another
@@ -123,7 +128,7 @@ impl<S: Service> ServiceHandle<S> {
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
         let key = self.host.key(key.as_ref(), true);
-        decode_reply::<S>(&self.begin_call(command, Some(key))?.await?)
+        self.call_with_key(command, key, None).await
     }
 
     /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
@@ -138,9 +143,26 @@ impl<S: Service> ServiceHandle<S> {
     fn begin_call(
         &self,
         command: S::Command,
-        key: Option<Key>,
     ) -> Result<impl Future<Output = Result<Bytes, WriteError>>, CallError> {
-        let bytes = encode_call::<S>(&command, key.as_ref())?;
-        Ok(self.write_bytes(bytes, true))
+        Ok(self.write_bytes(encode_call::<S>(&command, None)?, true))
+    }
+
+    async fn call_with_key(
+        &self,
+        command: S::Command,
+        key: Key,
+        earlier: Option<Instant>,
+    ) -> Result<S::Reply, CallError> {
+        let call = encode_call::<S>(&command, Some(&key))?;
+        drop(command);
+        let group = self.target.map_or(FIRST_GROUP, |it| it.group).0;
+        decode_reply::<S>(
+            &self
+                .host
+                .send_keyed((group, self.timeout), (call, earlier), |it| {
+                    self.write_bytes(it, true)
+                })
+                .await?,
+        )
     }
 }

@@ -165,3 +165,11 @@ pub(crate) enum Request {
     /// End the engine. If the flag is true, hand over first.
     Stop(bool),
 }
+
+impl Request {
+    /// Returns whether this is a read or a write whose caller has given up.
+    pub(super) fn is_abandoned(&self) -> bool {
+        matches!(self, Self::Read(_, _, reader) if reader.is_closed())
+            || matches!(self, Self::Write(_, _, caller) if caller.result.is_closed())
+    }
+}

@@ -186,7 +186,10 @@ impl Engine {
                 self.life_cycle.begin();
                 // These calls end with an error if the group could not be opened.
                 let backlog = self.backlog.take().unwrap_or_default();
-                backlog.into_iter().for_each(|it| self.call(it));
+                backlog
+                    .into_iter()
+                    .filter(|it| !it.is_abandoned())
+                    .for_each(|it| self.call(it));
             }
             LifeEvent::NeedsVoters(id) => self.members.request(OwnRequest::Create(id)),
             LifeEvent::Ended(id, others) => {

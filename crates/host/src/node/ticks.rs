@@ -65,7 +65,7 @@ impl Engine {
         self.bootstrap.iter_mut().for_each(Bootstrap::tick);
         self.advance_bootstrap();
         if let Some(backlog) = &mut self.backlog {
-            backlog.retain(|it| !matches!(it, Request::Read(_, _, reader) if reader.is_closed()));
+            backlog.retain(|it| !it.is_abandoned());
         }
         self.follow_up();
         if self.hand_over.tick(&self.groups) {

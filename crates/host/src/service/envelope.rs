@@ -24,6 +24,8 @@ const TIMER: u8 = 3;
 pub(super) const STAMP: &[u8] = &[4];
 /// Like [`KEYED_CALL`], but an earlier call with the key must have had the same command.
 const STRICT_CALL: u8 = 5;
+/// A [`KeyTime`] with the [bound](super::bounds) follows, and then a whole call with a key.
+const BOUNDED: u8 = 6;
 
 pub(super) const REPLY: u8 = 1;
 /// The command needs the version that follows, in 4 bytes.
@@ -37,6 +39,8 @@ pub const REPEATED: u8 = 4;
 pub const NOTHING: &[u8] = &[5];
 /// The result of a strict call whose key has belonged to another command.
 pub(super) const OTHER_COMMAND: &[u8] = &[REPEATED, 6];
+/// The key is unknown, and may have been dropped. The current [`KeyTime`] follows, and the lowest bound that would do, in 8 bytes.
+const FORGOTTEN: u8 = 7;
 /// No value begins with this byte.
 const CHANGED: u8 = 0xc1;
 
@@ -73,6 +77,45 @@ pub struct Key {
     pub is_strict: bool,
 }
 
+/// A reading of the clock by which keys age. A recovery can set that clock back, so a reading counts only with its lineage.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct KeyTime {
+    pub(super) lineage: u64,
+    pub(super) passed: u64,
+}
+
+impl KeyTime {
+    fn between(self, kind: u8, rest: &[u8]) -> Bytes {
+        [
+            &[kind][..],
+            &self.lineage.to_le_bytes(),
+            &self.passed.to_le_bytes(),
+            rest,
+        ]
+        .concat()
+        .into()
+    }
+
+    fn after(kind: u8, bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let mut rest = bytes.strip_prefix(&[kind])?;
+        let (lineage, passed) = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
+        Some((Self { lineage, passed }, rest))
+    }
+}
+
+pub(super) fn with_bound(bound: KeyTime, call: &[u8]) -> Bytes {
+    bound.between(BOUNDED, call)
+}
+
+pub(super) fn encode_forgotten(now: KeyTime, horizon: u64) -> Bytes {
+    now.between(FORGOTTEN, &horizon.to_le_bytes())
+}
+
+pub(super) fn decode_forgotten(result: &[u8]) -> Option<(KeyTime, u64)> {
+    let (now, mut rest) = KeyTime::after(FORGOTTEN, result)?;
+    Some((now, rest.try_get_u64_le().ok()?))
+}
+
 pub(super) enum Kind {
     Call(Option<Box<Key>>),
     Timer,
@@ -82,6 +125,7 @@ pub(super) struct Envelope<'a> {
     pub(super) kind: Kind,
     pub(super) writer: u32,
     pub(super) needs: u32,
+    pub(super) bound: Option<KeyTime>,
     pub(super) command: &'a [u8],
 }
 
@@ -90,7 +134,9 @@ impl<'a> Envelope<'a> {
         matches!(&self.kind, Kind::Call(Some(key)) if key.is_strict)
     }
 
-    pub(super) fn open(mut bytes: &'a [u8]) -> Option<Self> {
+    pub(super) fn open(bytes: &'a [u8]) -> Option<Self> {
+        let (bound, mut bytes) =
+            KeyTime::after(BOUNDED, bytes).map_or((None, bytes), |it| (Some(it.0), it.1));
         let kind = bytes.try_get_u8().ok()?;
         let (writer, needs) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?);
         let kind = match kind {
@@ -116,6 +162,7 @@ impl<'a> Envelope<'a> {
             kind,
             writer,
             needs,
+            bound,
             command: bytes,
         })
     }
@@ -150,7 +197,7 @@ pub fn encode_call<S: Service>(
 }
 
 pub(super) fn has_key(command: &[u8]) -> bool {
-    matches!(command.first(), Some(&(KEYED_CALL | STRICT_CALL)))
+    matches!(command.first(), Some(&(KEYED_CALL | STRICT_CALL | BOUNDED)))
 }
 
 pub(super) fn encode_timer<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
@@ -281,6 +328,7 @@ pub fn decode_reply<S: Service>(mut result: &[u8]) -> Result<S::Reply, CallError
         [REPLY, ref reply @ ..] => mark_of(reply).map_or_else(|| reading::reply(reply), Err).map_err(CallError::Reply),
         [REFUSED, a, b, c, d] => Err(CallError::NeedsVersion(u32::from_le_bytes([a, b, c, d]))),
         [BAD_REPLY, ref reason @ ..] => Err(CallError::Reply(String::from_utf8_lossy(reason).into_owned())),
+        [FORGOTTEN, ..] => Err(CallError::KeyForgotten),
         [REPEATED] => Err(CallError::Reply(
             "an earlier call had this key, and its reply was not kept. Read the state, or raise `max_key_bytes`".to_owned(),
         )),
@@ -311,7 +359,13 @@ fn the_released_bytes_stay() {
         is_strict,
     };
     let call = |key: Option<Key>| encode_call::<Sink>(&4, key.as_ref()).unwrap();
+    let time = KeyTime {
+        lineage: 5,
+        passed: 6,
+    };
     let all = [
+        with_bound(time, &call(Some(key(false)))),
+        encode_forgotten(time, 7),
         call(None),
         call(Some(key(false))),
         call(Some(key(true))),

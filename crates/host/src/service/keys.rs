@@ -26,6 +26,9 @@ pub(super) struct Kept {
     /// Only a strict call has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     digest: Option<Digest>,
+    /// The time at which the key was added, on the same clock as `until`. Keys have it as soon as their group has a horizon.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    added: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -38,11 +41,16 @@ pub(super) struct Keys {
     first_result: u64,
     key_bytes: u64,
     result_bytes: u64,
+    /// No key that was added at this time or later has been dropped. It begins with the first call that has a [bound](super::bounds).
+    pub(super) horizon: Option<u64>,
 }
 
 impl Keys {
-    pub(super) fn of(list: Vec<Kept>) -> Self {
-        let mut keys = Self::default();
+    pub(super) fn of(list: Vec<Kept>, horizon: Option<u64>) -> Self {
+        let mut keys = Self {
+            horizon,
+            ..Self::default()
+        };
         list.into_iter().for_each(|it| keys.push(it));
         keys
     }
@@ -73,6 +81,16 @@ impl Keys {
         keep_milliseconds.saturating_sub(oldest.map_or(0, |it| it.until.saturating_sub(now)))
     }
 
+    /// Begins the horizon, unless there is one. The time for which this key is kept shows when the earlier ones were added.
+    pub(super) fn begin_horizon(&mut self, key: &Key, now: u64) {
+        if self.horizon.is_none() {
+            self.horizon = Some(0);
+            for kept in &mut self.list {
+                kept.added = Some(kept.until.saturating_sub(key.keep_milliseconds).min(now));
+            }
+        }
+    }
+
     pub(super) fn expire(&mut self, now: u64) {
         while self.list.front().is_some_and(|it| it.until < now) {
             self.pop();
@@ -85,6 +103,7 @@ impl Keys {
         self.push(Kept {
             name: key.name,
             digest,
+            added: self.horizon.map(|_| now),
             until: now.saturating_add(key.keep_milliseconds),
             // The result can be a part of a larger block of memory.
             result: fits.then(|| Bytes::copy_from_slice(&result)),
@@ -110,7 +129,14 @@ impl Keys {
     }
 
     fn pop(&mut self) {
-        if let Some(Kept { name, result, .. }) = self.list.pop_front() {
+        if let Some(Kept {
+            name,
+            result,
+            added,
+            ..
+        }) = self.list.pop_front()
+        {
+            self.horizon = self.horizon.max(added.map(|it| it + 1));
             self.key_bytes -= KEY_BYTES + name.len() as u64;
             self.result_bytes -= result.map_or(0, |it| it.len() as u64);
             self.numbers.remove(&name);
@@ -169,7 +195,7 @@ mod tests {
                     max_bytes: 20 * (KEY_BYTES + 1),
                 };
                 keys.add(key, None, vec![0; reply_bytes].into(), number.into());
-                keys = Keys::of(keys.list());
+                keys = Keys::of(keys.list(), None);
             }
             let results = |keys: &Keys| {
                 (0..100)

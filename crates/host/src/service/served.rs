@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::envelope::KeyTime;
 use super::envelope::{self, Envelope, Key, Kind, NOTHING, REPLY, STAMP, has_key};
 use super::keys::{Digest, Keys};
 use super::snapshot::{self, Header, Lazy, Remarks};
@@ -57,8 +58,14 @@ const fn _is_unwind_safe<S: Service<Command: UnwindSafe> + UnwindSafe>(
 
 enum Action<C> {
     Nothing,
-    Refuse(u32),
-    Apply(Option<Box<Key>>, C, Option<Digest>),
+    /// Contains the command, or the version that it needs.
+    Call(Option<Keyed>, Result<C, u32>),
+}
+
+struct Keyed {
+    key: Box<Key>,
+    digest: Option<Digest>,
+    bound: Option<KeyTime>,
 }
 
 impl<S: Service> Served<S> {
@@ -179,23 +186,48 @@ impl<S: Service> Served<S> {
         }
     }
 
+    fn expire_keys(&mut self) {
+        self.keys.iter_mut().for_each(|it| it.expire(self.passed));
+    }
+
+    /// Returns the result of a call that was applied before, or may have been.
+    fn result_without_effect(&mut self, keyed: Option<&Keyed>) -> Option<Bytes> {
+        if let Some(it) = keyed.filter(|it| it.bound.is_some()) {
+            self.keys
+                .get_or_insert_default()
+                .begin_horizon(&it.key, self.passed);
+        }
+        self.expire_keys();
+        let (keyed, keys) = keyed.zip(self.keys.as_ref())?;
+        keys.result(&keyed.key.name, keyed.digest).or_else(|| {
+            let (bound, horizon) = keyed.bound.zip(keys.horizon)?;
+            let earliest = if bound.lineage == self.lineage {
+                bound.passed
+            } else {
+                0
+            };
+            let now = KeyTime {
+                lineage: self.lineage,
+                passed: self.passed,
+            };
+            (earliest < horizon && !planted!(ServiceBoundIgnored))
+                .then(|| envelope::encode_forgotten(now, horizon))
+        })
+    }
+
     fn apply(&mut self, index: LogIndex) -> Bytes {
         let action = self.prepared.get_mut().take();
         let action = action.expect("each command is prepared before it is applied");
-        self.keys.iter_mut().for_each(|it| it.expire(self.passed));
-        let (key, command, digest) = match action {
-            Action::Nothing => (None, None, None),
-            Action::Refuse(needs) => return envelope::encode_refusal(needs),
-            Action::Apply(key, command, digest) => (key, Some(command), digest),
+        let Action::Call(keyed, command) = action else {
+            self.expire_keys();
+            return Bytes::from_static(NOTHING);
         };
-        if let Some(result) = key
-            .as_ref()
-            .and_then(|it| self.keys.as_ref()?.result(&it.name, digest))
-        {
+        if let Some(result) = self.result_without_effect(keyed.as_ref()) {
             return result;
         }
-        let Some(command) = command else {
-            return Bytes::from_static(NOTHING);
+        let command = match command {
+            Ok(command) => command,
+            Err(needs) => return envelope::encode_refusal(needs),
         };
         let context = Context {
             lineage: self.lineage,
@@ -204,7 +236,7 @@ impl<S: Service> Served<S> {
         let reply = self.state.apply(command, &context);
         let result = envelope::encode_reply(&reply);
         planted!(ServiceKeyForgotten => return result);
-        if let Some(key) = key {
+        if let Some(Keyed { key, digest, .. }) = keyed {
             self.keys
                 .get_or_insert_default()
                 .add(*key, digest, result.clone(), self.passed);
@@ -233,7 +265,8 @@ impl<S: Service> Served<S> {
             version: header.version,
             passed: header.passed,
             lineage: remarks.lineage,
-            keys: (!header.keys.is_empty()).then(|| Box::new(Keys::of(header.keys))),
+            keys: (!header.keys.is_empty() || header.horizon.is_some())
+                .then(|| Box::new(Keys::of(header.keys, header.horizon))),
             // Other replicas may still have their own first states.
             supplied: (header.time == 0).then(Box::default),
             losses: Arc::clone(&self.losses),
@@ -300,18 +333,23 @@ impl<S: Service> Machine for Served<S> {
         let action = match Envelope::open(command.data) {
             None if command.data == STAMP => Action::Nothing,
             None => return Err("it is not a command of a `Service` in a known format".to_owned()),
-            Some(it) if it.needs > version && !planted!(ServiceEarlyCommand) => {
-                Action::Refuse(it.needs)
-            }
             Some(it) => {
-                let command = self.decode(it.writer, it.command)?;
+                let command = match it.needs > version && !planted!(ServiceEarlyCommand) {
+                    true => Err(it.needs),
+                    false => Ok(self.decode(it.writer, it.command)?),
+                };
                 let value = it.is_strict().then(|| Value::split(it.command)).flatten();
-                let digest = value.map(|value| (it.writer, value.0.digest()));
-                match it.kind {
-                    Kind::Call(key) => Action::Apply(key, command, digest),
-                    Kind::Timer => self
+                let (digest, bound) = (value.map(|value| (it.writer, value.0.digest())), it.bound);
+                match (it.kind, command) {
+                    // Earlier releases refuse such a command before they look for its key.
+                    (_, Err(needs)) if bound.is_none() => Action::Call(None, Err(needs)),
+                    (Kind::Call(key), command) => {
+                        Action::Call(key.map(|key| Keyed { key, digest, bound }), command)
+                    }
+                    (Kind::Timer, Err(needs)) => Action::Call(None, Err(needs)),
+                    (Kind::Timer, Ok(command)) => self
                         .due_timer((it.writer, &command), stamp.time.max(self.time), version)?
-                        .map_or(Action::Nothing, |due| Action::Apply(None, due, None)),
+                        .map_or(Action::Nothing, |due| Action::Call(None, Ok(due))),
                 }
             }
         };
@@ -369,6 +407,7 @@ impl<S: Service> Machine for Served<S> {
             time: self.time,
             passed: self.passed,
             keys: self.keys.as_deref().map(Keys::list).unwrap_or_default(),
+            horizon: self.keys.as_ref().and_then(|it| it.horizon),
         };
         let remarks = Remarks {
             dropped_by: self.losses.lacks().dropped_by_snapshot(),

@@ -30,6 +30,8 @@ pub(super) struct Header {
     #[serde(default)]
     pub(super) passed: u64,
     pub(super) keys: Vec<Kept>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) horizon: Option<u64>,
 }
 
 impl Header {
