@@ -196,6 +196,9 @@ impl Engine {
         // The waiting jobs can own state machines or their readers, which they then drop.
         let mut jobs = Vec::new();
         self.take_jobs(&mut jobs);
+        if self.transport.starts.is_behind_by(1) {
+            self.storage.store_last_starts(&self.transport.starts);
+        }
         jobs.push(Job::of(self.storage.job(LogJob::Close), Outcome::Log));
         self.effects.extend(jobs.into_iter().map(Effect::Run));
         self.placement = PlacementParts::new(&self.storage, self.published());

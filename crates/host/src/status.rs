@@ -102,7 +102,7 @@ pub struct Verification {
     /// The members that were not compared, for example because they do not answer or are paused.
     pub unknown: Vec<String>,
     /// The CRC-32 of the [data to verify](crate::DiskStateMachine::data_to_verify) of each member that has read it, also of this one.
-    /// Empty if the replicas compare their snapshots.
+    /// Empty if the replicas compare their snapshots. If different data has the same CRC-32, all numbers come from another hash.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub checksums: BTreeMap<String, u32>,
     /// The error of each member that could not read that data, also of this one.

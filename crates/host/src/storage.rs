@@ -287,6 +287,15 @@ impl Storage {
         self.report(written);
     }
 
+    /// Lets the job that closes the log store the starts of the other hosts.
+    pub(crate) fn store_last_starts(&self, starts: &Starts) {
+        if !self.is_disk_full() {
+            let mut batch = Batch::default();
+            host::write_starts(&mut batch, starts);
+            self.writer.add(batch);
+        }
+    }
+
     pub(crate) fn store_others(
         &mut self,
         starts: &Starts,

@@ -512,6 +512,12 @@ pub(crate) const RENEWAL_TICKS: u64 = 120 * ELECTION_TICKS;
 /// A roll call waits for this number of ticks for the answers of all hosts.
 pub(crate) const SURVEY_TICKS: u64 = 2 * ELECTION_TICKS;
 
+/// A host stores the last writes of the others at least this often, so that it knows an old copy after its own restart.
+pub(crate) const STARTS_TICKS: u64 = 3 * ELECTION_TICKS;
+
+/// If a position has more bytes of results for one host, that host is asked to release them.
+pub(crate) const KEPT_RESULT_BYTES: usize = 4 << 10;
+
 // The checkup
 
 /// The number of ticks between two probes for a silent host, and between two looks at the voters.

@@ -177,6 +177,26 @@ async fn member(session: &Session, command: MemberCommand) -> Result<Reply, Erro
     session.on_any(&post(path, body)).await
 }
 
+/// Names the hosts in a report that have one of these replicas, and would not learn of its deletion.
+fn warning_about_silent(hosts: &serde_json::Value, replicas: &serde_json::Value) -> String {
+    let silent = hosts
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|it| it["is_reachable"] == false);
+    let own = silent.filter(|it| {
+        replicas
+            .as_array()
+            .is_some_and(|all| all.contains(&it["name"]))
+    });
+    match Vec::from_iter(own.map(|it| it["name"].to_string())).join(", ") {
+        names if names.is_empty() => names,
+        names => format!(
+            " These hosts do not answer: {names}. If they run, they can serve the group until they reconnect."
+        ),
+    }
+}
+
 async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error> {
     let path = |name: &str, rest: &str| format!("groups/{}{rest}", escape(name));
     let call = match command {
@@ -195,8 +215,10 @@ async fn group(session: &Session, command: GroupCommand) -> Result<Reply, Error>
         }
         GroupCommand::Delete { name } => {
             let replicas = session.value(&get(&path(&name, ""))).await?["replicas"].clone();
+            let hosts = session.value(&get("groups")).await?["hosts"].take();
+            let warning = warning_about_silent(&hosts, &replicas);
             session.confirm(&format!(
-                "The group {name:?} loses all its data, on {replicas}."
+                "The group {name:?} loses all its data, on {replicas}.{warning}"
             ))?;
             Call::new(Method::DELETE, &path(&name, ""), None).once()
         }

@@ -12,6 +12,7 @@ use crate::backup::archive::Archive;
 use crate::backup::format::{BackupSummary, MAGIC, read_name};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
+use crate::machine::marked;
 use crate::machine::{Backup, Machine, Replica, guarded, while_opening};
 use crate::service::{Served, Service};
 use crate::status::notice::LostValue;
@@ -159,7 +160,15 @@ impl BackupFile {
             );
             return Err(backup::named(path, &error).into());
         }
-        Ok(backup::write(&mut self.archive.content(id)?, path)?)
+        let is_inert = self
+            .summary()
+            .groups
+            .iter()
+            .any(|it| it.id == id && it.is_inert);
+        Ok(backup::write(
+            &mut marked(self.archive.content(id)?, is_inert)?,
+            path,
+        )?)
     }
 
     /// Gives an empty state machine the saved state of the group with this [id](crate::GroupBackup::id), and returns it. This needs no

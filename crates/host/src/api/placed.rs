@@ -18,6 +18,7 @@ use super::stopwatch::measure_read;
 use super::writing::WritePath;
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
+use crate::machine::marked;
 use crate::machine::{Machine, Period};
 use crate::placement::report::GroupReport;
 use crate::placement::{
@@ -243,7 +244,8 @@ impl<M: Machine + Placeable> Placed<M> {
     /// # Errors
     ///
     /// If the name cannot be used, a command has more than 256 KiB, the group is deleted, or the split is
-    /// [given up](PlacementError::SplitAborted).
+    /// [given up](PlacementError::SplitAborted). After
+    /// [`Superseded`](PlacementError::Superseded), the commands may have been applied.
     pub async fn split(
         &self,
         name: &str,
@@ -267,7 +269,10 @@ impl<M: Machine + Placeable> Placed<M> {
             let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
                 Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
                 Some(child) => child.parent().is_none().then_some(Ok(())),
-                None => Some(Err(PlacementError::SplitAborted)),
+                None if it.view.catalog.aborted.contains(&id) => {
+                    Some(Err(PlacementError::SplitAborted))
+                }
+                None => Some(Err(PlacementError::Superseded)),
             });
             ended.await?.map(|()| Self::new(&self.client, id, name))
         };
@@ -286,7 +291,9 @@ impl<M: Machine + Placeable> Placed<M> {
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
         loop {
             let mut fetch = block_on(Fetch::begin(self))?;
-            let written = backup::write(&mut fetch, path.as_ref());
+            let is_inert = fetch.is_inert;
+            let written = marked(&mut fetch, is_inert)
+                .and_then(|mut it| backup::write(&mut it, path.as_ref()));
             if fetch.outcome? {
                 return written.map_err(|error| {
                     PlacementError::Backup(format!("{}: {error}", path.as_ref().display()))
@@ -307,7 +314,12 @@ impl<M: Machine + Placeable> Placed<M> {
             while fetch.advance().await? {
                 content.extend_from_slice(&fetch.piece);
                 if fetch.is_last {
-                    return Ok(content);
+                    let mut all = Vec::new();
+                    let read = marked(&content[..], fetch.is_inert)
+                        .and_then(|mut it| it.read_to_end(&mut all));
+                    return read
+                        .map(|_| all)
+                        .map_err(|it| PlacementError::Backup(it.to_string()));
                 }
             }
         }
@@ -442,14 +454,25 @@ struct Fetch<'a, M> {
     next: u64,
     piece: Bytes,
     is_last: bool,
+    is_inert: bool,
     /// The last result of `advance` in `read`.
     outcome: Outcome<bool>,
 }
 
 impl<'a, M: Machine + Placeable> Fetch<'a, M> {
     async fn begin(group: &'a Placed<M>) -> Outcome<Self> {
+        let id = group.id();
+        let is_inert = group.client.watch(move |it| {
+            Some(
+                it.view
+                    .catalog
+                    .get(id)
+                    .is_some_and(|it| it.about.is_inert()),
+            )
+        });
         Ok(Self {
             group,
+            is_inert: group.client.in_time(is_inert).await?,
             copy: group.client.ask(PlacementRequest::Number).await?,
             next: 0,
             piece: Bytes::new(),

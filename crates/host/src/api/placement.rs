@@ -14,8 +14,10 @@ use super::client::{Client, Outcome};
 use super::placed::Placed;
 use super::replicated::Replicated;
 use super::timeout::within;
+use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, host_of};
+use crate::placement::Origin;
 use crate::placement::{
     Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
     PlacementRequest, Policy,
@@ -217,19 +219,33 @@ impl Placement {
         let name = name.to_owned();
         let found = self.0.watch(move |it| {
             let found = it.view.find(&name);
-            Some(found.map(|(id, record)| (id, record.about.kind.clone())))
+            Some(found.and_then(|(id, record)| match record.is_restoring() {
+                true => Err(PlacementError::Restoring(name.clone())),
+                false => Ok((id, record.about.kind.clone())),
+            }))
         });
         found.await?
     }
 
     /// Returns the names of all placed groups in alphabetical order, including those that are being restored.
-    /// While the catalog has no leader, the list can lack recent changes.
+    /// While the catalog has no leader, the list can lack recent changes. A host that is joining waits instead.
     ///
     /// # Errors
     ///
     /// If placement is not enabled, or this host stops.
     pub async fn names(&self) -> Result<Vec<String>, PlacementError> {
-        self.0.in_time(self.0.try_read()).await?;
+        let me = self.0.host.published.hosts.lock().replica;
+        let read = async {
+            // Until its catalog lists a new host, that copy can lack groups of any age.
+            let has_joined = self
+                .0
+                .watch(move |it| Some(it.view.catalog.members().contains_key(&me)));
+            if !self.0.try_read().await? && !has_joined.await? {
+                self.0.read().await?;
+            }
+            Ok(())
+        };
+        self.0.in_time(read).await?;
         self.0
             .watch(|it| {
                 let catalog = &it.view.catalog;
@@ -251,11 +267,34 @@ impl Placement {
 
     /// Deletes a group. Its name can be used again at once. Each host ends the calls and removes the data as soon as it learns of this.
     ///
+    /// The call waits for up to two election timeouts, until the hosts of the group no longer serve it. **Hosts that are cut off can still
+    /// acknowledge calls to the old group**, if they have a majority of its replicas. Stop them before you use the name again.
+    ///
     /// # Errors
     ///
-    /// If there is no such group, or if it is being split.
+    /// If there is no such group, or if it takes part in a split.
     pub async fn delete(&self, name: &str) -> Result<(), PlacementError> {
-        self.change(name, GroupOrder::Delete).await
+        let delete = async {
+            self.0.read().await?;
+            let own = name.to_owned();
+            let found = self.0.watch(move |it| {
+                let catalog = &it.view.catalog;
+                let placed = catalog.named(&own).filter(|it| !it.1.is_adopting);
+                let placed =
+                    placed.map(|(id, it)| (id, it.replicas.iter().copied().map(host_of).collect()));
+                Some((placed, catalog.members().keys().copied().collect()))
+            });
+            let (placed, all) = found.await?;
+            let id = self
+                .0
+                .order(Order::Group(name.to_owned(), None, GroupOrder::Delete))
+                .await?;
+            let hosts = placed.filter(|it| it.0 == id).map_or(all, |it| it.1);
+            self.0
+                .ask(|it| PlacementRequest::Retire(GroupId(id), hosts, it))
+                .await
+        };
+        self.0.in_time(delete).await
     }
 
     /// Changes the policy of a group. The planner then adds, removes or moves replicas.
@@ -341,7 +380,8 @@ impl Placement {
     }
 
     /// Creates a group from a backup of a [placed](Placed::backup) or [another](Replicated::backup) group. This host gets the first replica.
-    /// The call needs a majority of the hosts for its replicas, and returns when those have the data.
+    /// The call needs a majority of the hosts for its replicas, and returns when those have the data. Until then,
+    /// other callers get [`PlacementError::Restoring`], and the group runs no timers and no effects. The copy of an inert group is inert.
     ///
     /// # Errors
     ///
@@ -377,8 +417,21 @@ impl Placement {
         policy: Policy,
         backup: impl Fn() -> Backup,
     ) -> Result<Placed<M>, PlacementError> {
-        let about = self.describe::<M>(kind, name, policy)?;
+        let mut about = self.describe::<M>(kind, name, policy)?;
         let restore = async {
+            let content = backup();
+            if self
+                .0
+                .ask(|it| PlacementRequest::IsInert(content, it))
+                .await?
+            {
+                let is_known = self.0.ask(PlacementRequest::CanReserve).await?;
+                about.origin = Some(
+                    is_known
+                        .then_some(Origin::INERT)
+                        .ok_or(PlacementError::NeedsUpgrade)?,
+                );
+            }
             self.0.wait_for_version(&about).await?;
             self.0.restore(about, backup).await
         };

@@ -13,6 +13,7 @@ use crate::status::problem::Problem;
 use crate::status::published::Contact;
 use crate::storage::Storage;
 use crate::transport::{Frame, Life, Transport};
+use crate::tuning::STARTS_TICKS;
 use crate::tuning::{
     ELECTION_TICKS, GREET_TICKS, LIFE_TICKS, PLACEMENT_LIFE_TICKS, REACHABLE_TICKS, STRANGER_TICKS,
 };
@@ -122,10 +123,12 @@ impl Neighbors {
                 self.greet_strangers(groups, transport);
             }
         }
+        // To store the numbers is a write too. With a difference of one, the hosts would never stop storing those of each other.
+        let starts = &mut transport.starts;
+        let mut is_due =
+            || starts.is_to_store() || now % STARTS_TICKS == 0 && starts.is_behind_by(2);
         // On a full disk, the remaining space is reserved for votes.
-        if storage.has_unstored_others()
-            || !storage.is_disk_full() && transport.starts.is_to_store()
-        {
+        if storage.has_unstored_others() || !storage.is_disk_full() && is_due() {
             storage.store_others(&transport.starts, &transport.features);
         }
     }

@@ -238,12 +238,23 @@ impl MemberChanges {
             let send = |it: &OwnRequest| it.send_to(groups.touch(FIRST_GROUP)?);
             return self.requests.send(MAX_OWN_REQUESTS, send);
         }
+        // Only a first group that has applied all it has knows that this host has not destroyed its replica of a group.
+        let removed = first.filter(|it| !it.is_paused());
+        if removed.is_some_and(|it| it.applied < it.committed() && !it.is_machine_stuck()) {
+            return;
+        }
+        let is_current =
+            removed.is_some_and(|it| !it.is_machine_stuck()) || planted!(DeletedReopens);
         self.unfinished.clear();
         self.one_of_many = None;
         for request in self.requests.give_up() {
             if let OwnRequest::Create(id) = request {
                 // A group may still need a removed host, to remove it too.
-                life_cycle.created(id, life_cycle.known_first_voters(id), groups);
+                life_cycle.created(
+                    id,
+                    life_cycle.known_first_voters(id).filter(|_| is_current),
+                    groups,
+                );
             }
         }
     }

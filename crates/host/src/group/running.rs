@@ -121,6 +121,8 @@ pub(crate) struct RunningGroup {
     retentions: BTreeMap<NodeId, Retention>,
     pub(crate) checks: Option<Box<Checks>>,
     duty: Option<Box<Duty>>,
+    /// The tick from which large results can be released again.
+    next_release: u64,
     /// The time under which the timetable has the group. The timer may have been postponed since.
     pub(super) planned_timer: Option<NonZeroU64>,
 }
@@ -175,6 +177,7 @@ impl RunningGroup {
             pause: None,
             diverged: None,
             duty: None,
+            next_release: 0,
             planned_timer: None,
             verifying: Vec::new(),
             encoding: None,

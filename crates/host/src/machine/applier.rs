@@ -4,6 +4,7 @@
 //! disk of the state machine fails, the task stays in the queue until the engine starts another attempt.
 
 use std::collections::VecDeque;
+use std::hash::Hasher;
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use almadia::{Entries, Payload};
 use parking_lot::Mutex;
+use twox_hash::XxHash64;
 
 use super::callers::{Caller, Callers, answer};
 use super::command::{child_in, is_thaw, is_verify};
@@ -369,27 +371,38 @@ impl Applier {
         }
     }
 
-    /// Returns the bytes that stand for a state in a comparison. Without a way to compare decoded states, a checksum is enough.
-    pub(crate) fn bytes_to_compare(
+    /// Passes the copy of a state to `take`, piece by piece.
+    pub(crate) fn read_copy(
         &self,
         mut copy: Box<dyn Read + Send>,
-        is_decoded: bool,
         steps: &Steps,
-    ) -> io::Result<Vec<u8>> {
-        let (mut bytes, mut checksum) = (Vec::new(), crc32fast::Hasher::new());
+        take: &mut dyn FnMut(&[u8]),
+    ) -> io::Result<()> {
         let mut piece = vec![0; 64 << 10];
         loop {
             self.check_running()?;
             steps.add();
             match copy.read(&mut piece) {
-                Ok(0) if is_decoded => return Ok(bytes),
-                Ok(0) => return Ok(checksum.finalize().to_le_bytes().to_vec()),
-                Ok(length) if is_decoded => bytes.extend_from_slice(&piece[..length]),
-                Ok(length) => checksum.update(&piece[..length]),
+                Ok(0) => return Ok(()),
+                Ok(length) => take(&piece[..length]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Returns the CRC-32 and the [second hash](super::items::Hashes) of the copy of a state.
+    pub(crate) fn hash_copy(
+        &self,
+        copy: Box<dyn Read + Send>,
+        steps: &Steps,
+    ) -> io::Result<(u32, u64)> {
+        let (mut first, mut second) = (crc32fast::Hasher::new(), XxHash64::with_seed(0));
+        self.read_copy(copy, steps, &mut |piece| {
+            first.update(piece);
+            second.write(piece);
+        })?;
+        Ok((first.finalize(), second.finish()))
     }
 
     /// Writes the next step of a copy, while further commands are applied.

@@ -199,6 +199,17 @@ impl LogCommand {
         Self::encode(&mut BytesMut::new(), CHANGE_CLUSTER, id, oldest, &json)
     }
 
+    /// Encodes a command that only lets the replicas drop the results of a host before the number `oldest`. Its own number is too far
+    /// ahead, so no release carries it out or keeps a result for it.
+    pub(crate) fn release(origin: Origin, oldest: u64) -> Bytes {
+        let number = oldest + u64::from(u32::MAX);
+        Self::change_names(
+            RequestId { origin, number },
+            oldest,
+            &NamesChange::default(),
+        )
+    }
+
     pub(crate) fn directive(directive: &Directive) -> Bytes {
         let json = serde_json::to_vec(directive).expect("it has no maps");
         Self::without_origin(DIRECTIVE, 0, &json)

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use twox_hash::XxHash64;
 
 use crate::small::{SMALL_BYTES, grow_queue};
 
@@ -19,10 +20,14 @@ pub(crate) struct Items {
     contents: Option<BytesMut>,
 }
 
+/// Two hashes of the same data. Earlier releases know only the first one, which uses CRC-32. That is linear, so it is equal for all data
+/// that contains its own CRC-32.
+pub(crate) type Hashes = [u64; 2];
+
 #[derive(Debug)]
 pub(crate) struct Summary {
     pub(crate) index: u64,
-    pub(crate) hash: u64,
+    pub(crate) hashes: Hashes,
     size_bytes: usize,
 }
 
@@ -30,7 +35,7 @@ impl Summary {
     fn of(index: u64, content: &[u8]) -> Self {
         Self {
             index,
-            hash: hash(index, content),
+            hashes: hashes(index, content),
             size_bytes: content.len(),
         }
     }
@@ -50,10 +55,20 @@ impl Items {
     }
 
     /// Creates a single item without a copy of its bytes.
-    pub(crate) fn single(index: u64, bytes: Vec<u8>, is_decoded: bool) -> Self {
+    pub(crate) fn single(index: u64, bytes: Vec<u8>) -> Self {
         Self {
             list: vec![Summary::of(index, &bytes)],
-            contents: is_decoded.then(|| exact(bytes)),
+            contents: Some(exact(bytes)),
+        }
+    }
+
+    /// Creates a single item from the CRC-32 and the second hash of its bytes.
+    pub(crate) fn hashed(index: u64, (checksum, second): (u32, u64)) -> Self {
+        let mut item = Summary::of(index, &checksum.to_le_bytes());
+        item.hashes[1] = second;
+        Self {
+            list: vec![item],
+            contents: None,
         }
     }
 
@@ -167,7 +182,7 @@ impl Contents {
     }
 }
 
-fn hash(index: u64, bytes: &[u8]) -> u64 {
+fn hashes(index: u64, bytes: &[u8]) -> Hashes {
     let mix = |number: u64| {
         let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mixed = (mixed ^ mixed >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -175,10 +190,10 @@ fn hash(index: u64, bytes: &[u8]) -> u64 {
     };
     // Most results are small, and a checksum takes long to begin.
     let content = match bytes.len() {
-        0..=8 => bytes.iter().fold(0, |all, &it| all << 8 | u64::from(it)),
-        _ => crc32fast::hash(bytes).into(),
+        0..=8 => [bytes.iter().fold(0, |all, &it| all << 8 | u64::from(it)); 2],
+        _ => [crc32fast::hash(bytes).into(), XxHash64::oneshot(0, bytes)],
     };
-    mix(mix(index << 8 | bytes.len() as u64 & 0xff) ^ content)
+    content.map(|it| mix(mix(index << 8 | bytes.len() as u64 & 0xff) ^ it))
 }
 
 #[cfg(test)]

@@ -226,6 +226,15 @@ impl<M: Machine> Replica<M> {
         results.map(applied).collect()
     }
 
+    /// Returns the origins whose results make each transaction large.
+    pub(super) fn large_origins(&self) -> Vec<u64> {
+        if M::HAS_DISK {
+            self.state.requests.large_origins()
+        } else {
+            Vec::new()
+        }
+    }
+
     pub(crate) const fn repeated(&self) -> u64 {
         self.repeated
     }
@@ -629,7 +638,7 @@ impl<M: Machine> Replica<M> {
         from: &mut dyn Read,
         load: Load<M>,
     ) -> Result<(), ReplicaError> {
-        state.owner = self.owner;
+        (state.owner, state.is_inert) = (self.owner, false);
         let loaded = load(&mut self.machine, from, &state.position());
         // A disk can be full for a while. In that case, the old state is still there.
         loaded.map_err(|error| match M::HAS_DISK {

@@ -13,6 +13,7 @@ use bytes::{Buf, BufMut, Bytes};
 use litemap::{Entry, LiteMap};
 
 use crate::small::{grow_map, grow_queue};
+use crate::tuning::KEPT_RESULT_BYTES;
 
 /// Limits how far the writes of a host to a group can run ahead of the oldest unfinished one. For example, while write 0 is
 /// unfinished, the host accepts the writes 1 to 65535. Write 65536 has to wait, even if the writes 1 to 65535 are finished.
@@ -168,6 +169,19 @@ impl Requests {
             Slot::Applied(result) if session.start == id.origin.start => Some(result),
             Slot::Applied(_) | Slot::Pending | Slot::Unknown => None,
         }
+    }
+
+    /// Returns the replicas and the routes whose results need much room.
+    pub(super) fn large_origins(&self) -> Vec<u64> {
+        let size = |slot: &Slot| match slot {
+            Slot::Applied(result) => 8 + result.len(),
+            Slot::Unknown | Slot::Pending => 8,
+        };
+        let large = self
+            .origins
+            .iter()
+            .filter(|it| it.1.results.iter().map(size).sum::<usize>() > KEPT_RESULT_BYTES);
+        large.map(|it| *it.0).collect()
     }
 
     /// Returns the stored results of one run of a host.

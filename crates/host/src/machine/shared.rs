@@ -43,6 +43,8 @@ pub(crate) struct Summary {
     pub(crate) members: Arc<Members>,
     pub(crate) roles: Option<Arc<Roles>>,
     pub(crate) directed: Option<Arc<Directed>>,
+    /// See [`Replica::large_origins`].
+    pub(crate) large_origins: Vec<u64>,
     /// Only the first group has a list of groups.
     pub(crate) groups: Option<Box<GroupNews>>,
     /// The rules of a service that was just opened.
@@ -193,6 +195,7 @@ impl<M: Machine> Slot<M> {
             rules: None,
             roles: replica.roles(),
             directed: replica.directed(),
+            large_origins: replica.large_origins(),
             findings,
             groups: (news != GroupNews::default()).then(|| Box::new(news)),
         })

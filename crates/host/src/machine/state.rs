@@ -53,6 +53,8 @@ pub(crate) struct State {
     pub(crate) owner: Option<Owner>,
     pub(crate) roles: Option<Arc<Roles>>,
     pub(crate) directed: Option<Arc<Directed>>,
+    /// Only a backup has this [mark](super::inert).
+    pub(super) is_inert: bool,
 }
 
 /// The fields that the first release of the format lacks.
@@ -70,6 +72,8 @@ struct Extras {
     directed: Option<Arc<Directed>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     file: Option<Mark>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_inert: bool,
 }
 
 impl State {
@@ -274,6 +278,7 @@ impl State {
             adopted: ids.adopted.clone(),
             roles: self.roles.clone(),
             directed: self.directed.clone(),
+            is_inert: self.is_inert,
             file,
         };
         if extras != Extras::default() {
@@ -325,7 +330,7 @@ impl State {
         if extras.file.is_some() != (version == VERSION_WITH_FILE) {
             return Err(ReplicaError::UnknownSnapshot);
         }
-        self.members = Arc::new(members);
+        (self.members, self.is_inert) = (Arc::new(members), extras.is_inert);
         (self.owner, self.roles, self.directed) = (extras.owner, extras.roles, extras.directed);
         self.groups = GroupList::default();
         groups

@@ -103,8 +103,13 @@ impl Starts {
     /// `WRITES` writes since its number was last stored. After the result true, the host must store them immediately, because
     /// the next call counts from the new numbers.
     pub fn is_to_store(&mut self) -> bool {
+        self.is_behind_by(WRITES)
+    }
+
+    /// Like [`is_to_store`](Self::is_to_store), with another number of writes.
+    pub(crate) fn is_behind_by(&mut self, writes: u64) -> bool {
         let mut all = self.0.values();
-        let is_to_store = all.any(|known| known.last_write >= known.stored + WRITES);
+        let is_to_store = all.any(|known| known.last_write >= known.stored + writes);
         if is_to_store {
             for known in self.0.values_mut() {
                 known.stored = known.last_write;

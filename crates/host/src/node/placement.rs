@@ -8,9 +8,12 @@ use almadia::NodeId;
 use super::Engine;
 use crate::cluster::OwnRequest;
 use crate::group::GroupsView;
+use crate::jobs::TypedJob;
 use crate::jobs::reply;
 use crate::log::GroupId;
+use crate::machine::is_inert;
 use crate::membership::{CATALOG, Features};
+use crate::placement::Retirements;
 use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
 use crate::placement::{
@@ -30,6 +33,7 @@ pub(super) struct PlacementParts {
     pub(super) router: Router,
     pub(super) server: Server,
     pub(super) surveys: Surveys,
+    retirements: Retirements,
     pub(super) meter: Meter,
     pub(super) announcer: Announcer,
     pub(super) leaderships: Leaderships,
@@ -48,6 +52,7 @@ impl PlacementParts {
             server: Server::default(),
             surveys: Surveys::new(storage.about.starts),
             meter: Meter::new(),
+            retirements: Retirements::default(),
             announcer: Announcer::default(),
             leaderships: Leaderships::default(),
             outbox: Outbox::new(),
@@ -158,6 +163,18 @@ impl Engine {
             }
             PlacementRequest::Report(about, caller) => surveys.report(about, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
+            PlacementRequest::Retire(id, hosts, caller) => parts.retirements.begin(
+                (id, hosts, caller),
+                catalog,
+                &self.neighbors.hosts,
+                &self.storage,
+            ),
+            PlacementRequest::IsInert(backup, caller) => {
+                surveys.jobs.push(TypedJob::background(|| {
+                    reply(caller, backup().is_ok_and(is_inert));
+                    None
+                }))
+            }
             PlacementRequest::Quit(id) => router.quit(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
@@ -201,6 +218,15 @@ impl Engine {
                 parts.meter.count_reads(id, reads, groups);
                 let calls = (commands, questions);
                 server.serve((from, id, replica), calls, reconciler, groups, outbox);
+            }
+            Relay::Retire(ticket, index) => {
+                parts
+                    .retirements
+                    .asked((from, ticket), (id, index), groups.now())
+            }
+            Relay::Retired(ticket) => parts.retirements.answered(ticket),
+            Relay::Keeps(replica) => {
+                outbox.push_back((from, id, parts.router.release_results(id, replica)))
             }
             Relay::Quit(tickets) => server.quit((from, id), &tickets),
             Relay::Survey(ticket) => {
@@ -268,12 +294,16 @@ impl Engine {
         let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);
         let (groups, life_cycle, storage) =
             (&mut self.groups, &mut self.life_cycle, &mut self.storage);
-        reconciler.review(&mut Local {
+        let local = &mut Local {
             catalog,
             groups,
             life_cycle,
             storage,
-        });
+        };
+        reconciler.review(local);
+        parts
+            .retirements
+            .advance(local, &self.transport, &mut parts.outbox);
         for id in mem::take(&mut reconciler.activated) {
             parts.announcer.applied(id, reconciler, groups);
         }
@@ -285,6 +315,7 @@ impl Engine {
         parts.router.send(catalog, groups, transport, outbox);
         self.follow_up();
         for (id, relay) in mem::take(&mut self.placement.loopback) {
+            self.needs_round |= matches!(relay, Relay::Retire(..) | Relay::Retired(_));
             self.relayed(self.storage.me(), id, relay);
         }
         self.placement.router.deliver();
@@ -323,6 +354,7 @@ impl Engine {
                 .meter
                 .tick(may_report, catalog, &parts.reconciler, groups);
             parts.server.tick(groups, &mut parts.outbox);
+            parts.retirements.tick(now);
             parts
                 .surveys
                 .tick(&parts.reconciler, groups, &mut parts.outbox);

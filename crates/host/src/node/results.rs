@@ -13,6 +13,7 @@ use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{MachineReport, Summary};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
+use crate::placement::Relay;
 use crate::placement::send_results;
 use crate::status::State;
 use crate::storage::{Consequence, LogReport, Written};
@@ -110,6 +111,13 @@ impl Engine {
             return;
         };
         let (id, results) = (finished.id, finished.results);
+        let origins = &finished.summary.large_origins;
+        if let Some(group) = origins.first().and_then(|_| groups.touch(id)) {
+            let hosts = group.release_results(origins, transport).into_iter();
+            placement
+                .outbox
+                .extend(hosts.map(|it| (it, id, Relay::Keeps(group.replica().get()))));
+        }
         if finished.has_split_changed {
             placement.reconciler.split_changed(id, groups);
             placement.server.dismiss(id, groups, &mut placement.outbox);

@@ -3,7 +3,6 @@
 use std::time::Instant;
 
 use super::Engine;
-use super::event::Request;
 use crate::cluster::Bootstrap;
 use crate::group::RunningGroup;
 use crate::jobs::reply;

@@ -240,6 +240,8 @@ pub(crate) struct Catalog {
     pub(crate) reserved: BTreeMap<String, Reservation>,
     /// Like `changed`, for the reservations.
     pub(super) changed_names: Vec<String>,
+    /// The children of the last splits that their parents have given up. Only the copy of the engine has them, and no snapshot.
+    pub(crate) aborted: BTreeSet<u64>,
 }
 
 impl Catalog {

@@ -176,6 +176,19 @@ impl CatalogCopy {
         write_acted(storage.report(written), self.acted);
     }
 
+    /// Makes sure that this host never acts on a catalog before those of these indexes that it has reached. Returns the index up to which
+    /// this is durable.
+    pub(super) fn secure(
+        &mut self,
+        mut indexes: impl Iterator<Item = u64>,
+        storage: &mut Storage,
+    ) -> u64 {
+        if self.is_usable() && indexes.any(|it| it > self.acted && it <= self.catalog().index()) {
+            self.store_acted(Written::Nothing, storage);
+        }
+        read_acted(&storage.log(CATALOG)).unwrap_or(0)
+    }
+
     /// Notes the condition of the replica of the catalog.
     pub(crate) fn observe(&mut self, groups: &GroupsView, life_cycle: &LifeCycle) {
         if self.is_enabled() {

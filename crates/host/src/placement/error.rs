@@ -75,14 +75,15 @@ pub enum PlacementError {
     /// A command of a split has more than 256 KiB.
     #[error("each command of a split can have at most {MAX_SPLIT_BYTES} bytes")]
     TooLarge,
-    /// A split was given up, and neither of its commands was applied. Also returned if the new group is deleted during the call.
+    /// A split was given up, and neither of its commands was applied.
     #[error(
         "the split was given up, because the new group did not start in time, or because an upgrade is not complete. Check the status of its hosts, and try again"
     )]
     SplitAborted,
-    /// A move got another target before it was complete, or a recovery has continued the new group of a split without its parent.
+    /// A move got another target before it was complete, or the outcome of a split is unknown: its new group is gone, or a recovery
+    /// has continued it without its parent.
     #[error(
-        "the move got another target, for example because a host was lost, or a recovery has ended the split. `Placement::report` shows the result"
+        "the move got another target, for example because a host was lost, or a recovery or a deletion has ended the split. `Placement::report` shows the result"
     )]
     Superseded,
     /// A value cannot be encoded or decoded, or the state machine has failed to answer.
@@ -107,7 +108,7 @@ pub enum PlacementError {
     /// A [`Watch`](crate::Watch) of a group that is not placed cannot read its replica.
     #[error(transparent)]
     Read(ReadError),
-    /// The name belongs to a group that an unfinished [restore](crate::Admin::restore) has not completed.
+    /// The name belongs to a group that a restore has not completed.
     #[error(
         "the group {0:?} is being restored from a backup. Try again when the restore is complete"
     )]

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::catalog::GroupChange;
 use super::catalog::{Catalog, Change, Head, Reservation};
 use super::record::Record;
 use crate::machine::{Command, StateMachine};
@@ -18,6 +19,9 @@ use crate::service::format::decode_own;
 use crate::small::SMALL_BYTES;
 
 const VERSION: u8 = 1;
+
+/// The limit of [`Catalog::aborted`].
+const MAX_ABORTED: usize = 4096;
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(SMALL_BYTES);
@@ -41,6 +45,7 @@ pub(crate) struct Updates {
     head: Option<Head>,
     records: BTreeMap<u64, Option<Arc<Record>>>,
     reserved: BTreeMap<String, Option<Reservation>>,
+    aborted: Vec<u64>,
 }
 
 /// The content of a snapshot. Without reservations, it has the format of earlier releases.
@@ -68,6 +73,10 @@ impl Updates {
     pub(super) fn apply_to(self, catalog: &mut Catalog) {
         if let Some(head) = self.head {
             catalog.head = head;
+        }
+        catalog.aborted.extend(self.aborted);
+        while catalog.aborted.len() > MAX_ABORTED {
+            catalog.aborted.pop_first();
         }
         for (id, record) in self.records {
             catalog.set(id, record);
@@ -103,7 +112,11 @@ impl StateMachine for CatalogMachine {
     type Output = Bytes;
 
     fn apply(&mut self, command: &Command<'_>) -> Bytes {
-        let result = decode(command.data).and_then(|it| self.catalog.apply(it));
+        let change = decode(command.data);
+        if let Some(Change::Group(.., GroupChange::SplitEnded(child, false))) = change {
+            self.updates.lock().aborted.push(child);
+        }
+        let result = change.and_then(|it| self.catalog.apply(it));
         self.catalog.head.index = command.index.0;
         self.publish();
         result.map_or_else(Bytes::new, |it| Bytes::copy_from_slice(&it.to_le_bytes()))
@@ -132,6 +145,7 @@ impl StateMachine for CatalogMachine {
         from.read_to_end(&mut bytes)?;
         let Stored(head, records, reserved) = decode(&bytes).ok_or(io::ErrorKind::Unsupported)?;
         let updates = Updates {
+            aborted: Vec::new(),
             head: Some(head),
             records: differences(&self.catalog.records, &records),
             reserved: differences(&self.catalog.reserved, &reserved),

@@ -187,6 +187,15 @@ impl ClusterView {
                 let reason = "is being split. Try again afterwards. If it has no copy, recover the new group first, which may have its data";
                 return refuse(reason);
             }
+            // The parent may already have decided to drop its half. If it works, it ends the split by itself.
+            GroupOrder::Delete
+                if record
+                    .parent()
+                    .and_then(|it| self.catalog.get(it))
+                    .is_some_and(|it| self.has_majority(it)) =>
+            {
+                return refuse("is being split off. Try again afterwards");
+            }
             GroupOrder::Delete => Some(GroupChange::Delete),
             GroupOrder::Policy(policy) => {
                 let mut hosts = hosts_of(record.target());

@@ -200,12 +200,21 @@ impl Record {
         self.seed.is_none() && self.moving.is_none()
     }
 
+    /// Returns whether the group comes from a backup, and must not serve callers yet.
+    pub(crate) fn is_restoring(&self) -> bool {
+        matches!(self.seed.as_deref(), Some(Seed::Backup(_)))
+    }
+
+    /// Returns whether a majority of the replicas that the policy wants has the data.
+    pub(super) fn is_durable(&self) -> bool {
+        self.moving.is_none() && self.voters.len() > self.about.policy.replicas / 2
+    }
+
     /// Returns whether only the first host of a restored group may have its data.
     pub(super) fn depends_on_founder(&self) -> bool {
         let is_alone = self.voters.len() == 1 && self.voters == self.founders;
         let spreads = self.moving.as_ref().is_some_and(|it| it.target.epoch == 0);
-        matches!(self.seed.as_deref(), Some(Seed::Backup(_)))
-            || is_alone && spreads && !self.is_adopting
+        self.is_restoring() || is_alone && spreads && !self.is_adopting
     }
 
     pub(super) const fn is_at_rest(&self) -> bool {

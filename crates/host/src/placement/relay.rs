@@ -37,6 +37,11 @@ pub(crate) enum Relay {
     Quit(Vec<Ticket>),
     /// Like `Survey` for the catalog, but only about this group.
     Describe(Ticket),
+    /// Asks the receiver to stop serving the group for good. The catalog has deleted it before this index.
+    Retire(Ticket, u64),
+    Retired(Ticket),
+    /// This replica leads, and keeps large results of the writes of the receiver.
+    Keeps(u64),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

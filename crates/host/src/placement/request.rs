@@ -52,6 +52,10 @@ pub(crate) enum PlacementRequest {
     Read(Reader),
     Watch(Watcher),
     Order(Order, Orderer),
+    /// Answer when these hosts no longer serve a deleted group.
+    Retire(GroupId, Vec<u64>, Sender<()>),
+    /// Returns whether this is the backup of an inert group.
+    IsInert(Backup, Sender<bool>),
     /// The function gets this host and the ticket of the backup. The first sender receives the reason if the backup cannot be restored.
     Restore(
         Box<dyn FnOnce(u64, u64) -> Order + Send>,

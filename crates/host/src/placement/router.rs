@@ -15,6 +15,7 @@ use super::request::Asker;
 use crate::error::WriteError;
 use crate::group::{GroupsView, Writes};
 use crate::log::GroupId;
+use crate::machine::LogCommand;
 use crate::machine::{Caller, Origin, answer};
 use crate::membership::{ROUTE, host_of, replica_id};
 use crate::small::IdMap;
@@ -93,6 +94,19 @@ impl Router {
         self.route(id, catalog, now).ask(number, question, caller);
     }
 
+    /// Returns the message that lets a group drop the results that this host has received.
+    pub(crate) fn release_results(&self, id: GroupId, leader: u64) -> Relay {
+        let oldest = self
+            .routes
+            .get(&id)
+            .map_or(self.calls + 1, |it| it.writes.numbers().start);
+        Relay::Calls(
+            leader,
+            vec![LogCommand::release(self.origin, oldest)],
+            Vec::new(),
+        )
+    }
+
     pub(crate) fn quit(&mut self, id: GroupId, now: u64) {
         if let Some(route) = self.routes.get_mut(&id).filter(|it| it.has_held()) {
             route.has_quitters = true;
@@ -161,6 +175,9 @@ impl Router {
             | Relay::Held(..)
             | Relay::Quit(_)
             | Relay::Describe(_)
+            | Relay::Retire(..)
+            | Relay::Retired(_)
+            | Relay::Keeps(_)
             | Relay::Calls(..)
             | Relay::Survey(_)
             | Relay::Sightings(..)

@@ -60,7 +60,7 @@ enum Note {
     /// All members have the same results up to this index. The flag asks for a pause before the next digest.
     Settled(u64, bool),
     /// What the sender has read for the comparison at this index.
-    Checksum(u64, Checksum),
+    Checksum(u64, Result<u32, String>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -95,6 +95,17 @@ struct Supplement {
     /// See [`Lacks`](crate::machine::Lacks).
     is_incomplete: bool,
     dropped_by: u32,
+}
+
+/// Returns the supplement and the second hashes that follow a note.
+fn after_note(note: &[u8]) -> (Option<Supplement>, Vec<u64>) {
+    let Some((more, seconds)) = Value::split(note).and_then(|it| Value::split(it.1)) else {
+        return (None, Vec::new());
+    };
+    (
+        decode_own(more.0).unwrap_or_default(),
+        decode_own(seconds).unwrap_or_default(),
+    )
 }
 
 /// What a replica keeps of the last [`Standing`] of another one.
@@ -231,8 +242,8 @@ pub(crate) struct Checks {
     rules: Option<Box<Rules>>,
     schedule: Option<Box<Schedule>>,
     pub(crate) divergence: Divergence,
-    /// False only in the simulator, for a host that stands for an earlier release.
-    knows_versions: bool,
+    /// Only a host in the simulator that stands for an earlier release lacks some.
+    features: Features,
     pub(crate) held_version: u32,
     /// The last entry that the replica had when it was opened.
     pub(crate) opened_with: u64,
@@ -269,7 +280,7 @@ impl Checks {
             rules: rules.map(Box::new),
             schedule: None,
             divergence,
-            knows_versions: settings.features.has(Features::VERSIONS),
+            features: settings.features,
             held_version: settings.held_version,
             opened_with: 0,
             max_note_bytes: settings.max_message_bytes() as usize,
@@ -283,6 +294,10 @@ impl Checks {
             asks_since: None,
             outbox: Vec::new(),
         })
+    }
+
+    const fn knows_versions(&self) -> bool {
+        self.features.has(Features::VERSIONS)
     }
 
     pub(crate) const fn is_service(&self) -> bool {
@@ -305,7 +320,7 @@ impl Checks {
     }
 
     fn supplement(&self, own: Condition) -> Option<Supplement> {
-        let lacks = self.losses().filter(|_| self.knows_versions)?.lacks();
+        let lacks = self.losses().filter(|_| self.knows_versions())?.lacks();
         Some(Supplement {
             allows: self.allows(own.has_read),
             is_incomplete: lacks.is_incomplete(),
@@ -327,11 +342,20 @@ impl Checks {
         (tick - peer.tick <= FRESH_STANDING_TICKS).then_some(peer)
     }
 
-    fn send(&mut self, to: NodeId, note: &Note, more: Option<Supplement>) {
+    fn send(&mut self, to: NodeId, note: &Note) {
+        self.send_with(to, note, None, &[]);
+    }
+
+    /// The [second hashes](crate::machine::Hashes) for a note come last, where earlier releases ignore them.
+    fn send_with(&mut self, to: NodeId, note: &Note, more: Option<Supplement>, seconds: &[u64]) {
         let mut bytes = Vec::with_capacity(SMALL_BYTES);
         rmp_serde::encode::write(&mut bytes, note).expect("it contains only numbers and bytes");
-        if let Some(more) = more {
+        let has_seconds = self.features.has(Features::BOUNDS) && !seconds.is_empty();
+        if more.is_some() || has_seconds {
             rmp_serde::encode::write(&mut bytes, &more).expect("it contains only numbers");
+        }
+        if has_seconds {
+            rmp_serde::encode::write(&mut bytes, seconds).expect("it contains only numbers");
         }
         self.outbox.push((to, bytes.into()));
     }
@@ -443,7 +467,8 @@ impl Checks {
                 offers: self.streams.each_ref().map(|it| it.offer(to)),
                 verdicts: verdicts.clone(),
             };
-            self.send(to, &Note::Standing(Box::new(standing)), more);
+            let seconds = standing.offers.map(|it| it.second.unwrap_or(0));
+            self.send_with(to, &Note::Standing(Box::new(standing)), more, &seconds);
         }
         has_asked
     }
@@ -476,7 +501,7 @@ impl Checks {
     fn advance(&mut self, with: NodeId, tick: u64) {
         for kind in KINDS {
             if let Some(question) = self.streams[kind as usize].advance(with, tick) {
-                self.send(with, &Note::Question(kind, question), None);
+                self.send(with, &Note::Question(kind, question));
             }
         }
     }
@@ -491,6 +516,7 @@ impl Checks {
     ) -> Option<DecodedCheck> {
         let mut check = None;
         let decoded = decode_own(note).inspect_err(|_| report_undecodable("note", Some(from)));
+        let (more, seconds) = after_note(note);
         match decoded.ok()? {
             Note::Standing(standing) => {
                 note_clock(standing.clock);
@@ -502,27 +528,41 @@ impl Checks {
                 }
                 self.settling.until = 0;
                 let is_new = self.start_of(from) != Some(standing.start);
-                let more = Value::split(note)
-                    .map(|it| it.1)
-                    .filter(|it| !it.is_empty());
-                let more = more.and_then(|it| decode_own(it).ok());
+
                 let peer = Peer::new(&standing, more, self.me, tick);
                 for (at, stream) in self.streams.iter_mut().enumerate() {
                     if is_new {
                         stream.forget(from);
                     }
-                    stream.offered(from, standing.offers[at], peer.verdicts[at].done);
+                    let mut offer = standing.offers[at];
+                    offer.second = seconds.get(at).copied();
+                    stream.offered(from, offer, peer.verdicts[at].done);
                 }
                 grow_map(&mut self.peers, from).insert(from, peer);
             }
-            Note::Digest(offer) => self.receive_digest(from, offer, members, (tick, is_busy)),
+            Note::Digest(mut offer) => {
+                offer.second = seconds.first().copied();
+                self.receive_digest(from, offer, members, (tick, is_busy));
+            }
             Note::Settled(last, pauses) => self.settle(last, pauses, tick),
-            Note::Checksum(index, checksum) => self.add_checksum(from, index, checksum),
+            Note::Checksum(index, checksum) => self.add_checksum(
+                from,
+                index,
+                checksum.map(|it| (it, seconds.first().copied())),
+            ),
             Note::Question(kind, question) => {
                 let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
-                self.send(from, &Note::Answer(kind, self.start, answer), None);
+                let seconds = answer.seconds.clone();
+                self.send_with(
+                    from,
+                    &Note::Answer(kind, self.start, answer),
+                    None,
+                    &seconds,
+                );
             }
-            Note::Answer(kind, start, answer) => {
+            Note::Answer(kind, start, mut answer) => {
+                answer.seconds = seconds;
+
                 // After another start, a replica can have another version, and other bytes for the same item.
                 let peer = self.peers.get(&from).filter(|it| it.start == start)?;
                 let version = peer.version;

@@ -238,6 +238,10 @@ pub(crate) fn write_outdated(batch: &mut Batch) {
     batch.put(HOST, OUTDATED, &[1]);
 }
 
+pub(super) fn write_starts(batch: &mut Batch, starts: &Starts) {
+    put(batch, STARTS, starts);
+}
+
 pub(crate) fn write_fence(batch: &mut Batch, fence: Option<&Fence>) {
     put(batch, FENCE, &fence);
 }

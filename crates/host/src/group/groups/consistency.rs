@@ -7,7 +7,6 @@ use std::mem;
 use std::sync::Arc;
 
 use almadia::NodeId;
-use bytes::Buf;
 
 use super::{GroupDone, Groups, current};
 use crate::group::running::{Activity, Line, Pause};
@@ -248,21 +247,16 @@ impl Groups {
         let applier = Arc::clone(&group.applier);
         self.pin(id);
         self.jobs.push(TypedJob::background(move || {
-            let bytes =
-                copy.and_then(|it| applier.bytes_to_compare(it, is_decoded, &inspection.steps));
-            let bytes = bytes.inspect_err(
-                |error| tracing::warn!(group = %id, %error, "the state cannot be verified"),
-            );
-            if is_chosen {
-                let checksum = bytes.map(|it| it.as_slice().get_u32_le());
-                return Some(GroupDone::Checksum(
-                    key,
-                    last,
-                    checksum.map_err(|it| it.to_string()),
-                ));
-            }
-            let items = bytes.ok().map(|it| Items::single(last, it, is_decoded));
-            Some(GroupDone::State(key, last, items))
+            let (steps, mut bytes) = (&inspection.steps, Vec::new());
+let warn = |error: &std::io::Error| tracing::warn!(group = %id, %error, "the state cannot be verified");
+if is_decoded && !is_chosen {
+let read = copy.and_then(|it| applier.read_copy(it, steps, &mut |it| bytes.extend_from_slice(it)));
+let items = read.inspect_err(warn).map(|()| Items::single(last, bytes));
+return Some(GroupDone::State(key, last, items.ok())); }
+let hashes = copy.and_then(|it| applier.hash_copy(it, steps)).inspect_err(warn);
+Some(match is_chosen {
+true => GroupDone::Checksum(key, last, hashes.map(|it| (it.0, Some(it.1))).map_err(|it| it.to_string())),
+false => GroupDone::State(key, last, hashes.ok().map(|it| Items::hashed(last, it))), })
         }));
         Some(())
     }

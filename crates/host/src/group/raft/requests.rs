@@ -149,6 +149,12 @@ impl<F: Files> Group<F> {
         self.writes.add(LogCommand::verify, self.now)
     }
 
+    /// Returns the command that lets the replicas drop the results that this one has received.
+    pub(crate) fn release_command(&self) -> Bytes {
+        let oldest = self.writes.id(self.writes.numbers().start);
+        LogCommand::release(oldest.origin, oldest.number)
+    }
+
     /// Drops all unfinished writes and reads of this host.
     pub(crate) fn give_up(&mut self) {
         self.writes.give_up();

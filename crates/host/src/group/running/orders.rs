@@ -6,6 +6,9 @@ use bytes::Bytes;
 use super::RunningGroup;
 use crate::log::GroupId;
 use crate::membership::{ClusterChange, Directive, Member, NamesChange, ReplicaId, Target};
+use crate::membership::{Features, host_of, is_route};
+use crate::transport::{Frame, Transport};
+use crate::tuning::ELECTION_TICKS;
 
 /// A command of the engine itself.
 pub(crate) enum OwnCommand<'a> {
@@ -31,6 +34,33 @@ impl RunningGroup {
     /// Takes commands from another host, which repeats them if necessary.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.raft.forward(commands);
+    }
+
+    /// Releases the results of this replica, if it is among these origins. A host that writes no more would otherwise leave them in each
+    /// later transaction. Returns the hosts that the leader has to ask for the same, because they have routed their writes.
+    pub(crate) fn release_results(
+        &mut self,
+        origins: &[u64],
+        transport: &mut Transport,
+    ) -> Vec<u64> {
+        if self.age() < self.next_release {
+            return Vec::new();
+        }
+        self.next_release = self.age() + ELECTION_TICKS;
+        if origins.contains(&self.replica().get()) {
+            let commands = vec![self.raft.release_command()];
+            match self.other_leader() {
+                Some(leader) => transport.send(leader, Frame::Commands(self.id(), commands)),
+                None => self.forward(commands),
+            }
+        }
+        let hosts = origins
+            .iter()
+            .filter(|&&it| self.is_leader() && is_route(it))
+            .map(|&it| host_of(it));
+        hosts
+            .filter(|&it| transport.all_have(NodeId::new(it).as_slice(), Features::BOUNDS))
+            .collect()
     }
 
     /// Appends a directive if this is possible now. Repeat the call until the state shows its effect.

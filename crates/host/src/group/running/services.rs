@@ -271,7 +271,7 @@ impl RunningGroup {
             found.failures.insert(name(node.id()), reason);
         }
         for id in node.membership().members() {
-            match checks.checksum(id, index).cloned() {
+            match checks.shown_checksum(id, index) {
                 Some(Ok(checksum)) => drop(found.checksums.insert(name(id), checksum)),
                 Some(Err(reason)) => drop(found.failures.insert(name(id), reason)),
                 None => {}

@@ -54,7 +54,7 @@ impl Catalog {
 
     /// Returns whether a group must run no timers and no effects now.
     pub(crate) fn is_inert(&self, record: &Record) -> bool {
-        record.about.is_inert() || self.is_unfinished(record)
+        record.about.is_inert() || record.is_restoring() || self.is_unfinished(record)
     }
 
     /// Returns whether the cluster is new, and still lacks groups of its backup.

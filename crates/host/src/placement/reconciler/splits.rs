@@ -40,6 +40,11 @@ fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut L
                 group.direct(&Directive::Abort(id.0));
             }
         }
+        // Without a reserved name, only the seed keeps callers from writing to a single copy.
+        (Some(Seed::Backup(_)), _)
+            if !record.is_durable()
+                && !local.catalog.catalog().is_unfinished(record)
+                && !planted!(RestoreServesEarly) => {}
         (Some(Seed::Backup(_)), _)
         | (
             Some(Seed::Split(None, _) | Seed::LostSplit),

@@ -12,8 +12,8 @@ use super::{Checks, Likeness, Note};
 use crate::machine::{CheckKind, Inspection};
 use crate::tuning::MAX_FAILURE_CHARS;
 
-/// The checksum of a replica, or the reason why it cannot read its data.
-pub(crate) type Checksum = Result<u32, String>;
+/// The CRC-32 and the second hash of a replica, or the reason why it cannot read its data.
+pub(crate) type Checksum = Result<(u32, Option<u64>), String>;
 
 #[derive(Default)]
 pub(super) struct Checksums {
@@ -54,9 +54,13 @@ impl Checks {
         members: &Membership,
     ) -> Option<(u64, Arc<Inspection>)> {
         let checksum = checksum.map_err(|it| it.chars().take(MAX_FAILURE_CHARS).collect());
-        let (me, note) = (self.me, Note::Checksum(index, checksum.clone()));
+        let (me, note) = (
+            self.me,
+            Note::Checksum(index, checksum.clone().map(|it| it.0)),
+        );
+        let second = checksum.as_ref().ok().and_then(|it| it.1);
         for to in members.members().into_iter().filter(|&it| it != me) {
-            self.send(to, &note, None);
+            self.send_with(to, &note, None, second.as_slice());
         }
         self.add_checksum(me, index, checksum);
         let all = self.checksums.as_mut()?;
@@ -85,6 +89,31 @@ impl Checks {
         self.checksums.as_ref()?.found.get(&(index, of))
     }
 
+    /// Returns the number that callers see for a replica: its CRC-32, unless equal ones hide a difference at this index. Then all numbers
+    /// come from the second hashes, and a replica of an earlier release has none.
+    pub(crate) fn shown_checksum(&self, of: NodeId, index: u64) -> Option<Result<u32, String>> {
+        let found = self
+            .checksums
+            .as_ref()?
+            .found
+            .iter()
+            .filter(|it| it.0.0 == index);
+        let all = found
+            .filter_map(|it| it.1.as_ref().ok())
+            .filter(|it| it.1.is_some());
+        let is_hidden = all
+            .clone()
+            .any(|own| all.clone().any(|it| it.0 == own.0 && it.1 != own.1));
+        let show = |(first, second): (u32, Option<u64>)| {
+            if is_hidden {
+                second.map(|it| it as u32)
+            } else {
+                Some(first)
+            }
+        };
+        self.checksum(of, index)?.clone().map(show).transpose()
+    }
+
     /// Returns whether this replica still reads the data for its checksum.
     pub(crate) fn computes_checksum(&self, index: u64) -> bool {
         self.checksums
@@ -101,7 +130,11 @@ impl Checks {
         tick: u64,
     ) -> Option<Likeness> {
         match (own, self.checksum(id, index)) {
-            (Ok(own), Some(Ok(other))) if own == other => Some(Likeness::Same),
+            (Ok(own), Some(Ok(other)))
+                if own.0 == other.0 && own.1.zip(other.1).is_none_or(|it| it.0 == it.1) =>
+            {
+                Some(Likeness::Same)
+            }
             (Ok(_), Some(Ok(_))) => Some(Likeness::Different),
             (_, Some(_)) => Some(Likeness::Unknown),
             (_, None) => {

@@ -65,7 +65,7 @@ impl Checks {
         self.settling.pause_end = 0;
         let offer = self.streams[RESULTS].offer_of_all();
         if let Some(offer) = offer.filter(|_| self.is_settling(tick)) {
-            self.send(leader, &Note::Digest(offer), None);
+            self.send_with(leader, &Note::Digest(offer), None, offer.second.as_slice());
         }
     }
 
@@ -81,7 +81,10 @@ impl Checks {
         let others = all.copied().filter(move |&it| it != me);
         let position = others.clone().position(|it| it == from);
         let bit = position.and_then(|at| 1_u64.checked_shl(at as u32));
-        let is_equal = stream.offer_of_all() == Some(offer) || planted!(ServiceDigestIgnored);
+        let is_equal = stream
+            .offer_of_all()
+            .is_some_and(|it| it.agrees_with(offer))
+            || planted!(ServiceDigestIgnored);
         let Some(bit) = bit.filter(|_| is_equal && !members.is_joint()) else {
             return;
         };
@@ -95,7 +98,7 @@ impl Checks {
         *last = stream.end();
         if agreeing.count_ones() as usize == others.clone().count() {
             self.settle(offer.span.1, is_busy, tick);
-            others.for_each(|to| self.send(to, &Note::Settled(offer.span.1, is_busy), None));
+            others.for_each(|to| self.send(to, &Note::Settled(offer.span.1, is_busy)));
         }
     }
 

@@ -117,7 +117,7 @@ impl Checks {
         self.agenda()
             .first_state
             .as_ref()
-            .filter(|_| self.knows_versions)
+            .filter(|_| self.knows_versions())
     }
 
     /// Returns the command that a leader with this stamp has to append: a timer that is due, or one that only carries the stamp.

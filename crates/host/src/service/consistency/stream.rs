@@ -10,6 +10,7 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
+use crate::machine::Hashes;
 use crate::machine::{Contents, Items};
 use crate::small::grow_map;
 use crate::tuning::QUESTION_TICKS;
@@ -20,7 +21,7 @@ pub(super) type Span = (u64, u64);
 struct Item {
     index: u64,
     /// The sum of the hashes of all items up to this one. The digest of a span is the difference of two sums.
-    sum: u64,
+    sum: Hashes,
 }
 
 /// How far a replica has compared its items with those of one other replica.
@@ -38,6 +39,21 @@ pub(super) struct Verdict {
 pub(super) struct Offer {
     pub(super) span: Span,
     digest: u64,
+    /// The digest of the second hashes. It travels after the note.
+    #[serde(skip)]
+    pub(super) second: Option<u64>,
+}
+
+impl Offer {
+    /// Compares the digests that both offers have.
+    pub(super) fn agrees_with(self, other: Self) -> bool {
+        (self.span, self.digest) == (other.span, other.digest)
+            && self.second.zip(other.second).is_none_or(|it| it.0 == it.1)
+    }
+}
+
+fn difference(later: Hashes, earlier: Hashes) -> Hashes {
+    [0, 1].map(|at| later[at].wrapping_sub(earlier[at]))
 }
 
 /// A request for the items in a span. The first `offset` bytes of the first item have arrived already.
@@ -53,6 +69,9 @@ pub(super) struct Answer {
     /// The part of the span that this answer covers. `None` if it only contains a piece of a large item.
     last: Option<u64>,
     items: Vec<(u64, Bytes)>,
+    /// The second hash of each item whose content is not kept. They travel after the note.
+    #[serde(skip)]
+    pub(super) seconds: Vec<u64>,
 }
 
 /// The items whose bytes differ: their index, the own bytes, and those of the peer.
@@ -97,7 +116,7 @@ pub(super) struct Stream {
     arrivals: VecDeque<(u64, u64)>,
     span: Span,
     /// The sum before the first item.
-    base: u64,
+    base: Hashes,
     /// The last index that was compared with all peers, before this replica has forgotten them.
     agreed: u64,
     /// The oldest items are dropped beyond this size in bytes, except for the last one, and after this number of ticks.
@@ -112,7 +131,7 @@ impl Stream {
             contents: None,
             arrivals: VecDeque::new(),
             span: (start, start),
-            base: 0,
+            base: [0; 2],
             agreed: 0,
             limits,
             peers: LiteMap::new(),
@@ -130,7 +149,7 @@ impl Stream {
         }
         let mut sum = self.sum_of(self.items.len());
         self.items.extend(items.list.iter().map(|it| {
-            sum = sum.wrapping_add(it.hash);
+            sum = [0, 1].map(|at| sum[at].wrapping_add(it.hashes[at]));
             let index = it.index;
             Item { index, sum }
         }));
@@ -215,7 +234,7 @@ impl Stream {
     }
 
     /// Returns the sum of the hashes before the item at this position.
-    fn sum_of(&self, count: usize) -> u64 {
+    fn sum_of(&self, count: usize) -> Hashes {
         let previous = count.checked_sub(1);
         previous.map_or(self.base, |at| self.items[at].sum)
     }
@@ -223,10 +242,11 @@ impl Stream {
     /// Returns the content of the item at this position. Its hash stands for a content that is not kept.
     fn content(&self, at: usize) -> Bytes {
         let content = self.contents.as_ref().and_then(|it| it.get(at));
-        content.unwrap_or_else(|| {
-            let hash = self.sum_of(at + 1).wrapping_sub(self.sum_of(at));
-            Bytes::copy_from_slice(&hash.to_le_bytes())
-        })
+        content.unwrap_or_else(|| Bytes::copy_from_slice(&self.hashes(at)[0].to_le_bytes()))
+    }
+
+    fn hashes(&self, at: usize) -> Hashes {
+        difference(self.sum_of(at + 1), self.sum_of(at))
     }
 
     /// Returns the number of items up to an index.
@@ -234,9 +254,14 @@ impl Stream {
         self.items.partition_point(|it| it.index <= index)
     }
 
-    fn digest(&self, (after, last): Span) -> u64 {
+    fn offer_of(&self, span: Span) -> Offer {
         let sum = |index| self.sum_of(self.position(index));
-        sum(last).wrapping_sub(sum(after))
+        let [digest, second] = difference(sum(span.1), sum(span.0));
+        Offer {
+            span,
+            digest,
+            second: Some(second),
+        }
     }
 
     pub(super) fn verdict(&self, of: NodeId) -> Verdict {
@@ -246,15 +271,13 @@ impl Stream {
     pub(super) fn offer(&self, to: NodeId) -> Offer {
         let acknowledged = self.peers.get(&to).map_or(0, |it| it.acknowledged);
         let span = (acknowledged.clamp(self.span.0, self.span.1), self.span.1);
-        let digest = self.digest(span);
-        Offer { span, digest }
+        self.offer_of(span)
     }
 
     /// Describes all kept items. Replicas that keep the same items have the same result.
     pub(super) fn offer_of_all(&self) -> Option<Offer> {
         let span = (self.items.front()?.index - 1, self.items.back()?.index);
-        let digest = self.digest(span);
-        Some(Offer { span, digest })
+        Some(self.offer_of(span))
     }
 
     pub(super) const fn end(&self) -> u64 {
@@ -301,7 +324,7 @@ impl Stream {
         let (start, end) = self.span;
         let peer = self.peers.get_mut(&with)?;
         let offer = peer.offer.take_if(|it| it.span.1 <= end);
-        let agrees = offer.is_some_and(|it| it.digest == self.digest(it.span));
+        let agrees = offer.is_some_and(|it| it.agrees_with(self.offer_of(it.span)));
         let peer = self.peers.get_mut(&with)?;
         if let Some((after, last)) = offer.map(|it| it.span) {
             let verdict = &mut peer.verdict;
@@ -333,6 +356,7 @@ impl Stream {
             question,
             last: Some(last),
             items: Vec::new(),
+            seconds: Vec::new(),
         };
         if after < self.span.0 || last > self.span.1 || last < after {
             // The items are gone.
@@ -354,6 +378,9 @@ impl Stream {
             }
             room = room.saturating_sub(bytes.len() + 16);
             answer.items.push((item.index, bytes));
+            answer
+                .seconds
+                .extend(self.contents.is_none().then(|| self.hashes(at)[1]));
         }
         answer
     }
@@ -380,11 +407,17 @@ impl Stream {
         }
         inquiry.asks_at = None;
         let last = answer.last.unwrap_or(inquiry.last);
-        let own = |index| {
-            let at = self.position(index).checked_sub(1)?;
-            (self.items[at].index == index).then(|| self.content(at))
+        let mut seconds = answer.seconds.into_iter();
+        let with_own = |(index, other)| {
+            let (second, at) = (seconds.next(), self.position(index).checked_sub(1)?);
+            let [own, other] = match second {
+                Some(second) => {
+                    [self.hashes(at)[1], second].map(|it| Bytes::copy_from_slice(&it.to_le_bytes()))
+                }
+                None => [self.content(at), other],
+            };
+            (self.items[at].index == index).then_some((index, own, other))
         };
-        let with_own = |(index, other)| Some((index, own(index)?, other));
         let mut pairs = Vec::from_iter(answer.items.into_iter().filter_map(with_own));
         let is_compared = !pairs.is_empty();
         pairs.retain(|(_, own, other)| own != other);

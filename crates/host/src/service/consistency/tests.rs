@@ -29,7 +29,7 @@ fn with_state(at: usize, start: u32, byte: u8) -> Checks {
     checks.max_note_bytes = 100;
     checks.add(
         CheckKind::States,
-        Some(Items::single(1, vec![byte; 150], true)),
+        Some(Items::single(1, vec![byte; 150])),
         1,
         0,
     );
@@ -117,7 +117,7 @@ fn apply(checks: &mut Checks, index: u64, result: &[u8], tick: u64) {
     checks.begin_settling(tick);
     checks.add(
         CheckKind::Results,
-        Some(Items::single(index, result.to_vec(), true)),
+        Some(Items::single(index, result.to_vec())),
         index,
         tick,
     );

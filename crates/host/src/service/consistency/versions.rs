@@ -85,7 +85,7 @@ impl Checks {
     /// Returns whether this is news for a leader.
     pub(crate) fn set_kind(&mut self, kind: KindVersion, tick: u64) -> bool {
         // An earlier release does not know the versions of kinds.
-        if !self.is_service() || !self.knows_versions {
+        if !self.is_service() || !self.knows_versions() {
             return false;
         }
         let (own, schedule) = (self.version(), self.schedule.get_or_insert_default());
@@ -157,7 +157,7 @@ impl Checks {
         let lowest = known
             .map(|it| it.allows)
             .fold(self.allows(own.has_read), u32::min);
-        match (own.is_complete || !self.knows_versions) && peers.iter().all(Option::is_some) {
+        match (own.is_complete || !self.knows_versions()) && peers.iter().all(Option::is_some) {
             true if planted!(ServiceEarlyVersion) => (self.version(), false),
             true => (lowest, false),
             false => (0, lowest > self.agenda().version),

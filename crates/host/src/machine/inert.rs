@@ -1,0 +1,40 @@
+//! The mark in the backup of one inert group. Only the catalog knows otherwise that the group must run no timers and no effects.
+
+use std::io::{self, Cursor, Read};
+
+use super::replica::ReplicaBackup;
+use super::state::State;
+
+/// Reads the data of the host in both formats of a backup. If entries follow, also returns the size of the data of the state machine.
+fn read_head(from: &mut dyn Read) -> io::Result<(State, Option<u64>)> {
+    let (mut first, mut state) = ([[0; 8]; 2], State::default());
+    from.read_exact(first.as_flattened_mut())?;
+    let size = u64::from_le_bytes(first[1]);
+    if first.as_flattened() != ReplicaBackup::header(size) {
+        state
+            .read(&mut first.as_flattened().chain(from))
+            .map_err(io::Error::other)?;
+        return Ok((state, None));
+    }
+    let mut snapshot = from.take(size);
+    state.read(&mut snapshot).map_err(io::Error::other)?;
+    Ok((state, Some(snapshot.limit())))
+}
+
+/// Returns the content of a backup, with the mark if `is_inert`.
+pub(crate) fn marked(mut backup: impl Read, is_inert: bool) -> io::Result<impl Read> {
+    let mut head = Vec::new();
+    if is_inert {
+        let (mut state, rest) = read_head(&mut backup)?;
+        state.is_inert = true;
+        head = state.to_bytes();
+        let header = rest.map(|it| ReplicaBackup::header(it + head.len() as u64));
+        head.splice(..0, header.unwrap_or_default());
+    }
+    Ok(Cursor::new(head).chain(backup))
+}
+
+/// Returns false for a damaged backup, because its restore reports the cause.
+pub(crate) fn is_inert(mut backup: Box<dyn Read>) -> bool {
+    read_head(&mut backup).is_ok_and(|it| it.0.is_inert)
+}

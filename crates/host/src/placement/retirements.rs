@@ -1,0 +1,97 @@
+//! The wait at the end of a deletion. Without it, the old group could acknowledge a call that is meant for a new one with its name.
+//!
+//! A host answers when its replica no longer runs, and a restart would not open it again. This needs no work of the state machine.
+
+use std::collections::BTreeMap;
+
+use almadia::NodeId;
+use tokio::sync::oneshot::Sender;
+
+use super::copy::CatalogCopy;
+use super::reconciler::Local;
+use super::relay::{Outbox, Relay, Ticket};
+use crate::cluster::roll_calls::RollCalls;
+use crate::jobs::reply;
+use crate::log::GroupId;
+use crate::membership::{Features, Liveness};
+use crate::storage::Storage;
+use crate::transport::Transport;
+use crate::tuning::SURVEY_TICKS;
+
+#[derive(Default)]
+pub(crate) struct Retirements {
+    calls: RollCalls<(GroupId, u64), (), Sender<()>>,
+    /// The questions for this host, by their indexes, their senders and their tickets. Each has its group and the tick of its arrival.
+    asked: BTreeMap<(u64, u64, Ticket), (GroupId, u64)>,
+}
+
+impl Retirements {
+    /// Answers the caller when these hosts no longer serve a deleted group, or have been silent for some time.
+    pub(crate) fn begin(
+        &mut self,
+        (id, mut hosts, caller): (GroupId, Vec<u64>, Sender<()>),
+        catalog: &CatalogCopy,
+        liveness: &Liveness,
+        storage: &Storage,
+    ) {
+        let may_answer = |it| liveness.is_alive(it) || liveness.silence(it) <= 2 * SURVEY_TICKS;
+        hosts.retain(|&it| it == storage.me() || NodeId::new(it).is_some_and(may_answer));
+        planted!(DeletionUnawaited => hosts.clear());
+        let questions = hosts
+            .into_iter()
+            .map(|it| (it, (id, catalog.catalog().index())));
+        self.calls.begin(storage.about.starts, questions, caller);
+    }
+
+    pub(crate) fn asked(
+        &mut self,
+        (from, ticket): (u64, Ticket),
+        (id, index): (GroupId, u64),
+        now: u64,
+    ) {
+        self.asked.insert((index, from, ticket), (id, now));
+    }
+
+    pub(crate) fn answered(&mut self, ticket: Ticket) {
+        self.calls.receive(ticket, (), |_| true);
+    }
+
+    pub(crate) fn tick(&mut self, now: u64) {
+        self.calls.tick();
+        self.asked.retain(|_, it| now - it.1 <= SURVEY_TICKS);
+    }
+
+    /// Call this after the reconciler has reviewed its replicas.
+    pub(crate) fn advance(
+        &mut self,
+        local: &mut Local<'_>,
+        transport: &Transport,
+        outbox: &mut Outbox,
+    ) {
+        while let Some((host, ticket, (id, index))) = self.calls.next_question() {
+            // An earlier release gets the whole time instead.
+            if transport.all_have(NodeId::new(host).as_slice(), Features::BOUNDS) {
+                outbox.push_back((host, id, Relay::Retire(ticket, index)));
+            }
+        }
+        while let Some((caller, _)) = self.calls.next_result() {
+            reply(caller, ());
+        }
+        let Some(&(first, ..)) = self.asked.keys().next() else {
+            return;
+        };
+        let durable = local
+            .catalog
+            .secure(self.asked.keys().map(|it| it.0), local.storage);
+        if first <= durable {
+            self.asked.retain(|&(index, host, ticket), &mut (id, _)| {
+                let may_serve = index > durable
+                    || local.groups.contains(id)
+                    || local.life_cycle.is_opening(id)
+                    || local.life_cycle.is_queued(id);
+                outbox.extend((!may_serve).then_some((host, id, Relay::Retired(ticket))));
+                may_serve
+            });
+        }
+    }
+}
