@@ -7,7 +7,7 @@
 //! * `round` collects the output of the parts. `linger` and `polling` decide when the next round begins.
 //! * `placement` connects the parts for placed groups, `checkup` the judgements about hosts, and `recovery` the agent of
 //!   recoveries. `status` collects the problems of all parts.
-//! * `launch` creates an engine.
+//! * `launch` creates an engine, and `inspection` shows it to the simulator.
 //!
 //! The way of a write:
 //!
@@ -20,6 +20,7 @@ mod calls;
 mod checkup;
 pub(crate) mod event;
 mod frames;
+pub(crate) mod inspection;
 pub(crate) mod launch;
 mod linger;
 mod placement;

@@ -9,6 +9,7 @@
 //! | `backups` | The backup of a cluster shows one moment of all groups. |
 //! | `restores` | Each group that a restore reports is durable on a majority. Until then, it is unavailable and not unknown. |
 //! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
+//! | `ledger` | A term has one leader, an id one entry, and a recovery one survivor. A destroyed replica does not open again. |
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
 //! | `health` | A cluster that calls itself healthy is healthy. |
 //! | `endurance` | The cluster works around permanent faults. |
@@ -21,6 +22,7 @@ mod endurance;
 mod healing;
 mod health;
 mod hosts;
+mod ledger;
 mod recoveries;
 mod replicas;
 mod rest;
@@ -148,6 +150,7 @@ pub(crate) struct Checks {
     pub(crate) calls: Calls,
     recoveries: Recoveries,
     moments: Moments,
+    ledger: ledger::Ledger,
     pub(crate) hosts: Hosts,
     pub(crate) replicas: Replicas,
     health: Health,
@@ -171,7 +174,10 @@ impl Checks {
         match record {
             // This takes time for each group. A large cluster is checked only at each look.
             Record::Polled(_) if view.cluster.machines.len() > MAX_MACHINES => {}
-            Record::Polled(at) => hosts::check_engine(view, at),
+            Record::Polled(at) => {
+                hosts::check_engine(view, at);
+                self.ledger.check(view, at);
+            }
             Record::Applying(at, group) => replicas.check_on(view, at, group),
             Record::JobEnded => self.check_history(view),
             Record::Wiped | Record::Called(..) => {}

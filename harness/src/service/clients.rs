@@ -2,15 +2,19 @@
 //!
 //! They report the beginning and the result of each call to the checks.
 
+mod retries;
+
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use almadia_host::host_engine::{Key, Settings};
 use bytes::Bytes;
 
+use self::retries::Retries;
 use super::checks::{Record, Ticket};
-use super::cluster::{Console, MILLISECOND, SECOND, Signal, Time};
+use super::cluster::{Console, FIRST, MILLISECOND, SECOND, Signal, Time};
 use super::code::{LIST_BYTES, Sort};
-use super::operator::{Operator, find_placed};
+use super::operator::{Operator, find_adopted, find_placed};
 use super::transactions;
 use crate::Dice;
 
@@ -34,17 +38,19 @@ pub(crate) struct Clients {
     keyed: Vec<(u64, Bytes, String)>,
     /// The short-lived keys that were used, with their groups.
     short_keys: BTreeSet<(u64, u64)>,
+    retries: Retries,
     /// Whether the clients also use the rarer ways to write and to read.
     pub(crate) is_varied: bool,
     pub(crate) has_time_limits: bool,
 }
 
 impl Clients {
-    pub(crate) const fn new(dice: Dice) -> Self {
+    pub(crate) fn new(dice: Dice) -> Self {
         Self {
             dice,
             keyed: Vec::new(),
             short_keys: BTreeSet::new(),
+            retries: Retries::default(),
             is_varied: false,
             has_time_limits: false,
         }
@@ -53,6 +59,7 @@ impl Clients {
     /// Lets no later call repeat an earlier one, because its key may be gone by then.
     pub(crate) fn forget_keys(&mut self) {
         self.keyed.clear();
+        self.retries = Retries::default();
     }
 
     /// Returns the time at which the caller gives up. Most callers wait for as long as it takes.
@@ -137,7 +144,15 @@ impl Clients {
         (command, is_reused): (Vec<u8>, bool),
     ) {
         let Ticket { at, group, .. } = ticket;
-        let wrote = move |result| Signal::Record(Record::Wrote(ticket, result, is_reused));
+        let has_bounds =
+            console.settings().forgets_keys && operator.sort_of(group) == Some(Sort::Service);
+        let results = has_bounds.then(|| Rc::clone(&self.retries.results));
+        let wrote = move |result: Result<Bytes, _>| {
+            if let (Some(results), Ok(result)) = (results, &result) {
+                results.borrow_mut().push((group, result.clone()));
+            }
+            Signal::Record(Record::Wrote(ticket, result, is_reused))
+        };
         let limit = self.time_limit(console.now());
         console.record(Record::Began(ticket));
         if let Some(found) = find_placed(operator, console, at, group) {
@@ -145,6 +160,15 @@ impl Clients {
                 match found.await {
                     Ok(handle) => wrote(handle.write(command).await),
                     Err(refusal) => refusal,
+                }
+            });
+        } else if let Some(found) = find_adopted(operator, console, at, group)
+            .filter(|_| self.is_varied && self.dice.chance(500))
+        {
+            console.call_until(limit, at, ("write", group), async move {
+                match found.await {
+                    Some(handle) => wrote(handle.write(command).await),
+                    None => Signal::Nothing,
                 }
             });
         } else if let Some(handle) = console.handle(at, group).cloned() {
@@ -177,6 +201,19 @@ impl Clients {
             .cloned();
         if console.settings().forgets_keys {
             let (name, time) = (self.dice.below(8), [100, 2000][self.dice.position(2)]);
+            if self.dice.chance(500) && console.handle(at, FIRST)?.status().has_ended_upgrade {
+                let key = key(console.next_number(), time, FEW_BYTES);
+                let call = console.typed_command(
+                    (at, group),
+                    handle.as_ref(),
+                    &mut self.dice,
+                    Some(&key),
+                )?;
+                let (bytes, text) =
+                    self.retries
+                        .attempt(group, call, console.clock(), &mut self.dice);
+                return Some((bytes, text, false));
+            }
             let (bytes, text) = console.typed_command(
                 (at, group),
                 handle.as_ref(),

@@ -135,6 +135,8 @@ pub(crate) struct Order {
     least: u64,
     recoveries: Vec<Recovery>,
     closed: usize,
+    /// The number of the recoveries after which the cluster has healed.
+    healed: usize,
     /// The end of a branch that the last recovery has cut, as long as no further command has begun a new one.
     dropped_tip: Option<Point>,
     pub(crate) is_service: bool,
@@ -153,6 +155,7 @@ impl Default for Order {
             least: 0,
             recoveries: Vec::new(),
             closed: 0,
+            healed: 0,
             dropped_tip: None,
             is_service: false,
             is_copy: false,
@@ -642,6 +645,22 @@ impl Order {
             self.seen = last.map_or(branch.base, |it| it.after);
         }
         self.close_recoveries();
+    }
+
+    /// Returns the number of commands that a call has to see. Only a recovery that overlaps the call lowers it.
+    pub(crate) fn least_for(&self, before: Before) -> u64 {
+        self.floors(before.closed)
+            .map(|it| it.count)
+            .fold(before.seen.count, u64::min)
+    }
+
+    /// Returns whether the group may have gone back since the cluster has last healed.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.lowest_floor(self.healed).is_some()
+    }
+
+    pub(crate) fn heal(&mut self) {
+        self.healed = self.recoveries.len();
     }
 
     /// Returns whether the group may have gone back at some time.

@@ -30,7 +30,7 @@ pub(crate) use self::checkups::{Listing, compare_all};
 pub(crate) use self::groups::Group;
 use self::members::Change;
 use self::placed::Placing;
-pub(crate) use self::placed::{CATALOG, find_placed};
+pub(crate) use self::placed::{CATALOG, find_adopted, find_placed};
 use self::procedures::Procedure;
 pub(crate) use self::rollout::Rollout;
 use super::checks::Record;

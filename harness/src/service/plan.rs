@@ -133,6 +133,10 @@ pub(crate) struct Plan {
     /// Whether a run without a disaster ends with a wrong MTU, and with hosts that return after the recovery of their groups.
     pub(crate) has_wrong_mtu: bool,
     pub(crate) has_returning_hosts: bool,
+    /// Whether hosts learn late of adoptions, deletions and recoveries.
+    pub(crate) has_late_hosts: bool,
+    /// Whether further calls come at a fixed rate, also during all procedures.
+    pub(crate) has_steady_clients: bool,
 }
 
 impl Plan {
@@ -154,6 +158,8 @@ impl Plan {
             ends_with_permanent: false,
             has_wrong_mtu: false,
             has_returning_hosts: false,
+            has_late_hosts: false,
+            has_steady_clients: false,
         }
     }
 
@@ -325,6 +331,8 @@ impl Plan {
         self.has_wrong_mtu = dice.chance(300) && !self.climate.has_old_release;
         self.has_returning_hosts = dice.chance(700);
         self.climate.may_poll = dice.chance(500);
+        self.has_late_hosts = dice.chance(400);
+        self.has_steady_clients = dice.chance(200);
     }
 
     fn draw_weights(&mut self, dice: &mut Dice) {

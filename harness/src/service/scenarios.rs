@@ -19,6 +19,7 @@ mod leaders;
 mod measures;
 mod members;
 mod placement;
+mod promises;
 mod rarities;
 mod readiness;
 mod recoveries;

@@ -1,12 +1,13 @@
 //! The world holds the parts of a run together, and lets the time pass.
 //!
 //! One step lets one thing happen in the cluster. The world then passes the [`Signal`]s of the cluster on: observations go to the
-//! checks, and results of calls to the operator. `random`, `endurance`, `disasters`, `deceptions` and `collisions` decide when clients
+//! checks, and results of calls to the operator. `random`, `endurance`, `disasters`, `deceptions`, `delays` and `collisions` decide when clients
 //! call, faults begin and the operator gets tasks. `overlaps` counts which of them meet.
 //! `errands` runs the programs that prepare a directory.
 
 mod collisions;
 mod deceptions;
+mod delays;
 mod disasters;
 mod endurance;
 mod errands;
@@ -165,6 +166,9 @@ impl<'a> World<'a> {
         self.cluster.repair();
         self.check(|checks, view| checks.look(view));
         self.operate(Operator::look);
+        if self.plan.has_steady_clients && (self.cluster.is_stormy || self.operator.is_busy()) {
+            self.use_clients(Clients::call_something);
+        }
         if self.cluster.climate.has_residents {
             self.operate(|operator, console| residents::start(operator, console));
         }
@@ -277,6 +281,7 @@ impl<'a> World<'a> {
             }
         });
         self.read_changed_groups();
+        self.check(|checks, view| checks.replicas.end_recoveries(view));
     }
 
     /// Reads the groups that may have moved, or gone back.

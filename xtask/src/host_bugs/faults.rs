@@ -32,6 +32,16 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("numbers-reused", "a group that is opened again numbers its writes as before", Runs(GROUPS, 0)),
     ("placed-numbers", "a new route uses the numbers of an earlier one", Runs(PLACEMENT, 0)),
     ("snapshot-results", "a snapshot lacks the results of writes", Runs(GROUPS, 0)),
+    ("routed-result", "the result of a routed write counts for a write of an old handle", Runs(PLACEMENT, 0)),
+    ("restored-results", "a restored group takes new writes for those in its backup", Scenario("a_restored_group_applies_new_writes")),
+    ("service-bound-ignored", "a call is applied although its key may have been dropped", Runs(SERVICES, 0)),
+    // An acknowledged write stays.
+    ("chosen-destroyed", "a late catalog destroys the copy that a recovery has chosen", Runs(RECOVERY, 0)),
+    ("given-up-kept", "replicas that a recovery has given up stay in their group", Runs(PLACEMENT, 0)),
+    ("rivals-succeed", "a recovery succeeds although a rival has come first", Scenario("only_one_of_two_rival_recoveries_succeeds")),
+    ("deletion-unawaited", "a group answers after its deletion has returned", Runs(PLACEMENT, 0)),
+    ("deleted-reopens", "a paused host opens a deleted group again", Scenario("a_deleted_group_does_not_open_after_a_rollback")),
+    ("restore-serves-early", "callers get a restored group with a single copy", Scenario("a_restored_group_is_found_only_when_it_is_durable")),
     // No fenced update is lost.
     ("fence-term", "a fenced write is applied under another leader", Runs(DATABASE, 0)),
     ("fence-split", "a fenced write is applied after a split", Runs(DATABASE, 0)),
@@ -42,6 +52,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("early-read", "a read does not wait until the state machine is up to date", Runs(GROUPS, 0)),
     ("late-read", "a read joins a request that is under way", Scenario("a_later_read_asks_again")),
     ("paused-lease", "a lease outlasts a pause of its process", Scenario("a_lease_expires_during_a_pause")),
+    ("other-timeout", "a lease outlasts the shorter election timeout of other hosts", Scenario("a_lease_is_not_used_beside_shorter_timeouts")),
     ("sleep-lease", "a leader uses a lease from before its sleep", Scenario("a_sleeping_leader_has_no_lease")),
     // Data is durable before anything relies on it, and damage is noticed.
     ("early-message", "votes and acknowledgements do not wait for the disk", Scenario("a_write_waits_for_a_majority_of_disks")),

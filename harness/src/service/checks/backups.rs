@@ -28,11 +28,11 @@ impl Moments {
     /// Checks that a backup with these states contains each write that had returned before one of its writes began.
     pub(super) fn check(&self, view: View<'_, '_>, states: &BTreeMap<u64, Point>) {
         let mut facts = view.cluster.history.lock();
-        if states.keys().any(|&it| facts.group(it).is_recovered()) {
-            return;
-        }
+        // A recovery may have dropped writes of its own group.
+        let mut states = states.clone();
+        states.retain(|&it, _| !facts.group(it).is_recovered());
         let mut latest = (0, 0);
-        for (&group, point) in states {
+        for (&group, point) in &states {
             let included = facts
                 .group(group)
                 .steps()
@@ -72,7 +72,7 @@ pub(super) fn check_left_out(view: View<'_, '_>, group: u64, had_data: bool) {
     // A group on all hosts exists only when a host has opened it.
     let has_data = is_placed || is_further && had_data;
     assert!(
-        !has_data || order.is_recovered(),
+        !has_data || order.is_recovering(),
         "a complete backup lacks group {group}"
     );
 }

@@ -146,9 +146,7 @@ impl Calls {
 
     pub(super) fn copied(&mut self, view: View<'_, '_>, ticket: Ticket, group: u64) {
         let (before, mut facts) = (self.end(view, ticket), view.cluster.history.lock());
-        let seen = before
-            .filter(|_| !facts.group(ticket.group).is_recovered())
-            .map_or(0, |it| it.seen.count);
+        let seen = before.map_or(0, |it| facts.group(ticket.group).least_for(it));
         assert!(
             facts.group(group).inherited >= Some(seen),
             "a backup lacks writes"
@@ -223,7 +221,7 @@ pub(super) fn check_refusal(
         (PlacementError::UnknownKind(_), _) => cluster.climate.without_kinds.is_some(),
         (PlacementError::NotEnabled, _) => is_recovered,
         (PlacementError::Superseded, "split") => {
-            is_recovered || !view.operator.placed.lost.is_empty()
+            is_doomed || is_recovered || !view.operator.placed.lost.is_empty()
         }
         // A host may not have heard all members yet.
         (PlacementError::NeedsUpgrade, "enable" | "balancing")

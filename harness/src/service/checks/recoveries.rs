@@ -19,7 +19,7 @@ use crate::storage::SimDisk;
 /// The time within which a host that was declared lost has to notice a remaining one.
 const CONTACT_TIME: Time = 3 * SECOND;
 /// Only a recovery reaches this term.
-const RECOVERED_TERM: u64 = 1_000_000_000;
+pub(super) const RECOVERED_TERM: u64 = 1_000_000_000;
 
 #[derive(Default)]
 pub(super) struct Recoveries {

@@ -37,8 +37,8 @@ fn voters(members: &ConfState) -> impl Iterator<Item = u64> {
         .map(|it| it.get())
 }
 
-fn is_recovered(view: View<'_, '_>, group: u64) -> bool {
-    view.cluster.history.lock().group(group).is_recovered()
+fn is_recovering(view: View<'_, '_>, group: u64) -> bool {
+    view.cluster.history.lock().group(group).is_recovering()
 }
 
 /// Returns the running replicas of one group or of all groups, with their machines.
@@ -69,6 +69,23 @@ impl Replicas {
             stored.filter(|it| it.1.commit_index.0 > 0).count(),
             self.newest.get(&group).map_or(0, |it| it.1.voters.len()),
         )
+    }
+
+    /// Ends the exceptions for recovered groups in a healed cluster. Their indexes may have gone back.
+    pub(crate) fn end_recoveries(&mut self, view: View<'_, '_>) {
+        self.newest.retain(|&group, _| !is_recovering(view, group));
+        let mut facts = view.cluster.history.lock();
+        for &group in view
+            .operator
+            .placed
+            .known
+            .keys()
+            .chain(&view.operator.group_ids())
+        {
+            facts.group(group).heal();
+        }
+        drop(facts);
+        self.check_all(view);
     }
 
     pub(super) fn forget(&mut self, group: u64) {
@@ -115,7 +132,7 @@ impl Replicas {
                 .get(&group)
                 .is_some_and(|it| it.is_to_delete);
         is_born
-            && !order.is_recovered()
+            && !order.is_recovering()
             && !is_deleted
             && self
                 .name(group)
@@ -193,7 +210,7 @@ impl Replicas {
             .insert((group.id, *directory), group.replica);
         if let Some(earlier) = earlier.filter(|&it| it != group.replica) {
             let is_gone =
-                self.destroyed.contains(&(group.id, earlier)) || is_recovered(view, group.id);
+                self.destroyed.contains(&(group.id, earlier)) || is_recovering(view, group.id);
             // Such a copy has replaced the directory with the later replica.
             let is_gone = is_gone || view.cluster.machines[*machine].is_old_copy;
             assert!(is_gone, "a host has two replicas of {group:?}");

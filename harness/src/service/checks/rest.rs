@@ -134,16 +134,16 @@ pub(crate) fn check_rest(view: View<'_, '_>, checks: &mut Checks, report: &Place
     } in checks.calls.splits.drain(..)
     {
         let (child, mut facts) = (checks.replicas.id_of(&name), view.cluster.history.lock());
-        let is_recovered = child
+        let is_recovering = child
             .into_iter()
             .chain([parent])
-            .any(|it| facts.group(it).is_recovered());
+            .any(|it| facts.group(it).is_recovering());
         let mut count = |group, number| Some(facts.group(group).after(number)?.count);
         let (own, new) = (
             count(parent, numbers[0]),
             child.and_then(|it| count(it, numbers[1])),
         );
-        if !placed.doomed.contains(&name) && !is_recovered {
+        if !placed.doomed.contains(&name) && !is_recovering {
             assert_eq!(
                 own, new,
                 "the commands of the split into {name} have seen different states"

@@ -113,6 +113,11 @@ impl<'c, 'a> Console<'c, 'a> {
         self.0.now
     }
 
+    /// Returns what the clock of a client shows.
+    pub(crate) fn clock(&self) -> std::time::Instant {
+        self.0.clock(0)
+    }
+
     /// Returns the settings that the operator has chosen.
     pub(crate) const fn settings(&self) -> &Climate {
         &self.0.climate
@@ -290,6 +295,11 @@ impl<'c, 'a> Console<'c, 'a> {
     /// Sets whether a host has to keep the versions from rising after its next start.
     pub(crate) fn set_holding(&mut self, at: usize, is_holding: bool) {
         self.0.machines[at].is_holding = is_holding;
+    }
+
+    /// Sets whether a host has `compatible_with` after its next start.
+    pub(crate) fn set_compatible(&mut self, at: usize, is_compatible: bool) {
+        self.0.machines[at].is_compatible = is_compatible;
     }
 
     /// Corrects the mistake in the program of a machine that a problem has named.

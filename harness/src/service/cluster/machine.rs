@@ -171,6 +171,8 @@ pub(crate) struct Machine {
     pub(crate) is_new: bool,
     /// Whether the host has to keep the versions from rising. Without the kinds, its old software is not enough for this.
     pub(super) is_holding: bool,
+    /// Whether the host has to keep the way back to the last release.
+    pub(super) is_compatible: bool,
     /// Whether the last process has had no kinds.
     pub(super) has_lacked_kinds: bool,
     /// Changes the usual settings of the host.
@@ -219,6 +221,7 @@ impl Machine {
             may_form: is_member,
             is_new: !climate.has_old_software(),
             is_holding: false,
+            is_compatible: false,
             has_lacked_kinds: false,
             adjust: std::convert::identity,
             socket: SocketAddr::from(([127, 0, 0, at as u8 + 1], 7000)),

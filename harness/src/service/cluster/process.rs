@@ -87,6 +87,9 @@ impl Cluster<'_> {
         if machine.is_holding && self.lacks_kinds(at) && climate.upgrade != Upgrade::None {
             builder = builder.hold_version(self.program_of(false).version());
         }
+        if machine.is_compatible && machine.is_new {
+            builder = builder.compatible_with("c0cd8d3b");
+        }
         if climate.may_poll {
             builder = builder.polling(true);
         }

@@ -115,6 +115,30 @@ pub(crate) fn find_placed(
     })
 }
 
+fn adopted_name(id: u64) -> String {
+    format!("adopted {id}")
+}
+
+/// Returns the search for a group by the name that its unfinished adoption gives it.
+pub(crate) fn find_adopted(
+    operator: &Operator,
+    console: &Console<'_, '_>,
+    at: usize,
+    id: u64,
+) -> Option<impl Future<Output = Option<PlacedHandle>> + use<>> {
+    let sort = operator
+        .groups
+        .get(&id)
+        .filter(|_| operator.placed.adopting.contains(&id))?
+        .sort;
+    let placement = console.handle(at, FIRST)?.placement();
+    Some(async move {
+        PlacedHandle::find(&placement, &adopted_name(id), sort)
+            .await
+            .ok()
+    })
+}
+
 /// Returns the reaction to a call that changes the catalog.
 pub(super) fn on_success<T: 'static>(
     (what, group): (&'static str, String),
@@ -302,6 +326,15 @@ impl Operator {
         policy: Policy,
     ) {
         let name = format!("group {}", console.next_number());
+        Self::create_named(console, at, (sort, name), policy);
+    }
+
+    pub(crate) fn create_named(
+        console: &mut Console<'_, '_>,
+        at: usize,
+        (sort, name): (Sort, String),
+        policy: Policy,
+    ) {
         ask(console, at, ("create", 0), |it| async move {
             let created = match sort {
                 Sort::Disk => it
@@ -517,7 +550,7 @@ impl Operator {
         else {
             return;
         };
-        let (policy, adopted) = (self.any_policy(console), format!("adopted {id}"));
+        let (policy, adopted) = (self.any_policy(console), adopted_name(id));
         console.note(format_args!(
             "{} adopts group {id} with {policy:?}",
             name(at)

@@ -54,6 +54,11 @@ impl Rollout {
     /// Installs the software for the next start of a host.
     pub(super) fn install(self, console: &mut Console<'_, '_>, dice: &mut Dice, at: usize) {
         console.set_holding(at, self.needs(at));
+        // A spare machine can still join with the old release.
+        console.set_compatible(
+            at,
+            self == Self::Gradual && console.settings().lacks_features(),
+        );
         let was_new = console.has_new_software(at);
         let is_new = match self {
             _ if console.now() == 0 => return,

@@ -142,7 +142,7 @@ pub(super) fn an_outdated_catalog_ends_readiness_beside_older_hosts(world: &mut 
     world
         .cluster
         .climate
-        .begin_with_release(Features::RELEASED[Features::RELEASED.len() - 1]);
+        .begin_with_release(Features::RELEASED[2]);
     begin_with_group(world, 5);
     install(world, 4, true);
     assert_eq!(refusal(world, 4), None);

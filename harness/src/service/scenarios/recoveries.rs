@@ -114,3 +114,29 @@ pub(super) fn a_backup_with_a_late_host_shows_one_moment(world: &mut World<'_>) 
     }
     assert_eq!(world.totals().cluster_backups, 30);
 }
+
+/// Two hosts cannot reach each other, and each one gives the other one up. With leases, both calls pause, so they overlap.
+pub(super) fn only_one_of_two_rival_recoveries_succeeds(world: &mut World<'_>) {
+    world.cluster.climate.has_leases = true;
+    let id = begin_with_group(world, 4);
+    let [lost, first, second] = cast(world, id);
+    world.pass(SECOND);
+    world.stop_for_long(lost);
+    let rivals = [(first, second), (second, first)];
+    for (at, other) in rivals {
+        world.cluster.network.cut_until[at][other] = FOREVER;
+    }
+    world.pass(6 * SECOND);
+    world.check(|checks, view| checks.process(view, Record::RecoveringGroup(id)));
+    let calls = rivals.map(|(at, other)| {
+        let group = world.operator.placed.known[&id].name.clone();
+        world.call_on(at, "complete", |it| async move {
+            it.placement()
+                .recover(&group, [lost, other].map(name))
+                .await
+        })
+    });
+    world.wait_for_calls("complete");
+    let results = calls.map(|it| it.take());
+    assert_eq!(results.iter().flatten().flatten().count(), 1, "{results:?}");
+}

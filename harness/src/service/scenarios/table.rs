@@ -252,6 +252,12 @@ scenarios! {
     databases::a_stream_outlasts_its_connection: Hosts(1), DISK;
     databases::a_stream_begins_again_for_a_restarted_receiver: Hosts(1), DISK;
     databases::a_file_replaces_a_failed_stream: Hosts(1), DISK;
+    promises::the_operator_ends_an_upgrade: Hosts(3), ALL;
+    promises::a_lease_is_not_used_beside_shorter_timeouts: Hosts(3), BOTH;
+    promises::a_restored_group_applies_new_writes: Hosts(1), IN_MEMORY;
+    promises::a_restored_group_is_found_only_when_it_is_durable: Placement, IN_MEMORY;
+    promises::a_deleted_group_does_not_open_after_a_rollback: Hosts(3), MEMORY;
+    recoveries::only_one_of_two_rival_recoveries_succeeds: Placement, BOTH;
     keys::keys_are_kept_for_their_time: Services(Upgrade::None), SERVICE;
     keys::an_abandoned_call_does_not_outlast_its_key: Services(Upgrade::None), SERVICE;
     keys::keys_stay_within_their_memory: Services(Upgrade::None), SERVICE;

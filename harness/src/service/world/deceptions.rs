@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use almadia_host::{Notice, ReplicaError};
 
+use super::delays::delay;
 use super::random::{all_groups, is_stable, load, storm};
 use super::{World, disasters};
 use crate::service::checks::{Ticket, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
+use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::Fault;
 use crate::service::history::Point;
 use crate::service::operator::Task;
@@ -83,6 +85,20 @@ pub(super) fn return_after_recovery(world: &mut World<'_>) {
         return;
     };
     cut_off(world, &lost);
+    give_up(world, &lost);
+    world.faults.end_all(&mut world.cluster);
+    for &at in &lost {
+        all_groups(world)
+            .into_iter()
+            .for_each(|it| world.write(at, it, 0));
+    }
+    load(world, SECOND);
+    world.heal();
+    check_set_aside(world);
+}
+
+/// Lets the operator take the replicas of these hosts for lost, until it has recovered a group.
+fn give_up(world: &mut World<'_>, lost: &BTreeSet<usize>) {
     world.operator.placed.lost = lost.iter().copied().map(name).collect();
     load(world, SECOND);
     let (recovered, limit) = (
@@ -94,13 +110,33 @@ pub(super) fn return_after_recovery(world: &mut World<'_>) {
     }
     load(world, SECOND);
     world.operator.placed.lost.clear();
-    world.faults.end_all(&mut world.cluster);
+}
+
+/// The operator lists running hosts that cannot open their replicas. They heal while the survivors are still busy with their logs.
+pub(super) fn heal_after_recovery(world: &mut World<'_>) {
+    let is_possible = world.operator.has_task(Task::RecoverGroup) && is_stable(world);
+    let Some(lost) = is_possible.then(|| choose_majority(world)).flatten() else {
+        return;
+    };
+    world
+        .faults
+        .mark(Fault::Code(Hook::Open, Mishap::Fails), FOREVER);
+    world.checks.calls.left_behind.clone_from(&lost);
     for &at in &lost {
-        all_groups(world)
-            .into_iter()
-            .for_each(|it| world.write(at, it, 0));
+        world.cluster.machines[at].add_defect(Defect::new(Hook::Open, Mishap::Fails, FOREVER));
+        world.cluster.crash(at);
     }
-    load(world, SECOND);
+    let others = &world.operator.members - &lost;
+    others
+        .iter()
+        .for_each(|&at| world.cluster.machines[at].slow_until = FOREVER);
+    give_up(world, &lost);
+    world.faults.end_all(&mut world.cluster);
+    for (at, replica) in running_replicas(&world.cluster, None) {
+        delay(world, at, replica.group, 6 * SECOND);
+    }
+    lost.iter().for_each(|&at| world.cluster.crash(at));
+    load(world, 6 * SECOND);
     world.heal();
     check_set_aside(world);
 }

@@ -175,7 +175,13 @@ pub(super) fn draw_majority(world: &mut World<'_>) -> Option<BTreeSet<usize>> {
 
 /// Loses a majority under load.
 pub(super) fn lose_majority(world: &mut World<'_>) -> bool {
-    let Some(lost) = draw_majority(world).filter(|_| is_stable(world)) else {
+    let outdated = (world.plan.has_late_hosts && is_stable(world) && world.whole_since.is_some())
+        .then(|| super::delays::outdate_last_copy(world))
+        .flatten();
+    let Some(lost) = outdated
+        .or_else(|| draw_majority(world))
+        .filter(|_| is_stable(world))
+    else {
         return false;
     };
     let remaining: Vec<usize> = world.operator.members.difference(&lost).copied().collect();

@@ -4,6 +4,7 @@
 //! 2. In a *storm*, clients call, faults come and go, and the operator works on its tasks.
 //! 3. The operator completes an upgrade or goes back. The faults end, and everything has to heal.
 //! 4. In some runs, machines then get up to three permanent faults, around which the cluster has to work.
+//!    Hosts can also learn late of an adoption or a deletion.
 //! 5. Most runs end with a disaster: hosts or data are lost. The operator follows the manual, and everything has to heal again.
 //! 6. The other runs can end with hosts that only seem to work: they have a wrong MTU, or return after the recovery of their groups.
 //! 7. The readiness of each member is compared with the results of its calls.
@@ -11,7 +12,7 @@
 //! This module uses the truth about the cluster to decide what happens next. It lets a loss or a risky task begin only while the
 //! cluster can bear it, so that each run can heal.
 
-use super::{World, deceptions, disasters, endurance, readiness};
+use super::{World, deceptions, delays, disasters, endurance, readiness};
 use crate::service::checks;
 use crate::service::cluster::{MILLISECOND, SECOND, Time};
 use crate::service::code::Upgrade;
@@ -52,6 +53,9 @@ pub(crate) fn run(world: &mut World<'_>) {
     if world.plan.ends_with_permanent {
         return;
     }
+    if world.plan.has_late_hosts {
+        delays::cause_one(world);
+    }
     if disasters::cause_one(world) {
         return;
     }
@@ -65,7 +69,10 @@ pub(crate) fn run(world: &mut World<'_>) {
         deceptions::lose_large_packets(world);
     }
     if world.plan.has_returning_hosts {
-        deceptions::return_after_recovery(world);
+        match world.plan.has_late_hosts {
+            true => deceptions::heal_after_recovery(world),
+            false => deceptions::return_after_recovery(world),
+        }
     }
     readiness::probe(world);
 }
