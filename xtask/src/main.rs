@@ -1,11 +1,11 @@
 //! What developers run now and then: `cargo xtask mutants`, `bugs`, `host-bugs`, `lockstep`, `figure`,
-//! `instructions`, `package`, `released`.
+//! `instructions`, `package`, `released`, `upgrade`.
 //!
 //! Owns the command line. What a mutant is stands in `mutate.rs`, how they are run in `mutants.rs`; the
 //! bugs are in `bugs.rs`, and how they are hunted in `hunt.rs`; those of `almadia-host` are in `host_bugs.rs`; those beside the rules of the comparison
 //! with raft-rs are in `lockstep.rs`. What is drawn for the papers is in `figure.rs`, and instructions are
 //! counted in `instructions.rs`. The published packages are checked in `package.rs`, and their compatibility in
-//! `released.rs`.
+//! `released.rs` and `upgrade.rs`.
 
 mod bugs;
 mod figure;
@@ -22,6 +22,7 @@ mod spec;
 mod step;
 mod tests;
 mod tree;
+mod upgrade;
 mod workspace;
 
 use std::path::Path;
@@ -37,6 +38,7 @@ usage: cargo xtask mutants [--jobs N] [--only TEXT]
        cargo xtask package
        cargo xtask released [--all] [--only TEXT]
        cargo xtask spec [--seeds N] [--from S] [--harness PROGRAM]
+       cargo xtask upgrade [--only COMMIT]
 
 spec
 Checks the proofs in spec/ with Lean, and replays runs of the simulator against the specification.
@@ -101,9 +103,15 @@ the first release of the core. Tests that are not run are listed with a reason.
   --all         runs the tests of all packages and releases, and compares the public API if
                 cargo-semver-checks is installed
   --only TEXT   runs only the tests of packages whose name contains TEXT, such as host or 2f2ccf8
+
+upgrade
+Builds the released versions of almadia-host below target/upgrade. Upgrades a cluster of each under
+load, with placed groups, moves, backups and a rollback, and checks that each write is applied once.
+
+  --only COMMIT   only 39292e2f or c0cd8d3b
 ";
 
-const COMMANDS: [&str; 9] = [
+const COMMANDS: [&str; 10] = [
     "mutants",
     "bugs",
     "host-bugs",
@@ -113,6 +121,7 @@ const COMMANDS: [&str; 9] = [
     "package",
     "released",
     "spec",
+    "upgrade",
 ];
 
 fn main() -> ExitCode {
@@ -167,6 +176,7 @@ fn main() -> ExitCode {
         "lockstep" => lockstep::run(&root, &only),
         "figure" => figure::run(&root),
         "package" => package::run(&root),
+        "upgrade" => upgrade::run(&root, &only),
         "released" => released::run(&root, all, &only),
         "spec" => spec::run(&root, &sample, harness),
         "instructions" => instructions::run(&root, &only, record),

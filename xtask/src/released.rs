@@ -264,12 +264,24 @@ fn extract(root: &Path, release: &Release, folder: &Path) -> Outcome<()> {
     if fs::read_to_string(&stamp).is_ok_and(|it| it == content) {
         return Ok(());
     }
+    unpack(root, release.commit, folder)?;
+    for file in emptied {
+        if !file.is_file() {
+            return Err(format!("the exception {} is no file", file.display()).into());
+        }
+        fs::write(file, "")?;
+    }
+    Ok(fs::write(stamp, content)?)
+}
+
+/// Replaces a folder by the files of a commit.
+pub(crate) fn unpack(root: &Path, commit: &str, folder: &Path) -> Outcome<()> {
     if folder.exists() {
         fs::remove_dir_all(folder)?;
     }
     fs::create_dir_all(folder)?;
     let mut archive = Command::new("git")
-        .args(["archive", "--format=tar", release.commit])
+        .args(["archive", "--format=tar", commit])
         .current_dir(root)
         .stdout(Stdio::piped())
         .spawn()?;
@@ -278,15 +290,9 @@ fn extract(root: &Path, release: &Release, folder: &Path) -> Outcome<()> {
     unpack.args(["-xmf", "-", "-C"]).arg(folder).stdin(files);
     step::quietly(&mut unpack)?;
     if !archive.wait()?.success() {
-        return Err(format!("git archive {} failed", release.commit).into());
+        return Err(format!("git archive {commit} failed").into());
     }
-    for file in emptied {
-        if !file.is_file() {
-            return Err(format!("the exception {} is no file", file.display()).into());
-        }
-        fs::write(file, "")?;
-    }
-    Ok(fs::write(stamp, content)?)
+    Ok(())
 }
 
 /// Cargo, in the workspace of the releases.

@@ -44,8 +44,9 @@ use self::placement::PlacementParts;
 use self::polling::Polling;
 use crate::checkup::Checkup;
 use crate::clock::Clock;
-use crate::cluster::OldPromise;
-use crate::cluster::{Bootstrap, HandOver, MemberChanges, Neighbors, Reporter};
+use crate::cluster::{
+    Bootstrap, HandOver, MemberChanges, Neighbors, OldPromise, Reporter, upgrade,
+};
 use crate::error::OpenError;
 use crate::group::{Compaction, Groups, LifeCycle, Scrubber};
 use crate::machine::AnyReplica;
@@ -79,6 +80,7 @@ pub struct Engine {
     members: MemberChanges,
     hand_over: HandOver,
     promise: OldPromise,
+    upgrade: upgrade::Record,
     /// The calls that wait until their changes of [`About`](crate::storage::About) are durable.
     storers: Vec<Sender<()>>,
     reporter: Reporter,
@@ -121,6 +123,7 @@ impl Engine {
             members: MemberChanges::new(),
             hand_over: HandOver::default(),
             promise: OldPromise::new(&settings, &storage, now),
+            upgrade: upgrade::Record::default(),
             storers: Vec::new(),
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),

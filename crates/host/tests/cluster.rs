@@ -12,6 +12,7 @@ mod limits;
 mod network;
 mod placement;
 mod problems;
+mod promises;
 mod removal;
 mod services;
 mod tls;

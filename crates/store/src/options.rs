@@ -50,6 +50,9 @@ pub(crate) struct Options {
     /// nodes or on none.
     #[arg(long)]
     pub(crate) lease_reads: bool,
+    /// Keep the way back to this release (`c0cd8d3b`), also after all nodes are upgraded. Set this option on all nodes.
+    #[arg(long, value_name = "RELEASE")]
+    compatible_with: Option<String>,
     /// Accepted for old scripts, but ignored. The size of the log is limited in bytes: see `--max-log-bytes`.
     #[arg(long, hide = true)]
     keep_entries: Option<u64>,
@@ -184,6 +187,9 @@ impl Options {
         }
         if self.join || directory.path(ONLY_JOINS).exists() {
             host = host.join();
+        }
+        if let Some(release) = &self.compatible_with {
+            host = host.compatible_with(release);
         }
         if self.lease_reads {
             host = host.lease_reads();

@@ -12,8 +12,7 @@ use crate::backup::archive::Archive;
 use crate::backup::format::{BackupSummary, MAGIC, read_name};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
-use crate::machine::marked;
-use crate::machine::{Backup, Machine, Replica, guarded, while_opening};
+use crate::machine::{Backup, Machine, Replica, guarded, marked, while_opening};
 use crate::service::{Served, Service};
 use crate::status::notice::LostValue;
 

@@ -221,7 +221,8 @@ impl HostBuilder {
     }
 
     /// Keeps the stored data of the cluster readable for an earlier release of this crate, so that you can upgrade all hosts and still go
-    /// back. The only name is `c0cd8d3b`. The setting of one member is enough. To end the upgrade, restart the hosts without it.
+    /// back. The only name is `c0cd8d3b`. Set it on every host: it counts only while such a host is a member.
+    /// To end the upgrade, restart the hosts without it.
     ///
     /// Without the setting, the upgrade ends as soon as all members run this release. The cluster then admits no earlier one, and the
     /// setting causes [`Problem::UpgradeEnded`](crate::Problem::UpgradeEnded). Until then, replicas cannot refuse a

@@ -81,7 +81,7 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Opens a new group with the data of a [backup](Self::backup). This is possible only while this host is the only member of
-    /// the cluster.
+    /// the cluster. The group runs its timers and effects, even if the backup is that of an inert group.
     ///
     /// # Errors
     ///

@@ -18,8 +18,7 @@ use super::stopwatch::measure_read;
 use super::writing::WritePath;
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
-use crate::machine::marked;
-use crate::machine::{Machine, Period};
+use crate::machine::{Machine, Period, marked};
 use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, decode_answer,

@@ -17,9 +17,8 @@ use super::timeout::within;
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, host_of};
-use crate::placement::Origin;
 use crate::placement::{
-    Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
+    Description, GroupInfo, GroupOrder, Order, Origin, Placeable, PlacementError, PlacementReport,
     PlacementRequest, Policy,
 };
 use crate::recovery::recover_group;
@@ -267,7 +266,7 @@ impl Placement {
 
     /// Deletes a group. Its name can be used again at once. Each host ends the calls and removes the data as soon as it learns of this.
     ///
-    /// The call waits for up to two election timeouts, until the hosts of the group no longer serve it. **Hosts that are cut off can still
+    /// The call waits for up to two election timeouts, until the hosts of the group no longer serve it. **Hosts that are cut off or far behind can still
     /// acknowledge calls to the old group**, if they have a majority of its replicas. Stop them before you use the name again.
     ///
     /// # Errors

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::pin::pin;
 
-use super::Admin;
-use super::backup;
 use super::builder::HostBuilder;
 use super::client::Client;
 use super::replicated::Replicated;
 use super::timeout::{race, within};
+use super::{Admin, backup};
 use crate::cluster::start;
 use crate::error::OpenError;
 use crate::error::recovery::RecoveryError;

@@ -71,9 +71,9 @@ impl<S: Service> ServiceHandle<S> {
     /// any host, even if their command differs. So a client can repeat a call after any error.
     ///
     /// The key is a request id of the client, with 1 to 1,024 bytes. [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept.
-    /// If
-    /// the call waits for so long that the group drops a key from after its beginning, the replicas refuse it: see
-    /// [`CallError::KeyForgotten`]. This needs the [end of the upgrade](HostBuilder::compatible_with) from an earlier release.
+    /// If the call waits for about as long as the group keeps its keys, the replicas can refuse it with [`CallError::KeyForgotten`].
+    /// That includes time without a leader. This protection begins with [`has_ended_upgrade`](crate::Status::has_ended_upgrade),
+    /// which also a new cluster reaches only when all members run.
     ///
     /// # Errors
     ///

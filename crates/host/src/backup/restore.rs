@@ -43,6 +43,13 @@ pub(crate) fn prepare<M: Machine>(
     if let Ok(content) = archive.content(FIRST_GROUP.0) {
         while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
     }
+    if replica
+        .roles()
+        .is_some_and(|it| !settings.allowed_formats().has(it.formats))
+    {
+        let reason = "the backup is from after the end of an upgrade. Remove `compatible_with`, or use an earlier backup";
+        return Err(BackupError::Refused(reason.to_owned()));
+    }
     replica.forget_cluster();
     for group in archive
         .summary

@@ -13,9 +13,9 @@ use crate::status::problem::Problem;
 use crate::status::published::Contact;
 use crate::storage::Storage;
 use crate::transport::{Frame, Life, Transport};
-use crate::tuning::STARTS_TICKS;
 use crate::tuning::{
-    ELECTION_TICKS, GREET_TICKS, LIFE_TICKS, PLACEMENT_LIFE_TICKS, REACHABLE_TICKS, STRANGER_TICKS,
+    ELECTION_TICKS, GREET_TICKS, LIFE_TICKS, PLACEMENT_LIFE_TICKS, REACHABLE_TICKS, STARTS_TICKS,
+    STRANGER_TICKS,
 };
 
 pub(crate) struct Neighbors {

@@ -5,10 +5,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia::NodeId;
+use almadia::{NodeId, Term};
 
-use crate::group::GroupsView;
-use crate::membership::{ClusterChange, Features, Liveness};
+use crate::group::{Groups, GroupsView};
+use crate::membership::{FIRST_GROUP, Features, Liveness};
 use crate::settings::Settings;
 use crate::status::problem::Problem;
 use crate::status::published::Published;
@@ -32,19 +32,28 @@ pub(crate) fn awaited(
     members
 }
 
-/// Returns the record, if this host has to propose it. That is also the case after a recovery has lost it.
-pub(crate) fn record(
-    groups: &GroupsView,
-    hosts: &Liveness,
-    storage: &Storage,
-    transport: &Transport,
-) -> Option<ClusterChange> {
-    let is_due = !groups.wanted().roles().formats.has(Features::FORMATS)
-        && groups
-            .first()
-            .is_some_and(|it| it.is_leader() && it.is_current())
-        && awaited(groups, hosts, storage, transport).is_empty();
-    is_due.then_some(ClusterChange::BeginFormats(Features::FORMATS))
+/// The term in which this host has last appended the record.
+#[derive(Default)]
+pub(crate) struct Record(Option<Term>);
+
+impl Record {
+    /// Appends the record if it is due. That is also the case after a recovery has lost it.
+    pub(crate) fn propose(
+        &mut self,
+        groups: &mut Groups,
+        hosts: &Liveness,
+        storage: &Storage,
+        transport: &Transport,
+    ) {
+        let is_due = !groups.wanted().roles().formats.has(Features::FORMATS)
+            && groups
+                .first()
+                .is_some_and(|it| it.is_leader() && it.is_current() && Some(it.term()) != self.0)
+            && awaited(groups, hosts, storage, transport).is_empty();
+        if let Some(first) = is_due.then(|| groups.touch(FIRST_GROUP)).flatten() {
+            self.0 = first.begin_formats(Features::FORMATS).then(|| first.term());
+        }
+    }
 }
 
 /// Lets the host use and require the formats that the first group has recorded.

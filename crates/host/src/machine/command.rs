@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::fence::{Period, mark_applied};
 use super::results::{Origin, RequestId};
 use crate::log::GroupId;
-use crate::membership::{ClusterChange, Directive, NamesChange, Reset, is_route};
+use crate::membership::{ClusterChange, Directive, Features, NamesChange, Reset, is_route};
 
 /// The kind of a command that the state machine applies.
 const WRITE: u8 = 1;
@@ -207,6 +207,21 @@ impl LogCommand {
             RequestId { origin, number },
             oldest,
             &NamesChange::default(),
+        )
+    }
+
+    /// Encodes the record that ends an upgrade. Like a directive, it belongs to no request.
+    pub(crate) fn begin_formats(formats: Features) -> Bytes {
+        Self::change_cluster(
+            RequestId {
+                origin: Origin {
+                    replica: 0,
+                    start: 0,
+                },
+                number: 0,
+            },
+            0,
+            &ClusterChange::BeginFormats(formats),
         )
     }
 

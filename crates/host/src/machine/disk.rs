@@ -184,6 +184,10 @@ pub trait Machine: Send + Sync + 'static {
         Agenda::default()
     }
 
+    /// Drops what only a cluster that has ended its upgrade may store. The state comes from a backup, and has no other replica yet.
+    #[doc(hidden)]
+    fn leave_cluster(&mut self) {}
+
     /// Returns for how many milliseconds a service has all keys of calls with this time and this memory.
     #[doc(hidden)]
     fn key_span(&self, _limits: (u64, u64)) -> u64 {

@@ -23,6 +23,7 @@ pub(crate) struct Replaced {
     pub(crate) snapshots: Arc<Snapshots<AnyFiles>>,
     /// The last entry that the recovered group is known to have.
     pub(crate) kept: LogId,
+    pub(crate) is_inert: bool,
 }
 
 impl Replaced {
@@ -99,7 +100,14 @@ impl Replaced {
         let write = |id: Option<LogId>| {
             let after = Some(id.unwrap_or(LogId::ZERO).index).filter(|&it| it >= start.index);
             let (last, _) = self.scan(after.ok_or(io::ErrorKind::NotFound)?)?;
-            snapshots.write_state_aside(&name, &mut backup_of(log, snapshots, id, last)?, &|| {})
+            snapshots.write_state_aside(
+                &name,
+                &mut super::marked(
+                    backup_of(log, snapshots, id, last)?,
+                    self.is_inert && id.is_some(),
+                )?,
+                &|| {},
+            )
         };
         match snapshot().and_then(write) {
             Ok(()) => snapshots.find_set_aside(&name),

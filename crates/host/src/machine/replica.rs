@@ -26,7 +26,7 @@ use super::state::{Owner, State};
 use super::{Command, Machine, Output, Stamp};
 use crate::error::replica::{ReplicaError, is_unknown};
 use crate::log::{Files, GroupId};
-use crate::membership::{Members, SplitStage};
+use crate::membership::{ClusterChange, Members, SplitStage};
 use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::GroupStorage;
 
@@ -353,8 +353,12 @@ impl<M: Machine> Replica<M> {
                     self.state.directed_mut().split = Some(split);
                 }
                 let admission = match is_thaw
-                    || matches!(command.content, Content::Directive(_) | Content::Reset(_))
-                {
+                    || matches!(
+                        command.content,
+                        Content::Directive(_)
+                            | Content::Reset(_)
+                            | Content::ChangeCluster(ClusterChange::BeginFormats(_))
+                    ) {
                     true => Admission::New,
                     false => self.state.requests.admit(id, command.oldest),
                 };

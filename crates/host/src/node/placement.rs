@@ -8,23 +8,20 @@ use almadia::NodeId;
 use super::Engine;
 use crate::cluster::OwnRequest;
 use crate::group::GroupsView;
-use crate::jobs::TypedJob;
-use crate::jobs::reply;
+use crate::jobs::{TypedJob, reply};
 use crate::log::GroupId;
 use crate::machine::is_inert;
 use crate::membership::{CATALOG, Features};
-use crate::placement::Retirements;
 use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
 use crate::placement::{
     Announcer, CatalogCopy, Coordinator, Kinds, Leaderships, Local, LocalRead, Meter, Order,
-    Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Router, Server,
-    Surveys, local_replicas, read_mark, surveys,
+    Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Retirements,
+    Router, Server, Surveys, local_replicas, read_mark, surveys,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
-use crate::transport::Transport;
-use crate::transport::report_undecodable;
+use crate::transport::{Transport, report_undecodable};
 
 pub(super) struct PlacementParts {
     pub(super) catalog: CatalogCopy,

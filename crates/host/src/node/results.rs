@@ -6,15 +6,13 @@ use std::time::Duration;
 
 use super::Engine;
 use super::event::Outcome;
-use crate::cluster::OwnRequest;
-use crate::cluster::upgrade;
+use crate::cluster::{OwnRequest, upgrade};
 use crate::group::{GroupDone, LifeEvent};
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{MachineReport, Summary};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
-use crate::placement::Relay;
-use crate::placement::send_results;
+use crate::placement::{Relay, send_results};
 use crate::status::State;
 use crate::storage::{Consequence, LogReport, Written};
 use crate::transport::{Frame, Sign};
@@ -215,14 +213,12 @@ impl Engine {
     }
 
     pub(super) fn end_upgrade(&mut self) {
-        if let Some(record) = upgrade::record(
-            &self.groups,
+        self.upgrade.propose(
+            &mut self.groups,
             &self.neighbors.hosts,
             &self.storage,
             &self.transport,
-        ) {
-            self.members.request_once(record);
-        }
+        );
     }
 
     /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.

@@ -1,16 +1,16 @@
 //! The status of the whole host, from the problems and the work of all parts.
 
+use almadia::NodeId;
+
 use super::Engine;
 use crate::cluster::upgrade;
 use crate::group::RunningGroup;
 use crate::log::GroupId;
-use crate::membership::Features;
-use crate::membership::host_of;
+use crate::membership::{Features, host_of};
 use crate::status::notice::Notice;
 use crate::status::problem::{HostKey, Problem};
 use crate::status::published::HostStatus;
 use crate::tuning::MAX_GROUP_PROBLEMS;
-use almadia::NodeId;
 
 impl Engine {
     pub(super) fn publish_hosts(&self) {

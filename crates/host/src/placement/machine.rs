@@ -11,8 +11,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::GroupChange;
-use super::catalog::{Catalog, Change, Head, Reservation};
+use super::catalog::{Catalog, Change, GroupChange, Head, Reservation};
 use super::record::Record;
 use crate::machine::{Command, StateMachine};
 use crate::service::format::decode_own;

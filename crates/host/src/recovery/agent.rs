@@ -34,8 +34,7 @@ use crate::placement::Reconciler;
 use crate::service::format::decode_own;
 use crate::status::State;
 use crate::storage::Storage;
-use crate::transport::report_undecodable;
-use crate::transport::{Link, NoReply, Transport};
+use crate::transport::{Link, NoReply, Transport, report_undecodable};
 use crate::tuning::REQUEST_TICKS;
 
 /// A call of the procedure that runs on this host.

@@ -12,8 +12,7 @@ use crate::membership::{Fence, Member};
 use crate::placement::Amendment;
 use crate::service::format::decode_own;
 use crate::storage::Reach;
-use crate::transport::NoReply;
-use crate::transport::report_undecodable;
+use crate::transport::{NoReply, report_undecodable};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {

@@ -84,11 +84,17 @@ impl Keys {
     /// Begins the horizon, unless there is one. The time for which this key is kept shows when the earlier ones were added.
     pub(super) fn begin_horizon(&mut self, key: &Key, now: u64) {
         if self.horizon.is_none() {
-            self.horizon = Some(0);
+            self.horizon =
+                Some(now.saturating_sub(self.span((key.keep_milliseconds, key.max_bytes), now)));
             for kept in &mut self.list {
                 kept.added = Some(kept.until.saturating_sub(key.keep_milliseconds).min(now));
             }
         }
+    }
+
+    pub(super) fn end_horizon(&mut self) {
+        self.horizon = None;
+        self.list.iter_mut().for_each(|it| it.added = None);
     }
 
     pub(super) fn expire(&mut self, now: u64) {

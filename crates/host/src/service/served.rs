@@ -14,8 +14,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::envelope::KeyTime;
-use super::envelope::{self, Envelope, Key, Kind, NOTHING, REPLY, STAMP, has_key};
+use super::envelope::{self, Envelope, Key, KeyTime, Kind, NOTHING, REPLY, STAMP, has_key};
 use super::keys::{Digest, Keys};
 use super::snapshot::{self, Header, Lazy, Remarks};
 use super::value::{Value, hash_of};
@@ -376,6 +375,10 @@ impl<S: Service> Machine for Served<S> {
             timer: timer.map(|(time, command)| (milliseconds_of(time), encode(&command))),
             first_state: self.first_state().cloned(),
         }
+    }
+
+    fn leave_cluster(&mut self) {
+        self.keys.iter_mut().for_each(|it| it.end_horizon());
     }
 
     fn key_span(&self, limits: (u64, u64)) -> u64 {

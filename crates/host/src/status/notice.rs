@@ -167,7 +167,7 @@ impl fmt::Display for Notice {
             ),
             Self::UpgradeWaits { members } => write!(
                 f,
-                "the end of the upgrade waits for {}: each needs this release, and no `compatible_with`",
+                "the end of the upgrade waits for {}: each must be running this release, without `compatible_with`",
                 members.join(", ")
             ),
             Self::NoLeases { members } => write!(

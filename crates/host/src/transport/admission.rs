@@ -11,8 +11,9 @@ use super::asking::Exchange;
 use super::connections::Connections;
 use super::lane::Lane;
 use super::net::Link;
-use super::wire::report_undecodable;
-use super::wire::{Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame};
+use super::wire::{
+    Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame, report_undecodable,
+};
 use super::{Report, Role, Transport};
 use crate::membership::{ClusterId, Features, Member, ReplicaId, Start, Verdict};
 use crate::tuning::{

@@ -9,8 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::connections::Connections;
 use super::net::Link;
-use super::wire::report_undecodable;
-use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, write_frame};
+use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, report_undecodable, write_frame};
 use super::{Report, Role, Transport};
 use crate::membership::{Features, Member, Members, ReplicaId};
 use crate::tuning::{CONFIRM_INTERVAL, REPLY_TIMEOUT};

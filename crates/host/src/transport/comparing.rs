@@ -11,8 +11,7 @@ use bytes::BytesMut;
 
 use super::connections::Connections;
 use super::net::Link;
-use super::wire::report_undecodable;
-use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_frame};
+use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, report_undecodable, write_frame};
 use super::{Done, Job, job};
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};

@@ -10,8 +10,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::names::Names;
 use super::net::{ConnectionId, Link, NetEffect, NetEvent};
-use super::wire::report_undecodable;
-use super::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, write_json};
+use super::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, report_undecodable, write_json};
 use crate::settings::Limits;
 use crate::status::problem::Problem;
 use crate::tuning::{CONNECT_TIMEOUT, INCOMING, PROBLEM_TIME, RECEIPT_BYTES};

@@ -47,8 +47,16 @@ impl AllTerms {
     /// Refuses an earlier release after the end of an upgrade. A removed host can still have to leave further groups.
     pub(super) fn refusal(&self, hello: &Hello) -> Option<Answer> {
         let is_admitted = hello.features.has(self.required) || self.removed.contains(&hello.from);
-        let reason = "this cluster has ended an upgrade, and the release of the other host cannot read its data. Upgrade that host";
-        (!is_admitted).then(|| Answer::Refused(reason.to_owned()))
+        let host = hello
+            .name
+            .as_ref()
+            .or(hello.address.as_ref())
+            .map_or("a host", String::as_str);
+        (!is_admitted).then(|| {
+            Answer::Refused(format!(
+                "the cluster has ended an upgrade, so {host} needs the current release"
+            ))
+        })
     }
 }
 

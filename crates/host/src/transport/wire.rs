@@ -9,11 +9,12 @@
 //! A host closes a connection on a frame that it does not know. So each host announces its [`Features`] in its `Hello`, and the
 //! other host uses only these.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use almadia::{Body, LogId, LogIndex, Message, NodeId, Term};
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::log::GroupId;
 use crate::membership::{

@@ -40,6 +40,7 @@ pub(crate) trait Subject: Send + Sync {
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String>;
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String>;
     fn agenda(&self) -> Agenda;
+    fn leave_cluster(&mut self);
     fn wants_streams(&self) -> bool;
     fn as_any(&self) -> &dyn Any;
 }
@@ -102,6 +103,10 @@ impl<M: Machine> Subject for M {
 
     fn agenda(&self) -> Agenda {
         Machine::agenda(self)
+    }
+
+    fn leave_cluster(&mut self) {
+        Machine::leave_cluster(self);
     }
 
     fn wants_streams(&self) -> bool {
@@ -391,6 +396,10 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
 
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String> {
         self.0.subject.begin_with(first_state)
+    }
+
+    fn leave_cluster(&mut self) {
+        self.0.subject.leave_cluster();
     }
 
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {

@@ -56,7 +56,10 @@ pub(super) fn the_operator_ends_an_upgrade(world: &mut World<'_>) {
 
 pub(super) fn a_lease_is_not_used_beside_shorter_timeouts(world: &mut World<'_>) {
     world.cluster.climate.has_leases = true;
-    world.cluster.machines[0].adjust = |it| it.election_timeout(Duration::from_secs(6));
+    world.cluster.machines[0].adjust = |it| {
+        it.election_timeout(Duration::from_secs(6))
+            .replace_after(Duration::from_secs(6))
+    };
     world.calm();
     world.operate(|_, console| Operator::transfer(console, 0, FIRST, 0));
     world.wait_for_calls("transfer");

@@ -245,18 +245,33 @@ impl Groups {
         }
         group.begin_encoding(last, Arc::clone(&inspection));
         let applier = Arc::clone(&group.applier);
+        let warn = move |error: &std::io::Error| {
+            tracing::warn!(group = %id, %error, "the state cannot be verified");
+        };
         self.pin(id);
         self.jobs.push(TypedJob::background(move || {
             let (steps, mut bytes) = (&inspection.steps, Vec::new());
-let warn = |error: &std::io::Error| tracing::warn!(group = %id, %error, "the state cannot be verified");
-if is_decoded && !is_chosen {
-let read = copy.and_then(|it| applier.read_copy(it, steps, &mut |it| bytes.extend_from_slice(it)));
-let items = read.inspect_err(warn).map(|()| Items::single(last, bytes));
-return Some(GroupDone::State(key, last, items.ok())); }
-let hashes = copy.and_then(|it| applier.hash_copy(it, steps)).inspect_err(warn);
-Some(match is_chosen {
-true => GroupDone::Checksum(key, last, hashes.map(|it| (it.0, Some(it.1))).map_err(|it| it.to_string())),
-false => GroupDone::State(key, last, hashes.ok().map(|it| Items::hashed(last, it))), })
+
+            if is_decoded && !is_chosen {
+                let read = copy.and_then(|it| {
+                    applier.read_copy(it, steps, &mut |it| bytes.extend_from_slice(it))
+                });
+                let items = read.inspect_err(warn).map(|()| Items::single(last, bytes));
+                return Some(GroupDone::State(key, last, items.ok()));
+            }
+            let hashes = copy
+                .and_then(|it| applier.hash_copy(it, steps))
+                .inspect_err(warn);
+            Some(match is_chosen {
+                true => GroupDone::Checksum(
+                    key,
+                    last,
+                    hashes
+                        .map(|it| (it.0, Some(it.1)))
+                        .map_err(|it| it.to_string()),
+                ),
+                false => GroupDone::State(key, last, hashes.ok().map(|it| Items::hashed(last, it))),
+            })
         }));
         Some(())
     }

@@ -12,7 +12,7 @@ use super::Group;
 use crate::group::pipeline::Work;
 use crate::log::{Files, GroupId};
 use crate::machine::{Decoded, LogCommand, Period, RequestId, Stamp, is_routed, is_thaw, is_write};
-use crate::membership::{ClusterChange, NamesChange};
+use crate::membership::{ClusterChange, Features, NamesChange};
 use crate::small::grow_queue;
 use crate::storage::GroupStorage;
 use crate::transport::report_undecodable;
@@ -147,6 +147,14 @@ impl<F: Files> Group<F> {
     pub(crate) fn verify(&mut self) -> Option<u64> {
         self.wake();
         self.writes.add(LogCommand::verify, self.now)
+    }
+
+    /// Appends the record that ends an upgrade, if this is possible now. It is never forwarded, because a member can go back meanwhile.
+    pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
+        self.wake();
+        self.requested();
+        self.stamping
+            .append(&mut self.node, &LogCommand::begin_formats(formats))
     }
 
     /// Returns the command that lets the replicas drop the results that this one has received.

@@ -5,8 +5,9 @@ use bytes::Bytes;
 
 use super::RunningGroup;
 use crate::log::GroupId;
-use crate::membership::{ClusterChange, Directive, Member, NamesChange, ReplicaId, Target};
-use crate::membership::{Features, host_of, is_route};
+use crate::membership::{
+    ClusterChange, Directive, Features, Member, NamesChange, ReplicaId, Target, host_of, is_route,
+};
 use crate::transport::{Frame, Transport};
 use crate::tuning::ELECTION_TICKS;
 
@@ -61,6 +62,11 @@ impl RunningGroup {
         hosts
             .filter(|&it| transport.all_have(NodeId::new(it).as_slice(), Features::BOUNDS))
             .collect()
+    }
+
+    /// Returns whether this leader has appended the record that ends an upgrade.
+    pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
+        self.raft.begin_formats(formats)
     }
 
     /// Appends a directive if this is possible now. Repeat the call until the state shows its effect.

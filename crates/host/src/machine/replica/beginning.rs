@@ -19,11 +19,13 @@ impl<M: Machine> Replica<M> {
         self.state.members = Arc::default();
         self.state.groups = GroupList::default();
         self.state.roles = None;
+        self.machine.leave_cluster();
     }
 
     /// Prepares the data from a backup for another group. A host counts the writes of each group from 0, so they would look like repetitions.
     pub(crate) fn forget_results(&mut self) {
         self.state.requests = Requests::default();
+        self.machine.leave_cluster();
     }
 
     /// Adds a group to the list of a new cluster. [`continue_in`](Self::continue_in) gives it its first voters.

@@ -44,6 +44,7 @@ impl<M: Machine> Replica<M> {
         let (has_entries, mut from) = Self::detect_backup(&mut from)?;
         if has_entries {
             self.load_with_entries(&mut from)?;
+            self.machine.leave_cluster();
             let last_applied = LogId::new(1, self.state.last_applied.index.0 + 1);
             self.state = State {
                 replicas,
@@ -68,6 +69,10 @@ impl<M: Machine> Replica<M> {
             (index, state.directed_mut().split) = (split.index, Some(split));
         }
         state.last_applied = LogId::new(1, index);
-        self.install(state, &mut from, M::load)
+        self.install(state, &mut from, M::load)?;
+        if child.is_none() {
+            self.machine.leave_cluster();
+        }
+        Ok(())
     }
 }

@@ -35,6 +35,7 @@ impl Reconciler {
                 .record(id)?
                 .dropped_after(last, local.storage.hold(id))?,
             replica: mark.replica,
+            is_inert: mark.is_inert,
             snapshots: Arc::clone(&local.storage.snapshots),
             log,
         };

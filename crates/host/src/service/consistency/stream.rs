@@ -10,8 +10,7 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Hashes;
-use crate::machine::{Contents, Items};
+use crate::machine::{Contents, Hashes, Items};
 use crate::small::grow_map;
 use crate::tuning::QUESTION_TICKS;
 
