@@ -17,6 +17,7 @@ const GROUPS: &[&str] = &["--no-services", "--no-placement"];
 const PLACEMENT: &[&str] = &["--no-services", "--placement"];
 const DATABASE: &[&str] = &["--placement", "--database"];
 const RECOVERY: &[&str] = &["--recovery"];
+const PLACED_RECOVERY: &[&str] = &["--no-services", "--placement", "--recovery"];
 const SERVICES: &[&str] = &["--services", "--no-placement"];
 
 /// The id, the effect and the finder of each fault. The id `old-copy` belongs to `planted!(OldCopy)`.
@@ -36,7 +37,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("restored-results", "a restored group takes new writes for those in its backup", Scenario("a_restored_group_applies_new_writes")),
     ("service-bound-ignored", "a call is applied although its key may have been dropped", Runs(SERVICES, 0)),
     // An acknowledged write stays.
-    ("chosen-destroyed", "a late catalog destroys the copy that a recovery has chosen", Runs(RECOVERY, 0)),
+    ("chosen-destroyed", "a late catalog destroys the copy that a recovery has chosen", Runs(PLACED_RECOVERY, 0)),
     ("given-up-kept", "replicas that a recovery has given up stay in their group", Runs(PLACEMENT, 0)),
     ("rivals-succeed", "a recovery succeeds although a rival has come first", Scenario("only_one_of_two_rival_recoveries_succeeds")),
     ("deletion-unawaited", "a group answers after its deletion has returned", Runs(PLACEMENT, 0)),

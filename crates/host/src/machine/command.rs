@@ -212,17 +212,8 @@ impl LogCommand {
 
     /// Encodes the record that ends an upgrade. Like a directive, it belongs to no request.
     pub(crate) fn begin_formats(formats: Features) -> Bytes {
-        Self::change_cluster(
-            RequestId {
-                origin: Origin {
-                    replica: 0,
-                    start: 0,
-                },
-                number: 0,
-            },
-            0,
-            &ClusterChange::BeginFormats(formats),
-        )
+        let json = serde_json::to_vec(&ClusterChange::BeginFormats(formats));
+        Self::without_origin(CHANGE_CLUSTER, 0, &json.expect("it has no maps"))
     }
 
     pub(crate) fn directive(directive: &Directive) -> Bytes {

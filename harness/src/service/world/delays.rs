@@ -97,6 +97,9 @@ fn reuse_name(world: &mut World<'_>) {
         else {
             return;
         };
+        // Each host finds the group by its name, and keeps the handle.
+        members.iter().for_each(|&at| world.read(at, id));
+        world.wait_for_calls("read");
         let find = |&at: &usize| {
             Some((
                 at,
