@@ -14,13 +14,14 @@ pub use crate::machine::{Agenda, CheckKind, Inspection, IsSame, Losses, Rules, S
 pub use crate::membership::features::Features;
 pub use crate::node::Engine;
 pub use crate::node::event::{Call, Done, Effect, Event, Job, JobContext, Process};
+pub use crate::node::inspection::AwakeReplica;
 pub use crate::node::launch::{Environment, Started, found, open, restore, restore_cluster};
 pub use crate::placement::kinds::Kinds;
 pub use crate::placement::kinds::{answer_of, decode_answer, encode_limited};
 pub use crate::placement::request::PlacedReplica;
 pub use crate::recovery::offline::{RecoveredGroup, recover};
 pub use crate::runtime::mailbox::Mailbox;
-pub use crate::service::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
+pub use crate::service::{Bounds, Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
 pub use crate::settings::{Divergence, Limits, Settings, WallClock};
 pub use crate::situations::{situation, with_situations};
 pub use crate::transport::net::{ConnectionId, NetEffect, NetEvent};

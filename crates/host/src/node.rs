@@ -7,7 +7,7 @@
 //! * `round` collects the output of the parts. `linger` and `polling` decide when the next round begins.
 //! * `placement` connects the parts for placed groups, `checkup` the judgements about hosts, and `recovery` the agent of
 //!   recoveries. `status` collects the problems of all parts.
-//! * `launch` creates an engine.
+//! * `launch` creates an engine, and `inspection` shows it to the simulator.
 //!
 //! The way of a write:
 //!
@@ -20,6 +20,7 @@ mod calls;
 mod checkup;
 pub(crate) mod event;
 mod frames;
+pub(crate) mod inspection;
 pub(crate) mod launch;
 mod linger;
 mod placement;
@@ -43,7 +44,9 @@ use self::placement::PlacementParts;
 use self::polling::Polling;
 use crate::checkup::Checkup;
 use crate::clock::Clock;
-use crate::cluster::{Bootstrap, HandOver, MemberChanges, Neighbors, Reporter};
+use crate::cluster::{
+    Bootstrap, HandOver, MemberChanges, Neighbors, OldPromise, Reporter, upgrade,
+};
 use crate::error::OpenError;
 use crate::group::{Compaction, Groups, LifeCycle, Scrubber};
 use crate::machine::AnyReplica;
@@ -76,6 +79,8 @@ pub struct Engine {
     neighbors: Neighbors,
     members: MemberChanges,
     hand_over: HandOver,
+    promise: OldPromise,
+    upgrade: upgrade::Record,
     /// The calls that wait until their changes of [`About`](crate::storage::About) are durable.
     storers: Vec<Sender<()>>,
     reporter: Reporter,
@@ -117,6 +122,8 @@ impl Engine {
             neighbors: Neighbors::new(settings.clone(), storage.me()),
             members: MemberChanges::new(),
             hand_over: HandOver::default(),
+            promise: OldPromise::new(&settings, &storage, now),
+            upgrade: upgrade::Record::default(),
             storers: Vec::new(),
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),
@@ -193,6 +200,9 @@ impl Engine {
         // The waiting jobs can own state machines or their readers, which they then drop.
         let mut jobs = Vec::new();
         self.take_jobs(&mut jobs);
+        if self.transport.starts.is_behind_by(1) {
+            self.storage.store_last_starts(&self.transport.starts);
+        }
         jobs.push(Job::of(self.storage.job(LogJob::Close), Outcome::Log));
         self.effects.extend(jobs.into_iter().map(Effect::Run));
         self.placement = PlacementParts::new(&self.storage, self.published());

@@ -78,6 +78,10 @@ pub struct Status {
     pub version: Option<u32>,
     /// The version at which this host [holds](crate::HostBuilder::hold_version) all services, if it does.
     pub held_version: Option<u32>,
+    /// The setting [`compatible_with`](crate::HostBuilder::compatible_with) of this host.
+    pub compatible_with: Option<String>,
+    /// Whether the cluster has begun the stored formats of this release, so that no host can go back to an earlier one.
+    pub has_ended_upgrade: bool,
     /// The current version of each kind of placed services that this host knows, by the name of the kind.
     pub kind_versions: BTreeMap<String, u32>,
     /// What an operator should know about an upgrade of the services on this host, or about a recovery.
@@ -98,7 +102,7 @@ pub struct Verification {
     /// The members that were not compared, for example because they do not answer or are paused.
     pub unknown: Vec<String>,
     /// The CRC-32 of the [data to verify](crate::DiskStateMachine::data_to_verify) of each member that has read it, also of this one.
-    /// Empty if the replicas compare their snapshots.
+    /// Empty if the replicas compare their snapshots. If different data has the same CRC-32, all numbers come from another hash.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub checksums: BTreeMap<String, u32>,
     /// The error of each member that could not read that data, also of this one.

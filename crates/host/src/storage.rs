@@ -47,8 +47,7 @@ use self::writer::{LogOutcome, LogState};
 use crate::files::AnyFiles;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
-use crate::membership::CATALOG;
-use crate::membership::{FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
+use crate::membership::{CATALOG, FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
 use crate::settings::Settings;
 use crate::snapshots::Snapshots;
 use crate::status::problem::Problem;
@@ -285,6 +284,15 @@ impl Storage {
     pub(crate) fn store_about(&mut self, written: Written) {
         self.about.write(&mut self.batch);
         self.report(written);
+    }
+
+    /// Lets the job that closes the log store the starts of the other hosts.
+    pub(crate) fn store_last_starts(&self, starts: &Starts) {
+        if !self.is_disk_full() {
+            let mut batch = Batch::default();
+            host::write_starts(&mut batch, starts);
+            self.writer.add(batch);
+        }
     }
 
     pub(crate) fn store_others(

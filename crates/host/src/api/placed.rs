@@ -18,7 +18,7 @@ use super::stopwatch::measure_read;
 use super::writing::WritePath;
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
-use crate::machine::{Machine, Period};
+use crate::machine::{Machine, Period, marked};
 use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, decode_answer,
@@ -243,7 +243,8 @@ impl<M: Machine + Placeable> Placed<M> {
     /// # Errors
     ///
     /// If the name cannot be used, a command has more than 256 KiB, the group is deleted, or the split is
-    /// [given up](PlacementError::SplitAborted).
+    /// [given up](PlacementError::SplitAborted). After
+    /// [`Superseded`](PlacementError::Superseded), the commands may have been applied.
     pub async fn split(
         &self,
         name: &str,
@@ -267,7 +268,10 @@ impl<M: Machine + Placeable> Placed<M> {
             let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
                 Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
                 Some(child) => child.parent().is_none().then_some(Ok(())),
-                None => Some(Err(PlacementError::SplitAborted)),
+                None if it.view.catalog.aborted.contains(&id) => {
+                    Some(Err(PlacementError::SplitAborted))
+                }
+                None => Some(Err(PlacementError::Superseded)),
             });
             ended.await?.map(|()| Self::new(&self.client, id, name))
         };
@@ -286,7 +290,9 @@ impl<M: Machine + Placeable> Placed<M> {
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
         loop {
             let mut fetch = block_on(Fetch::begin(self))?;
-            let written = backup::write(&mut fetch, path.as_ref());
+            let is_inert = fetch.is_inert;
+            let written = marked(&mut fetch, is_inert)
+                .and_then(|mut it| backup::write(&mut it, path.as_ref()));
             if fetch.outcome? {
                 return written.map_err(|error| {
                     PlacementError::Backup(format!("{}: {error}", path.as_ref().display()))
@@ -307,7 +313,12 @@ impl<M: Machine + Placeable> Placed<M> {
             while fetch.advance().await? {
                 content.extend_from_slice(&fetch.piece);
                 if fetch.is_last {
-                    return Ok(content);
+                    let mut all = Vec::new();
+                    let read = marked(&content[..], fetch.is_inert)
+                        .and_then(|mut it| it.read_to_end(&mut all));
+                    return read
+                        .map(|_| all)
+                        .map_err(|it| PlacementError::Backup(it.to_string()));
                 }
             }
         }
@@ -321,7 +332,10 @@ impl<S: Service + Placeable> Placed<Served<S>> {
     ///
     /// [`CallError::may_be_applied`] returns whether the command may have had an effect.
     pub async fn call(&self, command: S::Command) -> Result<S::Reply, CallError> {
-        self.call_with_key(command, None).await
+        let encoded = encode_call::<S>(&command, None)?;
+        // A command can need far more memory than its encoding.
+        drop(command);
+        decode_reply::<S>(&self.write_bytes(encoded, None).await?)
     }
 
     /// Like [`call`](Self::call), but blocks the thread. Use this in programs without `async`.
@@ -344,7 +358,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
         let key = self.client.host.key(key.as_ref(), false);
-        self.call_with_key(command, Some(key)).await
+        self.call_with_key(command, key, None).await
     }
 
     /// Like [`Replicated::call_again`](crate::Replicated::call_again). It waits while the leader runs a release without this call.
@@ -371,7 +385,12 @@ impl<S: Service + Placeable> Placed<Served<S>> {
             }
         })?;
         check_key_span((&span[..]).try_get_u64_le().unwrap_or(0), first.elapsed())?;
-        self.call_once(key, command).await
+        self.call_with_key(
+            command,
+            self.client.host.key(key.as_ref(), false),
+            Some(first),
+        )
+        .await
     }
 
     /// Like [`Replicated::call_once_strict`](crate::Replicated::call_once_strict).
@@ -385,18 +404,25 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         command: S::Command,
     ) -> Result<S::Reply, CallError> {
         let key = self.client.host.key(key.as_ref(), true);
-        self.call_with_key(command, Some(key)).await
+        self.call_with_key(command, key, None).await
     }
 
     async fn call_with_key(
         &self,
         command: S::Command,
-        key: Option<Key>,
+        key: Key,
+        earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
-        let encoded = encode_call::<S>(&command, key.as_ref())?;
-        // A command can need far more memory than its encoding.
+        let call = encode_call::<S>(&command, Some(&key))?;
         drop(command);
-        decode_reply::<S>(&self.write_bytes(encoded, None).await?)
+        let Client { host, timeout } = &self.client;
+        decode_reply::<S>(
+            &host
+                .send_keyed((self.id.0, *timeout), (call, earlier), |it| {
+                    self.write_bytes(it, None)
+                })
+                .await?,
+        )
     }
 
     /// Like [`split`](Self::split), with typed commands.
@@ -427,14 +453,25 @@ struct Fetch<'a, M> {
     next: u64,
     piece: Bytes,
     is_last: bool,
+    is_inert: bool,
     /// The last result of `advance` in `read`.
     outcome: Outcome<bool>,
 }
 
 impl<'a, M: Machine + Placeable> Fetch<'a, M> {
     async fn begin(group: &'a Placed<M>) -> Outcome<Self> {
+        let id = group.id();
+        let is_inert = group.client.watch(move |it| {
+            Some(
+                it.view
+                    .catalog
+                    .get(id)
+                    .is_some_and(|it| it.about.is_inert()),
+            )
+        });
         Ok(Self {
             group,
+            is_inert: group.client.in_time(is_inert).await?,
             copy: group.client.ask(PlacementRequest::Number).await?,
             next: 0,
             piece: Bytes::new(),

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::pin::pin;
 
-use super::Admin;
-use super::backup;
 use super::builder::HostBuilder;
 use super::client::Client;
 use super::replicated::Replicated;
 use super::timeout::{race, within};
+use super::{Admin, backup};
 use crate::cluster::start;
 use crate::error::OpenError;
 use crate::error::recovery::RecoveryError;
@@ -155,7 +154,22 @@ impl Hosts for Client {
         );
     }
 
-    async fn amend(&mut self, amendment: Amendment) -> bool {
-        self.order(Order::Amend(amendment)).await.is_ok()
+    async fn amend(&mut self, amendment: Amendment) -> Result<(), RecoveryError> {
+        let groups = amendment.groups.clone();
+        self.order(Order::Amend(amendment))
+            .await
+            .map_err(|_| RecoveryError::Stopped)?;
+        let has_won = self.watch(move |it| {
+            let catalog = &it.view.catalog;
+            Some(
+                groups
+                    .iter()
+                    .all(|own| catalog.get(own.id).is_none_or(|it| it.follows(own))),
+            )
+        });
+        let has_won = has_won.await.map_err(|_| RecoveryError::Stopped)?;
+        (has_won || planted!(RivalsSucceed))
+            .then_some(())
+            .ok_or(RecoveryError::Superseded)
     }
 }

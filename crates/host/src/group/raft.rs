@@ -115,6 +115,8 @@ pub struct Group<F: Files = Directory> {
     has_first_state: bool,
     /// Whether each new commit index is made durable.
     pub(super) stores_commits: bool,
+    /// Whether a leader has sent an entry that contradicts a committed one.
+    pub(super) has_other_history: bool,
     stamping: Stamping,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
     unfit_until: BTreeMap<NodeId, u64>,
@@ -185,6 +187,7 @@ impl<F: Files> Group<F> {
             is_leaving: false,
             has_first_state: false,
             stores_commits: false,
+            has_other_history: false,
             forwarded: None,
             stamping: Stamping::default(),
             is_unfit: false,
@@ -321,7 +324,7 @@ impl<F: Files> Group<F> {
     fn is_due(&mut self, hosts: &Liveness) -> bool {
         if self.is_asleep() {
             if self.node.role() != RoleKind::Leader || !self.has_to_yield() {
-                self.miss_ticks();
+                self.end_lease();
                 return false;
             }
             self.wake();
@@ -369,10 +372,11 @@ impl<F: Files> Group<F> {
     /// Advances the clock by ticks that the Raft node does not get, for example during a [rest](Self::rest).
     pub(crate) fn skip(&mut self, ticks: u64) {
         self.now += ticks;
-        self.miss_ticks();
+        self.end_lease();
     }
 
-    fn miss_ticks(&mut self) {
+    /// Lets reads ask a majority, until all answers that the Raft node has received so far are too old for a lease.
+    pub(super) fn end_lease(&mut self) {
         self.leases_from = self.now + u64::from(self.node.config().election_timeout_ticks());
     }
 
@@ -417,6 +421,7 @@ impl<F: Files> Group<F> {
         if self.node.leader() != leader {
             self.led_since = self.now;
         }
+        self.has_other_history |= matches!(refused, Some(StepError::ConflictsWithCommitted { .. }));
         let reply = refused.and_then(StepError::into_reply);
         if let Some(reply) = reply {
             self.work.get_or_insert_default().messages.push(reply);

@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::fence::{Period, mark_applied};
 use super::results::{Origin, RequestId};
 use crate::log::GroupId;
-use crate::membership::{ClusterChange, Directive, NamesChange, Reset, is_route};
+use crate::membership::{ClusterChange, Directive, Features, NamesChange, Reset, is_route};
 
 /// The kind of a command that the state machine applies.
 const WRITE: u8 = 1;
@@ -199,6 +199,23 @@ impl LogCommand {
         Self::encode(&mut BytesMut::new(), CHANGE_CLUSTER, id, oldest, &json)
     }
 
+    /// Encodes a command that only lets the replicas drop the results of a host before the number `oldest`. Its own number is too far
+    /// ahead, so no release carries it out or keeps a result for it.
+    pub(crate) fn release(origin: Origin, oldest: u64) -> Bytes {
+        let number = oldest + u64::from(u32::MAX);
+        Self::change_names(
+            RequestId { origin, number },
+            oldest,
+            &NamesChange::default(),
+        )
+    }
+
+    /// Encodes the record that ends an upgrade. Like a directive, it belongs to no request.
+    pub(crate) fn begin_formats(formats: Features) -> Bytes {
+        let json = serde_json::to_vec(&ClusterChange::BeginFormats(formats));
+        Self::without_origin(CHANGE_CLUSTER, 0, &json.expect("it has no maps"))
+    }
+
     pub(crate) fn directive(directive: &Directive) -> Bytes {
         let json = serde_json::to_vec(directive).expect("it has no maps");
         Self::without_origin(DIRECTIVE, 0, &json)
@@ -317,6 +334,39 @@ impl Decoded {
             content,
         })
     }
+}
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    let id = RequestId {
+        origin: Origin {
+            replica: 1,
+            start: 2,
+        },
+        number: 7,
+    };
+    let period = Period::decode(&Vec::from_iter(0..Period::BYTES as u8));
+    let commands = [
+        LogCommand::write(&mut BytesMut::new(), id, 3, b"data"),
+        LogCommand::write_in(period.as_ref(), &mut BytesMut::new(), id, 3, b"data"),
+        LogCommand::change_names(id, 3, &NamesChange::default()),
+        LogCommand::create_group(id, 3, GroupId(5)),
+        LogCommand::delete_group(id, 3, GroupId(5)),
+        LogCommand::verify(id, 3),
+        LogCommand::change_cluster(id, 3, &ClusterChange::EnablePlacement),
+        LogCommand::directive(&Directive::Freeze(5)),
+        LogCommand::thaw(5, b"data"),
+        LogCommand::reset(&Reset::default()),
+        LogCommand::write_of_recovery(5, b"data"),
+    ];
+    assert!(commands.iter().all(|it| Decoded::of(it).is_some()));
+    samples::pin_kinds("command", &commands, include_str!("command.rs"));
+    samples::pin_json::<NamesChange>("names-change");
+    samples::pin_json::<ClusterChange>("cluster-change");
+    samples::pin_json::<Directive>("directive");
+    samples::pin_json::<Reset>("reset");
 }
 
 #[cfg(test)]

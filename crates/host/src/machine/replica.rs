@@ -26,7 +26,7 @@ use super::state::{Owner, State};
 use super::{Command, Machine, Output, Stamp};
 use crate::error::replica::{ReplicaError, is_unknown};
 use crate::log::{Files, GroupId};
-use crate::membership::{Members, SplitStage};
+use crate::membership::{ClusterChange, Members, SplitStage};
 use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::GroupStorage;
 
@@ -226,6 +226,15 @@ impl<M: Machine> Replica<M> {
         results.map(applied).collect()
     }
 
+    /// Returns the origins whose results make each transaction large.
+    pub(super) fn large_origins(&self) -> Vec<u64> {
+        if M::HAS_DISK {
+            self.state.requests.large_origins()
+        } else {
+            Vec::new()
+        }
+    }
+
     pub(crate) const fn repeated(&self) -> u64 {
         self.repeated
     }
@@ -344,8 +353,12 @@ impl<M: Machine> Replica<M> {
                     self.state.directed_mut().split = Some(split);
                 }
                 let admission = match is_thaw
-                    || matches!(command.content, Content::Directive(_) | Content::Reset(_))
-                {
+                    || matches!(
+                        command.content,
+                        Content::Directive(_)
+                            | Content::Reset(_)
+                            | Content::ChangeCluster(ClusterChange::BeginFormats(_))
+                    ) {
                     true => Admission::New,
                     false => self.state.requests.admit(id, command.oldest),
                 };
@@ -629,7 +642,7 @@ impl<M: Machine> Replica<M> {
         from: &mut dyn Read,
         load: Load<M>,
     ) -> Result<(), ReplicaError> {
-        state.owner = self.owner;
+        (state.owner, state.is_inert) = (self.owner, false);
         let loaded = load(&mut self.machine, from, &state.position());
         // A disk can be full for a while. In that case, the old state is still there.
         loaded.map_err(|error| match M::HAS_DISK {

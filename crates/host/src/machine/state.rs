@@ -53,6 +53,8 @@ pub(crate) struct State {
     pub(crate) owner: Option<Owner>,
     pub(crate) roles: Option<Arc<Roles>>,
     pub(crate) directed: Option<Arc<Directed>>,
+    /// Only a backup has this [mark](super::inert).
+    pub(super) is_inert: bool,
 }
 
 /// The fields that the first release of the format lacks.
@@ -70,6 +72,8 @@ struct Extras {
     directed: Option<Arc<Directed>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     file: Option<Mark>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_inert: bool,
 }
 
 impl State {
@@ -108,6 +112,11 @@ impl State {
             }
             ClusterChange::EnableFencedWrites => {
                 self.roles_mut().0.has_fenced_writes = true;
+                true
+            }
+            ClusterChange::BeginFormats(formats) => {
+                let (roles, _) = self.roles_mut();
+                roles.formats = roles.formats.with(formats);
                 true
             }
             ClusterChange::Exchange(exchange) => {
@@ -269,6 +278,7 @@ impl State {
             adopted: ids.adopted.clone(),
             roles: self.roles.clone(),
             directed: self.directed.clone(),
+            is_inert: self.is_inert,
             file,
         };
         if extras != Extras::default() {
@@ -320,7 +330,7 @@ impl State {
         if extras.file.is_some() != (version == VERSION_WITH_FILE) {
             return Err(ReplicaError::UnknownSnapshot);
         }
-        self.members = Arc::new(members);
+        (self.members, self.is_inert) = (Arc::new(members), extras.is_inert);
         (self.owner, self.roles, self.directed) = (extras.owner, extras.roles, extras.directed);
         self.groups = GroupList::default();
         groups
@@ -362,4 +372,27 @@ fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
         Err(_) => Extras::deserialize(&mut json)?,
     };
     Ok((members, groups, extras))
+}
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    let mut state = State {
+        last_applied: LogId::new(1, 2),
+        replicas: ConfState::of_voters(NodeId::new(3)),
+        ..State::default()
+    };
+    let id = super::RequestId {
+        origin: super::Origin {
+            replica: 4,
+            start: 5,
+        },
+        number: 7,
+    };
+    state.requests.admit(id, 6);
+    state.requests.applied(id, "result".into());
+    state.create_group(GroupId(8));
+    samples::pin_json::<(Members, Groups, Extras)>("state-parts");
+    samples::pin_bytes("state", &[state.to_bytes(), state.position().into()]);
 }

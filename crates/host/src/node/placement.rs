@@ -8,19 +8,20 @@ use almadia::NodeId;
 use super::Engine;
 use crate::cluster::OwnRequest;
 use crate::group::GroupsView;
-use crate::jobs::reply;
+use crate::jobs::{TypedJob, reply};
 use crate::log::GroupId;
+use crate::machine::is_inert;
 use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
 use crate::placement::{
     Announcer, CatalogCopy, Coordinator, Kinds, Leaderships, Local, LocalRead, Meter, Order,
-    Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Router, Server,
-    Surveys, local_replicas, read_mark, surveys,
+    Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Retirements,
+    Router, Server, Surveys, local_replicas, read_mark, surveys,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
-use crate::transport::Transport;
+use crate::transport::{Transport, report_undecodable};
 
 pub(super) struct PlacementParts {
     pub(super) catalog: CatalogCopy,
@@ -29,6 +30,7 @@ pub(super) struct PlacementParts {
     pub(super) router: Router,
     pub(super) server: Server,
     pub(super) surveys: Surveys,
+    retirements: Retirements,
     pub(super) meter: Meter,
     pub(super) announcer: Announcer,
     pub(super) leaderships: Leaderships,
@@ -47,6 +49,7 @@ impl PlacementParts {
             server: Server::default(),
             surveys: Surveys::new(storage.about.starts),
             meter: Meter::new(),
+            retirements: Retirements::default(),
             announcer: Announcer::default(),
             leaderships: Leaderships::default(),
             outbox: Outbox::new(),
@@ -157,6 +160,18 @@ impl Engine {
             }
             PlacementRequest::Report(about, caller) => surveys.report(about, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
+            PlacementRequest::Retire(id, hosts, caller) => parts.retirements.begin(
+                (id, hosts, caller),
+                catalog,
+                &self.neighbors.hosts,
+                &self.storage,
+            ),
+            PlacementRequest::IsInert(backup, caller) => {
+                surveys.jobs.push(TypedJob::background(|| {
+                    reply(caller, backup().is_ok_and(is_inert));
+                    None
+                }))
+            }
             PlacementRequest::Quit(id) => router.quit(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
@@ -176,8 +191,9 @@ impl Engine {
     }
 
     pub(super) fn receive_relay(&mut self, from: NodeId, id: GroupId, content: &[u8]) {
-        if let Some(relay) = decode(content) {
-            self.relayed(from.get(), id, relay);
+        match decode(content) {
+            Some(relay) => self.relayed(from.get(), id, relay),
+            None => report_undecodable("relay", Some(from)),
         }
     }
 
@@ -200,6 +216,15 @@ impl Engine {
                 let calls = (commands, questions);
                 server.serve((from, id, replica), calls, reconciler, groups, outbox);
             }
+            Relay::Retire(ticket, index) => {
+                parts
+                    .retirements
+                    .asked((from, ticket), (id, index), groups.now())
+            }
+            Relay::Retired(ticket) => parts.retirements.answered(ticket),
+            Relay::Keeps(replica) => {
+                outbox.push_back((from, id, parts.router.release_results(id, replica)))
+            }
             Relay::Quit(tickets) => server.quit((from, id), &tickets),
             Relay::Survey(ticket) => {
                 let survey = (from, ticket, self.storage.log(id));
@@ -216,11 +241,10 @@ impl Engine {
             Relay::Stalled(ticket, replicas) => {
                 surveys.receive(ticket, Part::Stalled(replicas), outbox)
             }
-            Relay::Via(origin, to, content) if to == self.storage.me() => {
-                if let Some(relay) = decode(&content).filter(|it| !matches!(it, Relay::Via(..))) {
-                    self.relayed(origin, id, relay);
-                }
-            }
+            Relay::Via(origin, to, content) if to == self.storage.me() => match decode(&content) {
+                None | Some(Relay::Via(..)) => report_undecodable("relay", NodeId::new(origin)),
+                Some(relay) => self.relayed(origin, id, relay),
+            },
             Relay::Via(origin, to, _) => {
                 if let Some(to) = NodeId::new(to).filter(|_| origin == from) {
                     self.transport.send(to, relay.to_frame(id));
@@ -267,12 +291,16 @@ impl Engine {
         let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);
         let (groups, life_cycle, storage) =
             (&mut self.groups, &mut self.life_cycle, &mut self.storage);
-        reconciler.review(&mut Local {
+        let local = &mut Local {
             catalog,
             groups,
             life_cycle,
             storage,
-        });
+        };
+        reconciler.review(local);
+        parts
+            .retirements
+            .advance(local, &self.transport, &mut parts.outbox);
         for id in mem::take(&mut reconciler.activated) {
             parts.announcer.applied(id, reconciler, groups);
         }
@@ -284,6 +312,7 @@ impl Engine {
         parts.router.send(catalog, groups, transport, outbox);
         self.follow_up();
         for (id, relay) in mem::take(&mut self.placement.loopback) {
+            self.needs_round |= matches!(relay, Relay::Retire(..) | Relay::Retired(_));
             self.relayed(self.storage.me(), id, relay);
         }
         self.placement.router.deliver();
@@ -322,6 +351,7 @@ impl Engine {
                 .meter
                 .tick(may_report, catalog, &parts.reconciler, groups);
             parts.server.tick(groups, &mut parts.outbox);
+            parts.retirements.tick(now);
             parts
                 .surveys
                 .tick(&parts.reconciler, groups, &mut parts.outbox);

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use super::Engine;
 use super::event::Outcome;
-use crate::cluster::OwnRequest;
+use crate::cluster::{OwnRequest, upgrade};
 use crate::group::{GroupDone, LifeEvent};
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{MachineReport, Summary};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
-use crate::placement::send_results;
+use crate::placement::{Relay, send_results};
 use crate::status::State;
 use crate::storage::{Consequence, LogReport, Written};
 use crate::transport::{Frame, Sign};
@@ -109,6 +109,13 @@ impl Engine {
             return;
         };
         let (id, results) = (finished.id, finished.results);
+        let origins = &finished.summary.large_origins;
+        if let Some(group) = origins.first().and_then(|_| groups.touch(id)) {
+            let hosts = group.release_results(origins, transport).into_iter();
+            placement
+                .outbox
+                .extend(hosts.map(|it| (it, id, Relay::Keeps(group.replica().get()))));
+        }
         if finished.has_split_changed {
             placement.reconciler.split_changed(id, groups);
             placement.server.dismiss(id, groups, &mut placement.outbox);
@@ -120,6 +127,7 @@ impl Engine {
             self.learn(finished.summary);
             let (members, catalog) = (&mut self.members, &self.placement.catalog);
             members.finished(results, &self.groups, &mut self.life_cycle, catalog);
+            self.end_upgrade();
         } else if id == CATALOG {
             placement.catalog.follow(results);
         } else if groups.take_if_steady(id) {
@@ -133,6 +141,12 @@ impl Engine {
         if !Arc::ptr_eq(&self.groups.wanted().members, &members) {
             self.transport.learn(&members);
             self.groups.set_wanted(Wanted { members, roles });
+            upgrade::follow(
+                &self.groups,
+                &mut self.storage,
+                &mut self.transport,
+                &self.reporter.published,
+            );
             if self.groups.wanted().roles().has_placement {
                 self.placement.catalog.enable(&mut self.storage);
             }
@@ -178,7 +192,10 @@ impl Engine {
                 self.life_cycle.begin();
                 // These calls end with an error if the group could not be opened.
                 let backlog = self.backlog.take().unwrap_or_default();
-                backlog.into_iter().for_each(|it| self.call(it));
+                backlog
+                    .into_iter()
+                    .filter(|it| !it.is_abandoned())
+                    .for_each(|it| self.call(it));
             }
             LifeEvent::NeedsVoters(id) => self.members.request(OwnRequest::Create(id)),
             LifeEvent::Ended(id, others) => {
@@ -193,6 +210,15 @@ impl Engine {
                 parts.reconciler.cleared(id, result, groups.now(), storage)
             }
         }
+    }
+
+    pub(super) fn end_upgrade(&mut self) {
+        self.upgrade.propose(
+            &mut self.groups,
+            &self.neighbors.hosts,
+            &self.storage,
+            &self.transport,
+        );
     }
 
     /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.

@@ -3,7 +3,6 @@
 use std::time::Instant;
 
 use super::Engine;
-use super::event::Request;
 use crate::cluster::Bootstrap;
 use crate::group::RunningGroup;
 use crate::jobs::reply;
@@ -51,19 +50,21 @@ impl Engine {
         self.tick_checkup();
         self.tick_placement();
         self.tick_members();
+        self.end_upgrade();
         self.with_agent(|agent, host, _| agent.tick(host));
         self.allow_kept_files();
         let (groups, storage, transport) =
             (&mut self.groups, &mut self.storage, &mut self.transport);
         self.compaction.tick(groups, storage, transport);
         self.scrubber.tick(groups, storage);
+        self.promise.tick(&self.settings, storage, groups.instant);
         let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
         self.neighbors.lacks_catalog = self.placement.catalog.has_failed(groups);
         self.neighbors.tick(stage, groups, storage, transport);
         self.bootstrap.iter_mut().for_each(Bootstrap::tick);
         self.advance_bootstrap();
         if let Some(backlog) = &mut self.backlog {
-            backlog.retain(|it| !matches!(it, Request::Read(_, _, reader) if reader.is_closed()));
+            backlog.retain(|it| !it.is_abandoned());
         }
         self.follow_up();
         if self.hand_over.tick(&self.groups) {

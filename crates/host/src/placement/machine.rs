@@ -11,13 +11,16 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{Catalog, Change, Head, Reservation};
+use super::catalog::{Catalog, Change, GroupChange, Head, Reservation};
 use super::record::Record;
 use crate::machine::{Command, StateMachine};
 use crate::service::format::decode_own;
 use crate::small::SMALL_BYTES;
 
 const VERSION: u8 = 1;
+
+/// The limit of [`Catalog::aborted`].
+const MAX_ABORTED: usize = 4096;
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(SMALL_BYTES);
@@ -41,6 +44,7 @@ pub(crate) struct Updates {
     head: Option<Head>,
     records: BTreeMap<u64, Option<Arc<Record>>>,
     reserved: BTreeMap<String, Option<Reservation>>,
+    aborted: Vec<u64>,
 }
 
 /// The content of a snapshot. Without reservations, it has the format of earlier releases.
@@ -68,6 +72,10 @@ impl Updates {
     pub(super) fn apply_to(self, catalog: &mut Catalog) {
         if let Some(head) = self.head {
             catalog.head = head;
+        }
+        catalog.aborted.extend(self.aborted);
+        while catalog.aborted.len() > MAX_ABORTED {
+            catalog.aborted.pop_first();
         }
         for (id, record) in self.records {
             catalog.set(id, record);
@@ -103,7 +111,11 @@ impl StateMachine for CatalogMachine {
     type Output = Bytes;
 
     fn apply(&mut self, command: &Command<'_>) -> Bytes {
-        let result = decode(command.data).and_then(|it| self.catalog.apply(it));
+        let change = decode(command.data);
+        if let Some(Change::Group(.., GroupChange::SplitEnded(child, false))) = change {
+            self.updates.lock().aborted.push(child);
+        }
+        let result = change.and_then(|it| self.catalog.apply(it));
         self.catalog.head.index = command.index.0;
         self.publish();
         result.map_or_else(Bytes::new, |it| Bytes::copy_from_slice(&it.to_le_bytes()))
@@ -132,6 +144,7 @@ impl StateMachine for CatalogMachine {
         from.read_to_end(&mut bytes)?;
         let Stored(head, records, reserved) = decode(&bytes).ok_or(io::ErrorKind::Unsupported)?;
         let updates = Updates {
+            aborted: Vec::new(),
             head: Some(head),
             records: differences(&self.catalog.records, &records),
             reserved: differences(&self.catalog.reserved, &reserved),
@@ -147,4 +160,19 @@ pub(crate) fn restore_catalog(mut snapshot: &[u8]) -> Option<Catalog> {
     let mut machine = CatalogMachine::default();
     machine.restore(&mut snapshot).ok()?;
     Some(machine.catalog)
+}
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    let snapshot = |Stored(head, records, reserved): &Stored| {
+        let (mut machine, mut bytes) = (CatalogMachine::default(), Vec::new());
+        machine.catalog.head = head.clone();
+        (machine.catalog.records, machine.catalog.reserved) = (records.clone(), reserved.clone());
+        machine.snapshot().unwrap().read_to_end(&mut bytes).unwrap();
+        bytes
+    };
+    samples::pin::<Change>("catalog-change", encode, decode);
+    samples::pin("catalog", snapshot, decode);
 }

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::catalog::Amendment;
-use super::catalog::{Change, GroupChange};
+use super::catalog::{Amendment, Change, GroupChange};
 use super::choice::Choice;
 use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
 use super::record::{Description, Record, hosts_of};
@@ -186,6 +185,15 @@ impl ClusterView {
             GroupOrder::Delete if record.child.is_some() => {
                 let reason = "is being split. Try again afterwards. If it has no copy, recover the new group first, which may have its data";
                 return refuse(reason);
+            }
+            // The parent may already have decided to drop its half. If it works, it ends the split by itself.
+            GroupOrder::Delete
+                if record
+                    .parent()
+                    .and_then(|it| self.catalog.get(it))
+                    .is_some_and(|it| self.has_majority(it)) =>
+            {
+                return refuse("is being split off. Try again afterwards");
             }
             GroupOrder::Delete => Some(GroupChange::Delete),
             GroupOrder::Policy(policy) => {

@@ -200,12 +200,21 @@ impl Record {
         self.seed.is_none() && self.moving.is_none()
     }
 
+    /// Returns whether the group comes from a backup, and must not serve callers yet.
+    pub(crate) fn is_restoring(&self) -> bool {
+        matches!(self.seed.as_deref(), Some(Seed::Backup(_)))
+    }
+
+    /// Returns whether a majority of the replicas that the policy wants has the data.
+    pub(super) fn is_durable(&self) -> bool {
+        self.moving.is_none() && self.voters.len() > self.about.policy.replicas / 2
+    }
+
     /// Returns whether only the first host of a restored group may have its data.
     pub(super) fn depends_on_founder(&self) -> bool {
         let is_alone = self.voters.len() == 1 && self.voters == self.founders;
         let spreads = self.moving.as_ref().is_some_and(|it| it.target.epoch == 0);
-        matches!(self.seed.as_deref(), Some(Seed::Backup(_)))
-            || is_alone && spreads && !self.is_adopting
+        self.is_restoring() || is_alone && spreads && !self.is_adopting
     }
 
     pub(super) const fn is_at_rest(&self) -> bool {
@@ -307,10 +316,14 @@ impl Record {
         })
     }
 
-    /// Returns whether the recovery with this hold has not reached the catalog yet. `last_term` is that of the replica's last entry: the
-    /// catalog learns only later of a recovery from before an adoption.
-    pub(super) fn awaits(&self, hold: Option<Hold>, last_term: u64) -> bool {
-        !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term().max(last_term))
+    /// Returns whether the recovery with this hold has not reached this copy of the catalog yet. The replica can already have continued.
+    pub(super) fn awaits(&self, hold: Option<Hold>) -> bool {
+        !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term())
+    }
+
+    /// Returns whether the group continues as this recovery has decided, and not as a rival has. Ask before the survivor has its reset.
+    pub(crate) fn follows(&self, recovery: &Continuation) -> bool {
+        self.recovery_term() == recovery.term && self.voters.first() == recovery.target.first()
     }
 
     /// Returns the entry after which a log that ends with `last` may have writes that a recovery has dropped. `None` if it has none.

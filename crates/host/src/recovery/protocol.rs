@@ -7,11 +7,12 @@ use almadia_proto::Decode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::error::recovery::RecoveryError;
 use crate::membership::{Fence, Member};
 use crate::placement::Amendment;
 use crate::service::format::decode_own;
 use crate::storage::Reach;
-use crate::transport::NoReply;
+use crate::transport::{NoReply, report_undecodable};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -158,8 +159,8 @@ pub(crate) trait Hosts {
 
     async fn pause(&mut self, ticks: u64);
 
-    /// Commits a command in a catalog that has a majority. Returns false if this host cannot follow the catalog.
-    async fn amend(&mut self, amendment: Amendment) -> bool;
+    /// Commits a command in a catalog that has a majority. Fails if another recovery has come first for one of its groups.
+    async fn amend(&mut self, amendment: Amendment) -> Result<(), RecoveryError>;
 }
 
 /// What a host has stored.
@@ -268,7 +269,9 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(super) fn decode_outcome(reply: Result<Bytes, NoReply>) -> Outcome {
-    decode_own(&reply?).map_err(failed)?
+    decode_own(&reply?)
+        .inspect_err(|_| report_undecodable("reply", None))
+        .map_err(failed)?
 }
 
 pub(super) fn decode_entries(bytes: Bytes) -> Result<AppendEntries, Failure> {
@@ -278,4 +281,12 @@ pub(super) fn decode_entries(bytes: Bytes) -> Result<AppendEntries, Failure> {
         ));
     };
     Ok(entries)
+}
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin::<Request>("recovery-request", encode, |it| decode_own(it).ok());
+    samples::pin::<Outcome>("recovery-reply", encode, |it| decode_own(it).ok());
 }

@@ -30,6 +30,8 @@ pub(super) struct Header {
     #[serde(default)]
     pub(super) passed: u64,
     pub(super) keys: Vec<Kept>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) horizon: Option<u64>,
 }
 
 impl Header {
@@ -191,6 +193,18 @@ impl<S: Service> Read for Lazy<S> {
         }
         self.1.as_mut().map_or(Ok(0), |it| it.read(buffer))
     }
+}
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin("service-header", format::encoded, |it| {
+        Header::decode(it).ok()
+    });
+    samples::pin::<Remarks>("service-remarks", format::encoded, |it| {
+        format::decode(it).ok()
+    });
 }
 
 #[cfg(test)]

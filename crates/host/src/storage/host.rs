@@ -82,6 +82,12 @@ pub(crate) struct About {
     /// The version above which an operator lets no service rise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) held_version: Option<u32>,
+    /// The stored formats that the cluster has begun. After a start, the first group may report them only when it has a leader.
+    #[serde(default, skip_serializing_if = "Features::is_empty")]
+    pub(crate) formats: Features,
+    /// The longest time for which a leader can still rely on this host not to vote, in milliseconds. `None` without leases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lease_millis: Option<u64>,
 }
 
 /// Returns the data that a host has stored about itself, and whether the other hosts refuse its directory.
@@ -135,11 +141,14 @@ impl HostDirectory {
                     restoring: None,
                     restore_stage: RestoreStage::Begun,
                     held_version: None,
+                    formats: Features::NONE,
+                    lease_millis: None,
                 },
             },
         };
         planted!(StartUncounted => about.starts = 0);
         about.starts += 1;
+        about.lease_millis = about.lease_millis.max(settings.lease_millis());
         let start = Start {
             count: about.starts,
             random: random.id(),
@@ -229,6 +238,10 @@ pub(crate) fn write_outdated(batch: &mut Batch) {
     batch.put(HOST, OUTDATED, &[1]);
 }
 
+pub(super) fn write_starts(batch: &mut Batch, starts: &Starts) {
+    put(batch, STARTS, starts);
+}
+
 pub(crate) fn write_fence(batch: &mut Batch, fence: Option<&Fence>) {
     put(batch, FENCE, &fence);
 }
@@ -239,4 +252,18 @@ pub(crate) fn write_acted(batch: &mut Batch, index: u64) {
 
 pub(crate) fn read_acted(log: &GroupLog<AnyFiles>) -> Option<u64> {
     serde_json::from_slice(&log.other(HOST).value(ACTED)?).ok()
+}
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin_json::<About>("about");
+    samples::pin_json::<Starts>("starts");
+    samples::pin_json::<BTreeMap<ReplicaId, Features>>("features");
+    samples::pin_json::<Fence>("fence");
+    samples::pin_bytes(
+        "host-keys",
+        &[[ABOUT, STARTS, OUTDATED, FEATURES, ACTED, FENCE]],
+    );
 }

@@ -11,7 +11,9 @@ use super::asking::Exchange;
 use super::connections::Connections;
 use super::lane::Lane;
 use super::net::Link;
-use super::wire::{Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame};
+use super::wire::{
+    Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame, report_undecodable,
+};
 use super::{Report, Role, Transport};
 use crate::membership::{ClusterId, Features, Member, ReplicaId, Start, Verdict};
 use crate::tuning::{
@@ -102,7 +104,13 @@ impl Transport {
         if let Some(cluster) = hello.cluster.filter(|_| !is_of_cluster) {
             self.note_stranger(hello, cluster);
         }
-        if let Some(refusal) = is_of_cluster.then(|| self.check_fences(hello)).flatten() {
+        if let Some(refusal) = is_of_cluster
+            .then(|| {
+                self.check_fences(hello)
+                    .or_else(|| self.terms.refusal(hello))
+            })
+            .flatten()
+        {
             return refusal;
         }
         let (Purpose::Frames(cluster, to)
@@ -153,6 +161,7 @@ impl Transport {
     }
 
     fn note_features(&mut self, hello: &Hello) {
+        self.terms.note(hello);
         let count = self.features.len();
         for &(id, features) in &hello.others {
             self.features.entry(id).or_insert(features);
@@ -220,6 +229,7 @@ impl Transport {
             let frame = content.and_then(|content| Frame::decode_from(content, from));
             let is_known = |it: &Frame| inbound.confirms || !it.needs_supervision();
             let Some(mut frame) = frame.ok().filter(is_known) else {
+                report_undecodable("frame", Some(from));
                 return self.connections.close(link);
             };
             if let Frame::Alive(life) = frame {

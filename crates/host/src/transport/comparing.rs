@@ -11,7 +11,7 @@ use bytes::BytesMut;
 
 use super::connections::Connections;
 use super::net::Link;
-use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, write_frame};
+use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, report_undecodable, write_frame};
 use super::{Done, Job, job};
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
@@ -73,6 +73,7 @@ impl Comparing {
             Err(_) => None,
         };
         let Some(others) = others else {
+            report_undecodable("request", Some(to));
             return connections.close(link);
         };
         *stage = Stage::Reading;

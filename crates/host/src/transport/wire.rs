@@ -9,6 +9,8 @@
 //! A host closes a connection on a frame that it does not know. So each host announces its [`Features`] in its `Hello`, and the
 //! other host uses only these.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use almadia::{Body, LogId, LogIndex, Message, NodeId, Term};
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -73,6 +75,17 @@ pub(crate) struct Hello {
     pub(crate) fence: Option<Fence>,
     #[serde(default)]
     pub(crate) is_blank: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) terms: Option<Terms>,
+}
+
+/// The settings of a host on which others depend. Unlike features, these are neither stored nor passed on.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    /// The stored formats that the cluster may begin.
+    pub(super) formats: Features,
+    /// See [`Settings::lease_millis`](crate::settings::Settings::lease_millis).
+    pub(super) lease_millis: Option<u64>,
 }
 
 /// The purpose for which a host has opened a connection.
@@ -174,6 +187,23 @@ pub(crate) struct Life {
 /// The error for bytes that are not a frame of this format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
+
+/// Counts a message that this host drops, because it cannot decode it. The warnings become rarer, so a peer cannot flood the log.
+pub(crate) fn report_undecodable(sort: &str, from: Option<NodeId>) {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    metrics::counter!("almadia_undecodable_messages").increment(1);
+    let (count, peer) = (COUNT.fetch_add(1, Relaxed) + 1, from.map(NodeId::get));
+    if count <= 16 || count.is_power_of_two() {
+        tracing::warn!(
+            sort,
+            peer,
+            count,
+            "a message cannot be decoded. Check the release of its sender, and the network"
+        );
+    } else {
+        tracing::debug!(sort, peer, count, "a message cannot be decoded");
+    }
+}
 
 /// Appends a frame to `out`. The closure `content` writes its content.
 pub(crate) fn write_frame(out: &mut BytesMut, content: impl FnOnce(&mut BytesMut)) {
@@ -401,7 +431,7 @@ pub(crate) fn in_parts<T>(
 mod tests {
     use super::*;
 
-    fn frames() -> [Frame; 16] {
+    fn frames() -> [Frame; 18] {
         let message = Message {
             from: NodeId::new(7).unwrap(),
             to: NodeId::new(1 << 52).unwrap(),
@@ -442,9 +472,29 @@ mod tests {
             Frame::Sign(GroupId(2), Sign::Awake),
             Frame::Sign(GroupId(2), Sign::NotLeading),
             Frame::Unfit(GroupId(4)),
+            Frame::Relay(GroupId(7), Bytes::from_static(b"relay")),
+            Frame::Checkup(Bytes::from_static(b"checkup")),
             Frame::Note(GroupId(6), Bytes::from_static(b"note")),
             Frame::Needed(GroupId(5), Bytes::from_static(&[7; 16])),
         ]
+    }
+
+    #[test]
+    fn the_released_bytes_stay() {
+        use crate::testing::samples;
+        let whole = frames().map(|it| {
+            let mut bytes = BytesMut::new();
+            it.encode(&mut bytes);
+            bytes
+        });
+        samples::pin_bytes("frame-header", &whole[..1]);
+        samples::pin_kinds(
+            "frame",
+            &whole.each_ref().map(|it| &it[HEADER_BYTES..]),
+            include_str!("wire.rs"),
+        );
+        samples::pin_json::<Hello>("hello");
+        samples::pin_json::<Answer>("answer");
     }
 
     #[test]

@@ -12,9 +12,10 @@ use super::Group;
 use crate::group::pipeline::Work;
 use crate::log::{Files, GroupId};
 use crate::machine::{Decoded, LogCommand, Period, RequestId, Stamp, is_routed, is_thaw, is_write};
-use crate::membership::{ClusterChange, NamesChange};
+use crate::membership::{ClusterChange, Features, NamesChange};
 use crate::small::grow_queue;
 use crate::storage::GroupStorage;
+use crate::transport::report_undecodable;
 use crate::tuning::MAX_FORWARDED_BYTES;
 
 /// Writes of callers on other hosts that the leader has not appended yet.
@@ -148,6 +149,20 @@ impl<F: Files> Group<F> {
         self.writes.add(LogCommand::verify, self.now)
     }
 
+    /// Appends the record that ends an upgrade, if this is possible now. It is never forwarded, because a member can go back meanwhile.
+    pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
+        self.wake();
+        self.requested();
+        self.stamping
+            .append(&mut self.node, &LogCommand::begin_formats(formats))
+    }
+
+    /// Returns the command that lets the replicas drop the results that this one has received.
+    pub(crate) fn release_command(&self) -> Bytes {
+        let oldest = self.writes.id(self.writes.numbers().start);
+        LogCommand::release(oldest.origin, oldest.number)
+    }
+
     /// Drops all unfinished writes and reads of this host.
     pub(crate) fn give_up(&mut self) {
         self.writes.give_up();
@@ -245,9 +260,11 @@ impl<F: Files> Group<F> {
         if self.node.role() != RoleKind::Leader {
             return;
         }
-        // A command of a later release would stop every replica.
-        let with_id = |command: Bytes| Some((Decoded::of(&command)?.id, command));
-        for (id, command) in commands.into_iter().map_while(with_id) {
+        for command in commands {
+            // A command of a later release would stop every replica.
+            let Some(Decoded { id, .. }) = Decoded::of(&command) else {
+                return report_undecodable("command", None);
+            };
             if !is_write(&command) {
                 drop(self.node.propose("", command));
             } else if !self.is_disk_full {
