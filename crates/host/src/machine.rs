@@ -60,7 +60,9 @@ pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
 pub(crate) use self::saving::{Saved, Saving};
 pub use self::service::{Agenda, CheckKind, Inspection, IsSame, Rules, Stamp};
 pub(crate) use self::service::{Flaw, HasKey, Mismatch, NeedsVersion, Spool, Steps};
-pub(crate) use self::shared::{AnyReplica, SharedReplica, Summary, guarded, while_opening};
+pub(crate) use self::shared::{
+    AnyReplica, ComparedCopy, SharedReplica, Summary, guarded, while_opening,
+};
 pub(crate) use self::state::Owner;
 pub(crate) use self::streaming::{Pace, pause_after};
 

@@ -35,7 +35,7 @@ use crate::storage::GroupStorage;
 pub(crate) type StateCopy = (Snapshot, Box<dyn Read + Send>);
 
 /// The reader of a copy that is to be compared, and the progress of its encoding.
-type ComparedCopy = (io::Result<Box<dyn Read + Send>>, Arc<Inspection>);
+pub(crate) type ComparedCopy = (io::Result<Box<dyn Read + Send>>, Arc<Inspection>);
 
 /// What the engine needs to know about a state after a change.
 pub(crate) struct Summary {

@@ -8,9 +8,8 @@ use almadia::NodeId;
 use super::Engine;
 use crate::cluster::OwnRequest;
 use crate::group::GroupsView;
-use crate::jobs::{TypedJob, reply};
+use crate::jobs::reply;
 use crate::log::GroupId;
-use crate::machine::is_inert;
 use crate::membership::{CATALOG, Features};
 use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
@@ -166,12 +165,7 @@ impl Engine {
                 &self.neighbors.hosts,
                 &self.storage,
             ),
-            PlacementRequest::IsInert(backup, caller) => {
-                surveys.jobs.push(TypedJob::background(|| {
-                    reply(caller, backup().is_ok_and(is_inert));
-                    None
-                }))
-            }
+            PlacementRequest::IsInert(backup, caller) => surveys.look_for_mark(backup, caller),
             PlacementRequest::Quit(id) => router.quit(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),

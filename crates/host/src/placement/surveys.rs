@@ -19,6 +19,7 @@ use crate::files::AnyFiles;
 use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob, reply};
 use crate::log::{GroupId, GroupLog};
+use crate::machine::{Backup, is_inert};
 use crate::membership::{CATALOG, Liveness};
 use crate::status::State;
 use crate::status::published::GroupStatus;
@@ -258,6 +259,14 @@ impl Surveys {
                 self.measure(reconciler, groups);
             }
         }
+    }
+
+    /// Tells the caller whether this is the backup of an inert group.
+    pub(crate) fn look_for_mark(&mut self, backup: Backup, caller: Sender<bool>) {
+        self.jobs.push(TypedJob::background(|| {
+            reply(caller, backup().is_ok_and(is_inert));
+            None
+        }));
     }
 
     pub(crate) fn report(

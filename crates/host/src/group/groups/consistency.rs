@@ -12,7 +12,7 @@ use super::{GroupDone, Groups, current};
 use crate::group::running::{Activity, Line, Pause};
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
-use crate::machine::{CheckKind, Items, Summary};
+use crate::machine::{CheckKind, ComparedCopy, Items, Summary};
 use crate::membership::{FIRST_GROUP, Liveness, ReplicaKey};
 use crate::service::{Checks, KindVersion, Moment};
 use crate::settings::{Divergence, Settings};
@@ -235,8 +235,19 @@ impl Groups {
         self.latest_time = self.latest_time.max(agenda.time);
         checks.set_agenda(agenda, group.raft.now());
         self.timetable.set_timer(group, self.clocks.horizon());
-        let ((copy, inspection), is_decoded) = (findings.copy?, group.is_service);
-        let is_chosen = findings.is_chosen;
+        self.read_for_comparison((key, last), findings.copy?, findings.is_chosen)
+    }
+
+    /// Begins the job that reads the copy of the state at the index `last`.
+    fn read_for_comparison(
+        &mut self,
+        (key, last): (ReplicaKey, u64),
+        (copy, inspection): ComparedCopy,
+        is_chosen: bool,
+    ) -> Option<()> {
+        let id = key.group;
+        let group = self.view.running.get_mut(&id)?;
+        let is_decoded = group.is_service;
         if is_chosen {
             group
                 .checks
