@@ -375,7 +375,7 @@ impl<F: Files> Group<F> {
         self.end_lease();
     }
 
-    /// Lets reads ask a majority, until all answers that the Raft node has received so far are too old for a lease.
+    /// Lets reads ask a majority, until all answers that the Raft node has received until now are too old for a lease.
     pub(super) fn end_lease(&mut self) {
         self.leases_from = self.now + u64::from(self.node.config().election_timeout_ticks());
     }
