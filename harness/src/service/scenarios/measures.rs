@@ -21,12 +21,13 @@ pub(super) fn reads_with_full_disks(world: &mut World<'_>) -> bool {
     (0..5).for_each(|at| world.cluster.machines[at].fill_disk(Time::MAX - SECOND));
     (0..5).for_each(|at| world.write(at, FIRST, 0));
     world.pass(5 * SECOND);
-    // A host notices a full disk when its log file has to grow. It then takes no writes from a leader that has not noticed it yet.
-    let progress = |at| world.view().progress(at, FIRST);
-    let is_behind = |it: &usize| progress(leader) < progress(*it);
-    let reader = world.cluster.leader().filter(is_behind).unwrap_or(leader);
     world.cluster.crash(leader);
     world.pass(10 * SECOND);
+    // A host notices a full disk when its log file has to grow. It can then stay behind a leader that has not noticed it yet.
+    let is_full = |at| world.has_problem(at, |it| matches!(it, almadia_host::Problem::DiskFull));
+    let end = |at| world.status(at, FIRST).last_entry;
+    let is_behind = |&new: &usize| is_full(leader) && !is_full(new) && end(leader) < end(new);
+    let reader = world.cluster.leader().filter(is_behind).unwrap_or(leader);
     let before = world.totals().reads;
     world.read(reader, FIRST);
     world.pass(5 * SECOND);
