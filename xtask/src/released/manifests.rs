@@ -32,7 +32,7 @@ const HELPERS: [&str; 5] = [
 ];
 
 /// The optional features that the released tests cover, if their release has them.
-const TESTED_FEATURES: [&str; 3] = ["prost-0_14", "serde", "tracing"];
+const TESTED_FEATURES: [&str; 4] = ["prost-0_14", "schemars", "serde", "tracing"];
 
 /// An empty package that depends on all released ones. While it is selected, each dependency has the same features for all tests, so
 /// cargo builds it once.
