@@ -1,4 +1,4 @@
-//! Calls whose keys expire, comparisons of data with its own checksums, and results that nobody needs any more.
+//! Calls whose keys expire, comparisons of data with its own checksums, and results that their callers have received.
 
 use std::io::{self, Cursor, Read};
 use std::sync::{Arc, Barrier};
