@@ -173,7 +173,7 @@ impl Checks {
         } = self;
         match record {
             // This takes time for each group. A large cluster is checked only at each look.
-            Record::Polled(_) if view.cluster.machines.len() > MAX_MACHINES => {}
+            Record::Polled(_) if view.cluster.machines.len() > MAX_MACHINES || view.cluster.climate.is_loaded => {}
             Record::Polled(at) => {
                 hosts::check_engine(view, at);
                 self.ledger.check(view, at);

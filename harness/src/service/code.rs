@@ -12,6 +12,7 @@ mod chain;
 mod checkpoint;
 mod ledger;
 mod observed;
+mod speed;
 mod typed;
 mod workshop;
 

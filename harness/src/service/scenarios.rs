@@ -16,6 +16,7 @@ mod growth;
 mod keys;
 mod large;
 mod leaders;
+mod load;
 mod measures;
 mod members;
 mod placement;
@@ -65,7 +66,8 @@ enum Setting {
     Services(Upgrade),
     /// The old program of a service runs on three hosts, or on the machines that the scenario chooses.
     Upgrade,
-}
+/// Three hosts with the default limits. The seed chooses the groups, the round trip and the place of the callers.
+Load, }
 
 const ALL: &[Sort] = &[Sort::Service, Sort::Memory, Sort::Disk];
 const BOTH: &[Sort] = &[Sort::Memory, Sort::Disk];
@@ -129,7 +131,8 @@ impl Scenario {
             Setting::Placement => {
                 quiet_world(seed, 3, sort, |plan| plan.climate.has_weights = true)
             }
-            Setting::Upgrade => quiet_world(seed, 3, sort, |plan| {
+            Setting::Load => quiet_world(seed, 3, sort, |plan| plan.load_variant = seed),
+Setting::Upgrade => quiet_world(seed, 3, sort, |plan| {
                 plan.climate.upgrade = Upgrade::Declared
             }),
             Setting::Services(upgrade) => {

@@ -29,6 +29,8 @@ pub(super) enum Work {
     Job(Job),
     /// The rest of a job that hangs in this call of this group: the events that it has not sent yet.
     Hung((Hook, u64), Vec<Event>),
+/// The rest of a job on a machine with a finite speed: its next event or its end, and the time of that.
+Slow(Time, Option<Event>),
 }
 
 /// What an engine has done.
@@ -48,32 +50,43 @@ struct Context<'a> {
     mailbox: &'a Mailbox,
     breakdown: &'a Breakdown,
     withheld: RefCell<Vec<Event>>,
+/// The events that follow slow work, with the time of that work.
+late: RefCell<Vec<(Time, Option<Event>)>>,
 }
 
 impl JobContext for Context<'_> {
     fn now(&self) -> Instant {
-        self.clock.replace(self.clock.get() + self.step)
+        self.clock.replace(self.clock.get() + self.step) + Duration::from_micros(self.spent())
     }
 
     fn send(&self, event: Event) {
         match self.breakdown.hung().is_some() {
             true => self.withheld.borrow_mut().push(event),
-            false => drop(self.mailbox.sender.send(event)),
+            false if self.spent() > 0 => self.late.borrow_mut().push((self.spent(), Some(event))),
+false => drop(self.mailbox.sender.send(event)),
         }
     }
 }
 
 impl Context<'_> {
-    /// Returns the rest of the work if it hangs.
-    fn run(self, work: Work) -> Option<Work> {
-        *self.breakdown.hung() = None;
-        match work {
-            Work::Job(job) => (job.run)(&self),
-            Work::Hung(_, events) => events.into_iter().for_each(|it| self.send(it)),
-        }
-        let call = self.breakdown.hung().take()?;
-        Some(Work::Hung(call, self.withheld.take()))
-    }
+fn spent(&self) -> Time { self.breakdown.speed.spent.load(Relaxed) }
+
+/// Returns the rest of the work, if it is slow or hangs. Slow work begins at `busy_until`, and moves this time.
+fn run(self, work: Work, busy_until: &mut Time) -> Vec<Work> {
+*self.breakdown.hung() = None;
+self.breakdown.speed.spent.store(0, Relaxed);
+match work {
+Work::Job(job) => (job.run)(&self),
+Work::Hung(_, events) => events.into_iter().for_each(|it| self.send(it)),
+Work::Slow(_, event) => event.into_iter().for_each(|it| self.send(it)),
+}
+let end = (self.spent() > 0).then(|| (self.spent(), None));
+let late = self.late.take().into_iter().chain(end);
+let mut rest = Vec::from_iter(late.map(|(time, event)| Work::Slow(*busy_until + time, event)));
+*busy_until += self.spent();
+rest.extend(self.breakdown.hung().take().map(|call| Work::Hung(call, self.withheld.take())));
+rest
+}
 }
 
 impl Running {
@@ -247,7 +260,7 @@ impl Cluster<'_> {
             .and_then(|it| it.jobs.get(&queue)?.front());
         let hangs = next.is_some_and(|next| match next {
             &Work::Hung((hook, group), _) => machine.breakdown.hangs(hook, group),
-            Work::Job(job) => match job.queue {
+            Work::Slow(..) => false, Work::Job(job) => match job.queue {
                 // A job that had begun would already answer the callers.
                 Queue::Apply(group) => machine.breakdown.hangs(Hook::Apply, group),
                 Queue::Save | Queue::Background | Queue::After(_) => {
@@ -317,7 +330,7 @@ impl Cluster<'_> {
 
     /// Runs the next job of a queue.
     fn work(&mut self, id: ProcessId, queue: JobQueue, breakdown: &Breakdown) {
-        let clock = Cell::new(self.clock(id.machine));
+        let (now, clock) = (self.now, Cell::new(self.clock(id.machine)));
         let step = Duration::from_micros(self.dice.below(self.climate.job_time));
         let Some(running) = self.process(id) else {
             return;
@@ -329,14 +342,15 @@ impl Cluster<'_> {
             step,
             mailbox: &running.mailbox,
             breakdown,
-            withheld: RefCell::default(),
-        };
-        if let Some(rest) = jobs.pop_front().and_then(|it| context.run(it)) {
-            jobs.push_front(rest);
-        }
-        if !jobs.is_empty() {
-            running.jobs.insert(queue, jobs);
-            self.schedule_job(id, queue, 0);
-        }
+            withheld: RefCell::default(), late: RefCell::default() };
+let busy_until = match matches!(queue.0, Queue::Apply(_)) { true => &mut running.processor_busy_until, false => &mut running.disk_busy_until };
+*busy_until = now.max(*busy_until);
+let rest = jobs.pop_front().map(|it| context.run(it, busy_until));
+rest.into_iter().flatten().rev().for_each(|it| jobs.push_front(it));
+if jobs.is_empty() { return; }
+match running.jobs.entry(queue).or_insert(jobs)[0] {
+Work::Slow(time, _) => self.schedule(time, Happening::Job(id, queue)),
+Work::Job(_) | Work::Hung(..) => self.schedule_job(id, queue, 0),
+}
     }
 }

@@ -53,6 +53,25 @@ struct End {
     is_scheduled: bool,
     /// The time until which nothing from this end arrives. `Time::MAX` if this direction is dead.
     stalled_until: Time,
+/// The number of the first items that have had their turn on a limited link.
+transmitted: usize,
+}
+
+impl Item {
+const fn size_bytes(&self) -> usize { match self { Self::Bytes(bytes, _) => bytes.len(), Self::Open | Self::End => 0 } }
+}
+
+impl End {
+/// Takes a turn on a limited link, and returns its number of bytes.
+fn transmit(&mut self, now: Time) -> u64 {
+let mut bytes = 0;
+for (arrives, item) in &self.sent {
+if *arrives > now || bytes >= PIECE_BYTES { break; }
+bytes += item.size_bytes();
+self.transmitted += 1;
+}
+bytes as u64
+}
 }
 
 #[derive(Default)]
@@ -61,6 +80,12 @@ pub(crate) struct Network {
     owners: BTreeMap<(ProcessId, ConnectionId), Direction>,
     opened: u64,
     pub(crate) latency: Time,
+/// The bytes per second from each machine to each other one. All their streams share this, and take turns.
+pub(crate) bandwidth: Option<u64>,
+/// The time until which each of these links is busy.
+busy_until: BTreeMap<(usize, usize), Time>,
+/// The bytes that each machine has received.
+pub(crate) received_bytes: Vec<u64>,
     /// The time until which nothing arrives from one machine at another.
     pub(crate) cut_until: Vec<Vec<Time>>,
     /// The bytes per second of each stream of a machine, and the time until which this limit holds.
@@ -84,7 +109,7 @@ impl Network {
             cut_until: vec![vec![0; machines]; machines],
             slow_until: vec![(0, 0); machines],
             narrow_until: vec![[0; 2]; machines],
-            listeners: vec![None; machines],
+            listeners: vec![None; machines], received_bytes: vec![0; machines],
             ..Self::default()
         }
     }
@@ -107,7 +132,7 @@ impl Network {
             is_reading: true,
             sent: VecDeque::new(),
             is_scheduled: false,
-            stalled_until: 0,
+            stalled_until: 0, transmitted: 0,
         };
         self.streams.insert(
             self.opened,
@@ -146,11 +171,7 @@ impl Network {
             .map(|end| self.slow_until[end.machine])
             .filter(|it| now < it.1);
         let bytes_per_second = limits.map(|it| it.0).min().unwrap_or(10 << 20);
-        let bytes = if let Item::Bytes(bytes, _) = &item {
-            bytes.len() as u64
-        } else {
-            0
-        };
+        let bytes = item.size_bytes() as u64;
         let end = &mut ends[side];
         let start = end.sent.back().map_or(0, |it| it.0).max(now + self.latency);
         let arrives = start + bytes * SECOND / bytes_per_second;
@@ -181,12 +202,7 @@ impl Network {
         ends[side].owner = None;
         let mut room = if is_silent { 0 } else { BUFFER_BYTES };
         let fits = ends[side].sent.iter().take_while(|(_, item)| {
-            let bytes = if let Item::Bytes(bytes, _) = item {
-                bytes.len()
-            } else {
-                0
-            };
-            room.checked_sub(bytes).map(|rest| room = rest).is_some()
+            room.checked_sub(item.size_bytes()).map(|rest| room = rest).is_some()
         });
         let fits = fits.count();
         ends[side].sent.truncate(fits);
@@ -234,7 +250,13 @@ impl Network {
                     (stream, side),
                 ));
             }
-            let (sender, receiver) = (ends[side].owner, ends[1 - side].owner);
+            if let Some(rate) = self.bandwidth.filter(|_| ends[side].transmitted == 0) {
+let busy_until = self.busy_until.entry((from, to)).or_default();
+*busy_until = now.max(*busy_until) + ends[side].transmit(now) * SECOND / rate;
+return self.due.push((*busy_until, (stream, side)));
+}
+ends[side].transmitted = ends[side].transmitted.saturating_sub(1);
+let (sender, receiver) = (ends[side].owner, ends[1 - side].owner);
             match (
                 ends[side].sent.pop_front().map(|it| it.1),
                 receiver,
@@ -246,17 +268,9 @@ impl Network {
                     self.owners.insert((listener, id), (stream, 1));
                     self.events.push((listener, NetEvent::Accepted(id)));
                 }
-                (Some(Item::Bytes(mut bytes, receipt)), Some((process, id)), _) => {
-                    self.delivered_bytes += bytes.len() as u64;
-                    let first = bytes.split_to(if dice.chance(30) {
-                        dice.position(bytes.len())
-                    } else {
-                        0
-                    });
-                    for part in [first, bytes].into_iter().filter(|it| !it.is_empty()) {
-                        self.events
-                            .push((process, NetEvent::Received(id, BytesMut::from(&part[..]))));
-                    }
+                (Some(Item::Bytes(bytes, receipt)), Some((process, id)), _) => {
+                    self.delivered_bytes += bytes.len() as u64; self.received_bytes[to] += bytes.len() as u64;
+                    self.receive((process, id), bytes, dice);
                     self.events.extend(
                         sender
                             .zip(receipt)
@@ -272,6 +286,14 @@ impl Network {
             }
         }
     }
+
+/// Passes bytes to a process, sometimes in two parts.
+fn receive(&mut self, (process, id): (ProcessId, ConnectionId), mut bytes: Bytes, dice: &mut Dice) {
+let first = bytes.split_to(if dice.chance(30) { dice.position(bytes.len()) } else { 0 });
+for part in [first, bytes].into_iter().filter(|it| !it.is_empty()) {
+self.events.push((process, NetEvent::Received(id, BytesMut::from(&part[..]))));
+}
+}
 
     /// Ends a stream, and informs both ends.
     pub(crate) fn reset(&mut self, stream: u64) {
@@ -306,7 +328,7 @@ impl Network {
 
     /// Ends the limits of all links, also for the bytes that are on their way.
     pub(crate) fn end_slowness(&mut self, now: Time) {
-        self.slow_until.fill((0, 0));
+        self.slow_until.fill((0, 0)); self.bandwidth = None;
         let soon = now + SECOND;
         for (&stream, ends) in &mut self.streams {
             for (side, end) in ends.iter_mut().enumerate() {

@@ -58,7 +58,8 @@ pub(crate) struct Running {
     pub(super) inline_job: Option<(JobQueue, Time)>,
     /// The end of the pause in which the engine waits for further events before its next round.
     pub(super) lingers_until: Time,
-    pub(crate) activity: Activity,
+    /// The times at which the slow work of the jobs ends.
+pub(super) processor_busy_until: Time, pub(super) disk_busy_until: Time, pub(crate) activity: Activity,
     pub(crate) started: Time,
     /// The size of the log after the start, which may have copied the last write.
     pub(crate) first_log_bytes: u64,
@@ -122,7 +123,7 @@ impl Cluster<'_> {
             settings.features = settings.features.without_balance();
         }
         settings.seed = self.dice.below(u64::MAX);
-        if settings.seed % 2 == 0 {
+        if settings.seed % 2 == 0 && !climate.is_loaded {
             // So the few groups of a run also wait for each other.
             settings.limits.turns = 1;
         }
@@ -280,7 +281,7 @@ impl Cluster<'_> {
             repeated_writes,
             wakes_at: Time::MAX,
             inline_job: None,
-            lingers_until: 0,
+            lingers_until: 0, processor_busy_until: 0, disk_busy_until: 0,
             activity: Activity::default(),
             started: self.now,
             first_log_bytes: self.machines[at].log_bytes(),

@@ -1,5 +1,16 @@
 // Each scenario with its setting and its sorts. `scenarios.rs` makes a list of them, and `tests/host_scenarios.rs` makes tests.
 scenarios! {
+    load::a_full_link_keeps_its_goodput: Load, MEMORY;
+    load::busy_disks_keep_their_goodput: Load, MEMORY;
+    load::slow_state_machines_keep_their_goodput: Load, MEMORY;
+    load::writes_succeed_soon_after_an_outage: Load, MEMORY;
+    load::a_returning_host_gets_each_entry_once: Load, MEMORY;
+    load::an_import_leaves_room_for_other_groups: Load, MEMORY;
+    load::leaders_stay_on_equally_slow_disks: Load, MEMORY;
+    load::leaders_leave_a_slow_disk_once: Load, MEMORY;
+    load::leaders_return_after_the_backlog_is_applied: Load, MEMORY;
+    load::a_backup_works_across_regions: Load, MEMORY;
+    load::groups_sleep_beside_a_full_disk: Load, MEMORY;
     checkups::a_new_host_names_the_member_that_it_may_replace: Hosts(3), MEMORY;
     checkups::a_transfer_across_a_cut_causes_no_series_of_elections: Hosts(3), MEMORY;
     checkups::a_removal_ends_although_a_policy_rises: Placement, BOTH;
