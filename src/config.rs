@@ -52,6 +52,11 @@ pub struct Config {
     /// The request to the successor can arrive at any later time, and then starts an election. So the leader
     /// uses no [lease](Self::lease_reads) for the rest of its term.
     pub(crate) lead_until_replaced: bool,
+    /// Whether a probe carries no entries if the leader repeats it. Default: false.
+    ///
+    /// A leader repeats its probe after each answered heartbeat. If heartbeats can overtake entries, the copies
+    /// fill a slow link. With this setting, a lost probe costs one more round trip instead.
+    pub(crate) empty_repeated_probes: bool,
     /// Whether a node asks for pre-votes before it campaigns (Thesis 9.6). Default: true.
     ///
     /// Enable `check_quorum` too. Otherwise, a group can be unable to commit entries, although a majority of
@@ -244,6 +249,7 @@ impl Config {
                 max_election_timeout_ticks: 20,
                 campaign_delay_ticks: 0,
                 lead_until_replaced: false,
+                empty_repeated_probes: false,
                 pre_vote: true,
                 check_quorum: true,
                 lease_reads: false,
@@ -352,6 +358,10 @@ impl ConfigBuilder {
         ///
         /// Nodes can have different values. [`Config::lead_until_replaced`] describes the effect on leases.
         lead_until_replaced: bool,
+        /// Sets whether a probe carries no entries if the leader repeats it. Default: false.
+        ///
+        /// Nodes can have different values. Enable it if your transport lets heartbeats overtake entries.
+        empty_repeated_probes: bool,
         /// Enables or disables pre-votes (Thesis 9.6). Default: true.
         ///
         /// Without pre-votes, a node that returns from a network partition can force a healthy leader to

@@ -131,6 +131,8 @@ pub enum Paused {
         /// The last index that the first snapshot contained.
         overtaken: LogIndex,
     },
+    /// The leader has used up the [budget](crate::RawNode::set_budget) for this peer.
+    NoBudget,
 }
 
 impl fmt::Display for Paused {
@@ -151,6 +153,7 @@ impl fmt::Display for Paused {
                 "a second snapshot up to index {pending} is on its way, because the leader has removed \
                  the entries after {overtaken}; keep the log from RawNode::needed_log_start on"
             ),
+            Self::NoBudget => f.write_str("its budget is used up"),
             Self::Fetching => f.write_str("the entries or the snapshot are being fetched"),
             Self::WaitsForDataVoters { stored } => write!(
                 f,

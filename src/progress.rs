@@ -16,6 +16,7 @@ use crate::types::LogIndex;
 /// If the embedder does not report whether a sent snapshot has arrived, the leader emits
 /// `Event::SnapshotNotReported` after this number of quorum checks.
 const REPORT_CHECKS: u8 = 50;
+pub(crate) const UNLIMITED: u64 = u64::MAX;
 
 /// The state of flow control for one peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -85,6 +86,10 @@ pub struct Progress {
     /// Whether the leader considers the peer slow. This matters only in a group with witnesses. There, the
     /// leader sends an entry to a witness only after every data voter that is not slow has stored it.
     pub(crate) is_behind: bool,
+    /// Whether the next probe repeats an unanswered one, and has to be empty.
+    pub(crate) repeats_probe: bool,
+    /// The size of the entries that the leader may still send, or `UNLIMITED`.
+    pub(crate) budget: u64,
     unreported: Unreported,
     /// Information that few peers have. Boxed to save memory.
     rare: Option<Box<Rare>>,
@@ -139,6 +144,8 @@ impl Progress {
             round_answered: 0,
             fetching: false,
             is_behind: false,
+            repeats_probe: false,
+            budget: UNLIMITED,
             unreported: Unreported(0),
             rare: None,
         }
@@ -193,6 +200,12 @@ impl Progress {
                 bytes: config.max_inflight_bytes,
             },
         }
+    }
+
+    /// Returns the bytes that remain of the [budget](crate::RawNode::set_budget) for this peer, if it has one.
+    #[must_use]
+    pub fn budget(&self) -> Option<u64> {
+        (self.budget != UNLIMITED).then_some(self.budget)
     }
 
     pub(crate) fn set_window(&mut self, window: Option<Window>) {
@@ -296,6 +309,7 @@ impl Progress {
     pub(crate) fn become_probe(&mut self, next_index: LogIndex) {
         self.next_index = next_index.max(self.match_index.next());
         self.state = ProgressState::Probe { awaiting: false };
+        self.repeats_probe = false;
     }
 
     fn become_replicate(&mut self) {
@@ -323,6 +337,9 @@ impl Progress {
     /// size of its entries. If the append contains no entries, `last` is the index of its `prev_log`.
     #[inline]
     pub(crate) fn sent(&mut self, last: LogIndex, bytes: u64) {
+        if self.budget != UNLIMITED {
+            self.budget = self.budget.saturating_sub(bytes);
+        }
         match &mut self.state {
             ProgressState::Probe { awaiting } => *awaiting = true,
             ProgressState::Replicate { inflight, nudge } => {

@@ -6,12 +6,14 @@
 //! only the hosts are measured.
 //!
 //! Without names, it runs `writers`, `reads`, `services`, `groups` and `idle`. `openraft`, `rates`, `snapshots`, `state`,
-//! `many`, `busy`, `tenants`, `placement` and `growth` take minutes each.
+//! `many`, `busy`, `overload`, `tenants`, `placement` and `growth` take minutes each.
 
 mod busy;
 mod etcd;
 mod figure;
+mod links;
 mod many;
+mod overload;
 mod openraft;
 mod placed_host;
 mod placement;
@@ -42,6 +44,11 @@ const PEER_ROUNDS: usize = 9;
 /// After this time, new groups have elected their leaders, and those without writes are idle.
 const CALM: Duration = Duration::from_secs(20);
 
+type Measure = fn(&Path) -> Result<(), Box<dyn Error>>;
+
+/// The measurements that run only if they are named.
+const LONG: [(&str, Measure); 8] = [("snapshots", snapshots::measure), ("rates", rates::measure), ("state", state::measure), ("placement", placement::compare), ("growth", placement::grow), ("busy", busy::measure), ("tenants", tenants::measure), ("overload", overload::compare)];
+
 fn main() -> Result<(), Box<dyn Error>> {
     // Cargo adds `--bench`.
     let arguments = std::env::args().skip(1).filter(|it| it != "--bench");
@@ -52,7 +59,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             "host" => return service::serve(directory, address, cluster, false),
             "large-state" => return state::serve(directory, address, cluster),
             "many-groups" => return many::serve(directory, address, cluster),
-            "placed" => return placed_host::serve(directory, address, cluster),
+            "overloaded" => return overload::serve(directory, address, cluster),
+"placed" => return placed_host::serve(directory, address, cluster),
             "tenant-host" => return tenant_host::serve(directory, address, cluster),
             "typed" => return typed::serve(directory, address, cluster),
             _ => {}
@@ -88,27 +96,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("10,000 groups, of which 100 write");
         println!("{}\n", run(&mut Hosts::start(directory.path())?, load)?);
     }
-    if is_named("snapshots") {
-        snapshots::measure(directory.path())?;
-    }
-    if is_named("rates") {
-        rates::measure(directory.path())?;
-    }
-    if is_named("state") {
-        state::measure(directory.path())?;
-    }
-    if is_named("placement") {
-        placement::compare(directory.path())?;
-    }
-    if is_named("growth") {
-        placement::grow(directory.path())?;
-    }
-    if is_named("busy") {
-        busy::measure(directory.path())?;
-    }
-    if is_named("tenants") {
-        tenants::measure(directory.path())?;
-    }
+    for (_, measure) in LONG.iter().filter(|(name, _)| is_named(name)) { measure(directory.path())?; }
     if is_named("many") {
         many::measure(directory.path())?;
         measure_idle_groups(directory.path())?;

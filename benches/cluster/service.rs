@@ -20,7 +20,7 @@ static BALLAST: AtomicU64 = AtomicU64::new(0);
 
 /// The last values of as many keys as in etcd.
 #[derive(Default)]
-struct Values(BTreeMap<u64, Vec<u8>>);
+pub(crate) struct Values(BTreeMap<u64, Vec<u8>>);
 
 impl StateMachine for Values {
     type Output = ();

@@ -391,6 +391,11 @@ impl<S: Storage> Recorded<S> {
         self.run(call::SetWindow { peer, window })
     }
 
+    /// See [`RawNode::set_budget`].
+    pub fn set_budget(&mut self, peer: NodeId, bytes: Option<u64>) -> bool {
+        self.run(call::SetBudget { peer, bytes })
+    }
+
     /// See [`RawNode::set_group_commit`].
     pub fn set_group_commit(&mut self, in_force: bool) {
         self.run(call::SetGroupCommit { in_force });

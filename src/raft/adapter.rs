@@ -60,6 +60,16 @@ impl<S: Storage> Raft<S> {
         }
     }
 
+    pub(crate) fn commit_removed(&mut self, index: LogIndex) {
+        let log = &mut self.core.log;
+        // Entries in memory can differ from those that the storage has replaced.
+        let is_stored = index <= self.core.durability.log()
+            && log.in_memory().next().is_none_or(|it| index < it.index());
+        if is_stored && matches!(self.role, Role::Follower(_)) {
+            log.commit_to(index);
+        }
+    }
+
     pub(crate) fn commit_without_quorum(&mut self, index: LogIndex) {
         if let Role::Leader(leader) = &mut self.role {
             let index = index.min(self.core.durability.log());

@@ -9,6 +9,7 @@ use super::{Raft, Role, SnapshotWish};
 use crate::entry::Payload;
 use crate::error::{CampaignError, ProposeError, ReadError, RequestSnapshotError, TransferError};
 use crate::message::Body;
+use crate::progress::UNLIMITED;
 use crate::progress::{Progress, Window};
 use crate::quorum::CommitGroups;
 use crate::raw_node::ElectionKind;
@@ -217,6 +218,13 @@ impl<S: Storage> Raft<S> {
         };
         progress.set_window(window);
         true
+    }
+
+    pub(crate) fn set_budget(&mut self, peer: NodeId, bytes: Option<u64>) -> bool {
+        let progress = self.progress_mut(peer);
+        progress
+            .map(|it| it.budget = bytes.unwrap_or(UNLIMITED))
+            .is_some()
     }
 
     /// Changes the commit groups. If a leader can commit more entries with the new groups, it does so

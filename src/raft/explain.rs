@@ -193,6 +193,7 @@ fn paused<S: Storage>(core: &Core<S>, progress: &Progress) -> Option<Paused> {
             Some(Paused::Fetching)
         }
         ProgressState::Probe { awaiting } => awaiting.then_some(Paused::Probing),
+        ProgressState::Replicate { .. } if progress.budget == 0 => Some(Paused::NoBudget),
         ProgressState::Replicate { inflight, .. } => {
             let window = progress.window(&core.config);
             inflight

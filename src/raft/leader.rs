@@ -314,6 +314,8 @@ impl Leader {
             return Ok(());
         };
         progress.heard_of_commit(response.commit_index);
+        progress.repeats_probe |= core.config.empty_repeated_probes
+            && matches!(progress.state, ProgressState::Probe { awaiting: true });
         progress.heartbeat_answered(response.commit_index, last_index);
         if let Token::Number(round) = response.token {
             progress.round_answered = progress.round_answered.max(round);

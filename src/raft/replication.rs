@@ -145,8 +145,11 @@ fn due<S: Storage>(progress: &Progress, core: &Core<S>, end: LogIndex) -> Due {
         {
             Due::Snapshot
         }
+        ProgressState::Probe { .. } if progress.repeats_probe || progress.budget == 0 => {
+            Due::EmptyAppend
+        }
         ProgressState::Probe { .. } => Due::Append {
-            max_bytes: max_message_bytes,
+            max_bytes: max_message_bytes.min(progress.budget),
         },
         ProgressState::Replicate { inflight, nudge } => {
             let lacks_entries = progress.next_index <= end;
@@ -155,12 +158,15 @@ fn due<S: Storage>(progress: &Progress, core: &Core<S>, end: LogIndex) -> Due {
             if !lacks_entries && !commit_is_news && !*nudge {
                 return Due::Nothing;
             }
+            if progress.budget == 0 {
+                return due_without_budget(progress, core, *nudge);
+            }
             let window = progress.window(&core.config);
             let is_full = inflight.is_full(window.messages, window.bytes);
             if !is_full && lacks_entries {
                 let room = window.bytes.saturating_sub(inflight.bytes());
                 Due::Append {
-                    max_bytes: max_message_bytes.min(room),
+                    max_bytes: max_message_bytes.min(room).min(progress.budget),
                 }
             } else if *nudge || (!is_full && commit_is_news) {
                 Due::EmptyAppend
@@ -168,6 +174,19 @@ fn due<S: Storage>(progress: &Progress, core: &Core<S>, end: LogIndex) -> Due {
                 Due::Nothing
             }
         }
+    }
+}
+
+/// Without a budget, the peer gets only the empty appends that concern entries which it was sent.
+#[cold]
+fn due_without_budget<S: Storage>(progress: &Progress, core: &Core<S>, nudge: bool) -> Due {
+    let sent = progress.next_index.previous();
+    let commit_is_news = progress.commit_sent < core.log.commit_index().min(sent)
+        && !core.config.skip_commit_broadcast;
+    if commit_is_news || (nudge && progress.match_index < sent) {
+        Due::EmptyAppend
+    } else {
+        Due::Nothing
     }
 }
 

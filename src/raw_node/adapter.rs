@@ -82,6 +82,12 @@ impl<S: Storage> RawNode<S> {
         self.active().finish_changes(index);
     }
 
+    /// Lets a follower commit the entries up to `index`, which the embedder has applied and removed from its storage.
+    #[doc(hidden)]
+    pub fn commit_removed(&mut self, index: LogIndex) {
+        self.active().commit_removed(index);
+    }
+
     /// Makes a leader commit its durable entries up to `index`, without a quorum. This breaks the rules of Raft:
     /// another leader can commit other entries at these indexes.
     pub fn commit_without_quorum(&mut self, index: LogIndex) {

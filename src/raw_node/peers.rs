@@ -19,6 +19,18 @@ impl<S: Storage> RawNode<S> {
         self.active().set_window(peer, window)
     }
 
+    /// Sets the size of the entries that the leader may still send to this peer. `None` removes the limit.
+    ///
+    /// Use this to share one link among many groups. Each append lowers the [budget](crate::Progress::budget),
+    /// and its last entry can exceed it. With a budget of 0, further entries stay in the log until you call this
+    /// again. The leader still sends heartbeats, snapshots and appends without entries.
+    ///
+    /// The budget applies until the leader steps down. Returns `false` if this node is not the leader, or has no
+    /// such peer.
+    pub fn set_budget(&mut self, peer: NodeId, bytes: Option<u64>) -> bool {
+        self.active().set_budget(peer, bytes)
+    }
+
     /// Enables or disables group commit. It is disabled after each start.
     ///
     /// With group commit, a majority is not sufficient to commit an entry. Voters from at least two groups

@@ -183,7 +183,8 @@ pub enum WriteError {
         "not applied: the command has {0} bytes, but the maximum is {MAX_WRITE_BYTES}. Split the command"
     )]
     TooLarge(usize),
-    /// Too many other writes are unfinished. Only [`Replicated::try_write`](crate::Replicated::try_write) returns this.
+    /// Too many other writes are unfinished. Only [`Replicated::try_write`](crate::Replicated::try_write) and the handles
+    /// [with load shedding](crate::Replicated::with_load_shedding) return this.
     #[error("not applied: too many writes are unfinished. Try again later")]
     Busy,
     /// No member has the given name. Also returned if the member to remove is the last one.

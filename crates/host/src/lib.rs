@@ -25,6 +25,7 @@ mod cluster;
 mod compat;
 mod error;
 mod files;
+mod flow;
 mod group;
 #[doc(hidden)]
 pub mod host_engine;
@@ -80,5 +81,5 @@ pub use runtime::tls::pem;
 pub use service::{Context, EffectId, Effects, Served, Service, Work};
 pub use settings::Divergence;
 pub use status::notice::{LostValue, Notice};
-pub use status::problem::{Obstacle, Operation, Problem};
+pub use status::problem::{Bottleneck, Obstacle, Operation, Problem};
 pub use status::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification};

@@ -6,12 +6,12 @@
 //! * `calls`, `frames` and `results` pass the three sorts of events to the parts, and `ticks` passes the time.
 //! * `round` collects the output of the parts. `linger` and `polling` decide when the next round begins.
 //! * `placement` connects the parts for placed groups, `checkup` the judgements about hosts, and `recovery` the agent of
-//!   recoveries. `status` collects the problems of all parts.
+//!   recoveries. `flow` connects flow control, and `status` collects the problems of all parts.
 //! * `launch` creates an engine, and `inspection` shows it to the simulator.
 //!
 //! The way of a write:
 //!
-//! 1. A handle sends the command as a call. Its group gives it a number, and remembers its caller.
+//! 1. A handle sends the command as a call. When it is admitted, its group gives it a number, and remembers its caller.
 //! 2. In the next round, the leader appends the command, if `compaction` finds room. A follower passes it to the `transport`.
 //! 3. `storage` collects the entries of all groups in one batch, and a job makes it durable. The followers do the same.
 //! 4. When a majority has stored the entry, a job passes it to the state machine, and sends the result to the caller.
@@ -19,6 +19,7 @@
 mod calls;
 mod checkup;
 pub(crate) mod event;
+mod flow;
 mod frames;
 pub(crate) mod inspection;
 pub(crate) mod launch;
@@ -39,6 +40,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot::Sender;
 
 use self::event::{Call, Done, Effect, Event, Job, Outcome, Process, Request};
+use self::flow::FlowParts;
 use self::linger::Linger;
 use self::placement::PlacementParts;
 use self::polling::Polling;
@@ -86,6 +88,7 @@ pub struct Engine {
     reporter: Reporter,
     placement: PlacementParts,
     checkup: Checkup,
+    flow: FlowParts,
     agent: Agent,
     linger: Linger,
     polling: Polling,
@@ -128,6 +131,7 @@ impl Engine {
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),
             checkup: Checkup::default(),
+            flow: FlowParts::new(&settings),
             agent: Agent::default(),
             linger: Linger::default(),
             polling: Polling::new(settings.may_poll),
@@ -207,6 +211,7 @@ impl Engine {
         self.effects.extend(jobs.into_iter().map(Effect::Run));
         self.placement = PlacementParts::new(&self.storage, self.published());
         self.checkup = Checkup::default();
+        self.flow = FlowParts::new(&self.settings);
         (self.agent, self.life_cycle.is_suspended) = (Agent::default(), false);
         self.life_cycle.end_all(&State::Closed, &mut self.groups);
         *self.reporter.published.host.lock() = HostStatus::default();
@@ -221,6 +226,7 @@ impl Engine {
         self.storage.check_invariants();
         self.transport.check_invariants();
         self.groups.check_invariants();
+        self.flow.admission.check_invariants();
         self.life_cycle.check_invariants(&self.groups);
         self.compaction.check_invariants(&self.groups);
         self.members.check_invariants(self.groups.wanted());

@@ -149,4 +149,8 @@ pub(crate) enum Fault {
     ServiceRestoreOnTrial,
     SavesAtOnce,
     WritersUnbraked,
+    UnlimitedLinks,
+    AllAdmitted,
+    BusyDiskHangs,
+    BacklogIgnored,
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::log::Options;
 use crate::membership::Features;
 use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
+use crate::tuning::MAX_SLOWNESS;
 use crate::tuning::{AMPLE_BYTES, ELECTION_TICKS};
 
 /// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach them too.
@@ -36,8 +37,8 @@ pub struct Limits {
     pub gain_bytes: u64,
     /// The size of all frames that wait in one lane. Further frames with users' data are dropped.
     pub queued_bytes: u64,
-    /// A message with more entries than this, in bytes, is not repeated while it waits in a lane.
-    pub large_bytes: u64,
+    /// The smallest window of a link. The other windows of flow control are multiples of it.
+    pub window_bytes: u64,
     /// The number of incoming connections.
     pub accepted: usize,
     /// The number of snapshots that arrive at the same time, and of the interrupted ones that are kept.
@@ -62,7 +63,7 @@ impl Default for Limits {
             scrub_bytes: 1 << 20,
             gain_bytes: 1 << 20,
             queued_bytes: 64 << 20,
-            large_bytes: 1 << 20,
+            window_bytes: 64 << 10,
             accepted: 1024,
             receiving: 16,
             equal_timers: 100_000,
@@ -222,6 +223,11 @@ impl Settings {
 
     pub(crate) fn tick(&self) -> Duration {
         self.election_timeout / ELECTION_TICKS as u32
+    }
+
+    /// Returns the factor for the timeouts that are no numbers of ticks. A longer election timeout is a sign of distant hosts.
+    pub(crate) fn slowness(&self) -> f64 {
+        self.election_timeout.as_secs_f64().clamp(1.0, MAX_SLOWNESS)
     }
 
     /// Returns the number of ticks after which a silent member can be replaced.

@@ -45,6 +45,7 @@ pub(crate) use self::reach::{Reach, entries_from, later_entries, reaches, take_o
 pub(crate) use self::writer::{LogJob, LogReport, Writer};
 use self::writer::{LogOutcome, LogState};
 use crate::files::AnyFiles;
+use crate::flow::DiskPace;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
@@ -158,6 +159,7 @@ pub(crate) struct Storage {
     next_check: u64,
     /// The time that the last write has taken.
     write_time: Duration,
+    pub(crate) pace: DiskPace,
 }
 
 impl Storage {
@@ -207,6 +209,7 @@ impl Storage {
             next_clean: 0,
             next_check: LOG_CHECK_TICKS,
             write_time: Duration::ZERO,
+            pace: DiskPace::new(settings.limits.window_bytes, settings.tick()),
         }
     }
 
@@ -530,6 +533,8 @@ impl Storage {
                 self.probe_failure = probe.err().filter(|it| !it.is_disk_full());
                 if self.probe_failure.is_some() {
                     self.next_check = self.now + WRITE_RETRY_TICKS;
+                } else {
+                    self.pace.written(0, took);
                 }
                 files.map_or_else(Consequence::Lost, |()| Consequence::Nothing)
             }
@@ -542,6 +547,8 @@ impl Storage {
 
     fn written(&mut self, count: usize, took: Duration) -> Consequence {
         self.written_at = self.now;
+        self.pace
+            .written(self.unwritten.range(..count).map(|it| it.0).sum(), took);
         let mut all = Vec::new();
         for (bytes, reports) in self.unwritten.drain(..count) {
             self.unwritten_bytes -= bytes;
@@ -589,10 +596,27 @@ impl Storage {
         self.reading_since = is_reading.then_some(self.now);
     }
 
-    /// Returns whether a job or a read has already taken longer than an election timeout.
+    /// Returns whether a job or a read has taken an election timeout longer than the speed of the disk explains.
     pub(crate) fn is_hanging(&self) -> bool {
         let since = self.reading_since.unwrap_or(self.now).min(self.progressed);
-        self.now - since > ELECTION_TICKS
+        let waited = self.now - since;
+        waited > ELECTION_TICKS
+            && waited
+                > self
+                    .pace
+                    .patience_ticks(self.unwritten.front().map_or(0, |it| it.0))
+    }
+
+    /// Returns whether writes become durable, however long their queue is.
+    pub(crate) fn makes_progress(&self) -> bool {
+        self.write_failure.is_none() && !self.is_hanging()
+    }
+
+    /// Returns the number of further bytes that keep the queue of the disk short.
+    pub(crate) fn window_room(&self) -> u64 {
+        self.pace
+            .window_bytes()
+            .saturating_sub(self.waiting_bytes())
     }
 
     /// Returns whether the log cannot be written at the moment, or cannot be cleaned although the disk has space.

@@ -5,6 +5,7 @@
 //!
 //! * `connections` opens links, and `names` keeps the results of DNS.
 //! * `dialing` begins handshakes, and `lane` sends frames. `admission` answers handshakes, and receives frames.
+//! * `receipts` connects the lanes to the budgets of flow control.
 //! * `paths` finds the peers that only small packets reach. `terms` compares the settings of the hosts.
 //! * `sending` and `receiving` transfer snapshots. `streams` reads those that have no file.
 //! * `asking` carries the requests of a recovery, and `fencing` refuses the hosts that it has excluded. `comparing` serves the recovery
@@ -24,6 +25,7 @@ mod lane;
 mod names;
 pub(crate) mod net;
 mod paths;
+mod receipts;
 mod receiving;
 mod sending;
 mod streams;
@@ -35,6 +37,7 @@ pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
+use std::time::Instant;
 
 use almadia::{LogId, Message, NodeId};
 use bytes::Bytes;
@@ -50,6 +53,7 @@ use self::sending::{Offer, Piece, Sending};
 use self::streams::{Capture, Produced};
 use self::terms::AllTerms;
 use self::wire::Purpose;
+use crate::flow::Budget;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::membership::{
@@ -140,6 +144,7 @@ struct Peer {
     /// The address that the replica has announced. With outdated results of DNS, this host may have reached it at another one.
     announced: Option<String>,
     lanes: [Lane; 2],
+    budget: Option<Budget>,
     /// The time of the last frame from the replica.
     heard: Duration,
     /// Whether the replica has accepted a connection of this process, and so does not know it as an old copy.
@@ -175,6 +180,10 @@ pub(crate) struct Transport {
     peers: BTreeMap<NodeId, Peer>,
     /// The peers whose lanes have new frames.
     written: Vec<NodeId>,
+    /// The links on which marks wait for their receipts.
+    marked: Vec<Link>,
+    /// The exact time, unless this transport runs without an engine.
+    pub(crate) instant: Option<Instant>,
     sending: Sending,
     receiving: Receiving,
     comparing: Comparing,
@@ -211,10 +220,12 @@ impl Transport {
             callers: takes_calls.then(BTreeSet::new),
             strangers: BTreeMap::new(),
             path_tests: BTreeMap::new(),
-            connections: Connections::new(settings.limits),
+            connections: Connections::new(settings),
             roles: BTreeMap::new(),
             peers: BTreeMap::new(),
             written: Vec::new(),
+            marked: Vec::new(),
+            instant: None,
             sending: Sending::new(
                 snapshots(),
                 settings.snapshot_bytes_per_second,
@@ -299,9 +310,14 @@ impl Transport {
         if self.is_blocked(to) {
             return self.lose(to, kind);
         }
-        let lane = &mut self.peers.entry(to).or_default().lanes[kind as usize];
+        let peer = self.peers.entry(to).or_default();
+        let instant = self.instant.filter(|_| kind == Kind::Data);
+        peer.mark(instant, Budget::takes_probe);
+        let lane = &mut peer.lanes[kind as usize];
         // The next link can lead to an earlier release, which would close it.
-        if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !lane.has(Features::QUIET) {
+        if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !lane.has(Features::QUIET)
+            || matches!(frame, Frame::SyncTime(_) | Frame::Backlog(_)) && !lane.has(Features::FLOW)
+        {
             return;
         }
         if let Frame::Alive(life) = &mut frame {
@@ -313,8 +329,10 @@ impl Transport {
             return;
         }
         if !lane.push(&frame, &self.connections) {
-            self.lose(to, kind);
-        } else if !self.written.contains(&to) {
+            return self.lose(to, kind);
+        }
+        peer.mark(instant, Budget::takes_mark);
+        if !self.written.contains(&to) {
             self.written.push(to);
         }
     }
@@ -433,6 +451,7 @@ impl Transport {
             }
         }
         self.end_old_tests();
+        self.tick_budgets();
         self.strangers.retain(|_, it| now - it.1 < STRANGER_TIME);
         self.written.clear();
         self.written.extend(self.peers.keys());
@@ -509,7 +528,8 @@ impl Transport {
         match self.roles.get(&link) {
             Some(Role::Inbound(_)) => self.receive_frames(link),
             Some(&Role::Lane(peer, kind)) => {
-                if connections.buffer(link).map(std::mem::take).is_some() {
+                if let Some(answers) = connections.buffer(link).map(std::mem::take) {
+                    self.take_receipts(peer, &answers);
                     self.note_confirmation(peer, kind);
                 }
             }
@@ -555,6 +575,7 @@ impl Transport {
             }
             Some(Role::Receiving) => self.receiving.ended(link, now),
             Some(Role::Comparing) => self.comparing.ended(link),
+            Some(Role::Asking(_, exchange)) if exchange.is_spare => {}
             Some(Role::Asking(..)) => self
                 .reports
                 .push_back(Report::Replied(link, Err(NoReply::Silence))),
@@ -567,6 +588,10 @@ impl Transport {
     pub(crate) fn effects(&mut self) -> impl Iterator<Item = NetEffect> {
         let now = self.connections.now;
         while let Some(to) = self.written.pop() {
+            self.peers
+                .entry(to)
+                .or_default()
+                .mark(self.instant, Budget::takes_mark);
             for kind in [Kind::Data, Kind::Control] {
                 if self.lane(to, kind).wants_link(now) {
                     self.lane(to, kind).link =
@@ -618,6 +643,7 @@ impl Transport {
     /// Asserts that each lane uses a link of its own.
     pub(crate) fn check_invariants(&self) {
         for (id, peer) in &self.peers {
+            peer.budget.iter().for_each(Budget::check_invariants);
             let links = peer.lanes.iter().map(|it| it.link).enumerate();
             for (at, link) in links.filter_map(|(at, link)| Some((at, link?))) {
                 let is_own = matches!(self.roles.get(&link), Some(Role::Lane(to, kind)) if to == id && *kind as usize == at);

@@ -85,6 +85,8 @@ pub(crate) const DAMAGED_COPY_TICKS: u64 = 10 * ELECTION_TICKS;
 /// The longest time between two ticks of the transport.
 pub(crate) const MAX_TRANSPORT_TICK: Duration = Duration::from_millis(100);
 
+/// With a long election timeout, the timeouts of connections and the pause of a backup grow up to this factor.
+pub(crate) const MAX_SLOWNESS: f64 = 3.0;
 /// The time between two checks whether the TLS files have changed.
 pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -162,6 +164,8 @@ pub(crate) const TRANSFER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of a piece of a snapshot on a connection, in bytes.
 pub(crate) const MAX_PIECE_BYTES: u64 = 256 << 10;
 
+/// Even on a full link, a transfer sends a piece within this number of ticks.
+pub(crate) const MAX_PIECE_TICKS: u64 = 3 * ELECTION_TICKS;
 /// The number of pieces of a stream that the sender keeps until the receiver has written them.
 pub(crate) const STREAM_WINDOW: usize = 32;
 
@@ -500,9 +504,6 @@ pub(crate) const MAX_SEARCH_PAUSE: u64 = ELECTION_TICKS;
 /// The calls for a silent host go through the same other host for this number of ticks.
 pub(crate) const GO_BETWEEN_TICKS: u64 = 3 * ELECTION_TICKS;
 
-/// The routed writes that are on their way fill at most this number of messages.
-pub(crate) const ROUTE_WINDOW: u64 = 16;
-
 /// A replica forgets a calling host or a copy after this number of ticks without a call. This is longer than the patience of a route.
 pub(crate) const GUEST_TICKS: u64 = 30 * ELECTION_TICKS;
 
@@ -560,6 +561,8 @@ pub(crate) const VERIFY_PATIENCE: u64 = 5 * ELECTION_TICKS;
 /// The link of a request ends if nothing moves on it for this time.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The link of a backup stays open for this time after a reply. A new one would cost up to three more round trips.
+pub(crate) const SPARE_LINK_TIME: Duration = Duration::from_secs(4);
 /// A request fails if it has waited for the log, or for a group that is being opened, for this number of ticks.
 pub(crate) const REQUEST_TICKS: u64 = 10 * ELECTION_TICKS;
 

@@ -25,7 +25,7 @@ const OUTSIDE_WORLD: [&str; 13] = [
 ];
 
 /// The modules at the top of the crate. Each one uses only those before it.
-const LAYERS: [&str; 28] = [
+const LAYERS: [&str; 29] = [
     "planted",
     "situations",
     "small",
@@ -39,6 +39,7 @@ const LAYERS: [&str; 28] = [
     "error",
     "status",
     "settings",
+    "flow",
     "storage",
     "transport",
     "machine",

@@ -6,13 +6,15 @@ use serde::{Deserialize, Serialize};
 
 /// Why a request has failed, or why a server or a client cannot start.
 ///
-/// On the wire, this is a problem of RFC 9457 with the further fields `kind` and `may_be_applied`.
+/// On the wire, this is a problem of RFC 9457 with the further fields `kind` and `may_be_applied`. A command that was shed also has
+/// `is_overloaded`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
     kind: ErrorKind,
     detail: String,
     may_be_applied: bool,
-}
+#[serde(default, skip_serializing_if = "std::ops::Not::not")]
+pub(crate) is_overloaded: bool, }
 
 /// The sort of an [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +53,7 @@ impl Error {
         Self {
             kind,
             detail: detail.to_string(),
-            may_be_applied: false,
+            may_be_applied: false, is_overloaded: false,
         }
     }
 

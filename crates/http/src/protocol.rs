@@ -11,6 +11,8 @@ pub(crate) const MESSAGE_PACK: &str = "application/vnd.msgpack";
 pub(crate) const KEY: &str = "idempotency-key";
 /// Marks a repetition of a call. The value is the time since the first attempt, in milliseconds.
 pub(crate) const AGE: &str = "almadia-repeats-after-ms";
+/// The time for which the caller of a command waits, in milliseconds.
+pub(crate) const TIMEOUT: &str = "almadia-timeout-ms";
 /// Marks the reply to a call that a host has passed on. The value is the id of the leader's host.
 pub(crate) const LEADER: &str = "almadia-leader";
 /// The route that returns the id of a host.

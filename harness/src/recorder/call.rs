@@ -152,6 +152,7 @@ calls! {
         => set_election_clock(elapsed_ticks, timeout_ticks) -> bool;
     33 Probe { peer: NodeId, next_index: LogIndex } => probe(peer, next_index) -> ();
     34 AllowMoreCommitted {} => allow_more_committed() -> ();
+    35 SetBudget { peer: NodeId, bytes: Option<u64> } => set_budget(peer, bytes) -> bool;
 }
 
 const DRIVE_TAG: u8 = 26;

@@ -61,7 +61,7 @@ impl<'a> Reader<'a> {
             "witness" => 2,
             "membership_from_log" => 4,
             "campaign_delay_ticks" | "lead_until_replaced" => 5,
-            "sync_commit_of_changes" => 7,
+            "sync_commit_of_changes" | "empty_repeated_probes" => 7,
             _ => 1,
         };
         self.1 >= added_in

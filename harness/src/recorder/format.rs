@@ -35,7 +35,7 @@ const MAGIC: [u8; 8] = *b"almadiaR";
 /// | 4 | the setting `membership_from_log`, and the call `step_down` |
 /// | 5 | the settings `campaign_delay_ticks` and `lead_until_replaced`, and the calls from `campaign_as` on |
 /// | 6 | other rules and fields of the node: see `earlier.rs` |
-/// | 7 | the setting `sync_commit_of_changes`, and more requests for commit indexes |
+/// | 7 | the settings `sync_commit_of_changes` and `empty_repeated_probes`, the call `set_budget`, and more requests for commit indexes |
 pub(super) const VERSION: u32 = 7;
 
 /// Returns the header of a recording.

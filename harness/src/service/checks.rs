@@ -80,6 +80,8 @@ pub(crate) enum Record {
     /// A call of this kind has begun.
     Called(&'static str, u64),
     Began(Ticket),
+    /// The host may shed this write.
+    Hasty(Ticket),
     /// The flag is true if the command is new, but an earlier one had its key.
     Wrote(Ticket, Result<Bytes, WriteError>, bool),
     Read(Ticket, Point),
@@ -173,7 +175,9 @@ impl Checks {
         } = self;
         match record {
             // This takes time for each group. A large cluster is checked only at each look.
-            Record::Polled(_) if view.cluster.machines.len() > MAX_MACHINES || view.cluster.climate.is_loaded => {}
+            Record::Polled(_)
+                if view.cluster.machines.len() > MAX_MACHINES || view.cluster.climate.is_loaded => {
+            }
             Record::Polled(at) => {
                 hosts::check_engine(view, at);
                 self.ledger.check(view, at);
@@ -181,6 +185,7 @@ impl Checks {
             Record::Applying(at, group) => replicas.check_on(view, at, group),
             Record::JobEnded => self.check_history(view),
             Record::Wiped | Record::Called(..) => {}
+            Record::Hasty(ticket) => _ = calls.hasty.insert(ticket.number),
             Record::Began(ticket) => {
                 self.moments.begin(ticket.number);
                 calls.begin(view, ticket, recoveries.is_former(view, ticket.at))

@@ -153,11 +153,17 @@ impl Clients {
             }
             Signal::Record(Record::Wrote(ticket, result, is_reused))
         };
-        let limit = self.time_limit(console.now());
+        let (now, limit) = (console.now(), self.time_limit(console.now()));
         console.record(Record::Began(ticket));
         if let Some(found) = find_placed(operator, console, at, group) {
+            if limit < Time::MAX {
+                console.record(Record::Hasty(ticket));
+            }
             console.call_until(limit, at, ("write", group), async move {
                 match found.await {
+                    Ok(handle) if limit < Time::MAX => {
+                        wrote(handle.with_load_shedding(limit - now).write(command).await)
+                    }
                     Ok(handle) => wrote(handle.write(command).await),
                     Err(refusal) => refusal,
                 }
@@ -173,6 +179,9 @@ impl Clients {
             });
         } else if let Some(handle) = console.handle(at, group).cloned() {
             let may_wait = !(self.is_varied && self.dice.chance(100));
+            if !may_wait {
+                console.record(Record::Hasty(ticket));
+            }
             console.call_until(limit, at, ("write", group), async move {
                 wrote(if may_wait {
                     handle.write(command).await

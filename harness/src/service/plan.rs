@@ -137,8 +137,8 @@ pub(crate) struct Plan {
     pub(crate) has_late_hosts: bool,
     /// Whether further calls come at a fixed rate, also during all procedures.
     pub(crate) has_steady_clients: bool,
-/// The cluster of a scenario about load.
-pub(crate) load_variant: u64,
+    /// The cluster of a scenario about load.
+    pub(crate) load_variant: u64,
 }
 
 impl Plan {
@@ -161,7 +161,8 @@ impl Plan {
             has_wrong_mtu: false,
             has_returning_hosts: false,
             has_late_hosts: false,
-            has_steady_clients: false, load_variant: 0,
+            has_steady_clients: false,
+            load_variant: 0,
         }
     }
 

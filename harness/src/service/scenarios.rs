@@ -66,8 +66,9 @@ enum Setting {
     Services(Upgrade),
     /// The old program of a service runs on three hosts, or on the machines that the scenario chooses.
     Upgrade,
-/// Three hosts with the default limits. The seed chooses the groups, the round trip and the place of the callers.
-Load, }
+    /// Three hosts with the default limits. The seed chooses the groups, the round trip and the place of the callers.
+    Load,
+}
 
 const ALL: &[Sort] = &[Sort::Service, Sort::Memory, Sort::Disk];
 const BOTH: &[Sort] = &[Sort::Memory, Sort::Disk];
@@ -132,7 +133,7 @@ impl Scenario {
                 quiet_world(seed, 3, sort, |plan| plan.climate.has_weights = true)
             }
             Setting::Load => quiet_world(seed, 3, sort, |plan| plan.load_variant = seed),
-Setting::Upgrade => quiet_world(seed, 3, sort, |plan| {
+            Setting::Upgrade => quiet_world(seed, 3, sort, |plan| {
                 plan.climate.upgrade = Upgrade::Declared
             }),
             Setting::Services(upgrade) => {

@@ -204,6 +204,7 @@ fn make_every_call(node: &mut Recorded<MemStorage>) {
     elect(node);
     catch_up(node);
     node.propose("context", "data").expect("it leads");
+    node.set_budget(NodeId::new(2).unwrap(), Some(1 << 20));
     node.set_window(
         id(2),
         Some(Window {

@@ -155,4 +155,9 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("service-restore-on-trial", "a restore writes a snapshot that a rollback may not read", Scenario("a_restore_waits_for_the_end_of_an_upgrade")),
     ("saves-at-once", "all replicas save a large state at the same time", Scenario("the_replicas_of_a_large_state_take_turns")),
     ("writers-unbraked", "writers fill the log during a snapshot, and then stop", Scenario("writers_are_slowed_during_a_long_snapshot")),
+    // Overload keeps the goodput.
+    ("unlimited-links", "a leader sends entries without a budget", Scenario("an_import_leaves_room_for_other_groups")),
+    ("all-admitted", "each write is sent at once", Scenario("a_full_link_keeps_its_goodput")),
+    ("busy-disk-hangs", "a write that waits in a queue counts as hanging", Scenario("leaders_stay_on_equally_slow_disks")),
+    ("backlog-ignored", "a replica leads before it has applied its backlog", Scenario("leaders_return_after_the_backlog_is_applied")),
 ];

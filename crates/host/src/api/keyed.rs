@@ -8,9 +8,11 @@ use bytes::Bytes;
 
 use super::Host;
 use super::timeout::within;
+use crate::error::CallError;
 use crate::error::WriteError;
 use crate::node::event::Request;
 use crate::service::REFUSED;
+use crate::service::{Key, Service, decode_reply, encode_call};
 
 impl Host {
     /// Returns whether the cluster has begun to use bounds. A new host learns this before it learns that it has joined.
@@ -26,13 +28,16 @@ impl Host {
         self.published.has_bounds.load(Relaxed)
     }
 
-    /// Sends an encoded call with `write`, and returns its result. `earlier` is the time of the first attempt, unless this is that one.
-    pub(super) async fn send_keyed<F: Future<Output = Result<Bytes, WriteError>>>(
+    /// Sends a call with `write`, and returns its reply. `earlier` is the time of the first attempt, unless this is that one.
+    pub(super) async fn call_with_key<S: Service, F: Future<Output = Result<Bytes, WriteError>>>(
         &self,
         (group, timeout): (u64, Option<Duration>),
-        (call, earlier): (Bytes, Option<Instant>),
+        (command, key, earlier): (S::Command, Key, Option<Instant>),
         write: impl Fn(Bytes) -> F,
-    ) -> Result<Bytes, WriteError> {
+    ) -> Result<S::Reply, CallError> {
+        let call = encode_call::<S>(&command, Some(&key))?;
+        // A command can need far more memory than its encoding.
+        drop(command);
         let first = earlier.unwrap_or_else(Instant::now);
         let send = async move {
             if !self.has_bounds().await {
@@ -45,6 +50,7 @@ impl Host {
                     Ok(result)
                 };
             }
+            // Each repetition follows a result, and is admitted like a new write. They end when the keys of the time `first` are gone.
             loop {
                 let bounded = self.bounds.lock().add_to(&call, group, first);
                 let result = write(bounded).await?;
@@ -57,6 +63,6 @@ impl Host {
                 }
             }
         };
-        within(timeout, pin!(send), WriteError::TimedOut).await
+        decode_reply::<S>(&within(timeout, pin!(send), WriteError::TimedOut).await?)
     }
 }

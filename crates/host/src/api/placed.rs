@@ -103,6 +103,14 @@ impl<M: Machine + Placeable> Placed<M> {
         }
     }
 
+    /// Like [`Replicated::with_load_shedding`](crate::Replicated::with_load_shedding).
+    #[must_use]
+    pub fn with_load_shedding(&self, timeout: Duration) -> Self {
+        let mut handle = self.clone();
+        handle.writes.shedding = Some(timeout);
+        handle
+    }
+
     /// Returns a handle whose writes fail with [`WriteError::NoSuchGroup`] if the group was deleted before they were sent. You can then
     /// send the command to a new group with the same name. After [`WriteError::GroupDeleted`], the old group may have applied it.
     #[must_use]
@@ -413,16 +421,11 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         key: Key,
         earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
-        let call = encode_call::<S>(&command, Some(&key))?;
-        drop(command);
         let Client { host, timeout } = &self.client;
-        decode_reply::<S>(
-            &host
-                .send_keyed((self.id.0, *timeout), (call, earlier), |it| {
-                    self.write_bytes(it, None)
-                })
-                .await?,
-        )
+        host.call_with_key::<S, _>((self.id.0, *timeout), (command, key, earlier), |it| {
+            self.write_bytes(it, None)
+        })
+        .await
     }
 
     /// Like [`split`](Self::split), with typed commands.

@@ -80,6 +80,7 @@ impl<M: Machine> Replicated<M> {
                 to,
                 room,
                 if_unsent: WriteError::NoSuchGroup,
+                shedding: None,
             },
             status,
             replica,
@@ -133,7 +134,8 @@ impl<M: Machine> Replicated<M> {
         )
     }
 
-    /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if too many other writes are unfinished. Otherwise, the call
+    /// Like [`write`](Self::write), but returns [`WriteError::Busy`] if the group is overloaded: other writes have waited for most of an
+    /// election timeout, they fill the memory for writes, or this one would miss its time limit. Otherwise, the call
     /// waits for a leader and for the result, as `write` does.
     ///
     /// # Errors

@@ -153,16 +153,11 @@ impl<S: Service> ServiceHandle<S> {
         key: Key,
         earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
-        let call = encode_call::<S>(&command, Some(&key))?;
-        drop(command);
         let group = self.target.map_or(FIRST_GROUP, |it| it.group).0;
-        decode_reply::<S>(
-            &self
-                .host
-                .send_keyed((group, self.timeout), (call, earlier), |it| {
-                    self.write_bytes(it, true)
-                })
-                .await?,
-        )
+        self.host
+            .call_with_key::<S, _>((group, self.timeout), (command, key, earlier), |it| {
+                self.write_bytes(it, true)
+            })
+            .await
     }
 }

@@ -21,6 +21,18 @@ impl<M: Machine> Replicated<M> {
         handle
     }
 
+    /// Returns a handle for callers that have a timer of their own, and give up after this time. It starts no timer.
+    ///
+    /// Under overload, the host does not send a waiting write whose result would come too late. With [`with_timeout`](Self::with_timeout),
+    /// such a write ends at its time limit. With this handle, it returns [`Busy`](crate::WriteError::Busy) earlier, so its caller learns
+    /// that it was not applied.
+    #[must_use]
+    pub fn with_load_shedding(&self, timeout: Duration) -> Self {
+        let mut handle = self.clone();
+        handle.writes.shedding = Some(timeout);
+        handle
+    }
+
     /// Runs a call within the time limit of this handle.
     ///
     /// The call is pinned by the caller, because a future that is moved into another one takes its memory twice.

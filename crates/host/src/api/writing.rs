@@ -17,6 +17,7 @@ use super::Host;
 use super::stopwatch::Stopwatch;
 use super::timeout::within;
 use crate::error::{MAX_WRITE_BYTES, WriteError};
+use crate::flow::Patience;
 use crate::log::GroupId;
 use crate::machine::{
     Caller, Delivery, Machine, Output, Period, QUEUE_BYTES, WRITE_BYTES, fenced_output,
@@ -32,6 +33,8 @@ enum Stage<'a> {
     Refused(WriteError),
     WaitsForMemory(Pin<Box<dyn Future<Output = Self> + Send + Sync + 'a>>),
     Sent(Receiver<Result<Delivery, WriteError>>),
+    /// The engine has dropped the write, whose caller wants no error before its timeout.
+    Shed,
 }
 
 impl Stage<'_> {
@@ -40,24 +43,27 @@ impl Stage<'_> {
         to: Destination,
         (command, fence): Write,
         permit: OwnedSemaphorePermit,
+        patience: Patience,
     ) -> Self {
         let caller = |result| Caller {
             result,
             _permit: permit,
+            patience,
             fence: fence.map(Box::new),
         };
         Self::Sent(host.ask(|result| Request::Write(to, command, caller(result))))
     }
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Written> {
+    fn poll(&mut self, context: &mut Context<'_>, shows_overload: bool) -> Poll<Written> {
         loop {
             *self = match self {
                 Self::Refused(error) => return Poll::Ready(Err(*error)),
                 Self::WaitsForMemory(next) => ready!(next.as_mut().poll(context)),
-                Self::Sent(result) => {
-                    let result = Pin::new(result).poll(context);
-                    return result.map(|it| it.unwrap_or(Err(WriteError::Stopped)));
-                }
+                Self::Sent(result) => match ready!(Pin::new(result).poll(context)) {
+                    Ok(Err(WriteError::Busy)) if !shows_overload => Self::Shed,
+                    result => return Poll::Ready(result.unwrap_or(Err(WriteError::Stopped))),
+                },
+                Self::Shed => return Poll::Pending,
             };
         }
     }
@@ -71,6 +77,8 @@ pub(super) struct WritePath {
     pub(super) room: Arc<Semaphore>,
     /// The error for a write whose group was deleted before it was sent.
     pub(super) if_unsent: WriteError,
+    /// The time after which the callers give up, if they want to learn that a write was shed.
+    pub(super) shedding: Option<Duration>,
 }
 
 impl WritePath {
@@ -79,20 +87,24 @@ impl WritePath {
             to: Destination::Placed(id),
             room: Arc::new(Semaphore::new(QUEUE_BYTES)),
             if_unsent: WriteError::GroupDeleted,
+            shedding: None,
         }
     }
 
-    fn begin<'a>(&'a self, host: &'a Host, write: Write, may_wait: bool) -> Stage<'a> {
+    fn begin<'a>(&'a self, host: &'a Host, write: Write, mut patience: Patience) -> Stage<'a> {
         let size = write.0.len();
         if size > MAX_WRITE_BYTES {
             return Stage::Refused(WriteError::TooLarge(size));
         }
         let bytes = (WRITE_BYTES + size) as u32;
         match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
-            Ok(permit) => Stage::send(host, self.to, write, permit),
-            Err(_) if may_wait => Stage::WaitsForMemory(Box::pin(async move {
-                match Arc::clone(&self.room).acquire_many_owned(bytes).await {
-                    Ok(permit) => Stage::send(host, self.to, write, permit),
+            Ok(permit) => Stage::send(host, self.to, write, permit, patience),
+            Err(_) if !patience.is_hasty => Stage::WaitsForMemory(Box::pin(async move {
+                let start = host.published.hosts.lock().updated;
+                let permit = Arc::clone(&self.room).acquire_many_owned(bytes).await;
+                patience.waited_millis = millis(host.published.hosts.lock().updated - start);
+                match permit {
+                    Ok(permit) => Stage::send(host, self.to, write, permit, patience),
                     Err(_) => Stage::Refused(WriteError::Stopped),
                 }
             })),
@@ -100,7 +112,7 @@ impl WritePath {
         }
     }
 
-    /// Begins a write at once, and records its metrics. `may_wait` says whether it waits for memory. `note` sees the result first.
+    /// Begins a write at once, and records its metrics. `may_wait` says whether it waits under overload. `note` sees the result first.
     pub(super) fn write<'a, M: Machine>(
         &'a self,
         (host, timeout): (&'a Host, Option<Duration>),
@@ -109,10 +121,24 @@ impl WritePath {
         note: impl Fn(&Delivery),
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
         let is_fenced = write.1.is_some();
-        let mut stage = self.begin(host, write, may_wait);
+        let timeout_millis = timeout
+            .into_iter()
+            .chain(self.shedding)
+            .min()
+            .map_or(0, |it| millis(it).max(1));
+        let shows_overload = !may_wait || self.shedding.is_some();
+        let mut stage = self.begin(
+            host,
+            write,
+            Patience {
+                timeout_millis,
+                waited_millis: 0,
+                is_hasty: !may_wait,
+            },
+        );
         let mut write = within(
             timeout,
-            poll_fn(move |it| stage.poll(it)),
+            poll_fn(move |it| stage.poll(it, shows_overload)),
             WriteError::TimedOut,
         );
         let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
@@ -142,4 +168,8 @@ impl WritePath {
             Poll::Ready(result)
         })
     }
+}
+
+fn millis(time: Duration) -> u32 {
+    time.as_millis().try_into().unwrap_or(u32::MAX)
 }

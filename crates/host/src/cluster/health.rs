@@ -147,6 +147,9 @@ impl Neighbors {
         };
         let members = groups.member_ids().into_iter();
         for other in members.filter(|it| it.get() != self.me) {
+            if let Some(time) = storage.pace.announcement() {
+                transport.send(other, Frame::SyncTime(time.as_micros() as u64));
+            }
             transport.send(other, Frame::Alive(life));
             transport.send(other, Frame::Epoch(transport.epoch(other)));
             transport.send(other, Frame::Clock(groups.moment().clock));

@@ -6,15 +6,15 @@
 //! * `messages` passes frames to a group, and collects its output. `applying` exchanges tasks and results with its state machine.
 //! * `timetable` knows which groups need ticks, and `ticks` passes these on. `sleep` wakes groups after failures, and `turns` limits
 //!   how many wake at once.
-//! * `fetching` reads entries from the disk for the Raft nodes. `repeats` limits those for sick followers.
+//! * `fetching` reads entries from the disk for the Raft nodes. `budgets` limits the entries that these send.
 //! * `consistency` stamps the time, fires timers, and compares the replicas.
 //! * `status` publishes the status of a group.
 
 mod applying;
+mod budgets;
 mod consistency;
 mod fetching;
 mod messages;
-mod repeats;
 mod sleep;
 mod status;
 mod ticks;
@@ -31,9 +31,9 @@ use std::time::Instant;
 use almadia::{AppendEntries, Entries, EntriesRequest, LogId, StorageError, Term};
 
 use self::applying::Collected;
+use self::budgets::Budgets;
 use self::consistency::held_version;
 use self::fetching::Fetching;
-use self::repeats::Repeats;
 use self::timetable::Timetable;
 
 use super::running::{Activity, Line, RunningGroup};
@@ -81,7 +81,7 @@ pub(crate) struct Groups {
     busy: (GroupId, u64),
     collected: Collected,
     fetching: Fetching,
-    repeats: Repeats,
+    budgets: Budgets,
     /// How often the wanted members have changed.
     member_changes: u64,
     /// While the disk is full: the size of the commands that the catalog may still store, so that groups can be deleted and moved.
@@ -94,6 +94,8 @@ pub(crate) struct Groups {
     pub(crate) failed: BTreeMap<GroupId, String>,
     /// Whether a replica has paused or diverged. The engine publishes this at once.
     pub(crate) has_new_problem: bool,
+    /// Whether entries have waited for a working state machine at this tick.
+    pub(crate) has_late_machine: bool,
     /// The services that have applied commands since their last encoding, and those whose states lack something new.
     pub(super) untried: VecDeque<GroupId>,
     pub(super) with_losses: Vec<GroupId>,
@@ -135,13 +137,14 @@ impl Groups {
             further_leaders: None,
             collected: Collected::default(),
             fetching: Fetching::default(),
-            repeats: Repeats::default(),
+            budgets: Budgets::default(),
             member_changes: 0,
             catalog_room: None,
             pins: Vec::new(),
             unpinned: Vec::new(),
             failed: BTreeMap::new(),
             has_new_problem: false,
+            has_late_machine: false,
             untried: VecDeque::new(),
             with_losses: Vec::new(),
             applied_entries: 0,
@@ -340,6 +343,7 @@ impl Groups {
             .values_mut()
             .for_each(|it| self.note_disk(it, storage));
         self.view.running = running;
+        self.wake_all();
     }
 
     fn note_disk(&mut self, group: &mut RunningGroup, storage: &Storage) {

@@ -11,6 +11,7 @@ use super::raft::Group;
 use super::running::RunningGroup;
 use crate::error::OpenError;
 use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, Summary};
+use crate::membership::Features;
 use crate::membership::{Directed, FIRST_GROUP, ReplicaKey};
 use crate::service::{Checks, KindVersion};
 use crate::settings::Settings;
@@ -62,6 +63,7 @@ impl Opener {
         }
         // So a host that restarts knows its replicas and its routes without a leader.
         raft.stores_commits = is_catalog;
+        raft.omits_copies = settings.features.has(Features::FLOW);
         raft.hold(Term(hold.map_or(0, |it| it.term)));
         if is_to_lead && !lacks_state {
             raft.campaign();
@@ -99,6 +101,7 @@ fn config(
         .election_timeout_ticks(ticks)
         .max_election_timeout_ticks(2 * ticks)
         .lead_until_replaced(true)
+        .empty_repeated_probes(true)
         .max_message_bytes(settings.max_message_bytes())
         .lease_reads(settings.has_leases)
         .incarnation(origin.start)

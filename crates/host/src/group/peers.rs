@@ -9,6 +9,7 @@ use almadia::{ConfState, LogIndex, NodeId};
 use litemap::LiteMap;
 
 use crate::membership::{Member, ReplicaId};
+use crate::tuning::DECLINE_TICKS;
 use crate::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
 
 #[derive(Debug, Default)]
@@ -21,6 +22,8 @@ pub(crate) struct Peers {
     commits: VecDeque<LogIndex>,
     /// Whether the leader has slept for longer than these ticks. Its commit index has not changed meanwhile.
     has_slept: bool,
+    /// The tick at which each member has last reported a long backlog.
+    backlogs: LiteMap<NodeId, u64>,
 }
 
 impl Peers {
@@ -33,6 +36,16 @@ impl Peers {
     /// Records that a peer was there until the tick `until`, and has to answer again. It has been silent because it slept.
     pub(crate) fn doubt(&mut self, peer: NodeId, until: u64) {
         self.heard(peer, until);
+    }
+
+    pub(super) fn note_backlog(&mut self, peer: NodeId, now: u64) {
+        self.backlogs.insert(peer, now);
+    }
+
+    pub(super) fn has_backlog(&self, peer: NodeId, now: u64) -> bool {
+        self.backlogs
+            .get(&peer)
+            .is_some_and(|it| now - it < 2 * DECLINE_TICKS)
     }
 
     pub(crate) fn candidate(&mut self, replica: ReplicaId, member: Member, now: u64) {
@@ -57,6 +70,7 @@ impl Peers {
     /// leader, so the information would become outdated.
     pub(crate) fn forget(&mut self) {
         self.heard.clear();
+        self.backlogs.clear();
         self.commits.clear();
         self.has_slept = false;
     }

@@ -7,6 +7,7 @@
 mod compaction;
 mod cuts;
 mod fetching;
+mod flow;
 mod leadership;
 mod membership;
 mod placed;
@@ -33,6 +34,7 @@ use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::writes::Writes;
+use crate::flow::Unapplied;
 use crate::log::{Batch, Directory, Files};
 use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
@@ -55,6 +57,12 @@ pub struct Group<F: Files = Directory> {
     is_leader_full: bool,
     /// Whether this replica cannot work, for example because its state machine fails.
     is_unfit: bool,
+    /// Whether the disk finishes writes. A write that waits for long is then only in a queue.
+    pub(super) is_disk_working: bool,
+    /// Whether this follower learns of each lost command.
+    pub(super) has_reliable_leader: bool,
+    /// While the state machine has a long backlog: the number of ticks without a leader.
+    pub(super) backlog_ticks: Option<u8>,
     stall: Option<Box<Stall>>,
     /// Whether the last campaign could not begin, possibly because entries had to be read first.
     awaits_scan: bool,
@@ -118,6 +126,11 @@ pub struct Group<F: Files = Directory> {
     /// Whether a leader has sent an entry that contradicts a committed one.
     pub(super) has_other_history: bool,
     stamping: Stamping,
+    /// Whether a leader omits the writes in `unapplied`.
+    pub(super) omits_copies: bool,
+    unapplied: Unapplied<Origin>,
+    /// Whether the followers with full disks get no entries now, and can sleep without them.
+    pub(super) spares_full_disks: bool,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
     unfit_until: BTreeMap<NodeId, u64>,
     /// The last entry that compaction may remove, while another replica catches up from a snapshot.
@@ -191,6 +204,12 @@ impl<F: Files> Group<F> {
             forwarded: None,
             stamping: Stamping::default(),
             is_unfit: false,
+            is_disk_working: false,
+            has_reliable_leader: false,
+            backlog_ticks: None,
+            omits_copies: false,
+            unapplied: Unapplied::new(),
+            spares_full_disks: false,
             stall: None,
             awaits_scan: false,
             unfit_until: BTreeMap::new(),
@@ -303,10 +322,12 @@ impl<F: Files> Group<F> {
                 self.avoid_cuts(hosts);
                 self.change_members();
                 self.yield_leadership();
+                self.leave_slow_disk(hosts);
             }
             RoleKind::Follower | RoleKind::PreCandidate | RoleKind::Candidate => {
                 if self.node.leader().is_some() {
-                    self.writes.tick(self.now);
+                    self.writes
+                        .tick(self.now, self.has_reliable_leader && !self.is_leader_full);
                 }
                 self.peers.forget();
             }
@@ -394,7 +415,7 @@ impl<F: Files> Group<F> {
         if self.has_first_state && is_empty_candidate(&message) {
             return Ok(());
         }
-        if self.is_disk_full && !self.is_leader_full && write_bytes(&message) > 0 {
+        if self.is_disk_full && !self.is_leader_full && has_new_writes(&message) {
             // The leader sends these entries again.
             return Ok(());
         }
@@ -473,6 +494,7 @@ impl<F: Files> Group<F> {
                     self.reads.answered(u64::from_le_bytes(number), index);
                 }
             }
+            self.note_unapplied(&ready);
             let number = ready.number;
             if self.apply_changes(&ready)? {
                 // The Raft node sees only a command in a reset. Without this commit index, it would ask the lost members for votes after a restart.
@@ -580,6 +602,11 @@ fn is_empty_candidate(message: &Message) -> bool {
         return false;
     };
     vote.last_log == LogId::ZERO
+}
+
+/// Returns whether a message has writes of the term of its leader. A new leader needs the earlier ones committed before any read.
+fn has_new_writes(message: &Message) -> bool {
+    matches!(&message.body, Body::AppendEntries(append) if append.entries.iter().any(|it| it.id.term == message.term && write_size(it) > 0))
 }
 
 /// Returns the size of the users' writes in a message, in bytes.

@@ -21,6 +21,7 @@ use self::services::{Duty, Verifying};
 use super::raft::Group;
 use crate::error::{ReadError, WriteError};
 use crate::files::AnyFiles;
+use crate::flow::Backlog;
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
@@ -73,6 +74,7 @@ pub(crate) struct RunningGroup {
     /// The last entry that the state machine has received, and the last one that it has applied.
     pub(crate) handed: LogIndex,
     pub(crate) applied: LogIndex,
+    pub(super) backlog: Backlog,
     /// The tick at which the state machine has last finished a task, or has had none.
     progressed: u64,
     /// The [steps](Applier::steps) of the state machine when it was last behind.
@@ -146,6 +148,7 @@ impl RunningGroup {
             transfers: Vec::new(),
             full_since: None,
             handed: applied,
+            backlog: Backlog::new(applied),
             applied,
             progressed: 0,
             steps: 0,
@@ -326,6 +329,10 @@ impl RunningGroup {
     }
 
     pub(crate) fn set_disk_full(&mut self, is_full: bool) {
+        if self.raft.is_disk_full() && !is_full {
+            // A follower may have slept without all entries.
+            self.raft.wake();
+        }
         self.raft.set_disk_full(is_full);
         self.full_since = is_full.then(|| self.raft.now());
         self.retry_waiting();
@@ -471,6 +478,10 @@ impl RunningGroup {
         if self.is_machine_stuck() {
             self.raft.follow_without_machine(self.handed);
         }
+    }
+
+    pub(super) fn has_long_backlog(&self) -> bool {
+        self.backlog.is_long(self.applied, self.committed()) && !planted!(BacklogIgnored)
     }
 
     pub(crate) fn cannot_save(&self) -> bool {

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::flow::reliable_delay_ticks;
 use crate::machine::{MAX_UNFINISHED, Origin, RequestId, is_write, written_data};
 use crate::small::grow_queue;
 use crate::tuning::{ELECTION_TICKS, FIRST_PATIENCE, MAX_PATIENCE};
@@ -63,8 +64,8 @@ impl<T> Writes<T> {
             .as_ref()
     }
 
-    pub(crate) const fn was_sent(&self, number: u64) -> bool {
-        number < self.next
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.next < self.numbers().end
     }
 
     pub(crate) fn push(&mut self, write: T, now: u64) {
@@ -178,8 +179,14 @@ impl Writes {
     }
 
     /// Sends all unfinished writes again if the oldest one has waited for too long.
-    pub(super) fn tick(&mut self, now: u64) {
-        if !self.is_empty() && self.is_overdue(now - self.since, MAX_PATIENCE) {
+    pub(super) fn tick(&mut self, now: u64, is_reliable: bool) {
+        let delay = self
+            .get(self.oldest)
+            .filter(|it| is_reliable && is_write(it))
+            .map_or(0, |it| reliable_delay_ticks(it.len()));
+        if !self.is_empty()
+            && self.is_overdue((now - self.since).saturating_sub(delay), MAX_PATIENCE)
+        {
             self.since = now;
             self.rewind();
         }
@@ -254,7 +261,7 @@ mod tests {
         assert_eq!(sent(&mut writes), [0]);
         let times: Vec<u64> = (100..1000)
             .filter(|&now| {
-                writes.tick(now);
+                writes.tick(now, false);
                 !sent(&mut writes).is_empty()
             })
             .collect();

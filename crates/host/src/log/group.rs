@@ -140,6 +140,23 @@ impl<F: Files> GroupLog<F> {
         last.map(|run| run.last().next())
     }
 
+    /// Returns about the size of the entries that a request reads, without reading them.
+    pub(crate) fn size_of(&self, request: &EntriesRequest) -> u64 {
+        let (group, mut sum) = (self.index.read(), 0);
+        for run in group
+            .runs
+            .range(group.position(request.first).unwrap_or(group.runs.len())..)
+        {
+            sum += u64::from(run.length);
+            if sum >= request.max_bytes {
+                return request
+                    .max_bytes
+                    .max(u64::from(run.length) / (run.skipped + run.count));
+            }
+        }
+        sum
+    }
+
     /// Returns the term of the entry at `index`, as [`Storage::term`](almadia::Storage::term) requires it.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ use super::fence::Period;
 use super::replica::Applied;
 use super::results::{MAX_UNFINISHED, Origin};
 use crate::error::{ReadError, WriteError};
+use crate::flow::Patience;
 use crate::jobs::reply;
 use crate::small::grow_queue;
 
@@ -33,6 +34,7 @@ pub(crate) struct Caller {
     pub(crate) _permit: OwnedSemaphorePermit,
     /// The only period in which a fenced write may be applied.
     pub(crate) fence: Option<Box<Period>>,
+    pub(crate) patience: Patience,
 }
 
 impl Caller {
@@ -223,6 +225,7 @@ mod tests {
                     Caller {
                         result,
                         _permit: permit,
+                        patience: Patience::default(),
                         fence: None,
                     },
                     Some(vec![number].into()),

@@ -108,6 +108,19 @@ pub(super) fn result_of(command: &[u8], output: Bytes) -> Bytes {
     }
 }
 
+/// Returns the id of a user's write.
+pub(crate) fn write_id(command: &[u8]) -> Option<RequestId> {
+    let mut header = command.get(1..HEADER_BYTES).filter(|_| is_write(command))?;
+    let origin = Origin {
+        replica: header.get_u64_le(),
+        start: header.get_u32_le(),
+    };
+    Some(RequestId {
+        origin,
+        number: header.get_u64_le(),
+    })
+}
+
 pub(crate) fn is_routed(command: &[u8]) -> bool {
     let replica = command.get(1..9);
     replica.is_some_and(|mut it| is_route(it.get_u64_le()))

@@ -52,10 +52,12 @@ impl Features {
     /// The terms in a `Hello`, the record that ends an upgrade, the second hash in notes, and the relays about deleted groups and kept
     /// results. As a stored format: the bounds of calls with keys.
     pub(crate) const BOUNDS: Self = Self(1048576);
+    /// `Frame::Mark` with its receipts, `Frame::SyncTime` and `Frame::Backlog`. A follower with a full disk sleeps without all entries.
+    pub(crate) const FLOW: Self = Self(2097152);
     /// The stored formats that begin only with the record that ends an upgrade.
     pub(crate) const FORMATS: Self = Self::BOUNDS;
     /// All features of this release.
-    pub const ALL: Self = Self(2097151);
+    pub const ALL: Self = Self(4194303);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f and c0cd8d3b.

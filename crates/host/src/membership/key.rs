@@ -7,7 +7,7 @@ pub(crate) const FIRST_GROUP: GroupId = GroupId(1);
 
 /// Identifies one run of a group on this host. A group that is closed and opened again gets another key, so late results of its
 /// earlier run are ignored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplicaKey {
     pub(crate) group: GroupId,
     /// The number of the start, as in [`Origin`](crate::machine::results::Origin).

@@ -23,6 +23,9 @@ pub struct Liveness {
     unfit: BTreeSet<NodeId>,
     /// The hosts that still have to bring many replicas up to date.
     behind: BTreeSet<NodeId>,
+    /// The hosts whose disks are clearly faster, and clearly slower, than that of this one.
+    pub(crate) faster: Vec<NodeId>,
+    pub(crate) slower: Vec<NodeId>,
     cuts: Cuts,
     /// For each host that is cut off from this one, a host that reaches both.
     detours: BTreeMap<NodeId, NodeId>,
@@ -89,6 +92,10 @@ impl Liveness {
 
     pub(crate) fn is_behind(&self, replica: NodeId) -> bool {
         self.behind.contains(&self.host_of(replica))
+    }
+
+    pub(crate) fn is_slower(&self, replica: NodeId) -> bool {
+        self.slower.contains(&self.host_of(replica))
     }
 
     /// Forgets which hosts have reported a full disk, or that they must not lead.

@@ -3,7 +3,7 @@
 use tokio::sync::oneshot::Sender;
 
 use super::Engine;
-use super::event::{Destination, Request};
+use super::event::Request;
 use crate::error::WriteError;
 use crate::jobs::reply;
 use crate::membership::{FIRST_GROUP, Features};
@@ -37,16 +37,9 @@ impl Engine {
             {
                 reply(caller.result, Err(WriteError::NeedsUpgrade))
             }
-            Request::Write(Destination::Placed(id), command, caller) => {
+            Request::Write(to, command, caller) => {
                 self.linger.write_arrived();
-                let (router, catalog) = (&mut parts.router, &parts.catalog);
-                router.write(id, command, caller, catalog, groups.now());
-            }
-            Request::Write(Destination::Local(target), command, caller) => {
-                self.linger.write_arrived();
-                if let Some(group) = groups.touch_target(target) {
-                    group.write(command, caller);
-                }
+                self.admit(to, command, caller);
             }
             Request::Read(target, needs_majority, reader) => {
                 if let Some(group) = groups.touch_target(target) {

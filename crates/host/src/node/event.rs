@@ -127,7 +127,7 @@ pub(super) enum Outcome {
 pub struct Call(pub(crate) Request);
 
 /// The group that receives a write.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Destination {
     /// A group on all hosts, through the replica on this one.
     Local(CallTarget),

@@ -1,5 +1,7 @@
 //! The reports of the transport, and the frames of other hosts.
 
+use std::time::Duration;
+
 use almadia::NodeId;
 
 use super::Engine;
@@ -110,11 +112,7 @@ impl Engine {
                 groups.receive_note((id, from), &note, &neighbors.hosts, storage, transport)
             }
             Frame::Needed(id, voters) => life_cycle.learn_needed(id, voters),
-            Frame::Unfit(id) => {
-                if let Some(group) = groups.get_mut(id) {
-                    group.note_unfit(from);
-                }
-            }
+            Frame::Unfit(id) => _ = groups.get_mut(id).map(|it| it.note_unfit(from)),
             Frame::Alive(life) => {
                 if neighbors.note_life(from, life) {
                     self.offer_leadership(from);
@@ -127,7 +125,13 @@ impl Engine {
             Frame::Checkup(content) => self.receive_checkup(from, &content),
             Frame::Clock(clock) => groups.clocks.note(from, clock, groups.instant),
             Frame::Saving(id, bytes) => self.compaction.note_saving(id, from, bytes, groups.now()),
-            Frame::Epoch(_) | Frame::Ping => {}
+            Frame::SyncTime(micros) => {
+                self.flow
+                    .disks
+                    .note(from, Duration::from_micros(micros), groups.now())
+            }
+            Frame::Backlog(id) => _ = groups.get_mut(id).map(|it| it.note_backlog(from)),
+            Frame::Epoch(_) | Frame::Ping | Frame::Mark => {}
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use almadia::NodeId;
 
 use super::Engine;
+use super::event::Destination;
 use crate::cluster::OwnRequest;
 use crate::group::GroupsView;
 use crate::jobs::reply;
@@ -244,11 +245,13 @@ impl Engine {
                     self.transport.send(to, relay.to_frame(id));
                 }
             }
-            Relay::Leads(_)
-            | Relay::Dropped(_)
-            | Relay::Results(_)
-            | Relay::Answer(..)
-            | Relay::Held(..) => parts.router.receive(id, relay, groups.now()),
+            Relay::Results(_) => {
+                parts.router.receive(id, relay, groups.now());
+                self.writes_finished(Destination::Placed(id));
+            }
+            Relay::Leads(_) | Relay::Dropped(_) | Relay::Answer(..) | Relay::Held(..) => {
+                parts.router.receive(id, relay, groups.now())
+            }
         }
     }
 
@@ -258,7 +261,7 @@ impl Engine {
         placement.catalog.observe(&self.groups, &self.life_cycle);
         for id in mem::take(&mut placement.catalog.changed) {
             placement.reconciler.due.insert(id);
-            placement.router.record_changed(id);
+            placement.router.touch(id);
             (placement.leaderships).review(id, &placement.catalog, &self.groups);
             placement.meter.changed(id, 0, &self.groups);
             placement
@@ -336,7 +339,7 @@ impl Engine {
                 true => storage.is_disk_full(),
                 false => NodeId::new(host).is_some_and(|it| hosts.is_full(it)),
             };
-            parts.router.tick(catalog, is_full, now);
+            parts.router.tick(catalog, is_full, &self.transport, now);
             // On a full disk, the catalog needs its reserve for the commands that free the space.
             let may_report = |it: &CatalogCopy| {
                 may_weigh(it, groups, &self.transport) && !it.storing_hosts().any(is_full)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Engine;
+use super::event::Destination;
 use super::event::Outcome;
 use crate::cluster::{OwnRequest, upgrade};
 use crate::group::{GroupDone, LifeEvent};
@@ -123,14 +124,21 @@ impl Engine {
         placement.server.applied(id, &placement.reconciler, groups);
         (placement.announcer).applied(id, &placement.reconciler, groups);
         self.linger.answered(results.len(), groups.instant);
+        if !results.is_empty() {
+            let target = groups
+                .get(id)
+                .filter(|_| id != FIRST_GROUP)
+                .map(|it| it.key());
+            self.writes_finished(Destination::Local(target));
+        }
         if id == FIRST_GROUP {
             self.learn(finished.summary);
             let (members, catalog) = (&mut self.members, &self.placement.catalog);
             members.finished(results, &self.groups, &mut self.life_cycle, catalog);
             self.end_upgrade();
         } else if id == CATALOG {
-            placement.catalog.follow(results);
-        } else if groups.take_if_steady(id) {
+            self.placement.catalog.follow(results);
+        } else if self.groups.take_if_steady(id) {
             self.work_of(id);
         }
     }

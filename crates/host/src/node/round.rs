@@ -9,6 +9,8 @@ use crate::log::GroupId;
 impl Engine {
     pub(super) fn round(&mut self) {
         self.linger.round_begins();
+        self.transport
+            .send_receipts(self.storage.window_room() == 0);
         if self.placement.catalog.is_enabled() {
             self.placement_round();
         }
@@ -22,8 +24,13 @@ impl Engine {
         {
             self.work_of(id);
         }
-        while let Some(id) = self.groups.next_touched() {
-            self.work_of(id);
+        loop {
+            while let Some(id) = self.groups.next_touched() {
+                self.work_of(id);
+            }
+            if !self.give_turn() {
+                break;
+            }
         }
         self.follow_up();
         self.groups.start_collected();

@@ -48,6 +48,12 @@ impl Engine {
             .chain(self.transport.problems())
             .chain(self.neighbors.problems(&self.groups, &self.transport))
             .chain(self.checkup.voters.problem.clone())
+            .chain(self.flow.bottlenecks.problems(|id| {
+                self.groups
+                    .first()
+                    .and_then(|it| it.name(id))
+                    .unwrap_or_else(|| id.to_string())
+            }))
             .collect();
         let hosts = self.reporter.published.hosts.lock();
         let member_name = |host: HostKey<'_>| match host {
@@ -92,7 +98,8 @@ impl Engine {
                 .iter_mut()
                 .for_each(|it| it.replica = host_of(it.replica));
         }
-        groups.record_metrics();
+        groups.record_metrics(self.flow.admission.waiting_writes());
+        self.flow.bottlenecks.record_metrics();
         let status = HostStatus {
             problems: self.problems(),
             notices: self

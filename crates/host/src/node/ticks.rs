@@ -19,6 +19,7 @@ impl Engine {
             return;
         }
         self.groups.set_instant(now);
+        self.transport.instant = Some(now);
         let ticks = self.clock.ticks(now);
         let transport_tick = match &mut self.transport_clock {
             Some(clock) => (clock.ticks(now) > 0).then_some(clock.tick),
@@ -49,6 +50,7 @@ impl Engine {
         self.follow_up();
         self.tick_checkup();
         self.tick_placement();
+        self.tick_flow();
         self.tick_members();
         self.end_upgrade();
         self.with_agent(|agent, host, _| agent.tick(host));

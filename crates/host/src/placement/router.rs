@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use almadia::NodeId;
 use bytes::Bytes;
 
+use self::route::Room;
 use self::route::{Finished, Route};
 use super::copy::CatalogCopy;
 use super::record::Record;
 use super::relay::{Outbox, Question, Relay};
 use super::request::Asker;
 use crate::error::WriteError;
+use crate::flow::{GroupState, Priority, Sender};
 use crate::group::{GroupsView, Writes};
 use crate::log::GroupId;
 use crate::machine::{Caller, LogCommand, Origin, answer};
@@ -68,6 +70,7 @@ impl Router {
         route
     }
 
+    /// Returns the number of the next write.
     pub(crate) fn write(
         &mut self,
         id: GroupId,
@@ -75,10 +78,29 @@ impl Router {
         caller: Caller,
         catalog: &CatalogCopy,
         now: u64,
-    ) {
-        self.route(id, catalog, now)
-            .writes
-            .push((command, caller), now);
+    ) -> u64 {
+        let writes = &mut self.route(id, catalog, now).writes;
+        writes.push((command, caller), now);
+        writes.numbers().end
+    }
+
+    /// Returns `None` if the writes to a group fail.
+    pub(crate) fn state(&self, id: GroupId, catalog: &CatalogCopy) -> Option<GroupState> {
+        let (leader, oldest) = match self.routes.get(&id) {
+            Some(route) if route.has_failed => return None,
+            Some(route) => (
+                route.leader.map_or(0, host_of),
+                route.writes.numbers().start,
+            ),
+            None => (
+                catalog.record(id).filter(|_| !catalog.is_lost())?.leader,
+                u64::MAX,
+            ),
+        };
+        Some(GroupState {
+            leader: NodeId::new(leader),
+            oldest,
+        })
     }
 
     pub(crate) fn ask(
@@ -113,7 +135,8 @@ impl Router {
         }
     }
 
-    pub(crate) fn record_changed(&mut self, id: GroupId) {
+    /// Call this when the record of a group has changed, or its route has a turn.
+    pub(crate) fn touch(&mut self, id: GroupId) {
         self.touched
             .extend(self.routes.contains_key(&id).then_some(id));
     }
@@ -128,7 +151,7 @@ impl Router {
         outbox: &mut Outbox,
     ) {
         let (message_bytes, now) = (groups.settings.max_message_bytes(), groups.now());
-        let (mut rooms, mut spare) = (BTreeMap::new(), u64::MAX);
+        let mut lanes = BTreeMap::new();
         let me = host_of(self.origin.replica);
         while let Some(id) = self.touched.pop_first() {
             let Some(record) = catalog.record(id) else {
@@ -141,11 +164,23 @@ impl Router {
             if let Some(route) = self.routes.get_mut(&id) {
                 let send = |to, relay| outbox.push_back((host_of(to), id, relay));
                 let other = route.leader.map(host_of).filter(|&it| it != me);
-                let room = match other.and_then(NodeId::new) {
-                    Some(host) => rooms.entry(host).or_insert_with(|| transport.room(host)),
-                    None => &mut spare,
+                let (other, sender) = (other.and_then(NodeId::new), Sender::Route(id));
+                let mut room = Room {
+                    message_bytes,
+                    lane_bytes: other.map_or(u64::MAX, |it| {
+                        *lanes.entry(it).or_insert_with(|| transport.room(it))
+                    }),
+                    allowance: other.map_or(u64::MAX, |it| transport.budget(it).allowance(sender)),
+                    spent: 0,
                 };
-                route.send(&record.replicas, (message_bytes, room), now, send);
+                route.send(&record.replicas, &mut room, now, send);
+                if let Some(host) = other {
+                    lanes.insert(host, room.lane_bytes);
+                    transport.budget(host).spend(room.spent);
+                    if room.spent >= room.allowance && route.writes.has_unsent() {
+                        transport.budget(host).wait(sender, Priority::Quorum);
+                    }
+                }
                 // The route may have recalled its held questions.
                 let resumes = !route.is_empty() && route.resume(now);
                 self.active.extend(resumes.then_some(id));
@@ -200,7 +235,13 @@ impl Router {
     }
 
     /// `is_full` returns whether the disk of a host is full.
-    pub(crate) fn tick(&mut self, catalog: &CatalogCopy, is_full: impl Fn(u64) -> bool, now: u64) {
+    pub(crate) fn tick(
+        &mut self,
+        catalog: &CatalogCopy,
+        is_full: impl Fn(u64) -> bool,
+        transport: &Transport,
+        now: u64,
+    ) {
         let lacks_space = |it: &Record| {
             let with_space = it.voters.iter().filter(|&&it| !is_full(host_of(it)));
             with_space.count() <= it.voters.len() / 2
@@ -210,7 +251,13 @@ impl Router {
             let Some(route) = self.routes.get_mut(&id) else {
                 continue;
             };
-            route.tick(now);
+            // A leader with a full disk drops commands without a sign.
+            let leader = route
+                .leader
+                .map(host_of)
+                .filter(|&it| !is_full(it))
+                .and_then(NodeId::new);
+            route.tick(now, leader.is_some_and(|it| transport.is_reliable(it)));
             if route.waited(now) > CALL_WAITING_TICKS && catalog.record(id).is_some_and(lacks_space)
             {
                 route.fail_writes(WriteError::DiskHasFilled);

@@ -131,7 +131,15 @@ impl Agent {
         while let Some((to, ticket, (member, request))) = self.calls.next_question() {
             match NodeId::new(to).filter(|_| to != storage.me()) {
                 Some(to) => {
-                    let link = transport.ask(to, member, &encode(&request));
+                    let is_of_backup = member.is_none()
+                        && matches!(
+                            request,
+                            Request::Positions(_) | Request::Copies(..) | Request::State(..)
+                        );
+                    let link = match is_of_backup {
+                        true => transport.ask_again(to, &encode(&request)),
+                        false => transport.ask(to, member, &encode(&request)),
+                    };
                     self.sent.insert(link, ticket);
                 }
                 None => self.inbox.push_back((Asker::Own(ticket), request)),

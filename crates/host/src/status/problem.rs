@@ -324,6 +324,30 @@ pub enum Problem {
         /// The release in the setting.
         release: String,
     },
+    /// Writes or a replica that catches up have waited for a resource for about two election timeouts. The cluster still works at the
+    /// speed of this resource.
+    #[non_exhaustive]
+    Overloaded {
+        /// The resource.
+        bottleneck: Bottleneck,
+        /// The member that has it, or at the other end of the link. `None` for this host.
+        member: Option<String>,
+    },
+}
+
+/// The resource that limits an [overloaded](Problem::Overloaded) cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Bottleneck {
+    /// The network from this host to a member.
+    Link,
+    /// The disk with the log.
+    Disk,
+    /// A state machine, or the threads that apply commands.
+    StateMachine,
+    /// A leader answers slowly, and this host does not see why.
+    Leader,
 }
 
 /// An operation of a state machine.
@@ -458,6 +482,16 @@ impl Problem {
             Self::LargePacketsLost { .. } => {
                 "Check the MTU of both hosts and of the network between them, and that they can open new connections"
             }
+            Self::Overloaded { bottleneck, .. } => match bottleneck {
+                Bottleneck::Link => {
+                    "If this lasts, write less, spread the leaders, or add bandwidth"
+                }
+                Bottleneck::Disk => "If this lasts, write less, or use faster disks or more hosts",
+                Bottleneck::StateMachine => {
+                    "If this lasts, write less, make `apply` faster, or use more groups and `apply_threads`"
+                }
+                Bottleneck::Leader => "Check the status and the processor load of that host",
+            },
             Self::Refused { .. } => "Correct the settings of one of the two hosts",
             Self::OtherCluster { .. } => {
                 "Check which cluster has your data. Correct the lists, or let the hosts of the wrong cluster join with empty directories, and keep the old ones"

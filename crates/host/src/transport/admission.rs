@@ -27,6 +27,9 @@ pub(super) struct Inbound {
     start: Start,
     confirms: bool,
     has_news: bool,
+    /// The number of marks without a receipt, and whether they have waited for the disk.
+    pub(super) marks: usize,
+    pub(super) has_waited: bool,
     /// The times of the last bytes, and of the last confirmation.
     received: Duration,
     confirmed: Duration,
@@ -74,6 +77,8 @@ impl Transport {
                 start: hello.start,
                 confirms: features.has(Features::SUPERVISION),
                 has_news: false,
+                marks: 0,
+                has_waited: false,
                 received: now,
                 confirmed: now,
             }),
@@ -232,6 +237,11 @@ impl Transport {
                 report_undecodable("frame", Some(from));
                 return self.connections.close(link);
             };
+            if matches!(frame, Frame::Mark) {
+                self.marked.extend((inbound.marks == 0).then_some(link));
+                inbound.marks += 1;
+                continue;
+            }
             if let Frame::Alive(life) = frame {
                 self.starts.reported(replica, life.last_write);
             }

@@ -1,4 +1,4 @@
-//! The requests of a recovery. Each one has a link of its own, so the caller needs no listener.
+//! The requests of a recovery or a backup. The reply uses the same link, so the caller needs no listener.
 //!
 //! The caller sends one frame. The other host sends empty frames while it works, and then one frame with its reply.
 
@@ -12,6 +12,7 @@ use super::net::Link;
 use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, report_undecodable, write_frame};
 use super::{Report, Role, Transport};
 use crate::membership::{Features, Member, Members, ReplicaId};
+use crate::tuning::SPARE_LINK_TIME;
 use crate::tuning::{CONFIRM_INTERVAL, REPLY_TIMEOUT};
 
 /// Why a request has no reply.
@@ -28,6 +29,9 @@ pub(super) struct Exchange {
     request: Option<Bytes>,
     /// Whether this host is working on the reply.
     is_working: bool,
+    /// Whether the link stays open after the reply, and whether it now waits for a further request.
+    is_reused: bool,
+    pub(super) is_spare: bool,
     /// The time of the last bytes. `None` during the handshake, which has its own limit.
     progressed: Option<Duration>,
 }
@@ -43,6 +47,8 @@ impl Exchange {
         Self {
             request: None,
             is_working: false,
+            is_reused: false,
+            is_spare: false,
             progressed: Some(now),
         }
     }
@@ -54,7 +60,9 @@ impl Exchange {
         if self.is_working && silence >= CONFIRM_INTERVAL {
             self.progressed = Some(connections.now);
             connections.send(link, frame(&[]));
-        } else if silence > REPLY_TIMEOUT {
+        } else if silence > connections.extended(REPLY_TIMEOUT)
+            || self.is_spare && silence > SPARE_LINK_TIME
+        {
             connections.close(link);
         }
     }
@@ -79,12 +87,34 @@ impl Transport {
         let exchange = Exchange {
             request: Some(frame(request)),
             is_working: false,
+            is_reused: false,
+            is_spare: false,
             progressed: None,
         };
         self.dial(to, Purpose::Compare, Role::Asking(to, exchange))
     }
 
-    /// Answers a [`Report::Asked`]. The caller then closes the link.
+    /// Like [`ask`](Self::ask), but uses the link of an earlier such request. Only a handshake checks the fences, so the request must
+    /// change no stored data.
+    pub(crate) fn ask_again(&mut self, to: NodeId, request: &[u8]) -> Link {
+        let spare = self
+            .roles
+            .iter()
+            .find(|(_, role)| matches!(role, Role::Asking(host, it) if *host == to && it.is_spare));
+        let link = spare
+            .map(|(&link, _)| link)
+            .unwrap_or_else(|| self.ask(to, None, request));
+        if let Some(Role::Asking(_, exchange)) = self.roles.get_mut(&link) {
+            exchange.is_reused = true;
+            if std::mem::take(&mut exchange.is_spare) {
+                exchange.progress(self.connections.now);
+                self.connections.send(link, frame(request));
+            }
+        }
+        link
+    }
+
+    /// Answers a [`Report::Asked`]. The caller then closes the link, or sends its next request.
     pub(crate) fn reply(&mut self, link: Link, reply: &[u8]) {
         if let Some(Role::Asked(exchange)) = self.roles.get_mut(&link) {
             *exchange = Exchange::accepted(self.connections.now);
@@ -123,6 +153,10 @@ impl Transport {
             match read_frame(buffer, MAX_FRAME_BYTES) {
                 Ok(None) => return,
                 Ok(Some(content)) if content.is_empty() => {}
+                Ok(Some(reply)) if exchange.is_reused => {
+                    exchange.is_spare = true;
+                    self.reports.push_back(Report::Replied(link, Ok(reply)));
+                }
                 Ok(Some(reply)) if is_caller => self.end_request(link, Ok(reply)),
                 Ok(Some(request)) => {
                     exchange.is_working = true;

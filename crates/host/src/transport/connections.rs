@@ -12,6 +12,7 @@ use super::names::Names;
 use super::net::{ConnectionId, Link, NetEffect, NetEvent};
 use super::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, report_undecodable, write_json};
 use crate::settings::Limits;
+use crate::settings::Settings;
 use crate::status::problem::Problem;
 use crate::tuning::{CONNECT_TIMEOUT, INCOMING, PROBLEM_TIME, RECEIPT_BYTES};
 
@@ -33,6 +34,8 @@ pub(super) struct Connections {
     /// Whether a link was refused since the last tick, because there were too many.
     pub(super) has_refused: bool,
     pub(super) limits: Limits,
+    /// See [`Settings::slowness`].
+    slowness: f64,
     /// The time for which the host has run. A pause of the process does not count, because the host could not read during it.
     pub(super) now: Duration,
     pub(super) effects: VecDeque<NetEffect>,
@@ -87,11 +90,16 @@ fn json(value: &impl serde::Serialize) -> Bytes {
 }
 
 impl Connections {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(settings: &Settings) -> Self {
         Self {
-            limits,
+            limits: settings.limits,
+            slowness: settings.slowness(),
             ..Self::default()
         }
+    }
+
+    pub(super) fn extended(&self, timeout: Duration) -> Duration {
+        timeout.mul_f64(self.slowness.max(1.0))
     }
 
     /// Opens a link, which tries these addresses in their order.
@@ -130,7 +138,7 @@ impl Connections {
             if is_known || self.names.is_awaited(&address) {
                 let connection = Connection {
                     attempt: previous.attempt + 1,
-                    deadline: self.now + CONNECT_TIMEOUT,
+                    deadline: self.now + self.extended(CONNECT_TIMEOUT),
                     dial: Some(Dial { address, ..dial }),
                     ..Connection::default()
                 };
@@ -155,6 +163,7 @@ impl Connections {
 
     /// Connects a link to its current address, if its socket addresses are known.
     fn connect(&mut self, link: Link) {
+        let deadline = self.now + self.extended(CONNECT_TIMEOUT);
         let Some(connection) = self.all.get_mut(&link) else {
             return;
         };
@@ -165,7 +174,7 @@ impl Connections {
         if !sockets.is_empty() {
             let id = connection.id(link);
             connection.stage = Stage::Handshake;
-            connection.deadline = self.now + CONNECT_TIMEOUT;
+            connection.deadline = deadline;
             self.effects
                 .push_back(NetEffect::Connect(id, address.clone(), sockets));
             self.effects
@@ -254,7 +263,7 @@ impl Connections {
             NetEvent::Accepted(id) => {
                 let connection = Connection {
                     stage: Stage::Handshake,
-                    deadline: self.now + CONNECT_TIMEOUT,
+                    deadline: self.now + self.extended(CONNECT_TIMEOUT),
                     ..Connection::default()
                 };
                 self.all.insert(id.link, connection);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use almadia::NodeId;
 
+use super::lane::Kind;
 use super::net::Link;
 use super::wire::{Answer, Hello, Purpose, VERSION};
 use super::{Report, Role, Transport};
@@ -111,6 +112,9 @@ impl Transport {
         let peer = match self.roles.get(&link) {
             Some(&Role::Lane(peer, kind)) => {
                 self.lane(peer, kind).opened(features, now);
+                if kind == Kind::Data {
+                    self.budget(peer).reconnect();
+                }
                 self.written.push(peer);
                 self.regain(peer, kind);
                 peer

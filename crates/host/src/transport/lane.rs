@@ -4,17 +4,17 @@
 //! wait behind large entries. The receiver confirms from time to time that bytes have arrived. A lane whose bytes are not
 //! confirmed is replaced, even if the opposite direction works.
 //!
-//! Frames that cannot be sent are dropped. That is safe, because Raft and the callers' hosts send important ones again.
+//! The budget of the peer keeps a lane short. A broken lane drops its frames, and so does one that has no budget and is full.
+//! That is safe, because Raft and the callers' hosts send important ones again.
 
 use std::time::Duration;
 
-use almadia::{AppendEntries, Body, LogId};
+use almadia::Body;
 use bytes::BytesMut;
 
 use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_FRAME_BYTES};
-use crate::log::GroupId;
 use crate::membership::Features;
 use crate::tuning::{
     CONFIRM_TIMEOUT, IDLE_TIMEOUT, MAX_BACKOFF, MAX_CONTROL_BYTES, MIN_BACKOFF, PADDING_BYTES,
@@ -64,19 +64,9 @@ impl Kind {
     }
 }
 
-/// Returns the group and the content of an `AppendEntries` message.
-fn appended(frame: &Frame) -> Option<(GroupId, &AppendEntries)> {
-    if let Frame::Message(group, message) = frame {
-        if let Body::AppendEntries(append) = &message.body {
-            return Some((*group, append));
-        }
-    }
-    None
-}
-
 /// Returns whether a frame contains users' data.
 fn is_bulk(frame: &Frame) -> bool {
-    appended(frame).is_some_and(|(_, it)| !it.entries.is_empty())
+    matches!(frame, Frame::Message(_, it) if matches!(&it.body, Body::AppendEntries(append) if !append.entries.is_empty()))
         || matches!(frame, Frame::Commands(..) | Frame::Relay(..))
         || matches!(frame, Frame::Note(_, note) | Frame::Checkup(note) if note.len() > MAX_CONTROL_BYTES)
 }
@@ -88,9 +78,7 @@ pub(super) struct Lane {
     features: Option<Features>,
     /// Encoded frames that were not passed to the link yet.
     pending: BytesMut,
-    /// The last large message, while the link has a backlog. A leader repeats its probe after each answered heartbeat, and the
-    /// copies would delay a slow link further.
-    large: Option<(GroupId, LogId, Option<LogId>)>,
+
     opened: Duration,
     /// The times of the last frame, and of the last frame or ping.
     used: Duration,
@@ -132,18 +120,20 @@ impl Lane {
         if self.queued_bytes(connections) > connections.limits.queued_bytes + reserve as u64 {
             return false;
         }
-        if let Some((group, append)) = appended(frame) {
-            let id = Some((group, append.prev_log, append.entries.last_id()));
-            if self.large == id && self.backlog(connections) > 0 {
-                return true;
-            }
-            if append.entries.size_bytes() > connections.limits.large_bytes {
-                self.large = id;
-            }
-        }
+
         self.used = connections.now;
         frame.encode(&mut self.pending);
         true
+    }
+
+    pub(super) fn push_mark(&mut self) {
+        Frame::Mark.encode(&mut self.pending);
+    }
+
+    /// Returns whether the peer answers marks, or may do so as soon as the link is open.
+    pub(super) fn expects_receipts(&self) -> bool {
+        self.features
+            .map_or(!self.is_lost, |it| it.has(Features::FLOW))
     }
 
     /// Returns whether the lane has frames, and may try to connect now.
@@ -231,8 +221,11 @@ impl Lane {
         let confirms = self.has(Features::SUPERVISION);
         let since = self.unconfirmed_since;
         let (limit, since) = match confirms {
-            true => (CONFIRM_TIMEOUT, since),
-            false => (SILENCE_TIMEOUT, since.map(|it| it.max(heard))),
+            true => (connections.extended(CONFIRM_TIMEOUT), since),
+            false => (
+                connections.extended(SILENCE_TIMEOUT),
+                since.map(|it| it.max(heard)),
+            ),
         };
         let is_old = !confirms && now - self.opened > UNCONFIRMED_LIFETIME;
         let backlog = connections.backlog(link);

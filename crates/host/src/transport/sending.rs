@@ -23,6 +23,7 @@ use crate::log::GroupId;
 use crate::membership::{Features, ReplicaKey, host_node};
 use crate::snapshots::{Snapshots, damaged};
 use crate::status::SnapshotTransfer;
+use crate::tuning::MAX_PIECE_TICKS;
 use crate::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIMEOUT};
 
 /// A snapshot that has to be sent.
@@ -138,6 +139,8 @@ struct Transfer {
     deadline: Duration,
     /// The offset at the last tick, and the time for which it has stayed.
     standstill: (u64, Duration),
+    /// The bytes that the transfer may still send, while writes wait for the same link.
+    credit: Option<i64>,
 }
 
 pub(super) struct Sending {
@@ -250,6 +253,7 @@ impl Sending {
             progress: (0, 0),
             deadline: Duration::MAX,
             standstill: (0, Duration::ZERO),
+            credit: None,
         };
         self.transfers.insert(link, transfer);
     }
@@ -363,7 +367,10 @@ impl Sending {
         }
         let mut ready = Vec::new();
         for (&link, transfer) in &mut self.transfers {
-            if transfer.stage == Stage::Content && connections.backlog(link) <= self.piece_bytes {
+            if transfer.stage == Stage::Content
+                && transfer.has_credit()
+                && connections.backlog(link) <= self.piece_bytes
+            {
                 ready.extend(transfer.source.take().map(|source| (link, source)));
             }
         }
@@ -423,6 +430,24 @@ impl Sending {
         self.continue_all(connections);
     }
 
+    /// Gives the transfers to a host these bytes for one tick, or ends their limit. Each gets enough that it does not stand still.
+    pub(super) fn share_link(&mut self, host: NodeId, bytes: Option<u64>) {
+        let count = self
+            .transfers
+            .values()
+            .filter(|it| it.offer.host() == host)
+            .count() as u64;
+        for transfer in self
+            .transfers
+            .values_mut()
+            .filter(|it| it.offer.host() == host)
+        {
+            let earned =
+                bytes.map(|it| (it / count).max(self.piece_bytes.div_ceil(MAX_PIECE_TICKS)) as i64);
+            transfer.credit = earned.map(|it| it + transfer.credit.unwrap_or(0).min(0));
+        }
+    }
+
     pub(super) fn describe(&self) -> impl Iterator<Item = SnapshotTransfer> {
         let running = self.transfers.values().map(|it| (&it.offer, it.progress));
         let all = running.chain(self.waiting.iter().map(|offer| (offer, (0, 0))));
@@ -439,6 +464,7 @@ impl Sending {
 impl Transfer {
     fn send(&mut self, link: Link, (piece, is_last): (Bytes, bool), connections: &mut Connections) {
         metrics::counter!("almadia_snapshot_bytes_sent").increment(piece.len() as u64);
+        self.credit = self.credit.map(|it| it - piece.len() as i64);
         connections.send_watched(link, piece);
         self.stage = if is_last {
             Stage::AwaitsEnd
@@ -449,6 +475,10 @@ impl Transfer {
 
     fn has_stalled(&self, now: Duration) -> bool {
         now > self.deadline
+    }
+
+    fn has_credit(&self) -> bool {
+        self.credit.is_none_or(|it| it > 0)
     }
 
     fn extend(&mut self, now: Duration) {

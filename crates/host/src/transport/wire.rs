@@ -48,6 +48,9 @@ const RELAY: u8 = 14;
 const CHECKUP: u8 = 15;
 const CLOCK: u8 = 16;
 const SAVING: u8 = 17;
+const MARK: u8 = 18;
+const SYNC_TIME: u8 = 19;
+const BACKLOG: u8 = 20;
 
 /// The first frame on a connection. The host that has opened the connection sends it. Later releases can add fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -159,6 +162,12 @@ pub(crate) enum Frame {
     Clock(u64),
     /// The sender is saving a large state. Meanwhile it accepts this number of bytes in a tick.
     Saving(GroupId, u64),
+    /// Asks for a receipt on the same connection.
+    Mark,
+    /// The disk of the sender needs this number of microseconds for a small write.
+    SyncTime(u64),
+    /// The replica of the sender has many entries to apply, so another one should lead.
+    Backlog(GroupId),
 }
 
 /// What replicas tell each other so that their group can sleep.
@@ -254,6 +263,9 @@ impl Frame {
             Self::Candidate(group, ..) => (CANDIDATE, group.0),
             Self::Alive(life) => (ALIVE, life.last_write),
             Self::Ping => (PING, 0),
+            Self::Mark => (MARK, 0),
+            Self::SyncTime(micros) => (SYNC_TIME, micros),
+            Self::Backlog(group) => (BACKLOG, group.0),
             Self::Unfit(group) => (UNFIT, group.0),
             Self::Needed(group, _) => (NEEDED, group.0),
             Self::Note(group, _) => (NOTE, group.0),
@@ -302,6 +314,9 @@ impl Frame {
             Self::Saving(_, bytes) => out.put_u64_le(*bytes),
             Self::Removed(_)
             | Self::Ping
+            | Self::Mark
+            | Self::SyncTime(_)
+            | Self::Backlog(_)
             | Self::Unfit(_)
             | Self::Epoch(_)
             | Self::Clock(_)
@@ -331,6 +346,9 @@ impl Frame {
             }
             REMOVED if content.is_empty() => Ok(Self::Removed(group)),
             PING if content.is_empty() => Ok(Self::Ping),
+            MARK if content.is_empty() => Ok(Self::Mark),
+            SYNC_TIME if content.is_empty() => Ok(Self::SyncTime(group.0)),
+            BACKLOG if content.is_empty() => Ok(Self::Backlog(group)),
             UNFIT if content.is_empty() => Ok(Self::Unfit(group)),
             NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
             NOTE => Ok(Self::Note(group, content)),
@@ -459,6 +477,9 @@ mod tests {
             Frame::Epoch(u64::MAX),
             Frame::Clock(u64::MAX),
             Frame::Saving(GroupId(2), 7),
+            Frame::Mark,
+            Frame::SyncTime(7),
+            Frame::Backlog(GroupId(2)),
             Frame::Sign(
                 GroupId(2),
                 Sign::Sleep(

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
+use crate::protocol::TIMEOUT;
 use super::access::Role;
 use super::body;
 use super::format::{Encoded, Format};
@@ -71,7 +72,7 @@ pub(super) fn routes(
             ("header", AGE, false),
             "integer",
             "In a repetition: the time since the first attempt",
-        ),
+        ).parameter(("header", TIMEOUT, false), "integer", "The time for which the caller waits. An overloaded host does not send a command that would miss it"),
         Route::new(
             post("/groups/{name}/query"),
             ("query", "Returns the answer to a question"),
@@ -127,6 +128,12 @@ fn creation(calls: Arc<Calls>) -> Route {
     )
 }
 
+fn timeout_in(headers: &HeaderMap) -> Result<Option<Duration>, Error> {
+let parse = |value: &HeaderValue| value.to_str().ok()?.parse().ok().map(Duration::from_millis);
+let invalid = || Error::invalid(format!("`{TIMEOUT}` must be a number of milliseconds"));
+headers.get(TIMEOUT).map(|it| parse(it).ok_or_else(invalid)).transpose()
+}
+
 fn key_in(headers: &HeaderMap) -> Result<Option<Key>, Error> {
     let first = headers.get(AGE).map(|age| {
         let age = age.to_str().ok().and_then(|it| it.parse().ok());
@@ -176,7 +183,7 @@ impl Calls {
     }
 
     async fn call(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
-        let (arrival, key) = (Instant::now(), &key_in(&request.headers)?);
+        let (arrival, key) = (Instant::now(), &key_in(&request.headers)?); let patience = timeout_in(&request.headers)?;
         let (name, command) = &self.receive(&mut request, body, Operation::Call).await?;
         let now = Instant::now();
         let deadline = match key {
@@ -189,9 +196,8 @@ impl Calls {
                 "the request has taken too long for its key",
             ));
         }
-        let call = self.services.with_group(name, |it| async move {
-            Ok((it.call(command, key.as_ref()).await?, it.last_leader()))
-        });
+        let shed_at = patience.map_or(deadline, |it| arrival + it.min(deadline - arrival)).into_std();
+let call = self.services.with_group(name, |it| async move { it.call(command, key.as_ref(), shed_at).await });
         let (reply, leader) = until(deadline, call).await?;
         let response = self.respond(command.format, reply);
         let mut response = response.map_err(|it| it.maybe_applied(true))?;

@@ -111,7 +111,7 @@ impl From<WriteError> for Error {
             | WriteError::TooFewHosts => ErrorKind::Conflict,
             _ => ErrorKind::Unavailable,
         };
-        Self::new(kind, with_commands(error)).maybe_applied(error.may_be_applied())
+        let mut result = Self::new(kind, with_commands(error)).maybe_applied(error.may_be_applied()); result.is_overloaded = error == WriteError::Busy; result
     }
 }
 

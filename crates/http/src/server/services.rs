@@ -30,12 +30,13 @@ pub(super) type Answers = BoxStream<'static, Result<Vec<u8>, Error>>;
 pub(super) struct Key(pub(super) Bytes, pub(super) Option<Instant>);
 
 pub(super) trait Group: Send + Sync {
-    fn call<'a>(&'a self, command: &'a Encoded, key: Option<&'a Key>) -> Pending<'a, Vec<u8>>;
+    /// Returns the reply, and the host of the leader if it is known. The caller gives up at the deadline.
+fn call<'a>(&'a self, command: &'a Encoded, key: Option<&'a Key>, deadline: Instant) -> Pending<'a, (Vec<u8>, Option<u64>)>;
     fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>>;
     fn watch<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Answers>;
     fn turns(&self) -> &Turns;
     fn verify(&self) -> Pending<'_, Verification>;
-    fn last_leader(&self) -> Option<u64>;
+    
 }
 
 struct Exposed<H, S: Service> {
@@ -76,10 +77,10 @@ macro_rules! group {
             fn call<'a>(
                 &'a self,
                 encoded: &'a Encoded,
-                key: Option<&'a Key>,
-            ) -> Pending<'a, Vec<u8>> {
+                key: Option<&'a Key>, deadline: Instant) -> Pending<'a, (Vec<u8>, Option<u64>)> {
                 Box::pin(async move {
-                    let (handle, (command, _memory)) = (&self.handle, encoded.decode().await?);
+                    let (command, _memory) = encoded.decode().await?;
+let handle = self.handle.with_load_shedding(deadline.saturating_duration_since(Instant::now()));
                     if !(self.is_public)(&command) {
                         return Err(Error::new(
                             ErrorKind::Forbidden,
@@ -95,7 +96,7 @@ macro_rules! group {
                     };
                     encoded
                         .format
-                        .encode(&reply?)
+                        .encode(&reply?).map(|it| (it, $last_leader(&handle)))
                         .map_err(|it| it.maybe_applied(true))
                 })
             }
@@ -122,9 +123,6 @@ macro_rules! group {
                 Box::pin(async { Ok(self.handle.verify().await?) })
             }
 
-            fn last_leader(&self) -> Option<u64> {
-                $last_leader(&self.handle)
-            }
         }
     };
 }

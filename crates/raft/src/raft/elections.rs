@@ -88,7 +88,7 @@ impl<T: Storage> Raft<T> {
         if self.state == StateRole::Follower
             && self.election_elapsed.saturating_add(1) >= self.randomized_election_timeout()
         {
-            self.report_applied_change();
+            self.prepare_election();
         }
         self.adopt_fields();
         match self.raft_log.node.role() == RoleKind::Leader {
@@ -133,9 +133,20 @@ impl<T: Storage> Raft<T> {
         self.adopt_settings();
         self.reject_late_changes();
         if self.state != StateRole::Leader {
-            self.report_applied_change();
+            self.prepare_election();
             self.try_election(kind, waits_for_changes);
             self.continue_election();
+        }
+    }
+
+    /// Reports what the application has applied without a report. After a loss of power, it can even remove entries beyond the
+    /// stored commit index. The node could not search these for membership changes.
+    fn prepare_election(&mut self) {
+        self.report_applied_change();
+        let removed = LogIndex(self.raft_log.first_index().saturating_sub(1));
+        if removed > self.raft_log.node.commit_index() {
+            self.call(|node| node.commit_removed(removed));
+            self.skip_compacted();
         }
     }
 

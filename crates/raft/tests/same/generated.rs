@@ -103,6 +103,34 @@ fn a_leader_sends_a_snapshot_of_entries_that_it_has_never_returned() {
     assert_eq!(compare(SEED), Ok("the same"));
 }
 
+/// The program applies and removes entries whose commit a loss of power has undone.
+#[test]
+fn a_voter_campaigns_although_its_log_begins_after_its_commit_index() {
+    assert_eq!(compare(12_747), Ok("the same"));
+}
+
+#[test]
+fn both_crates_stall_after_the_commit_of_an_addition_is_lost() {
+    for crates in [Crates::Theirs, Crates::Ours] {
+        let end = |is_unrepaired| {
+            world::lose_addition(
+                Choices {
+                    is_unrepaired,
+                    forgets_term: false,
+                    ..Choices::of(12_084)
+                },
+                crates,
+            )
+        };
+        assert!(
+            matches!(end(true), Err(Failure::LostChange)),
+            "{crates:?}: {:?}",
+            end(true)
+        );
+        assert!(end(false).is_ok(), "{crates:?}: {:?}", end(false));
+    }
+}
+
 #[test]
 fn generated_programs_do_the_same() {
     let (first, count) = (

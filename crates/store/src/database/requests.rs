@@ -154,7 +154,8 @@ impl Database {
                 }
                 Some(route) => {
                     tracing::Span::current().record("region", route.id.0);
-                    match timeout_at(deadline, route.write(command.clone())).await {
+                    let left = deadline.saturating_duration_since(Instant::now());
+match timeout_at(deadline, route.write_within(left, command.clone())).await {
                         Ok(Ok(Outcome::OutsideOfRegion)) if !fits(&route.range) => {
                             return Err(invalid(SPREAD));
                         }

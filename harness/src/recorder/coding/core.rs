@@ -284,4 +284,5 @@ coded_config!(
     campaign_delay_ticks,
     lead_until_replaced,
     sync_commit_of_changes,
+    empty_repeated_probes,
 );

@@ -16,6 +16,8 @@ pub(crate) struct Calls {
     begun: BTreeMap<u64, Option<Before>>,
     /// The writes whose errors promise that they are never applied.
     refused: Vec<Ticket>,
+    /// The numbers of the writes that may be shed.
+    pub(super) hasty: BTreeSet<u64>,
     pub(crate) splits: Vec<Split>,
     /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
@@ -123,11 +125,15 @@ impl Calls {
         let may_pause = cluster.climate.upgrade != Upgrade::None
             || cluster.machines[ticket.at].breakdown.skew_in(ticket.group) != Skew::None;
         let is_fenced = cluster.history.lock().fenced.contains_key(&ticket.number);
+
+        let may_be_shed = self.hasty.remove(&ticket.number);
         let causes = [
             (WriteError::Fenced, is_fenced),
             // A host may not have heard all members yet.
             (WriteError::NeedsUpgrade, is_fenced),
             (WriteError::Stopped, true),
+            (WriteError::Busy, may_be_shed),
+            (WriteError::TimedOut, may_be_shed),
             (WriteError::DiskFull, was_full),
             (WriteError::DiskHasFilled, was_full),
             (WriteError::GroupDeleted, is_doomed),

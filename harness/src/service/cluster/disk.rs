@@ -129,7 +129,8 @@ impl File for Unreliable<SimFile> {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.1.speed.write(bytes); self.0.write_at(offset, bytes)
+        self.1.speed.write(bytes);
+        self.0.write_at(offset, bytes)
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
@@ -137,6 +138,7 @@ impl File for Unreliable<SimFile> {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.1.speed.sync(); self.0.sync()
+        self.1.speed.sync();
+        self.0.sync()
     }
 }

@@ -1,6 +1,7 @@
 //! The handles of groups, for state machines with and without a disk.
 
 use std::io::{self, Cursor, Read};
+use std::time::Duration;
 
 use almadia_host::host_engine::Backup;
 use almadia_host::{
@@ -10,6 +11,7 @@ use almadia_host::{
 };
 use bytes::Bytes;
 
+use super::network::Time;
 use crate::service::code::{Observed, Sort, Wrapped};
 use crate::service::history::Point;
 
@@ -211,6 +213,14 @@ impl PlacedHandle {
 
     pub(crate) async fn read_fenced(&self) -> Result<(Point, Fence), ReadError> {
         either!(self, it => it.read_fenced(|it| it.0.point).await)
+    }
+
+    pub(crate) fn with_load_shedding(&self, timeout: Time) -> Self {
+        let timeout = Duration::from_micros(timeout);
+        match self {
+            Self::Memory(it) => Self::Memory(it.with_load_shedding(timeout)),
+            Self::Disk(it) => Self::Disk(it.with_load_shedding(timeout)),
+        }
     }
 
     pub(crate) async fn read_local(&self) -> Result<Point, ReadError> {

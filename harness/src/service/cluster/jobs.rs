@@ -29,8 +29,8 @@ pub(super) enum Work {
     Job(Job),
     /// The rest of a job that hangs in this call of this group: the events that it has not sent yet.
     Hung((Hook, u64), Vec<Event>),
-/// The rest of a job on a machine with a finite speed: its next event or its end, and the time of that.
-Slow(Time, Option<Event>),
+    /// The rest of a job on a machine with a finite speed: its next event or its end, and the time of that.
+    Slow(Time, Option<Event>),
 }
 
 /// What an engine has done.
@@ -50,8 +50,8 @@ struct Context<'a> {
     mailbox: &'a Mailbox,
     breakdown: &'a Breakdown,
     withheld: RefCell<Vec<Event>>,
-/// The events that follow slow work, with the time of that work.
-late: RefCell<Vec<(Time, Option<Event>)>>,
+    /// The events that follow slow work, with the time of that work.
+    late: RefCell<Vec<(Time, Option<Event>)>>,
 }
 
 impl JobContext for Context<'_> {
@@ -63,30 +63,38 @@ impl JobContext for Context<'_> {
         match self.breakdown.hung().is_some() {
             true => self.withheld.borrow_mut().push(event),
             false if self.spent() > 0 => self.late.borrow_mut().push((self.spent(), Some(event))),
-false => drop(self.mailbox.sender.send(event)),
+            false => drop(self.mailbox.sender.send(event)),
         }
     }
 }
 
 impl Context<'_> {
-fn spent(&self) -> Time { self.breakdown.speed.spent.load(Relaxed) }
+    fn spent(&self) -> Time {
+        self.breakdown.speed.spent.load(Relaxed)
+    }
 
-/// Returns the rest of the work, if it is slow or hangs. Slow work begins at `busy_until`, and moves this time.
-fn run(self, work: Work, busy_until: &mut Time) -> Vec<Work> {
-*self.breakdown.hung() = None;
-self.breakdown.speed.spent.store(0, Relaxed);
-match work {
-Work::Job(job) => (job.run)(&self),
-Work::Hung(_, events) => events.into_iter().for_each(|it| self.send(it)),
-Work::Slow(_, event) => event.into_iter().for_each(|it| self.send(it)),
-}
-let end = (self.spent() > 0).then(|| (self.spent(), None));
-let late = self.late.take().into_iter().chain(end);
-let mut rest = Vec::from_iter(late.map(|(time, event)| Work::Slow(*busy_until + time, event)));
-*busy_until += self.spent();
-rest.extend(self.breakdown.hung().take().map(|call| Work::Hung(call, self.withheld.take())));
-rest
-}
+    /// Returns the rest of the work, if it is slow or hangs. Slow work begins at `busy_until`, and moves this time.
+    fn run(self, work: Work, busy_until: &mut Time) -> Vec<Work> {
+        *self.breakdown.hung() = None;
+        self.breakdown.speed.spent.store(0, Relaxed);
+        match work {
+            Work::Job(job) => (job.run)(&self),
+            Work::Hung(_, events) => events.into_iter().for_each(|it| self.send(it)),
+            Work::Slow(_, event) => event.into_iter().for_each(|it| self.send(it)),
+        }
+        let end = (self.spent() > 0).then(|| (self.spent(), None));
+        let late = self.late.take().into_iter().chain(end);
+        let mut rest =
+            Vec::from_iter(late.map(|(time, event)| Work::Slow(*busy_until + time, event)));
+        *busy_until += self.spent();
+        rest.extend(
+            self.breakdown
+                .hung()
+                .take()
+                .map(|call| Work::Hung(call, self.withheld.take())),
+        );
+        rest
+    }
 }
 
 impl Running {
@@ -260,7 +268,8 @@ impl Cluster<'_> {
             .and_then(|it| it.jobs.get(&queue)?.front());
         let hangs = next.is_some_and(|next| match next {
             &Work::Hung((hook, group), _) => machine.breakdown.hangs(hook, group),
-            Work::Slow(..) => false, Work::Job(job) => match job.queue {
+            Work::Slow(..) => false,
+            Work::Job(job) => match job.queue {
                 // A job that had begun would already answer the callers.
                 Queue::Apply(group) => machine.breakdown.hangs(Hook::Apply, group),
                 Queue::Save | Queue::Background | Queue::After(_) => {
@@ -342,15 +351,25 @@ impl Cluster<'_> {
             step,
             mailbox: &running.mailbox,
             breakdown,
-            withheld: RefCell::default(), late: RefCell::default() };
-let busy_until = match matches!(queue.0, Queue::Apply(_)) { true => &mut running.processor_busy_until, false => &mut running.disk_busy_until };
-*busy_until = now.max(*busy_until);
-let rest = jobs.pop_front().map(|it| context.run(it, busy_until));
-rest.into_iter().flatten().rev().for_each(|it| jobs.push_front(it));
-if jobs.is_empty() { return; }
-match running.jobs.entry(queue).or_insert(jobs)[0] {
-Work::Slow(time, _) => self.schedule(time, Happening::Job(id, queue)),
-Work::Job(_) | Work::Hung(..) => self.schedule_job(id, queue, 0),
-}
+            withheld: RefCell::default(),
+            late: RefCell::default(),
+        };
+        let busy_until = match matches!(queue.0, Queue::Apply(_)) {
+            true => &mut running.processor_busy_until,
+            false => &mut running.disk_busy_until,
+        };
+        *busy_until = now.max(*busy_until);
+        let rest = jobs.pop_front().map(|it| context.run(it, busy_until));
+        rest.into_iter()
+            .flatten()
+            .rev()
+            .for_each(|it| jobs.push_front(it));
+        if jobs.is_empty() {
+            return;
+        }
+        match running.jobs.entry(queue).or_insert(jobs)[0] {
+            Work::Slow(time, _) => self.schedule(time, Happening::Job(id, queue)),
+            Work::Job(_) | Work::Hung(..) => self.schedule_job(id, queue, 0),
+        }
     }
 }

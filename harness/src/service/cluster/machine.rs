@@ -47,8 +47,8 @@ pub(crate) struct Climate {
     pub(super) latency: Time,
     pub(crate) limits: Limits,
     pub(crate) is_cramped: bool,
-/// Whether the run measures goodput. Its hosts then have the default limits, and many groups.
-pub(crate) is_loaded: bool,
+    /// Whether the run measures goodput. Its hosts then have the default limits, and many groups.
+    pub(crate) is_loaded: bool,
     /// Whether a diverged replica has to stop.
     pub(crate) is_compared: bool,
     /// Whether keys have little time and memory. A repeated key then comes with a new command, which may be applied.
@@ -89,7 +89,8 @@ impl Climate {
                 scrub_bytes: 16 << 10,
                 ..Limits::default()
             },
-            is_cramped: false, is_loaded: false,
+            is_cramped: false,
+            is_loaded: false,
             is_compared: first == Sort::Service,
             forgets_keys: false,
             has_kinds: false,
@@ -118,7 +119,7 @@ impl Climate {
             scrub_bytes: 2 << 10,
             step_bytes: 2 << 10 << dice.below(4),
             queued_bytes: 4 << 10 << dice.below(4),
-            large_bytes: 1 << 10,
+            window_bytes: 1 << 10,
             // Each other host needs two lanes.
             accepted: 3 * machines,
             receiving: 1,
@@ -305,7 +306,8 @@ impl Machine {
 
     /// Ends the faults that would last at most until `limit`.
     pub(crate) fn end_faults(&mut self, now: Time, limit: Time) {
-        (self.hanging_jobs, self.has_hanging_reads) = (0..0, false); self.breakdown.speed.end_limits();
+        (self.hanging_jobs, self.has_hanging_reads) = (0..0, false);
+        self.breakdown.speed.end_limits();
         self.breakdown.defects().retain(|it| it.until > limit);
         let ends = [
             &mut self.paused_until,

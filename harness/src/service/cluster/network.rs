@@ -53,25 +53,32 @@ struct End {
     is_scheduled: bool,
     /// The time until which nothing from this end arrives. `Time::MAX` if this direction is dead.
     stalled_until: Time,
-/// The number of the first items that have had their turn on a limited link.
-transmitted: usize,
+    /// The number of the first items that have had their turn on a limited link.
+    transmitted: usize,
 }
 
 impl Item {
-const fn size_bytes(&self) -> usize { match self { Self::Bytes(bytes, _) => bytes.len(), Self::Open | Self::End => 0 } }
+    const fn size_bytes(&self) -> usize {
+        match self {
+            Self::Bytes(bytes, _) => bytes.len(),
+            Self::Open | Self::End => 0,
+        }
+    }
 }
 
 impl End {
-/// Takes a turn on a limited link, and returns its number of bytes.
-fn transmit(&mut self, now: Time) -> u64 {
-let mut bytes = 0;
-for (arrives, item) in &self.sent {
-if *arrives > now || bytes >= PIECE_BYTES { break; }
-bytes += item.size_bytes();
-self.transmitted += 1;
-}
-bytes as u64
-}
+    /// Takes a turn on a limited link, and returns its number of bytes.
+    fn transmit(&mut self, now: Time) -> u64 {
+        let mut bytes = 0;
+        for (arrives, item) in &self.sent {
+            if *arrives > now || bytes >= PIECE_BYTES {
+                break;
+            }
+            bytes += item.size_bytes();
+            self.transmitted += 1;
+        }
+        bytes as u64
+    }
 }
 
 #[derive(Default)]
@@ -80,12 +87,12 @@ pub(crate) struct Network {
     owners: BTreeMap<(ProcessId, ConnectionId), Direction>,
     opened: u64,
     pub(crate) latency: Time,
-/// The bytes per second from each machine to each other one. All their streams share this, and take turns.
-pub(crate) bandwidth: Option<u64>,
-/// The time until which each of these links is busy.
-busy_until: BTreeMap<(usize, usize), Time>,
-/// The bytes that each machine has received.
-pub(crate) received_bytes: Vec<u64>,
+    /// The bytes per second from each machine to each other one. All their streams share this, and take turns.
+    pub(crate) bandwidth: Option<u64>,
+    /// The time until which each of these links is busy.
+    busy_until: BTreeMap<(usize, usize), Time>,
+    /// The bytes that each machine has received.
+    pub(crate) received_bytes: Vec<u64>,
     /// The time until which nothing arrives from one machine at another.
     pub(crate) cut_until: Vec<Vec<Time>>,
     /// The bytes per second of each stream of a machine, and the time until which this limit holds.
@@ -109,7 +116,8 @@ impl Network {
             cut_until: vec![vec![0; machines]; machines],
             slow_until: vec![(0, 0); machines],
             narrow_until: vec![[0; 2]; machines],
-            listeners: vec![None; machines], received_bytes: vec![0; machines],
+            listeners: vec![None; machines],
+            received_bytes: vec![0; machines],
             ..Self::default()
         }
     }
@@ -132,7 +140,8 @@ impl Network {
             is_reading: true,
             sent: VecDeque::new(),
             is_scheduled: false,
-            stalled_until: 0, transmitted: 0,
+            stalled_until: 0,
+            transmitted: 0,
         };
         self.streams.insert(
             self.opened,
@@ -202,7 +211,9 @@ impl Network {
         ends[side].owner = None;
         let mut room = if is_silent { 0 } else { BUFFER_BYTES };
         let fits = ends[side].sent.iter().take_while(|(_, item)| {
-            room.checked_sub(item.size_bytes()).map(|rest| room = rest).is_some()
+            room.checked_sub(item.size_bytes())
+                .map(|rest| room = rest)
+                .is_some()
         });
         let fits = fits.count();
         ends[side].sent.truncate(fits);
@@ -251,12 +262,12 @@ impl Network {
                 ));
             }
             if let Some(rate) = self.bandwidth.filter(|_| ends[side].transmitted == 0) {
-let busy_until = self.busy_until.entry((from, to)).or_default();
-*busy_until = now.max(*busy_until) + ends[side].transmit(now) * SECOND / rate;
-return self.due.push((*busy_until, (stream, side)));
-}
-ends[side].transmitted = ends[side].transmitted.saturating_sub(1);
-let (sender, receiver) = (ends[side].owner, ends[1 - side].owner);
+                let busy_until = self.busy_until.entry((from, to)).or_default();
+                *busy_until = now.max(*busy_until) + ends[side].transmit(now) * SECOND / rate;
+                return self.due.push((*busy_until, (stream, side)));
+            }
+            ends[side].transmitted = ends[side].transmitted.saturating_sub(1);
+            let (sender, receiver) = (ends[side].owner, ends[1 - side].owner);
             match (
                 ends[side].sent.pop_front().map(|it| it.1),
                 receiver,
@@ -269,7 +280,8 @@ let (sender, receiver) = (ends[side].owner, ends[1 - side].owner);
                     self.events.push((listener, NetEvent::Accepted(id)));
                 }
                 (Some(Item::Bytes(bytes, receipt)), Some((process, id)), _) => {
-                    self.delivered_bytes += bytes.len() as u64; self.received_bytes[to] += bytes.len() as u64;
+                    self.delivered_bytes += bytes.len() as u64;
+                    self.received_bytes[to] += bytes.len() as u64;
                     self.receive((process, id), bytes, dice);
                     self.events.extend(
                         sender
@@ -287,13 +299,23 @@ let (sender, receiver) = (ends[side].owner, ends[1 - side].owner);
         }
     }
 
-/// Passes bytes to a process, sometimes in two parts.
-fn receive(&mut self, (process, id): (ProcessId, ConnectionId), mut bytes: Bytes, dice: &mut Dice) {
-let first = bytes.split_to(if dice.chance(30) { dice.position(bytes.len()) } else { 0 });
-for part in [first, bytes].into_iter().filter(|it| !it.is_empty()) {
-self.events.push((process, NetEvent::Received(id, BytesMut::from(&part[..]))));
-}
-}
+    /// Passes bytes to a process, sometimes in two parts.
+    fn receive(
+        &mut self,
+        (process, id): (ProcessId, ConnectionId),
+        mut bytes: Bytes,
+        dice: &mut Dice,
+    ) {
+        let first = bytes.split_to(if dice.chance(30) {
+            dice.position(bytes.len())
+        } else {
+            0
+        });
+        for part in [first, bytes].into_iter().filter(|it| !it.is_empty()) {
+            self.events
+                .push((process, NetEvent::Received(id, BytesMut::from(&part[..]))));
+        }
+    }
 
     /// Ends a stream, and informs both ends.
     pub(crate) fn reset(&mut self, stream: u64) {
@@ -328,7 +350,8 @@ self.events.push((process, NetEvent::Received(id, BytesMut::from(&part[..]))));
 
     /// Ends the limits of all links, also for the bytes that are on their way.
     pub(crate) fn end_slowness(&mut self, now: Time) {
-        self.slow_until.fill((0, 0)); self.bandwidth = None;
+        self.slow_until.fill((0, 0));
+        self.bandwidth = None;
         let soon = now + SECOND;
         for (&stream, ends) in &mut self.streams {
             for (side, end) in ends.iter_mut().enumerate() {

@@ -59,7 +59,9 @@ pub(crate) struct Running {
     /// The end of the pause in which the engine waits for further events before its next round.
     pub(super) lingers_until: Time,
     /// The times at which the slow work of the jobs ends.
-pub(super) processor_busy_until: Time, pub(super) disk_busy_until: Time, pub(crate) activity: Activity,
+    pub(super) processor_busy_until: Time,
+    pub(super) disk_busy_until: Time,
+    pub(crate) activity: Activity,
     pub(crate) started: Time,
     /// The size of the log after the start, which may have copied the last write.
     pub(crate) first_log_bytes: u64,
@@ -281,7 +283,9 @@ impl Cluster<'_> {
             repeated_writes,
             wakes_at: Time::MAX,
             inline_job: None,
-            lingers_until: 0, processor_busy_until: 0, disk_busy_until: 0,
+            lingers_until: 0,
+            processor_busy_until: 0,
+            disk_busy_until: 0,
             activity: Activity::default(),
             started: self.now,
             first_log_bytes: self.machines[at].log_bytes(),

@@ -11,8 +11,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 
 use almadia_host::host_engine::Agenda;
 
-use super::speed::Speed;
 use super::ledger::{MACHINE, SKEW, Skew};
+use super::speed::Speed;
 use crate::service::cluster::Time;
 use crate::storage::SimDisk;
 
@@ -78,7 +78,8 @@ pub(crate) struct Crashing {
 /// What the state machines and the files of one machine share with the simulator.
 #[derive(Debug, Default)]
 pub(crate) struct Breakdown {
-    pub(super) machine: usize, pub(crate) speed: Speed,
+    pub(super) machine: usize,
+    pub(crate) speed: Speed,
     defects: Mutex<Vec<Defect>>,
     /// The call at which the current job hangs, and its group.
     hung: Mutex<Option<(Hook, u64)>>,

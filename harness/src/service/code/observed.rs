@@ -290,7 +290,8 @@ impl Observed {
         // A state machine in memory cannot return an error.
         let called = self.breakdown.call(hook, self.group);
         called.or_else(|error| if self.has_disk { Err(error) } else { Ok(()) })?;
-        self.breakdown.speed.apply(commands.len()); let is_correct = self.breakdown.enter(self.group);
+        self.breakdown.speed.apply(commands.len());
+        let is_correct = self.breakdown.enter(self.group);
         let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(decode).unzip();
         let (mut point, mut position, clone) = (self.point, Bytes::new(), self.clone_state());
         self.subject.apply(&commands, &mut |results| {

@@ -17,7 +17,8 @@ pub(crate) struct Speed {
 
 impl Speed {
     pub(super) fn apply(&self, commands: usize) {
-        self.spent.fetch_add(commands as u64 * self.command_time.load(Relaxed), Relaxed);
+        self.spent
+            .fetch_add(commands as u64 * self.command_time.load(Relaxed), Relaxed);
     }
 
     pub(crate) fn sync(&self) {

@@ -32,19 +32,39 @@ fn overload(mut callers: Callers<'_, '_>, capacity: u64) {
         let (start, time) = (callers.world.now() + warm_up, 8 * SECOND);
         let (stored, written) = (callers.stored(0), callers.world.totals().writes);
         let attempts = callers.run(factor * capacity, warm_up + time);
-        let ends = attempts.iter().filter_map(|it| Some(it.began + it.latency()?));
+        let ends = attempts
+            .iter()
+            .filter_map(|it| Some(it.began + it.latency()?));
         let goodput = ends.filter(|&it| it >= start).count() as u64;
-        callers.expect(100 * goodput * SECOND / time / capacity, 80.., &format!("% of the capacity at {factor} times the load"));
-        let unfinished = (callers.stored(0) - stored).saturating_sub(callers.world.totals().writes - written);
-        callers.expect(unfinished, ..=capacity * TIMEOUT / SECOND, "entries without a success");
-        let readiness = callers.world.complete_on(1, |it| async move { it.can_serve().await });
-        assert!(readiness.is_ok(), "overload makes a host unready: {readiness:?}");
+        callers.expect(
+            100 * goodput * SECOND / time / capacity,
+            80..,
+            &format!("% of the capacity at {factor} times the load"),
+        );
+        let unfinished =
+            (callers.stored(0) - stored).saturating_sub(callers.world.totals().writes - written);
+        callers.expect(
+            unfinished,
+            ..=capacity * TIMEOUT / SECOND,
+            "entries without a success",
+        );
+        let readiness = callers
+            .world
+            .complete_on(1, |it| async move { it.can_serve().await });
+        assert!(
+            readiness.is_ok(),
+            "overload makes a host unready: {readiness:?}"
+        );
         callers.pass(TIMEOUT + SECOND);
     }
     assert_eq!(callers.terms(), terms, "overload causes elections");
     let attempts = callers.run(capacity / 2, 2 * SECOND);
     callers.pass(SECOND);
-    callers.expect(median_millis(&attempts), ..=2 * callers.round_trip / MILLISECOND + 100, "ms for a write after the overload");
+    callers.expect(
+        median_millis(&attempts),
+        ..=2 * callers.round_trip / MILLISECOND + 100,
+        "ms for a write after the overload",
+    );
 }
 
 pub(super) fn a_full_link_keeps_its_goodput(world: &mut World<'_>) {
@@ -54,7 +74,11 @@ pub(super) fn a_full_link_keeps_its_goodput(world: &mut World<'_>) {
 pub(super) fn busy_disks_keep_their_goodput(world: &mut World<'_>) {
     let callers = Callers::new(world);
     for machine in &callers.world.cluster.machines {
-        machine.breakdown.speed.kibibyte_time.store(SECOND * 1024 / BANDWIDTH, Relaxed);
+        machine
+            .breakdown
+            .speed
+            .kibibyte_time
+            .store(SECOND * 1024 / BANDWIDTH, Relaxed);
     }
     overload(callers, CAPACITY);
 }
@@ -62,7 +86,11 @@ pub(super) fn busy_disks_keep_their_goodput(world: &mut World<'_>) {
 pub(super) fn slow_state_machines_keep_their_goodput(world: &mut World<'_>) {
     let callers = Callers::new(world);
     for machine in &callers.world.cluster.machines {
-        machine.breakdown.speed.command_time.store(COMMAND_TIME, Relaxed);
+        machine
+            .breakdown
+            .speed
+            .command_time
+            .store(COMMAND_TIME, Relaxed);
     }
     overload(callers, SECOND / COMMAND_TIME);
 }
@@ -77,14 +105,21 @@ pub(super) fn writes_succeed_soon_after_an_outage(world: &mut World<'_>) {
         let attempts = callers.run(rate, 5 * SECOND);
         callers.run(rate, TIMEOUT);
         let successes = attempts.iter().filter_map(Attempt::latency).count();
-        callers.expect((100 * successes / attempts.len()) as u64, 95.., &format!("% of the writes succeed after an outage of {seconds} s"));
+        callers.expect(
+            (100 * successes / attempts.len()) as u64,
+            95..,
+            &format!("% of the writes succeed after an outage of {seconds} s"),
+        );
     }
 }
 
 pub(super) fn a_returning_host_gets_each_entry_once(world: &mut World<'_>) {
     let (mut callers, rate) = (with_limited_links(world), CAPACITY / 2);
     callers.machines.retain(|&it| it != 2);
-    let (stored, received) = (callers.stored(2), callers.world.cluster.network.received_bytes[2]);
+    let (stored, received) = (
+        callers.stored(2),
+        callers.world.cluster.network.received_bytes[2],
+    );
     callers.world.stop_for_long(2);
     callers.run(rate, 30 * SECOND);
     callers.world.start(2);
@@ -95,7 +130,11 @@ pub(super) fn a_returning_host_gets_each_entry_once(world: &mut World<'_>) {
     }
     callers.expect(seconds, ..=50, "s to catch up");
     let received = callers.world.cluster.network.received_bytes[2] - received;
-    callers.expect(100 * received / ((callers.stored(2) - stored) * WRITE_BYTES), ..=120, "% of the needed bytes");
+    callers.expect(
+        100 * received / ((callers.stored(2) - stored) * WRITE_BYTES),
+        ..=120,
+        "% of the needed bytes",
+    );
 }
 
 pub(super) fn an_import_leaves_room_for_other_groups(world: &mut World<'_>) {
@@ -108,13 +147,21 @@ pub(super) fn an_import_leaves_room_for_other_groups(world: &mut World<'_>) {
         callers.run(2 * CAPACITY, SECOND / 4);
     }
     callers.pass(TIMEOUT);
-    callers.expect(median_millis(&attempts), ..=4 * callers.round_trip / MILLISECOND + 100, "ms for a write beside an import");
+    callers.expect(
+        median_millis(&attempts),
+        ..=4 * callers.round_trip / MILLISECOND + 100,
+        "ms for a write beside an import",
+    );
 }
 
 pub(super) fn leaders_stay_on_equally_slow_disks(world: &mut World<'_>) {
     let mut callers = Callers::new(world);
     for machine in &callers.world.cluster.machines {
-        machine.breakdown.speed.sync_time.store(600 * MILLISECOND, Relaxed);
+        machine
+            .breakdown
+            .speed
+            .sync_time
+            .store(600 * MILLISECOND, Relaxed);
     }
     callers.run(4, 25 * SECOND);
     let terms = callers.terms();
@@ -126,13 +173,25 @@ pub(super) fn leaders_leave_a_slow_disk_once(world: &mut World<'_>) {
     let mut callers = Callers::new(world);
     callers.groups.truncate(3);
     let terms = callers.terms();
-    callers.world.cluster.machines[0].breakdown.speed.sync_time.store(300 * MILLISECOND, Relaxed);
+    callers.world.cluster.machines[0]
+        .breakdown
+        .speed
+        .sync_time
+        .store(300 * MILLISECOND, Relaxed);
     callers.run(10, 15 * SECOND);
     let attempts = callers.run(10, 5 * SECOND);
     callers.pass(15 * SECOND);
-    callers.expect(median_millis(&attempts), ..=2 * callers.round_trip / MILLISECOND + 100, "ms for a write beside a slow disk");
+    callers.expect(
+        median_millis(&attempts),
+        ..=2 * callers.round_trip / MILLISECOND + 100,
+        "ms for a write beside a slow disk",
+    );
     // The first group can move too.
-    callers.expect(callers.terms() - terms, ..=callers.groups.len() as u64 + 1, "hand-overs");
+    callers.expect(
+        callers.terms() - terms,
+        ..=callers.groups.len() as u64 + 1,
+        "hand-overs",
+    );
 }
 
 pub(super) fn leaders_return_after_the_backlog_is_applied(world: &mut World<'_>) {
@@ -143,18 +202,31 @@ pub(super) fn leaders_return_after_the_backlog_is_applied(world: &mut World<'_>)
     callers.pass(5 * SECOND);
     (0..500).for_each(|_| drop(callers.write(callers.groups[0], 0)));
     callers.pass(TIMEOUT);
-    callers.world.cluster.machines[0].breakdown.speed.command_time.store(COMMAND_TIME, Relaxed);
+    callers.world.cluster.machines[0]
+        .breakdown
+        .speed
+        .command_time
+        .store(COMMAND_TIME, Relaxed);
     callers.world.start(0);
     let attempts = callers.run(5, 20 * SECOND);
     callers.pass(TIMEOUT);
-    let slowest = attempts.iter().map(|it| it.latency().unwrap_or(TIMEOUT)).max();
-    callers.expect(slowest.unwrap_or(0) / MILLISECOND, ..=2500, "ms for the slowest write");
+    let slowest = attempts
+        .iter()
+        .map(|it| it.latency().unwrap_or(TIMEOUT))
+        .max();
+    callers.expect(
+        slowest.unwrap_or(0) / MILLISECOND,
+        ..=2500,
+        "ms for the slowest write",
+    );
 }
 
 pub(super) fn a_backup_works_across_regions(world: &mut World<'_>) {
     let callers = Callers::new(world);
     callers.world.cluster.network.latency = 150 * MILLISECOND;
-    let backup = callers.world.complete_on(1, |it| async move { it.back_up_cluster(&mut Vec::new(), false).await });
+    let backup = callers.world.complete_on(1, |it| async move {
+        it.back_up_cluster(&mut Vec::new(), false).await
+    });
     assert!(backup.is_ok(), "{backup:?}");
     callers.world.cluster.network.latency = callers.round_trip / 2;
 }
@@ -170,7 +242,11 @@ pub(super) fn groups_sleep_beside_a_full_disk(world: &mut World<'_>) {
     let usual = idle_bytes(&mut callers);
     callers.world.cluster.machines[2].fill_disk(FOREVER);
     callers.run(CAPACITY, 2 * SECOND);
-    callers.groups.clone().into_iter().for_each(|it| drop(callers.write(it, 0)));
+    callers
+        .groups
+        .clone()
+        .into_iter()
+        .for_each(|it| drop(callers.write(it, 0)));
     let sent = idle_bytes(&mut callers);
     callers.expect(100 * sent / usual, ..=150, "% of the idle traffic");
 }

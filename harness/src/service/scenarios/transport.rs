@@ -10,7 +10,6 @@ use crate::service::faults::{any_file, flip_bit};
 use crate::service::world::World;
 
 pub(super) fn large_commands_cause_no_election(world: &mut World<'_>) {
-    world.cluster.climate.limits.large_bytes = 1 << 10;
     let leader = world.calm();
     let term = world.status(leader, FIRST).term;
     world.cluster.network.slow_until[leader] = (8 << 10, FOREVER);

@@ -77,7 +77,14 @@ impl Compaction {
 
     /// Like [`room_of`](Self::room_of), for a leader in this tick.
     fn paced_room_of(&self, id: GroupId, groups: &GroupsView, storage: &Storage) -> u64 {
-        (self.room_of(id, groups, storage)).min(self.large.allowance_left(id, storage))
+        let window = if id == CATALOG {
+            u64::MAX
+        } else {
+            storage.window_room()
+        };
+        (self.room_of(id, groups, storage))
+            .min(self.large.allowance_left(id, storage))
+            .min(window)
     }
 
     pub(crate) const fn pause_writes(&mut self, is_paused: bool) {
@@ -148,6 +155,10 @@ impl Compaction {
         let has_room = |&id| self.paced_room_of(id, groups, storage) > 0;
         let is_catalog_next =
             || groups.get(CATALOG).is_some_and(|it| it.is_queued) && has_room(&CATALOG);
+        if storage.window_room() == 0 && storage.room() > 0 && !is_catalog_next() {
+            // The disk is busy, but the log is not full.
+            return None;
+        }
         let position = (storage.room() > 0 || is_catalog_next())
             .then(|| self.room.queued.iter().position(has_room));
         let queued = &mut self.room.queued;

@@ -134,7 +134,7 @@ impl Groups {
                 self.conclude(key.group, storage, transport);
             }
             GroupDone::Fetched(key, request, result) => {
-                self.fetched((key, request), result, storage)
+                self.fetched((key, request), result, storage, transport)
             }
             GroupDone::Checksum(key, index, checksum) => {
                 self.unpin(key.group);

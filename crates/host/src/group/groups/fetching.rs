@@ -2,8 +2,10 @@
 //!
 //! One job at a time serves all groups, so a disk that hangs occupies one thread.
 
+use std::collections::VecDeque;
 use std::mem;
 
+use almadia::Purpose;
 use almadia::{Entries, EntriesRequest, StorageError};
 
 use super::{GroupDone, Groups};
@@ -13,35 +15,37 @@ use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupLog;
 use crate::membership::ReplicaKey;
 use crate::storage::{Storage, is_temporary};
+use crate::transport::Transport;
 
 #[derive(Default)]
 pub(super) struct Fetching {
     waiting: Vec<(ReplicaKey, GroupLog<AnyFiles>, EntriesRequest)>,
+    /// The part of the budget of its receiver that each unfinished request keeps.
+    reserved: VecDeque<u64>,
     /// The number of results that the running job still has to report.
     running: usize,
 }
 
 impl Fetching {
-    /// Takes the requests of a group whose output was just collected. The Raft node later repeats those that are skipped.
+    /// Takes the requests of a group whose output was just collected.
     pub(super) fn collect(
         &mut self,
         group: &RunningGroup,
-        skips: impl Fn(&EntriesRequest) -> bool,
         storage: &mut Storage,
+        transport: &mut Transport,
         jobs: &mut Jobs<GroupDone>,
     ) {
-        let mut skipped = Vec::new();
-        let add = |request| {
-            if skips(&request) {
-                return skipped.push(request);
-            }
+        let add = |request: EntriesRequest| {
             let log = storage.log(group.id());
+            if let Purpose::Send(to) = request.purpose {
+                let bytes = log.size_of(&request);
+                transport.budget(to).reserve(bytes);
+                self.reserved.push_back(bytes);
+            }
             self.waiting.push((group.key(), log, request));
         };
         group.raft.node().storage().take_fetches(group.applied, add);
-        skipped
-            .into_iter()
-            .for_each(|it| group.raft.fetch_failed(it));
+
         self.start(storage, jobs);
     }
 
@@ -66,7 +70,17 @@ impl Groups {
         (key, request): (ReplicaKey, EntriesRequest),
         result: Result<Entries, StorageError>,
         storage: &mut Storage,
+        transport: &mut Transport,
     ) {
+        if let Purpose::Send(to) = request.purpose {
+            transport
+                .budget(to)
+                .release(self.fetching.reserved.pop_front().unwrap_or(0));
+            if let (Ok(entries), true) = (&result, self.contains(key.group)) {
+                self.budgets
+                    .note_fetched(key.group, to, entries.size_bytes());
+            }
+        }
         self.fetching.running -= 1;
         storage.set_reading(self.fetching.running > 0);
         self.fetching.start(storage, &mut self.jobs);

@@ -6,7 +6,9 @@ use almadia::{Body, Message, NodeId, SnapshotStatus};
 use bytes::Bytes;
 use metrics::counter;
 
+use super::budgets;
 use super::{Groups, current};
+use crate::flow::Sender;
 use crate::group::running::{Activity, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, Liveness, ReplicaKey};
@@ -40,6 +42,13 @@ fn send(
         if group.raft.withholds(&message) || group.omits(&message) {
             continue;
         }
+        if let Body::AppendEntries(append) = &message.body {
+            if !append.entries.is_empty() {
+                transport
+                    .budget(message.to)
+                    .spend(append.entries.size_bytes());
+            }
+        }
         if !matches!(message.body, Body::InstallSnapshot(_)) {
             transport.send(message.to, Frame::Message(id, message));
         } else if group.has_bad_snapshot || group.is_sealed() {
@@ -61,8 +70,32 @@ fn forward(
 ) {
     for (leader, commands) in all {
         for part in in_parts(commands, settings.max_message_bytes(), Bytes::len) {
+            transport
+                .budget(leader)
+                .spend(part.iter().map(|it| it.len() as u64).sum());
             transport.send(leader, Frame::Commands(id, part));
         }
+    }
+}
+
+/// Sends what the other replicas have to know before the next messages, and ends a lease that they do not support.
+fn prepare(group: &mut RunningGroup, hosts: &Liveness, transport: &mut Transport) {
+    let id = group.id();
+    if id != FIRST_GROUP {
+        for to in group.raft.take_askees(hosts) {
+            transport.send(to, Frame::Sign(id, Sign::Awake));
+        }
+    }
+    // The acknowledgement of the last entries could otherwise bring the leadership before the next tick.
+    if let Some(leader) = group
+        .other_leader()
+        .filter(|_| group.raft.backlog_ticks.is_none() && group.has_long_backlog())
+    {
+        group.raft.set_backlog(true);
+        transport.send(leader, Frame::Backlog(id));
+    }
+    if transport.against_leases().next().is_some() && !planted!(OtherTimeout) {
+        group.raft.end_lease();
     }
 }
 
@@ -82,6 +115,7 @@ impl Groups {
             // Otherwise this replica would ignore a request for its vote.
             group.raft.replace_lost_leader(hosts);
         }
+        self.budgets.note(group, &message);
         let stepped = group.raft.step(message);
         if group.raft.has_other_history {
             self.fail(id, &OTHER_HISTORY);
@@ -158,17 +192,14 @@ impl Groups {
         if self.timetable.may_sleep(id) {
             group.raft.replace_lost_leader(hosts);
         }
-        if id != FIRST_GROUP {
-            for to in group.raft.take_askees(hosts) {
-                transport.send(to, Frame::Sign(id, Sign::Awake));
-            }
+        prepare(group, hosts, transport);
+        let leader = group
+            .other_leader()
+            .filter(|_| group.raft.has_unsent_writes());
+        if let Some(leader) = leader {
+            room = transport.allowance(leader, Sender::Replica(id));
         }
-        if let Some(leader) = group.other_leader().filter(|_| group.raft.has_writes()) {
-            room = transport.room(leader);
-        }
-        if transport.against_leases().next().is_some() && !planted!(OtherTimeout) {
-            group.raft.end_lease();
-        }
+        self.budgets.grant(group, hosts, transport);
         group.stamp(&self.view.settings, &self.clocks, self.view.instant);
         let is_brief = group.raft.has_woken_briefly();
         let lull = is_brief.then(|| self.timetable.try_sleep(group, hosts));
@@ -178,7 +209,7 @@ impl Groups {
             .filter(|_| id == CATALOG && group.is_leader());
         room = room.min(reserved.unwrap_or(room));
         let before = storage.batch.size_bytes();
-        let mut work = match group.raft.work_within(&mut storage.batch, &mut room) {
+        let work = match group.raft.work_within(&mut storage.batch, &mut room) {
             Ok(work) => work,
             Err(error) => return self.check(id, Err(error)),
         };
@@ -193,9 +224,12 @@ impl Groups {
         let has_new_role = mem::replace(&mut group.collected_as, role) != role;
         group.answer_reads(&work.reads);
         self.collected.hand_out(group, work.tasks, &mut self.jobs);
-        (work.messages).retain_mut(|it| self.repeats.admit(group, it, hosts));
-        let skips = |it: &_| self.repeats.skips(group, it, hosts);
-        self.fetching.collect(group, skips, storage, &mut self.jobs);
+        self.fetching
+            .collect(group, storage, transport, &mut self.jobs);
+        self.budgets.line_up(group, transport);
+        if let Some(leader) = leader.filter(|_| room == 0 && group.raft.has_unsent_writes()) {
+            budgets::wait(group, leader, transport);
+        }
         if let Some(number) = work.written {
             storage.report(Written::Ready(group.key(), number));
         }

@@ -129,8 +129,8 @@ impl Groups {
         }
     }
 
-    pub(crate) fn record_metrics(&self) {
-        let (mut apply_lag, mut writes, mut reads) = (0, 0, 0);
+    pub(crate) fn record_metrics(&self, unadmitted_writes: usize) {
+        let (mut apply_lag, mut writes, mut reads) = (0, unadmitted_writes, 0);
         for group in self.awake() {
             let (node, waiting) = (group.raft.node(), group.waiting_callers());
             apply_lag += node.commit_index().0.saturating_sub(group.applied.0);

@@ -121,7 +121,8 @@ impl Groups {
         transport: &Transport,
     ) -> Vec<GroupId> {
         self.view.now += 1;
-        self.repeats.tick(self.view.now);
+        self.budgets.tick(self.view.now);
+        self.has_late_machine = false;
         self.timetable.served /= 2;
         let own = self.first().filter(|it| it.is_member());
         let last = &self.timetable.conditions;
@@ -180,6 +181,7 @@ impl Groups {
             group.removed();
         }
         group.supervise(may_lead, hosts.cuts());
+        self.has_late_machine |= tick_flow(group, storage, transport);
         self.timetable.check_members(group);
         if !self.timetable.may_sleep(id) && group.raft.is_asleep() {
             group.raft.wake();
@@ -247,4 +249,21 @@ impl Groups {
         let group = self.view.running.get_mut(&id);
         group.is_some_and(|it| self.timetable.plan(it, hosts, self.view.now))
     }
+}
+
+/// Updates what a group knows about its disk, its leader and its backlog. Returns whether its state machine works, but is late.
+fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transport) -> bool {
+    group.backlog.tick(group.applied, group.handed);
+    group.raft.set_backlog(group.has_long_backlog());
+    group.raft.is_disk_working = storage.makes_progress() && !planted!(BusyDiskHangs);
+    if let Some(leader) = group.other_leader() {
+        group.raft.has_reliable_leader = group.raft.has_writes() && transport.is_reliable(leader);
+        if group.raft.backlog_ticks.is_some() {
+            transport.send(leader, Frame::Backlog(group.id()));
+        }
+    }
+    group.backlog.is_late()
+        && !group.is_machine_slow()
+        && !group.is_machine_stuck()
+        && !group.applier.awaits_child()
 }

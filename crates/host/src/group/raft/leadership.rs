@@ -66,12 +66,12 @@ impl<F: Files> Group<F> {
         is_alone || self.is_removed || self.node.leader().is_some_and(is_other)
     }
 
-    /// Returns whether a write to the log hangs: it is still unfinished after an election timeout.
+    /// Returns whether a write to the log hangs: it is still unfinished after an election timeout, and the disk makes no progress.
     #[must_use]
     pub fn is_disk_hanging(&self) -> bool {
         let limit = self.node.config().election_timeout_ticks().into();
         let since = self.pipeline.waits_since();
-        since.is_some_and(|since| self.now - since >= limit)
+        !self.is_disk_working && since.is_some_and(|since| self.now - since >= limit)
     }
 
     /// Returns whether the Raft node gets no messages and ticks until the disk answers, because its output would fill the memory.
@@ -140,7 +140,13 @@ impl<F: Files> Group<F> {
             self.node.storage().id(),
         );
         let stored = |it| self.node.progress(it).map(Progress::match_index);
-        let best = there.max_by_key(|&it| (stored(it), hasher.hash_one((group, it))));
+        let best = there.max_by_key(|&it| {
+            (
+                !self.peers.has_backlog(it, self.now),
+                stored(it),
+                hasher.hash_one((group, it)),
+            )
+        });
         if let Some(best) = best {
             // A transfer that is under way already goes on.
             drop(self.node.transfer_leader(best));

@@ -20,7 +20,7 @@ pub(super) struct Placed {
     /// The target of the current move and the wanted leader, as this host has them from the catalog.
     target: Option<Box<Target>>,
     leader: u64,
-    /// Whether the wanted leader reaches fewer replicas than this one, or its host has to catch up first.
+    /// Whether the wanted leader reaches fewer replicas than this one, has a clearly slower disk, or its host has to catch up first.
     leader_waits: bool,
     last_directive: LogId,
     next_transfer: u64,
@@ -169,7 +169,9 @@ impl<F: Files> Group<F> {
     pub(super) fn review_wanted_leader(&mut self, hosts: &Liveness) {
         let wanted = self.placed.as_ref().and_then(|it| NodeId::new(it.leader));
         let waits = wanted.is_some_and(|it| {
-            hosts.is_behind(it) || self.misses(it, hosts) > self.misses(self.node.id(), hosts)
+            hosts.is_behind(it)
+                || hosts.is_slower(it)
+                || self.misses(it, hosts) > self.misses(self.node.id(), hosts)
         });
         self.placed
             .iter_mut()
@@ -210,7 +212,10 @@ impl<F: Files> Group<F> {
             // An idle leader receives too few messages to know which replicas run.
             self.wake();
         }
-        if !is_due || !self.can_pass_leadership(successor) {
+        if !is_due
+            || self.peers.has_backlog(successor, self.now)
+            || !self.can_pass_leadership(successor)
+        {
             return None;
         }
         self.placed.as_mut()?.next_transfer = self.now + TRANSFER_TICKS;

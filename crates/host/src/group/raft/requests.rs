@@ -275,9 +275,13 @@ impl<F: Files> Group<F> {
 
     fn append_forwarded(&mut self, room: &mut u64) {
         while let Some(forwarded) = self.forwarded.as_mut().filter(|_| *room > 0) {
-            let Some((_, command)) = forwarded.commands.front() else {
+            let Some((id, command)) = forwarded.commands.front() else {
                 return;
             };
+            if self.unapplied.contains(id.origin, id.number, self.applied) {
+                forwarded.pop();
+                continue;
+            }
             let (bytes, is_routed) = (command.len(), is_routed(command));
             if !self.stamping.append(&mut self.node, command) {
                 return;
@@ -292,7 +296,10 @@ impl<F: Files> Group<F> {
 
     fn append_own(&mut self, room: &mut u64) {
         let node = &mut self.node;
-        self.writes.send(|_, command| {
+        self.writes.send(|id, command| {
+            if self.unapplied.contains(id.origin, id.number, self.applied) {
+                return true;
+            }
             let is_appended = *room > 0 && self.stamping.append(node, command);
             if is_appended {
                 *room = room.saturating_sub(command.len() as u64);

@@ -11,6 +11,7 @@ use almadia::{Body, Heartbeat, LogId, Message, NodeId, RoleKind, Token};
 use bytes::BytesMut;
 
 use super::Group;
+use crate::flow::Unapplied;
 use crate::log::Files;
 use crate::membership::Liveness;
 use crate::transport::Lull;
@@ -94,7 +95,8 @@ impl<F: Files> Group<F> {
             if hosts.is_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
                 continue;
             }
-            if !has_all || self.peers.is_silent(peer, self.now, MOMENT) {
+            let is_spared = self.spares_full_disks && hosts.is_full(peer);
+            if !(has_all || is_spared) || self.peers.is_silent(peer, self.now, MOMENT) {
                 return None;
             }
             supporters.push(peer);
@@ -134,9 +136,13 @@ impl<F: Files> Group<F> {
         })
     }
 
-    /// Makes this node sleep if `from` is its leader, and has the same state.
+    /// Makes this node sleep if `from` is its leader, and has the same state. With a full disk, it can lack entries.
     pub(crate) fn sleep_as_follower(&mut self, from: NodeId, lull: Lull) {
-        if self.node.leader() == Some(from) && self.lull() == Some(lull) {
+        let is_spared = self.is_disk_full
+            && self.node.current_term() == lull.term
+            && self.node.last_log().index < lull.last
+            && !self.is_busy();
+        if self.node.leader() == Some(from) && (self.lull() == Some(lull) || is_spared) {
             self.sleep(Vec::new());
         }
     }
@@ -159,6 +165,9 @@ impl<F: Files> Group<F> {
         self.writes.shrink_to_fit();
         self.reads.shrink_to_fit();
         self.pipeline.shrink_to_fit();
+        if self.applied >= self.node.last_log().index {
+            self.unapplied = Unapplied::new();
+        }
         self.forwarded.take_if(|it| it.is_empty());
     }
 

@@ -54,7 +54,9 @@ impl<F: Files> Group<F> {
 
     /// Returns whether this replica starts no election. After a stall, it would often win again with its longer log.
     pub(super) fn abstains(&self) -> bool {
-        self.is_held() || self.stall.is_some() && self.node.leader().is_none()
+        self.is_held()
+            || self.lets_others_campaign()
+            || self.stall.is_some() && self.node.leader().is_none()
     }
 
     /// Returns whether a majority without this leader answers and is healthy. One of these replicas has all committed entries.

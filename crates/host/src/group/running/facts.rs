@@ -1,5 +1,7 @@
 //! What other parts can learn about the Raft node of a group. Only `group` has the node itself.
 
+use std::ops::Range;
+
 use almadia::{LogId, LogIndex, Membership, NodeId, Progress, Term};
 
 use super::RunningGroup;
@@ -40,6 +42,12 @@ impl RunningGroup {
         self.stored_by(replica).is_some_and(|it| {
             it >= self.committed() || !self.raft.is_asleep() && self.raft.has_caught_up(it)
         })
+    }
+
+    /// Returns the numbers from the oldest unfinished write to the newest one, unless this replica refuses writes.
+    pub(crate) fn write_numbers(&self) -> Option<Range<u64>> {
+        (!self.is_removed() && !self.is_paused() && !self.raft.is_disk_full())
+            .then(|| self.raft.write_numbers())
     }
 
     /// Returns whether this host can stop without an election, and the status shows this.

@@ -102,6 +102,11 @@ impl RunningGroup {
         self.raft.note_unfit(self.raft.replica_on(host));
     }
 
+    /// Records that the replica on a host has many entries to apply.
+    pub(crate) fn note_backlog(&mut self, host: NodeId) {
+        self.raft.note_backlog(host);
+    }
+
     pub(crate) fn ask_to_lead(&mut self) {
         self.raft.transfer_leader(self.replica());
     }

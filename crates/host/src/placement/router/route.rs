@@ -11,15 +11,14 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 
 use crate::error::WriteError;
+use crate::flow::reliable_delay_ticks;
 use crate::group::Writes;
 use crate::jobs::reply;
 use crate::machine::{Caller, LogCommand};
 use crate::membership::host_of;
 use crate::placement::relay::{Question, Relay, Ticket};
 use crate::placement::request::Asker;
-use crate::tuning::{
-    ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS, ROUTE_WINDOW,
-};
+use crate::tuning::{ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS};
 
 /// A leader that answers fewer sleeping groups than this in a tick is probably not only busy.
 const SLOWEST_RATE: u64 = 64;
@@ -27,16 +26,27 @@ const SLOWEST_RATE: u64 = 64;
 /// The callers of finished writes, each with the host of its leader, and their results.
 pub(super) type Finished = Vec<((Caller, u64), Option<Bytes>)>;
 
+/// The limits for the messages of a route, in bytes.
+pub(super) struct Room {
+    pub(super) message_bytes: u64,
+    /// What the lane to the leader still takes.
+    pub(super) lane_bytes: u64,
+    /// The part of the budget for the commands, and their size. Questions need no budget.
+    pub(super) allowance: u64,
+    pub(super) spent: u64,
+}
+
 pub(super) struct Route {
     /// The replica that receives the calls. `None` during a search.
     pub(super) leader: Option<u64>,
     next_search: u64,
     pause: u64,
     pub(super) writes: Writes<(Bytes, Caller)>,
-    /// The size of the writes that are on their way.
-    sent_bytes: u64,
+
     /// Whether any write has left this route.
     has_sent: bool,
+    /// Whether the last writes have ended with an error.
+    pub(super) has_failed: bool,
     questions: BTreeMap<u64, (Question, Asker)>,
     unasked: u64,
     /// The questions that the leader holds, and the tick since which it has had the oldest one.
@@ -67,8 +77,9 @@ impl Route {
             next_search: now,
             pause: 0,
             writes,
-            sent_bytes: 0,
+
             has_sent: false,
+            has_failed: false,
             questions: BTreeMap::new(),
             unasked: 0,
             held: BTreeMap::new(),
@@ -161,16 +172,15 @@ impl Route {
             self.recall_held(now);
             self.writes.rewind();
             self.next_search = self.next_search.min(now + self.pause);
-            (self.sent_bytes, self.unasked, self.sent_at) = (0, 0, self.sent_at.max(now));
+            (self.unasked, self.sent_at) = (0, self.sent_at.max(now));
         }
     }
 
     /// Ends a write, and returns its caller.
     fn take(&mut self, number: u64) -> Option<Caller> {
-        let was_sent = self.writes.was_sent(number);
-        let (command, caller) = self.writes.finish(self.writes.id(number), self.used)?;
-        self.sent_bytes -= if was_sent { command.len() as u64 } else { 0 };
-        Some(caller)
+        self.writes
+            .finish(self.writes.id(number), self.used)
+            .map(|(_, caller)| caller)
     }
 
     pub(super) fn finish(
@@ -178,7 +188,7 @@ impl Route {
         results: impl Iterator<Item = (u64, Option<Bytes>)>,
         finished: &mut Finished,
     ) {
-        self.pause = 0;
+        (self.pause, self.has_failed) = (0, false);
         let leader = self.leader.map_or(0, host_of);
         let taken =
             results.filter_map(|(number, result)| Some(((self.take(number)?, leader), result)));
@@ -194,6 +204,7 @@ impl Route {
     }
 
     pub(super) fn fail_writes(&mut self, error: WriteError) {
+        self.has_failed = true;
         for caller in self.writes.numbers().filter_map(|it| self.take(it)) {
             reply(caller.result, Err(error));
         }
@@ -217,7 +228,7 @@ impl Route {
     }
 
     /// Drops the calls whose callers have given up, and doubts a leader that does not answer.
-    pub(super) fn tick(&mut self, now: u64) {
+    pub(super) fn tick(&mut self, now: u64, is_reliable: bool) {
         if std::mem::take(&mut self.has_quitters) {
             self.held.retain(|&number, (_, caller)| {
                 let is_closed = caller.is_closed();
@@ -242,7 +253,15 @@ impl Route {
                 *known = (front, now);
             }
         }
-        let waited = self.waited(now).min(now.saturating_sub(self.sent_at));
+        let oldest = self
+            .writes
+            .get(self.writes.numbers().start)
+            .filter(|_| is_reliable);
+        let delay = oldest.map_or(0, |(command, _)| reliable_delay_ticks(command.len()));
+        let waited = self
+            .waited(now)
+            .min(now.saturating_sub(self.sent_at))
+            .saturating_sub(delay);
         self.leader
             .take_if(|_| self.writes.is_overdue(waited, MAX_ROUTE_PATIENCE));
     }
@@ -251,7 +270,7 @@ impl Route {
     pub(super) fn send(
         &mut self,
         replicas: &[u64],
-        (message_bytes, room): (u64, &mut u64),
+        room: &mut Room,
         now: u64,
         mut send: impl FnMut(u64, Relay),
     ) {
@@ -270,7 +289,7 @@ impl Route {
         }
         self.used = now;
         if let Some(leader) = self.leader {
-            while let Some(calls) = self.next_calls(leader, message_bytes, room) {
+            while let Some(calls) = self.next_calls(leader, room) {
                 send(leader, calls);
             }
         } else if now >= self.next_search {
@@ -286,17 +305,17 @@ impl Route {
         (self.writes.id(number).origin.start, number)
     }
 
-    fn next_calls(&mut self, leader: u64, message_bytes: u64, room: &mut u64) -> Option<Relay> {
-        let max_bytes = message_bytes.min(*room);
+    fn next_calls(&mut self, leader: u64, room: &mut Room) -> Option<Relay> {
+        let max_bytes = room.message_bytes.min(room.lane_bytes);
         let (mut commands, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let (oldest, mut chunk) = (self.writes.numbers().start, BytesMut::new());
         self.writes.send(|id, (command, caller)| {
-            let has_room = bytes < max_bytes && self.sent_bytes < ROUTE_WINDOW * message_bytes;
+            let has_room = bytes < max_bytes && room.spent < room.allowance;
             if has_room {
                 let fence = caller.fence.as_deref();
                 commands.push(LogCommand::write_in(fence, &mut chunk, id, oldest, command));
                 bytes += command.len() as u64;
-                self.sent_bytes += command.len() as u64;
+                room.spent += commands.last().map_or(0, Bytes::len) as u64;
             }
             has_room
         });
@@ -315,7 +334,7 @@ impl Route {
             self.unasked = number + 1;
         }
         self.has_sent |= !commands.is_empty();
-        *room = room.saturating_sub(bytes);
+        room.lane_bytes = room.lane_bytes.saturating_sub(bytes);
         (commands.len() + questions.len() > 0).then_some(Relay::Calls(leader, commands, questions))
     }
 }

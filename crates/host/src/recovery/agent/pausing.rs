@@ -62,12 +62,9 @@ impl Pauses {
                 let led = groups.all().filter(|it| it.is_leader());
                 let terms = led.map(|it| (it.id(), it.term())).collect();
                 // Backups that follow each other must not add up their pauses.
-                let until = self
-                    .writes
-                    .values()
-                    .map(|it| it.0)
-                    .min()
-                    .unwrap_or(groups.instant + MAX_WRITE_PAUSE);
+                let until = self.writes.values().map(|it| it.0).min().unwrap_or(
+                    groups.instant + MAX_WRITE_PAUSE.mul_f64(groups.settings.slowness()),
+                );
                 self.writes.insert(ticket, (until, terms));
                 Vec::new()
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::Bottleneck;
 use super::{Operation, Problem};
 use crate::clock::calendar_time;
 use crate::membership::{CATALOG, FIRST_GROUP};
@@ -331,6 +332,19 @@ impl fmt::Display for Problem {
                 "only small packets reach {}, so it counts as unreachable",
                 place(member, address)
             ),
+            Self::Overloaded { bottleneck, member } => {
+                let resource = match bottleneck {
+                    Bottleneck::Link => "the link to",
+                    Bottleneck::Disk => "the disk of",
+                    Bottleneck::StateMachine => "a state machine on",
+                    Bottleneck::Leader => "a leader on",
+                };
+                write!(
+                    f,
+                    "{resource} {} is overloaded",
+                    member.as_deref().unwrap_or("this host")
+                )
+            }
             Self::TimeAhead { seconds, .. } => write!(
                 f,
                 "the time of {group} is ahead of the clocks: its timers wait for {seconds} s"

@@ -88,7 +88,8 @@ impl Sending {
             transfer.stage = Stage::AwaitsOffset;
             transfer.extend(connections.now);
         }
-        let has_room = has_allowance && connections.backlog(link) <= self.piece_bytes;
+        let has_room =
+            has_allowance && transfer.has_credit() && connections.backlog(link) <= self.piece_bytes;
         (transfer.stage == Stage::Content && has_room).then_some(())?;
         let piece = self.streams.next_piece(id)?;
         self.allowance -= piece.content_bytes as i64;

@@ -606,7 +606,7 @@ impl Process for Program {
 
     fn compact(&mut self) {
         let disk = self.node.mut_store();
-        if disk.machine.applied >= self.reached {
+        if disk.machine.applied >= self.reached || !self.choices.stores_members {
             disk.compact();
             self.synced_commit = disk.log.hard_state.commit;
             if let Some((.., durable)) = &mut self.unpersisted {

@@ -96,7 +96,7 @@ pub(super) enum Failure {
     TheirPanic(#[expect(dead_code, reason = "it helps to debug")] String),
     /// A leader and a voter of raft 0.7 ignore each other forever.
     TheirStall,
-    /// The group has no leader, because a loss of power has undone the commit of a change. Both crates have this fault.
+    /// The group stands still, because a loss of power has undone the commit of a change. Both crates have this fault.
     LostChange,
     Other(String),
 }
@@ -131,6 +131,32 @@ struct World {
 }
 
 pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Failure> {
+    run_steps(seed, choices, crates, |world| {
+        world.run(&mut Dice::new(seed ^ 1 << 63))
+    })
+}
+
+/// A single voter with a compacted log adds a second one, and loses its power before that one has any data.
+pub(super) fn lose_addition(choices: Choices, crates: Crates) -> Result<End, Failure> {
+    run_steps(0, choices, crates, |world| {
+        world.start(1, &[1], true);
+        world.node(1).lead(true);
+        world.come_to_rest();
+        world.node(1).compact();
+        world.isolated = 2;
+        world.add(1, 1, 0);
+        world.pass(5);
+        world.node(1).restart();
+        world.heal()
+    })
+}
+
+fn run_steps(
+    seed: u64,
+    choices: Choices,
+    crates: Crates,
+    steps: impl FnOnce(&mut World) -> Result<End, String>,
+) -> Result<End, Failure> {
     let theirs = match crates {
         Crates::Theirs | Crates::TheirsStrictly => u64::MAX,
         Crates::Ours => 0,
@@ -153,9 +179,7 @@ pub(super) fn run(seed: u64, choices: Choices, crates: Crates) -> Result<End, Fa
         reads: BTreeMap::new(),
         notes: Vec::new(),
     };
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        world.run(&mut Dice::new(seed ^ 1 << 63))
-    }));
+    let result = catch_unwind(AssertUnwindSafe(|| steps(&mut world)));
     let panic = match result {
         Ok(Err(_)) if world.has_their_stall() => return Err(Failure::TheirStall),
         Ok(Err(text)) if text == NO_PROGRESS && world.waits_for_lost_change() => {
@@ -513,8 +537,20 @@ impl World {
 
     fn waits_for_lost_change(&self) -> bool {
         self.choices.is_unrepaired
-            && self.leader().is_none()
-            && self.nodes.values().any(|it| it.view().has_lost_change)
+            && match self.leader().map(|id| &self.nodes[&id]) {
+                None => self.nodes.values().any(|it| it.view().has_lost_change),
+                // The new voter needs a snapshot with its addition, which the leader cannot commit again without it.
+                Some(leader) => {
+                    leader.view().has_lost_change
+                        && self.choices.stores_members
+                        && self.choices.compacts
+                        && leader
+                            .members()
+                            .voters
+                            .iter()
+                            .any(|id| self.nodes[id].view().last_index == 0)
+                }
+            }
     }
 
     /// Returns whether the leader needs a voter of raft 0.7 that has a later term, and does not know the leader as a member.

@@ -13,7 +13,11 @@ use crate::service::world::World;
 pub(super) const WRITE_BYTES: u64 = 32 << 10;
 pub(super) const TIMEOUT: Time = 5 * SECOND;
 /// The numbers of groups, with their round trips.
-const CLUSTERS: [(usize, Time); 3] = [(20, 50 * MILLISECOND), (2, 200 * MILLISECOND), (500, MILLISECOND)];
+const CLUSTERS: [(usize, Time); 3] = [
+    (20, 50 * MILLISECOND),
+    (2, 200 * MILLISECOND),
+    (500, MILLISECOND),
+];
 /// The machines of the callers. The machine 0 leads all groups.
 const PLACES: [&[usize]; 3] = [&[0, 1, 2], &[0], &[1]];
 
@@ -45,9 +49,16 @@ impl<'w, 'a> Callers<'w, 'a> {
         let (count, round_trip) = CLUSTERS[variant % CLUSTERS.len()];
         world.prepare_placement(3, 3, 3..=3);
         let climate = &mut world.cluster.climate;
-        (climate.is_loaded, climate.max_log_bytes, climate.repair_after) = (true, Some(256 << 20), 300 * SECOND);
+        (
+            climate.is_loaded,
+            climate.max_log_bytes,
+            climate.repair_after,
+        ) = (true, Some(256 << 20), 300 * SECOND);
         (climate.snapshot_padding, climate.job_time) = (0, MILLISECOND);
-        let (sort, policy) = (climate.first, Policy::replicas(3).leader_zone(climate.zone(0)));
+        let (sort, policy) = (
+            climate.first,
+            Policy::replicas(3).leader_zone(climate.zone(0)),
+        );
         world.cluster.network.latency = round_trip / 2;
         world.begin_placement(3);
         world.pass(3 * SECOND);
@@ -64,21 +75,34 @@ impl<'w, 'a> Callers<'w, 'a> {
             groups.iter().for_each(|&group| world.read(at, group));
         }
         world.wait_for_calls("read");
-        Self { world, groups, round_trip, machines, clock: Rc::default() }
+        Self {
+            world,
+            groups,
+            round_trip,
+            machines,
+            clock: Rc::default(),
+        }
     }
 
     pub(super) fn write(&mut self, group: u64, bytes: u64) -> Attempt {
-        let (at, began) = (self.machines[self.world.dice.position(self.machines.len())], self.world.now());
-        let attempt = Attempt { began, succeeded: Rc::default() };
+        let (at, began) = (
+            self.machines[self.world.dice.position(self.machines.len())],
+            self.world.now(),
+        );
+        let attempt = Attempt {
+            began,
+            succeeded: Rc::default(),
+        };
         let (clock, succeeded) = (Rc::clone(&self.clock), Rc::clone(&attempt.succeeded));
         self.world.operate(|operator, console| {
             let found = find_placed(operator, console, at, group).expect("the host runs");
             let (number, command) = console.numbered(&began.to_le_bytes(), bytes, None);
             let ticket = Ticket { number, at, group };
             console.record(Record::Began(ticket));
+            console.record(Record::Hasty(ticket));
             console.call_until(began + TIMEOUT, at, ("write", group), async move {
                 let result = match found.await {
-                    Ok(handle) => handle.write(command).await,
+                    Ok(handle) => handle.with_load_shedding(TIMEOUT).write(command).await,
                     Err(refusal) => return refusal,
                 };
                 succeeded.set(result.is_ok().then(|| clock.get()));
@@ -109,19 +133,38 @@ impl<'w, 'a> Callers<'w, 'a> {
 
     /// Returns the sum of the terms of all groups.
     pub(super) fn terms(&self) -> u64 {
-        let replicas = self.world.cluster.machines[1].running.iter().flat_map(|it| it.engine.placed_replicas(None));
-        replicas.map(|it| it.hard_state.current_term.0).sum::<u64>() + self.world.status(1, FIRST).term
+        let replicas = self.world.cluster.machines[1]
+            .running
+            .iter()
+            .flat_map(|it| it.engine.placed_replicas(None));
+        replicas.map(|it| it.hard_state.current_term.0).sum::<u64>()
+            + self.world.status(1, FIRST).term
     }
 
     /// Returns the number of the entries that a machine has stored.
     pub(super) fn stored(&self, at: usize) -> u64 {
-        let replicas = self.world.cluster.machines[at].running.iter().flat_map(|it| it.engine.placed_replicas(None));
+        let replicas = self.world.cluster.machines[at]
+            .running
+            .iter()
+            .flat_map(|it| it.engine.placed_replicas(None));
         replicas.map(|it| it.last_index).sum()
     }
 
     /// Prints a measurement, and checks it.
-    pub(super) fn expect(&self, value: u64, allowed: impl std::ops::RangeBounds<u64> + std::fmt::Debug, what: &str) {
-        eprintln!("{} groups, callers on {:?}: {value} {what}", self.world.operator.placed.known.len(), self.machines);
-        assert!(allowed.contains(&value), "{value} {what}, but the resources allow {allowed:?}");
+    pub(super) fn expect(
+        &self,
+        value: u64,
+        allowed: impl std::ops::RangeBounds<u64> + std::fmt::Debug,
+        what: &str,
+    ) {
+        eprintln!(
+            "{} groups, callers on {:?}: {value} {what}",
+            self.world.operator.placed.known.len(),
+            self.machines
+        );
+        assert!(
+            allowed.contains(&value),
+            "{value} {what}, but the resources allow {allowed:?}"
+        );
     }
 }

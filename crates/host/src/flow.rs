@@ -1,0 +1,38 @@
+//! Flow control: the rules that keep a cluster useful when a link, a disk or a state machine is its bottleneck.
+//!
+//! ```text
+//! caller --> admission --------> leader's log --> budget of the peer --> connection --> follower's log
+//!            waits, or is shed   waits for the    groups take turns      short          delays its receipts
+//!                ^               disk                    ^                                   |
+//!                +-- result                              +------------ receipt --------------+
+//! ```
+//!
+//! Work in a log or in a connection cannot be dropped. So each of these queues has a `window`, which keeps it short. The excess waits
+//! on the host of its caller, where it costs the cluster nothing.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `admission` | when the write of a caller is sent, and which waiting writes are shed |
+//! | `budget` | which group may send entries or commands to a peer |
+//! | `disk` | how much may wait for the own disk, when it hangs, and which disks are clearly slower than others |
+//! | `backlog` | whether a state machine is too far behind to lead |
+//! | `unapplied` | whether a repeated write is still in the log, and when a write is repeated |
+//! | `bottlenecks` | which resources the status names |
+//!
+//! These modules know neither Raft nodes nor connections. `node/flow.rs`, `group/groups/budgets.rs` and `transport/receipts.rs`
+//! connect them. No rule here affects safety: each one only delays work, or drops a write that was never sent or is in the log.
+
+mod admission;
+mod backlog;
+mod bottlenecks;
+mod budget;
+mod disk;
+mod unapplied;
+mod window;
+
+pub(crate) use self::admission::{Admission, GroupState, Outlet, Patience, Write};
+pub(crate) use self::backlog::Backlog;
+pub(crate) use self::bottlenecks::{Bottlenecks, Resource};
+pub(crate) use self::budget::{Budget, Priority, Sender};
+pub(crate) use self::disk::{DiskPace, PeerDisks};
+pub(crate) use self::unapplied::{Unapplied, reliable_delay_ticks};

@@ -1,0 +1,507 @@
+//! When the writes of the callers on this host are sent.
+//!
+//! Two windows limit the writes without a result. That of a *flow* is for one group, whose state machine can be slow. That of a *pool*
+//! is for all groups with the same leading host, which share its links, its disk and its threads. The pool has a higher target, so it
+//! only closes if many flows are already at their minimum. Its flows then take turns.
+//!
+//! **Invariant:** the writes of a group are sent in the order of their arrival. A write that is shed was never sent.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use almadia::NodeId;
+
+use super::window::{Sample, Window};
+use crate::error::WriteError;
+use crate::small::grow_queue;
+
+/// While a pool has fewer flows with writes in flight, each further flow can send a write. Writes can be larger than the window.
+const FEW_FLOWS: usize = 4;
+/// An idle flow or pool keeps its window for this number of election timeouts.
+const IDLE_TIMEOUTS: u32 = 10;
+
+/// How long a caller waits.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Patience {
+    /// The timeout in milliseconds, or 0 if the host knows none.
+    pub(crate) timeout_millis: u32,
+    /// The part of it that has passed before the engine got the write.
+    pub(crate) waited_millis: u32,
+    /// Whether the caller prefers an error to a long queue.
+    pub(crate) is_hasty: bool,
+}
+
+impl Patience {
+    fn timeout(self) -> Option<Duration> {
+        (self.timeout_millis > 0).then(|| Duration::from_millis(self.timeout_millis.into()))
+    }
+}
+
+pub(crate) trait Write {
+    /// Includes a constant part, because even an empty command takes time.
+    fn cost_bytes(&self) -> u64;
+    fn patience(&self) -> Patience;
+    fn is_abandoned(&self) -> bool;
+    fn refuse(self, error: WriteError);
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct GroupState {
+    /// The host of the leader.
+    pub(crate) leader: Option<NodeId>,
+    /// All writes with lower numbers have ended.
+    pub(crate) oldest: u64,
+}
+
+/// The groups, by their keys.
+pub(crate) trait Outlet<K, W> {
+    /// Returns `None` if the group ends its writes with an error. They need not wait for that.
+    fn state(&self, key: K) -> Option<GroupState>;
+    /// Returns the number that the next write will get.
+    fn send(&mut self, key: K, write: W) -> u64;
+}
+
+/// The part that flows and pools have in common.
+struct Gate {
+    window: Window,
+    in_flight: u64,
+    /// The latency of the slower recent writes.
+    latency: Duration,
+    /// The time of the last result, or of the first write after a pause.
+    progressed: Instant,
+}
+
+impl Gate {
+    const fn new(window: Window, now: Instant) -> Self {
+        Self {
+            window,
+            in_flight: 0,
+            latency: Duration::ZERO,
+            progressed: now,
+        }
+    }
+
+    const fn is_open(&self) -> bool {
+        self.in_flight < self.window.bytes
+    }
+
+    fn observe(&mut self, sample: Sample, target: Duration, now: Instant) {
+        self.window.adjust(sample, target);
+        (self.latency, self.progressed) = (sample.took.max(self.latency - self.latency / 16), now);
+    }
+
+    /// Returns the time that a further write needs, with a margin. Old measurements must not shed all writes.
+    fn needed_time(&self) -> Duration {
+        if self.in_flight > 0 {
+            self.latency * 3 / 2
+        } else {
+            Duration::ZERO
+        }
+    }
+}
+
+/// Writes that were sent together.
+struct Batch {
+    /// The number after that of the last write.
+    end: u64,
+    sent: Instant,
+    bytes: u64,
+    in_flow: u64,
+    in_pool: u64,
+    timeout: Option<Duration>,
+}
+
+struct Flow<W> {
+    gate: Gate,
+    leader: Option<NodeId>,
+    batches: VecDeque<Batch>,
+    /// The writes that were not sent, with the times of their arrival.
+    waiting: VecDeque<(Instant, W)>,
+    /// The bytes that count in the pool.
+    pooled: u64,
+    /// A flow without progress leaves its pool, so that it cannot stop other groups.
+    is_stalled: bool,
+    is_in_line: bool,
+}
+
+struct Pool<K> {
+    gate: Gate,
+    /// The number of flows with bytes in this pool.
+    flows: usize,
+    line: VecDeque<K>,
+}
+
+#[derive(Clone, Copy)]
+struct Rules {
+    unit_bytes: u64,
+    election_timeout: Duration,
+    /// The latency of a write without any queue.
+    base_latency: Duration,
+}
+
+impl Rules {
+    /// Returns the target latency of a flow. Reads wait for the same queues, so these are short even without a timeout.
+    fn target(&self, timeout: Option<Duration>) -> Duration {
+        let longest = self.election_timeout.max(Duration::from_secs(1)) * 3 / 4;
+        timeout
+            .map_or(longest, |it| longest.min(it / 5))
+            .max(self.base_latency * 3 / 2)
+    }
+
+    fn pool<'a, K>(
+        &self,
+        pools: &'a mut Pools<K>,
+        leader: Option<NodeId>,
+        now: Instant,
+    ) -> &'a mut Pool<K> {
+        let gate = || Gate::new(Window::new(8 * self.unit_bytes, self.unit_bytes), now);
+        pools.entry(leader).or_insert_with(|| Pool {
+            gate: gate(),
+            flows: 0,
+            line: VecDeque::new(),
+        })
+    }
+
+    const fn flow<W>(&self, now: Instant) -> Flow<W> {
+        let gate = Gate::new(Window::new(2 * self.unit_bytes, self.unit_bytes / 16), now);
+        Flow {
+            gate,
+            leader: None,
+            batches: VecDeque::new(),
+            waiting: VecDeque::new(),
+            pooled: 0,
+            is_stalled: false,
+            is_in_line: false,
+        }
+    }
+}
+
+type Pools<K> = BTreeMap<Option<NodeId>, Pool<K>>;
+
+impl<W: Write> Flow<W> {
+    fn set_pooled<K>(&mut self, bytes: u64, pool: &mut Pool<K>) {
+        pool.gate.in_flight = pool.gate.in_flight + bytes - self.pooled;
+        pool.flows = pool.flows + usize::from(bytes > 0) - usize::from(self.pooled > 0);
+        self.pooled = bytes;
+    }
+
+    fn update<K>(&mut self, pool: &mut Pool<K>) {
+        self.set_pooled(
+            if self.is_stalled {
+                0
+            } else {
+                self.gate.in_flight
+            },
+            pool,
+        );
+    }
+
+    /// Moves this flow to the pool of its leader.
+    fn follow<K>(&mut self, leader: Option<NodeId>, pools: &mut Pools<K>) {
+        if leader != self.leader {
+            pools
+                .get_mut(&self.leader)
+                .into_iter()
+                .for_each(|it| self.set_pooled(0, it));
+            (self.leader, self.is_in_line) = (leader, false);
+        }
+    }
+
+    /// Returns whether a write can be sent without a turn.
+    fn may_send<K>(&self, pool: &Pool<K>) -> bool {
+        let is_exempt = self.is_stalled
+            || self.batches.is_empty() && pool.flows < FEW_FLOWS && !self.is_in_line;
+        self.gate.is_open() && (is_exempt || pool.gate.is_open() && pool.line.is_empty())
+    }
+
+    fn send<K>(
+        &mut self,
+        (key, write): (K, W),
+        pool: &mut Pool<K>,
+        outlet: &mut impl Outlet<K, W>,
+        now: Instant,
+    ) {
+        let (mut bytes, timeout) = (write.cost_bytes(), write.patience().timeout());
+        let end = outlet.send(key, write);
+        self.gate.in_flight += bytes;
+        self.update(pool);
+        match self.batches.back() {
+            None => self.gate.progressed = now,
+            Some(last) if last.sent == now && last.bytes + bytes <= self.gate.window.bytes / 8 => {
+                bytes += last.bytes;
+                self.batches.pop_back();
+            }
+            Some(_) => {}
+        }
+        let (in_flow, in_pool) = (self.gate.in_flight, pool.gate.in_flight);
+        grow_queue(&mut self.batches).push_back(Batch {
+            end,
+            sent: now,
+            bytes,
+            in_flow,
+            in_pool,
+            timeout,
+        });
+    }
+
+    /// Removes the batches before the number `oldest`. Without results, they have failed or their callers have given up.
+    fn finish<K>(
+        &mut self,
+        (oldest, has_results): (u64, bool),
+        pool: &mut Pool<K>,
+        rules: &Rules,
+        now: Instant,
+    ) {
+        while let Some(batch) = self.batches.front().filter(|it| it.end <= oldest) {
+            let (bytes, took, target) = (
+                batch.bytes,
+                now.saturating_duration_since(batch.sent),
+                rules.target(batch.timeout),
+            );
+            self.gate.in_flight -= bytes;
+            if has_results || took > target {
+                self.gate.observe(
+                    Sample {
+                        bytes,
+                        in_flight: batch.in_flow,
+                        took,
+                    },
+                    target,
+                    now,
+                );
+            }
+            if has_results {
+                pool.gate.observe(
+                    Sample {
+                        bytes,
+                        in_flight: batch.in_pool.max(bytes),
+                        took,
+                    },
+                    target * 4 / 3,
+                    now,
+                );
+                self.is_stalled = false;
+            }
+            self.batches.pop_front();
+        }
+        self.update(pool);
+    }
+
+    /// Drops the first waiting writes, if their results would come too late.
+    fn shed<K>(&mut self, pool: &Pool<K>, rules: &Rules, now: Instant) {
+        while let Some((arrival, write)) = self.waiting.front() {
+            let shared = if self.is_in_line {
+                pool.gate.needed_time()
+            } else {
+                Duration::ZERO
+            };
+            let waited = now.saturating_duration_since(*arrival)
+                + Duration::from_millis(write.patience().waited_millis.into());
+            let error = match write.patience().timeout() {
+                Some(timeout) if waited >= timeout => WriteError::TimedOut,
+                Some(timeout)
+                    if self.leader.is_some()
+                        && waited + shared.max(self.gate.needed_time()).min(timeout * 3 / 4)
+                            > timeout =>
+                {
+                    WriteError::Busy
+                }
+                Some(_) | None if waited >= rules.election_timeout && write.is_abandoned() => {
+                    WriteError::TimedOut
+                }
+                Some(_) | None => return,
+            };
+            self.waiting
+                .pop_front()
+                .into_iter()
+                .for_each(|(_, it)| refuse(it, error));
+        }
+    }
+
+    /// Sends the waiting writes that need no turn, and waits for a turn if only the pool is in the way.
+    fn drain<K: Copy>(
+        &mut self,
+        key: K,
+        pool: &mut Pool<K>,
+        outlet: &mut impl Outlet<K, W>,
+        (rules, now): (&Rules, Instant),
+    ) {
+        self.shed(pool, rules, now);
+        while let Some((_, write)) = self
+            .may_send(pool)
+            .then(|| self.waiting.pop_front())
+            .flatten()
+        {
+            self.send((key, write), pool, outlet, now);
+            self.shed(pool, rules, now);
+        }
+        if !self.waiting.is_empty()
+            && self.gate.is_open()
+            && !std::mem::replace(&mut self.is_in_line, true)
+        {
+            pool.line.push_back(key);
+        }
+    }
+}
+
+fn refuse(write: impl Write, error: WriteError) {
+    metrics::counter!("almadia_shed_writes").increment(1);
+    write.refuse(error);
+}
+
+pub(crate) struct Admission<K, W> {
+    rules: Rules,
+    flows: BTreeMap<K, Box<Flow<W>>>,
+    pools: Pools<K>,
+}
+
+impl<K: Copy + Ord, W: Write> Admission<K, W> {
+    pub(crate) const fn new(unit_bytes: u64, election_timeout: Duration) -> Self {
+        Self {
+            rules: Rules {
+                unit_bytes,
+                election_timeout,
+                base_latency: Duration::ZERO,
+            },
+            flows: BTreeMap::new(),
+            pools: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, key: K, write: W, outlet: &mut impl Outlet<K, W>, now: Instant) {
+        let (rules, patience) = (&self.rules, write.patience());
+        let flow = self
+            .flows
+            .entry(key)
+            .or_insert_with(|| Box::new(rules.flow(now)));
+        if flow.batches.is_empty() && flow.waiting.is_empty() {
+            let Some(state) = outlet.state(key) else {
+                outlet.send(key, write);
+                return;
+            };
+            flow.follow(state.leader, &mut self.pools);
+        }
+        let pool = rules.pool(&mut self.pools, flow.leader, now);
+        match flow.waiting.front() {
+            None if flow.may_send(pool) && patience.waited_millis == 0 => {
+                flow.send((key, write), pool, outlet, now)
+            }
+            Some(&(first, _))
+                if patience.is_hasty
+                    && flow.leader.is_some()
+                    && now > first + rules.target(patience.timeout()) =>
+            {
+                refuse(write, WriteError::Busy)
+            }
+            Some(_) | None => {
+                flow.waiting.push_back((now, write));
+                flow.drain(key, pool, outlet, (rules, now));
+            }
+        }
+    }
+
+    /// Call this when writes of a group have got their results.
+    pub(crate) fn finished(&mut self, key: K, outlet: &mut impl Outlet<K, W>, now: Instant) {
+        if let Some((flow, state)) = self.flows.get_mut(&key).zip(outlet.state(key)) {
+            let (leader, pool) = (
+                flow.leader,
+                self.rules.pool(&mut self.pools, flow.leader, now),
+            );
+            flow.finish((state.oldest, true), pool, &self.rules, now);
+            flow.drain(key, pool, outlet, (&self.rules, now));
+            Self::give_turns((leader, pool), &mut self.flows, outlet, (&self.rules, now));
+        }
+    }
+
+    fn give_turns(
+        (leader, pool): (Option<NodeId>, &mut Pool<K>),
+        flows: &mut BTreeMap<K, Box<Flow<W>>>,
+        outlet: &mut impl Outlet<K, W>,
+        (rules, now): (&Rules, Instant),
+    ) {
+        while let Some(key) = pool.gate.is_open().then(|| pool.line.pop_front()).flatten() {
+            if let Some(flow) = flows
+                .get_mut(&key)
+                .filter(|it| it.is_in_line && it.leader == leader)
+            {
+                flow.shed(pool, rules, now);
+                if let Some((_, write)) = flow.waiting.pop_front() {
+                    flow.send((key, write), pool, outlet, now);
+                }
+                flow.is_in_line = false;
+                flow.drain(key, pool, outlet, (rules, now));
+            }
+        }
+    }
+
+    /// Follows the leaders and the failures of the groups. Returns the hosts of the working leaders for which writes wait.
+    pub(crate) fn tick(
+        &mut self,
+        base_latency: Duration,
+        outlet: &mut impl Outlet<K, W>,
+        now: Instant,
+    ) -> Vec<NodeId> {
+        self.rules.base_latency = base_latency;
+        let (rules, mut busy) = (&self.rules, Vec::new());
+        let is_recent =
+            |gate: &Gate| now < gate.progressed + IDLE_TIMEOUTS * rules.election_timeout;
+        self.flows.retain(|&key, flow| {
+            if flow.batches.is_empty() && flow.waiting.is_empty() {
+                return is_recent(&flow.gate)
+                    && (flow.is_stalled
+                        || flow.is_in_line
+                        || flow.gate.window.bytes != 2 * rules.unit_bytes);
+            }
+            let Some(state) = outlet.state(key) else {
+                flow.set_pooled(0, rules.pool(&mut self.pools, flow.leader, now));
+                flow.waiting
+                    .drain(..)
+                    .for_each(|(_, write)| _ = outlet.send(key, write));
+                return false;
+            };
+            flow.follow(state.leader, &mut self.pools);
+            flow.is_stalled |=
+                !flow.batches.is_empty() && now > flow.gate.progressed + 3 * rules.target(None);
+            let pool = rules.pool(&mut self.pools, flow.leader, now);
+            flow.finish((state.oldest, false), pool, rules, now);
+            flow.drain(key, pool, outlet, (rules, now));
+            if !flow.waiting.is_empty()
+                && !flow.is_stalled
+                && now < pool.gate.progressed + rules.target(None)
+            {
+                busy.extend(flow.leader.filter(|it| !busy.contains(it)));
+            }
+            true
+        });
+        self.pools.retain(|&leader, pool| {
+            Self::give_turns((leader, pool), &mut self.flows, outlet, (rules, now));
+            pool.flows > 0 || is_recent(&pool.gate)
+        });
+        busy
+    }
+
+    pub(crate) fn waiting_writes(&self) -> usize {
+        self.flows.values().map(|it| it.waiting.len()).sum()
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        for (leader, pool) in &self.pools {
+            let pooled = self
+                .flows
+                .values()
+                .filter(|it| it.leader == *leader)
+                .map(|it| it.pooled);
+            assert_eq!(
+                pool.gate.in_flight,
+                pooled.sum::<u64>(),
+                "a part of a window never returns"
+            );
+        }
+        for flow in self.flows.values() {
+            assert!(
+                flow.waiting.is_empty() || flow.is_in_line || !flow.batches.is_empty(),
+                "a write waits for nothing"
+            );
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! The budget for the entries and the commands that all groups send to one peer.
+//!
+//! The sender puts *marks* between its frames, and the peer answers each one with a *receipt*. The window limits the bytes without a
+//! receipt, wherever they wait. Receipts come from the connection and not from Raft. So a rejection, a lost leadership or a stalled
+//! replica holds no budget.
+//!
+//! **Invariant:** a sender that has used up its allowance waits for a turn, and each waiting sender gets one while receipts arrive.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use super::window::{Sample, Window};
+use crate::log::GroupId;
+
+/// The queue of a link may take this time, and half of a round trip.
+const QUEUE_TIME: Duration = Duration::from_millis(20);
+/// A link in use is measured again after this time, or after this number of round trips.
+const PROBE_TIME: Duration = Duration::from_secs(1);
+const PROBE_ROUND_TRIPS: u32 = 8;
+/// Reads from the disk keep their part of the budget for this number of ticks. Later ones may hang.
+const RESERVATION_TICKS: u32 = 10;
+/// A link counts as contended for this number of ticks after a quorum has waited, and as working for that one after a receipt.
+const CONTENTION_TICKS: u32 = 5;
+const WORKING_TICKS: u32 = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Sender {
+    /// A leader with entries, or a follower with commands.
+    Replica(GroupId),
+    /// The calls to a placed group.
+    Route(GroupId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    /// The first group, the catalog, and changes of the members.
+    Control,
+    /// Callers wait for these bytes.
+    Quorum,
+    /// A quorum has had these entries for some time.
+    CatchUp,
+}
+
+impl Priority {
+    const ALL: [Self; 3] = [Self::Control, Self::Quorum, Self::CatchUp];
+
+    /// The shares of a full link are inverse to these numbers.
+    const fn cost(self) -> u64 {
+        match self {
+            Self::Control => 1,
+            Self::Quorum => 2,
+            Self::CatchUp => 16,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Line {
+    senders: VecDeque<Sender>,
+    /// The cost of the bytes that this line is ahead of the others.
+    debt: u64,
+}
+
+struct Mark {
+    sent: Instant,
+    /// The bytes since the previous mark. A *probe* has none, and measures the round trip of an empty link.
+    bytes: u64,
+    in_flight: u64,
+}
+
+pub(crate) struct Budget {
+    /// False if no receipts can be expected.
+    pub(crate) is_limited: bool,
+    unit_bytes: u64,
+    window: Window,
+    marks: VecDeque<Mark>,
+    in_flight: u64,
+    unmarked: u64,
+    /// The size of the entries that are being read for this peer.
+    reserved: u64,
+    round_trip: Option<Duration>,
+    next_probe: Option<Instant>,
+    /// Whether the link has to become empty for a probe, because even the smallest window misses its target.
+    is_draining: bool,
+    lines: [Line; 3],
+    waiting: BTreeSet<(Priority, Sender)>,
+    turn: Option<(Priority, Sender)>,
+    /// The bytes since the last tick.
+    spent: u64,
+    /// The remaining ticks of the conditions above.
+    reservation_ticks: u32,
+    contention_ticks: u32,
+    working_ticks: u32,
+    peer_disk_ticks: u32,
+}
+
+impl Budget {
+    pub(crate) fn new(unit_bytes: u64) -> Self {
+        Self {
+            is_limited: true,
+            unit_bytes,
+            window: Window::new(4 * unit_bytes, unit_bytes),
+            marks: VecDeque::new(),
+            in_flight: 0,
+            unmarked: 0,
+            reserved: 0,
+            round_trip: None,
+            next_probe: None,
+            is_draining: false,
+            lines: Default::default(),
+            waiting: BTreeSet::new(),
+            turn: None,
+            spent: 0,
+            reservation_ticks: 0,
+            contention_ticks: 0,
+            working_ticks: 0,
+            peer_disk_ticks: 0,
+        }
+    }
+
+    /// Forgets the bytes on the last connection. The path of the new one can be slower.
+    pub(crate) fn reconnect(&mut self) {
+        self.marks.clear();
+        self.window = Window::new(4 * self.unit_bytes, self.unit_bytes);
+        (self.in_flight, self.next_probe, self.is_draining) = (self.unmarked, None, false);
+    }
+
+    const fn has_room(&self) -> bool {
+        !self.is_limited || !self.is_draining && self.in_flight + self.reserved < self.window.bytes
+    }
+
+    /// Returns the number of bytes that a sender may send now. Its last entry can exceed this.
+    pub(crate) fn allowance(&self, sender: Sender) -> u64 {
+        // With larger parts, the link would be idle until their receipt.
+        let part = self.window.bytes / 4;
+        match self.turn {
+            _ if !self.is_limited => u64::MAX,
+            // Each of these turns needs a read from the disk.
+            Some(turn) if turn == (Priority::CatchUp, sender) => part.max(self.unit_bytes),
+            Some((_, its)) if its == sender => part,
+            Some(_) | None if self.waiting.is_empty() && self.has_room() => part,
+            Some(_) | None => 0,
+        }
+    }
+
+    pub(crate) fn spend(&mut self, bytes: u64) {
+        if self.is_limited {
+            self.in_flight += bytes;
+            self.unmarked += bytes;
+            self.spent += bytes;
+            self.charge_turn(bytes);
+        }
+    }
+
+    fn charge_turn(&mut self, bytes: u64) {
+        if let Some((priority, _)) = self.turn {
+            self.lines[priority as usize].debt += bytes * priority.cost();
+        }
+    }
+
+    /// Keeps room for entries until they are read from the disk.
+    pub(crate) fn reserve(&mut self, bytes: u64) {
+        (self.reserved, self.reservation_ticks) = (self.reserved + bytes, RESERVATION_TICKS);
+        self.charge_turn(bytes);
+    }
+
+    pub(crate) const fn release(&mut self, bytes: u64) {
+        self.reserved = self.reserved.saturating_sub(bytes);
+    }
+
+    /// Records that a sender has used up its allowance, and has more.
+    pub(crate) fn wait(&mut self, sender: Sender, priority: Priority) {
+        if self.is_limited && self.waiting.insert((priority, sender)) {
+            self.lines[priority as usize].senders.push_back(sender);
+        }
+    }
+
+    pub(crate) fn has_senders(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(crate) fn begin_turn(&mut self) -> Option<Sender> {
+        self.has_room().then_some(())?;
+        let occupied = Priority::ALL
+            .into_iter()
+            .zip(&self.lines)
+            .filter(|(_, line)| !line.senders.is_empty());
+        let (debt, priority) = occupied
+            .map(|(priority, line)| (line.debt, priority))
+            .min()?;
+        self.lines
+            .iter_mut()
+            .for_each(|it| it.debt = it.debt.saturating_sub(debt));
+        let sender = self.lines[priority as usize].senders.pop_front()?;
+        self.turn = self.waiting.take(&(priority, sender));
+        Some(sender)
+    }
+
+    pub(crate) const fn end_turn(&mut self) {
+        self.turn = None;
+    }
+
+    /// Returns whether a mark has to precede the next frame.
+    pub(crate) fn takes_probe(&mut self, now: Instant) -> bool {
+        let is_due = self.marks.is_empty() && self.next_probe <= Some(now);
+        if is_due {
+            self.marks.push_back(Mark {
+                sent: now,
+                bytes: 0,
+                in_flight: 0,
+            });
+            self.next_probe =
+                Some(now + PROBE_TIME.max(PROBE_ROUND_TRIPS * self.round_trip.unwrap_or_default()));
+        }
+        is_due
+    }
+
+    /// Returns whether a mark has to follow the last frame.
+    pub(crate) fn takes_mark(&mut self, now: Instant) -> bool {
+        let is_due = self.unmarked >= self.window.bytes / 8;
+        if is_due {
+            self.marks.push_back(Mark {
+                sent: now,
+                bytes: std::mem::take(&mut self.unmarked),
+                in_flight: self.in_flight,
+            });
+        }
+        is_due
+    }
+
+    /// Processes a receipt. One that has waited for the disk of the peer says nothing about the link.
+    pub(crate) fn receive(&mut self, has_waited: bool, now: Instant) {
+        let Some(Mark {
+            sent,
+            bytes,
+            in_flight,
+        }) = self.marks.pop_front()
+        else {
+            return;
+        };
+        let took = now.saturating_duration_since(sent);
+        (self.in_flight, self.working_ticks) = (self.in_flight - bytes, WORKING_TICKS);
+        if has_waited {
+            self.peer_disk_ticks = WORKING_TICKS;
+        } else if bytes == 0 {
+            self.round_trip = Some(took);
+        } else {
+            let round_trip = *self
+                .round_trip
+                .insert(self.round_trip.map_or(took, |it| it.min(took)));
+            let queue_time = round_trip / 2 + QUEUE_TIME;
+            // Without a queue, the window can grow faster.
+            let target = (round_trip + queue_time)
+                * if took < round_trip + queue_time / 4 {
+                    2
+                } else {
+                    1
+                };
+            self.window.adjust(
+                Sample {
+                    bytes,
+                    in_flight,
+                    took,
+                },
+                target,
+            );
+            self.is_draining |=
+                took > target && self.window.is_smallest() && self.next_probe <= Some(now);
+        }
+        self.is_draining &= !self.marks.is_empty();
+    }
+
+    pub(crate) const fn round_trip(&self) -> Option<Duration> {
+        self.round_trip
+    }
+
+    /// Advances the clock. While a quorum waits for this link, returns the bytes that snapshots may take in this tick.
+    pub(crate) fn tick(&mut self) -> Option<u64> {
+        for ticks in [
+            &mut self.reservation_ticks,
+            &mut self.contention_ticks,
+            &mut self.working_ticks,
+            &mut self.peer_disk_ticks,
+        ] {
+            *ticks = ticks.saturating_sub(1);
+        }
+        if self.reservation_ticks == 0 {
+            self.reserved = 0;
+        }
+        if self
+            .waiting
+            .first()
+            .is_some_and(|&(priority, _)| priority != Priority::CatchUp)
+        {
+            self.contention_ticks = CONTENTION_TICKS;
+        }
+        let share =
+            std::mem::take(&mut self.spent) * Priority::Quorum.cost() / Priority::CatchUp.cost();
+        (self.contention_ticks > 0).then_some(share)
+    }
+
+    /// Returns whether senders wait although the link works.
+    pub(crate) fn is_full(&self) -> bool {
+        self.has_senders() && self.working_ticks > 0
+    }
+
+    pub(crate) const fn waits_for_disk(&self) -> bool {
+        self.peer_disk_ticks > 0
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        let marked: u64 = self.marks.iter().map(|it| it.bytes).sum();
+        assert_eq!(
+            self.in_flight,
+            marked + self.unmarked,
+            "a part of a budget never returns"
+        );
+        assert_eq!(
+            self.waiting.len(),
+            self.lines.iter().map(|it| it.senders.len()).sum::<usize>(),
+            "a sender gets no turn"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_groups_of_a_priority_take_turns_and_catch_up_keeps_a_share() {
+        let (mut budget, mut turns) = (Budget::new(1 << 20), [0; 4]);
+        let priorities = [
+            Priority::Control,
+            Priority::Quorum,
+            Priority::Quorum,
+            Priority::CatchUp,
+        ];
+        let sender = |at: usize| Sender::Replica(GroupId(at as u64));
+        (0..4).for_each(|at| budget.wait(sender(at), priorities[at]));
+        for _ in 0..250 {
+            let next = budget.begin_turn();
+            let at = (0..4).find(|&at| Some(sender(at)) == next).unwrap();
+            assert_eq!(budget.allowance(sender((at + 1) % 4)), 0);
+            budget.spend(100);
+            budget.wait(sender(at), priorities[at]);
+            turns[at] += 1;
+        }
+        assert_eq!(turns, [160, 40, 40, 10]);
+    }
+
+    #[test]
+    fn a_read_that_hangs_does_not_keep_the_budget() {
+        let (mut budget, sender) = (Budget::new(1024), Sender::Route(GroupId(2)));
+        budget.reserve(1 << 20);
+        assert_eq!(budget.allowance(sender), 0);
+        (0..RESERVATION_TICKS).for_each(|_| _ = budget.tick());
+        assert_eq!(budget.allowance(sender), 1024);
+    }
+}

@@ -1,0 +1,47 @@
+//! The size of the work that may be in flight, from its measured latency.
+//!
+//! If `n` bytes were in flight and the last of them took the time `t`, the bottleneck handles at least `n / t`. The window approaches
+//! this rate times a target latency. So it fills the bottleneck, and the queue in front of it stays within the target.
+
+use std::time::Duration;
+
+/// A window grows to at most this multiple of the bytes that were really in flight.
+const MAX_GROWTH: f64 = 4.0;
+
+/// Work that has ended.
+#[derive(Clone, Copy)]
+pub(super) struct Sample {
+    pub(super) bytes: u64,
+    /// The bytes that were in flight when it began, including its own.
+    pub(super) in_flight: u64,
+    pub(super) took: Duration,
+}
+
+pub(super) struct Window {
+    pub(super) bytes: u64,
+    min_bytes: u64,
+}
+
+impl Window {
+    pub(super) const fn new(bytes: u64, min_bytes: u64) -> Self {
+        Self { bytes, min_bytes }
+    }
+
+    pub(super) const fn is_smallest(&self) -> bool {
+        self.bytes <= self.min_bytes
+    }
+
+    pub(super) fn adjust(&mut self, sample: Sample, target: Duration) {
+        let (now, in_flight) = (self.bytes as f64, sample.in_flight.max(1) as f64);
+        // The constant part lets the windows of several hosts converge to equal shares of one bottleneck.
+        let goal = in_flight * target.div_duration_f64(sample.took).min(MAX_GROWTH)
+            + (self.min_bytes / 8) as f64;
+        let share = 2.0 * sample.bytes as f64 / in_flight;
+        let change = match sample.took <= target {
+            true => (goal - now).max(0.0) * share.min(1.0),
+            // A single delay must not close the window.
+            false => (goal - now).min(0.0) * share.min(0.5),
+        };
+        self.bytes = ((now + change) as u64).max(self.min_bytes);
+    }
+}

@@ -1,0 +1,181 @@
+//! How much a replica may send: its part of the [budget](crate::flow::Budget) of each peer.
+//!
+//! A follower without space drops entries, but answers heartbeats. The Raft node would read and send them again after each answer.
+//! So it gets only one entry at a time, and a sick one gets it after growing pauses. The repetitions never end, because the news of
+//! its recovery can be lost.
+
+use std::collections::BTreeMap;
+
+use almadia::{AppendEntriesResponse, Body, LogIndex, Message, NodeId, Progress, ProgressState};
+
+use crate::flow::{Priority, Sender};
+use crate::group::running::RunningGroup;
+use crate::log::GroupId;
+use crate::membership::{CATALOG, FIRST_GROUP, Features, Liveness, host_node};
+use crate::transport::Transport;
+use crate::tuning::{ELECTION_TICKS, FUTILE_REPEAT_TICKS, REPEAT_TICKS};
+
+/// The rejections of a follower that has stored nothing in between.
+struct Rejections {
+    stored: LogIndex,
+    /// The ticks of the first and of the last one.
+    since: u64,
+    last: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Budgets {
+    now: u64,
+    rejections: BTreeMap<(GroupId, NodeId), Rejections>,
+    /// The sizes of the entries that were just read from the disk. They have had their turn.
+    fetched: BTreeMap<GroupId, Vec<(NodeId, u64)>>,
+    /// The peers of the current group that only the budget of their link limits.
+    peers: Vec<NodeId>,
+}
+
+fn priority(group: &RunningGroup, to: NodeId) -> Priority {
+    let is_needed = !group.is_leader() || group.has_caught_up(to);
+    match is_needed {
+        _ if group.id() == CATALOG => Priority::Control,
+        true if group.id() == FIRST_GROUP || group.raft.node().has_pending_conf_change() => {
+            Priority::Control
+        }
+        true => Priority::Quorum,
+        false => Priority::CatchUp,
+    }
+}
+
+impl Budgets {
+    pub(super) fn tick(&mut self, now: u64) {
+        self.now = now;
+        self.rejections
+            .retain(|_, it| now - it.last < 2 * FUTILE_REPEAT_TICKS);
+    }
+
+    /// Notes a message before the Raft node gets it.
+    pub(super) fn note(&mut self, group: &RunningGroup, message: &Message) {
+        let is_rejection = matches!(
+            message.body,
+            Body::AppendEntriesResponse(AppendEntriesResponse::Rejected { .. })
+        );
+        if let Some(stored) = is_rejection
+            .then(|| group.stored_by(message.from))
+            .flatten()
+        {
+            let key = (group.id(), message.from);
+            let since = self
+                .rejections
+                .get(&key)
+                .filter(|it| it.stored == stored)
+                .map_or(self.now, |it| it.since);
+            self.rejections.insert(
+                key,
+                Rejections {
+                    stored,
+                    since,
+                    last: self.now,
+                },
+            );
+        }
+    }
+
+    pub(super) fn note_fetched(&mut self, id: GroupId, to: NodeId, bytes: u64) {
+        self.fetched.entry(id).or_default().push((to, bytes));
+    }
+
+    /// Returns the bytes for a follower that has dropped its entries for some time: one entry, or none.
+    fn repetition(
+        &self,
+        group: &RunningGroup,
+        to: NodeId,
+        progress: &Progress,
+        is_futile: bool,
+    ) -> Option<u64> {
+        let rejections = self
+            .rejections
+            .get(&(group.id(), to))
+            .filter(|it| it.stored == progress.match_index())?;
+        let excess = (rejections.last - rejections.since).checked_sub(ELECTION_TICKS)?;
+        let pause = match group.raft.can_lead(to) {
+            _ if is_futile => FUTILE_REPEAT_TICKS,
+            true => 0,
+            false => excess.min(REPEAT_TICKS),
+        };
+        let is_answered = progress.next_index() == progress.match_index().next();
+        Some((is_answered && self.now - rejections.last >= pause).into())
+    }
+
+    /// Gives a leader its budgets, before its output is collected.
+    pub(super) fn grant(
+        &mut self,
+        group: &mut RunningGroup,
+        hosts: &Liveness,
+        transport: &mut Transport,
+    ) {
+        let (id, members, mut peers) =
+            (group.id(), group.members(), std::mem::take(&mut self.peers));
+        peers.clear();
+        match members.is_joint() {
+            _ if !group.is_leader() => {}
+            true => peers.extend(members.members()),
+            false => peers.extend(members.incoming().iter().chain(members.learners())),
+        }
+        group.raft.spares_full_disks = false;
+        let fetched = self.fetched.remove(&id).unwrap_or_default();
+        peers.retain(|&to| {
+            let Some(progress) = group.raft.node().progress(to) else {
+                return false;
+            };
+            let is_futile = !self.rejections.is_empty()
+                && hosts.is_full(to)
+                && !group.raft.is_disk_full()
+                && id != CATALOG;
+            let repetition = self.repetition(group, to, progress, is_futile);
+            let special = match progress.state() {
+                ProgressState::Replicate { .. } => repetition,
+                // The first entry of a leader needs no turn. Other probes may be rejected, and so carry nothing.
+                ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => Some(
+                    (progress.match_index() == LogIndex::ZERO
+                        && progress.next_index() > group.committed())
+                    .into(),
+                ),
+            };
+            group.raft.spares_full_disks |= is_futile
+                && repetition == Some(0)
+                && transport.all_have(&[host_node(to)], Features::FLOW);
+            let fetched = fetched
+                .iter()
+                .find(|(its, _)| *its == to)
+                .map(|&(_, bytes)| bytes);
+            let bytes = special.unwrap_or_else(|| {
+                transport
+                    .budget(to)
+                    .allowance(Sender::Replica(id))
+                    .max(fetched.unwrap_or(0))
+            });
+            group.raft.set_budget(to, bytes);
+            special.is_none()
+        });
+        self.peers = peers;
+    }
+
+    /// Lets the same leader wait for a turn on each link for which it has further entries.
+    pub(super) fn line_up(&self, group: &RunningGroup, transport: &mut Transport) {
+        for &to in &self.peers {
+            let waits = |it: &Progress| {
+                it.budget() == Some(0)
+                    && it.next_index() <= group.last_entry().index
+                    && !it.is_fetching()
+            };
+            if group.raft.node().progress(to).is_some_and(waits) {
+                wait(group, to, transport);
+            }
+        }
+    }
+}
+
+pub(super) fn wait(group: &RunningGroup, to: NodeId, transport: &mut Transport) {
+    transport
+        .budget(to)
+        .wait(Sender::Replica(group.id()), priority(group, to));
+}

@@ -1,0 +1,102 @@
+//! What [flow control](crate::flow) needs from the Raft node of a group.
+
+use std::ops::Range;
+
+use almadia::{NodeId, Payload, Progress, Ready};
+
+use super::Group;
+use crate::files::Files;
+use crate::flow::Unapplied;
+use crate::machine::command::write_id;
+use crate::membership::Liveness;
+use crate::tuning::ELECTION_TICKS;
+
+/// A replica with a long backlog leaves the elections to the others for this number of ticks.
+const RESTRAINT_TICKS: u64 = 3 * ELECTION_TICKS;
+
+impl<F: Files> Group<F> {
+    pub(crate) fn set_budget(&mut self, peer: NodeId, bytes: u64) {
+        if self
+            .node
+            .progress(peer)
+            .and_then(Progress::budget)
+            .unwrap_or(u64::MAX)
+            != bytes
+        {
+            self.node.set_budget(peer, Some(bytes));
+        }
+    }
+
+    /// Returns the numbers from that of the oldest unfinished request of this host to that of the newest one.
+    pub(crate) fn write_numbers(&self) -> Range<u64> {
+        self.writes.numbers()
+    }
+
+    pub(crate) fn has_unsent_writes(&self) -> bool {
+        self.writes.has_unsent()
+    }
+
+    /// Follows the changes of the log. A follower needs this too, because it gets the repetitions if it is elected.
+    pub(super) fn note_unapplied(&mut self, ready: &Ready) {
+        if ready.snapshot.is_some() {
+            self.unapplied = Unapplied::new();
+        }
+        let Some(first) = ready
+            .entries
+            .iter()
+            .flatten()
+            .next()
+            .filter(|_| self.omits_copies)
+        else {
+            return;
+        };
+        self.unapplied.trim(self.applied, first.id.index);
+        for entry in ready.entries.iter().flatten() {
+            if let Payload::Data(data) = &entry.payload {
+                write_id(data)
+                    .inspect(|id| self.unapplied.add(id.origin, id.number, entry.id.index));
+            }
+        }
+    }
+
+    /// Records at a tick whether the state machine has a long backlog.
+    pub(crate) fn set_backlog(&mut self, is_long: bool) {
+        let earlier = self.backlog_ticks.filter(|_| self.node.leader().is_none());
+        self.backlog_ticks = is_long.then(|| earlier.map_or(0, |it| it.saturating_add(1)));
+    }
+
+    pub(super) fn lets_others_campaign(&self) -> bool {
+        self.backlog_ticks
+            .is_some_and(|it| u64::from(it) < RESTRAINT_TICKS)
+            && self.node.leader() != Some(self.node.id())
+            && self.node.membership().incoming().len() > 1
+    }
+
+    /// Records that the replica on another host has a long backlog.
+    pub(crate) fn note_backlog(&mut self, host: NodeId) {
+        self.peers.note_backlog(self.replica_on(host), self.now);
+    }
+
+    /// Passes the leadership to a voter whose disk is clearly faster. The groups choose different ones.
+    pub(super) fn leave_slow_disk(&mut self, hosts: &Liveness) {
+        if hosts.faster.is_empty() || !self.is_complete() {
+            return;
+        }
+        let is_better = |&id: &NodeId| {
+            self.node.membership().is_voter(id)
+                && self.can_pass_leadership(id)
+                && !self.peers.has_backlog(id, self.now)
+                && self.misses(id, hosts) == 0
+        };
+        let better = Vec::from_iter(
+            hosts
+                .faster
+                .iter()
+                .map(|&it| self.replica_on(it))
+                .filter(is_better),
+        );
+        if let Some(at) = self.node.storage().id().0.checked_rem(better.len() as u64) {
+            self.transfer_leader(better[at as usize]);
+        }
+    }
+}

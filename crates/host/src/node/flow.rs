@@ -1,0 +1,201 @@
+//! The connections of [flow control](crate::flow) to the other parts.
+
+use bytes::Bytes;
+
+use super::Engine;
+use super::event::Destination;
+use super::placement::PlacementParts;
+use crate::error::WriteError;
+use crate::flow::{
+    Admission, Bottlenecks, GroupState, Outlet, Patience, PeerDisks, Resource, Sender, Write,
+};
+use crate::group::Groups;
+use crate::jobs::reply;
+use crate::machine::{Caller, WRITE_BYTES};
+use crate::membership::{FIRST_GROUP, Features, host_node};
+use crate::settings::Settings;
+use crate::status::problem::Bottleneck;
+
+pub(super) struct FlowParts {
+    pub(super) admission: Admission<Destination, CallerWrite>,
+    pub(super) disks: PeerDisks,
+    pub(super) bottlenecks: Bottlenecks,
+}
+
+impl FlowParts {
+    pub(super) fn new(settings: &Settings) -> Self {
+        Self {
+            admission: Admission::new(settings.limits.window_bytes, settings.election_timeout),
+            disks: PeerDisks::default(),
+            bottlenecks: Bottlenecks::default(),
+        }
+    }
+}
+
+pub(super) struct CallerWrite {
+    command: Bytes,
+    caller: Caller,
+}
+
+impl Write for CallerWrite {
+    fn cost_bytes(&self) -> u64 {
+        (WRITE_BYTES + self.command.len()) as u64
+    }
+
+    fn patience(&self) -> Patience {
+        self.caller.patience
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.caller.result.is_closed()
+    }
+
+    fn refuse(self, error: WriteError) {
+        reply(self.caller.result, Err(error));
+    }
+}
+
+/// The parts that take admitted writes.
+struct Destinations<'a>(&'a mut Groups, &'a mut PlacementParts);
+
+impl Outlet<Destination, CallerWrite> for Destinations<'_> {
+    fn state(&self, to: Destination) -> Option<GroupState> {
+        let Self(groups, parts) = self;
+        match to {
+            _ if planted!(AllAdmitted) => None,
+            Destination::Placed(id) => parts.router.state(id, &parts.catalog),
+            Destination::Local(target) => {
+                let group = groups
+                    .get(target.map_or(FIRST_GROUP, |it| it.group))
+                    .filter(|it| target.is_none_or(|key| it.key() == key))?;
+                let leader = group
+                    .leader()
+                    .map(|it| if group.is_placed() { host_node(it) } else { it });
+                Some(GroupState {
+                    leader,
+                    oldest: group.write_numbers()?.start,
+                })
+            }
+        }
+    }
+
+    fn send(&mut self, to: Destination, CallerWrite { command, caller }: CallerWrite) -> u64 {
+        let Self(groups, parts) = self;
+        match to {
+            Destination::Placed(id) => {
+                parts
+                    .router
+                    .write(id, command, caller, &parts.catalog, groups.now())
+            }
+            Destination::Local(target) => groups.touch_target(target).map_or(0, |group| {
+                group.write(command, caller);
+                group.write_numbers().map_or(0, |it| it.end)
+            }),
+        }
+    }
+}
+
+impl Engine {
+    pub(super) fn admit(&mut self, to: Destination, command: Bytes, caller: Caller) {
+        let (now, outlet) = (
+            self.groups.instant,
+            &mut Destinations(&mut self.groups, &mut self.placement),
+        );
+        self.flow
+            .admission
+            .add(to, CallerWrite { command, caller }, outlet, now);
+    }
+
+    pub(super) fn writes_finished(&mut self, to: Destination) {
+        let (now, outlet) = (
+            self.groups.instant,
+            &mut Destinations(&mut self.groups, &mut self.placement),
+        );
+        self.flow.admission.finished(to, outlet, now);
+    }
+
+    /// Lets the next sender use the budget for which it has waited. Returns false if there is none.
+    pub(super) fn give_turn(&mut self) -> bool {
+        let Some((host, sender)) = self.transport.begin_turn() else {
+            return false;
+        };
+        match sender {
+            Sender::Replica(id) => self.work_of(id),
+            Sender::Route(id) => {
+                let parts = &mut self.placement;
+                parts.router.touch(id);
+                parts.router.send(
+                    &parts.catalog,
+                    &self.groups,
+                    &mut self.transport,
+                    &mut parts.outbox,
+                );
+                self.follow_up_placement();
+            }
+        }
+        self.transport.budget(host).end_turn();
+        true
+    }
+
+    pub(super) fn tick_flow(&mut self) {
+        self.compare_disks();
+        let (flow, storage, timeout) = (
+            &mut self.flow,
+            &self.storage,
+            self.settings.election_timeout,
+        );
+        // A write on a follower needs two round trips. Each disk can have to finish an earlier write first.
+        let round_trip = self
+            .transport
+            .longest_round_trip(timeout / 4)
+            .min(timeout / 3);
+        let base_latency = 2 * round_trip
+            + 2 * storage
+                .pace
+                .sync_time()
+                .max(flow.disks.slowest())
+                .min(timeout);
+        let (now, outlet) = (
+            self.groups.instant,
+            &mut Destinations(&mut self.groups, &mut self.placement),
+        );
+        let leaders = flow.admission.tick(base_latency, outlet, now).into_iter();
+        let leaders = leaders.map(|it| Resource {
+            bottleneck: Bottleneck::Leader,
+            host: Some(it).filter(|it| it.get() != storage.me()),
+        });
+        let disk =
+            (storage.window_room() == 0 && storage.makes_progress()).then_some(Bottleneck::Disk);
+        let own = disk.into_iter().chain(
+            self.groups
+                .has_late_machine
+                .then_some(Bottleneck::StateMachine),
+        );
+        let own = own.map(|bottleneck| Resource {
+            bottleneck,
+            host: None,
+        });
+        flow.bottlenecks
+            .tick(own.chain(leaders).chain(self.transport.full_resources()));
+    }
+
+    fn compare_disks(&mut self) {
+        let (disks, hosts, own) = (
+            &mut self.flow.disks,
+            &mut self.neighbors.hosts,
+            self.storage.pace.sync_time(),
+        );
+        let announcing = || {
+            hosts
+                .running()
+                .filter(|&it| self.transport.all_have(&[it], Features::FLOW))
+                .collect()
+        };
+        hosts.faster = disks.faster(own, announcing, self.groups.now());
+        for host in std::mem::replace(&mut hosts.slower, disks.slower(own)) {
+            if !self.neighbors.hosts.is_slower(host) {
+                self.offer_leadership(host);
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The marks and the receipts on the lanes for data, and the [`Budget`] of each peer.
+//!
+//! A receipt is one byte in the opposite direction of its connection, where it waits behind no frame. A confirmation is the byte 0.
+
+use std::time::{Duration, Instant};
+
+use almadia::NodeId;
+
+use super::lane::Kind;
+use super::{Peer, Role, Transport};
+use crate::flow::{Budget, Resource, Sender};
+use crate::membership::Features;
+use crate::status::problem::Bottleneck;
+
+const RECEIPT: u8 = 1;
+/// A receipt that has waited for the disk.
+const LATE_RECEIPT: u8 = 2;
+
+impl Peer {
+    /// Adds a mark to the lane for data, if the budget wants one now.
+    pub(super) fn mark(&mut self, now: Option<Instant>, takes: fn(&mut Budget, Instant) -> bool) {
+        let lane = &mut self.lanes[Kind::Data as usize];
+        if lane.has(Features::FLOW)
+            && self
+                .budget
+                .as_mut()
+                .zip(now)
+                .is_some_and(|(budget, now)| takes(budget, now))
+        {
+            lane.push_mark();
+        }
+    }
+
+    fn budget(&mut self, unit_bytes: u64) -> &mut Budget {
+        let budget = self.budget.get_or_insert_with(|| Budget::new(unit_bytes));
+        budget.is_limited =
+            self.lanes[Kind::Data as usize].expects_receipts() && !planted!(UnlimitedLinks);
+        budget
+    }
+}
+
+impl Transport {
+    /// Returns the budget for the host of a replica.
+    pub(crate) fn budget(&mut self, to: NodeId) -> &mut Budget {
+        self.peers
+            .entry(self.host_of(to))
+            .or_default()
+            .budget(self.connections.limits.window_bytes)
+    }
+
+    /// Returns the size of the commands that a sender may send now. Without a budget, only the size of the lane limits them.
+    pub(crate) fn allowance(&mut self, to: NodeId, sender: Sender) -> u64 {
+        match self.budget(to).allowance(sender) {
+            u64::MAX => self.room(to),
+            bytes => bytes,
+        }
+    }
+
+    /// Returns whether commands for a replica arrive, unless a [`Report`](super::Report) or a new epoch shows their loss.
+    pub(crate) fn is_reliable(&self, to: NodeId) -> bool {
+        let to = self.host_of(to);
+        to.get() == self.identity().replica.0
+            || self
+                .peers
+                .get(&to)
+                .is_some_and(|it| it.lanes[Kind::Data as usize].has(Features::FLOW))
+    }
+
+    /// Returns a peer whose budget has room, and the sender that has its turn now.
+    pub(crate) fn begin_turn(&mut self) -> Option<(NodeId, Sender)> {
+        let mut wanted = self
+            .peers
+            .iter_mut()
+            .filter(|(_, it)| it.budget.as_ref().is_some_and(Budget::has_senders));
+        wanted.find_map(|(&id, peer)| {
+            Some((
+                id,
+                peer.budget(self.connections.limits.window_bytes)
+                    .begin_turn()?,
+            ))
+        })
+    }
+
+    /// Answers the marks that have arrived, unless their senders have to wait for the disk of this host.
+    pub(crate) fn send_receipts(&mut self, is_disk_busy: bool) {
+        self.marked.retain(|link| {
+            let Some(Role::Inbound(inbound)) = self.roles.get_mut(link) else {
+                return false;
+            };
+            let receipt = if std::mem::replace(&mut inbound.has_waited, is_disk_busy) {
+                LATE_RECEIPT
+            } else {
+                RECEIPT
+            };
+            if !is_disk_busy {
+                self.connections.send(
+                    *link,
+                    vec![receipt; std::mem::take(&mut inbound.marks)].into(),
+                );
+            }
+            is_disk_busy
+        });
+    }
+
+    pub(super) fn take_receipts(&mut self, from: NodeId, answers: &[u8]) {
+        let Some(now) = self.instant else {
+            return;
+        };
+        for &answer in answers
+            .iter()
+            .filter(|&&it| it == RECEIPT || it == LATE_RECEIPT)
+        {
+            self.budget(from).receive(answer == LATE_RECEIPT, now);
+        }
+    }
+
+    pub(super) fn tick_budgets(&mut self) {
+        for (&id, peer) in &mut self.peers {
+            self.sending
+                .share_link(id, peer.budget.as_mut().and_then(Budget::tick));
+        }
+    }
+
+    fn budgets(&self) -> impl Iterator<Item = (NodeId, &Budget)> {
+        self.peers
+            .iter()
+            .filter_map(|(&id, it)| Some((id, it.budget.as_ref()?)))
+    }
+
+    /// Returns the longest round trip to a connected peer. An earlier release sends no receipts, and counts with `unknown`.
+    pub(crate) fn longest_round_trip(&self, unknown: Duration) -> Duration {
+        let connected = self
+            .budgets()
+            .filter(|(id, _)| self.peers[id].lanes[Kind::Data as usize].has(Features::NONE));
+        connected
+            .map(|(id, it)| {
+                if self.is_reliable(id) {
+                    it.round_trip().unwrap_or_default()
+                } else {
+                    unknown
+                }
+            })
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Returns the links and the disks of peers for which senders wait now.
+    pub(crate) fn full_resources(&self) -> impl Iterator<Item = Resource> {
+        self.budgets()
+            .filter(|(_, it)| it.is_full())
+            .map(|(id, it)| Resource {
+                bottleneck: if it.waits_for_disk() {
+                    Bottleneck::Disk
+                } else {
+                    Bottleneck::Link
+                },
+                host: Some(id),
+            })
+    }
+}
