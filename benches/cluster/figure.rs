@@ -41,28 +41,61 @@ pub(crate) fn draw(path: &Path, panels: &[Panel]) -> Result<(), Box<dyn Error>> 
 }
 
 /// The goodput of the hosts and of etcd, in per cent of the capacity.
-pub(crate) struct Plot { title: &'static str, axis: &'static str, points: Vec<(f64, [f64; 2])> }
+pub(crate) struct Plot {
+    title: &'static str,
+    axis: &'static str,
+    points: Vec<(f64, [f64; 2])>,
+}
 
 impl Plot {
-pub(crate) const fn new(title: &'static str, axis: &'static str) -> Self { Self { title, axis, points: Vec::new() } }
+    pub(crate) const fn new(title: &'static str, axis: &'static str) -> Self {
+        Self {
+            title,
+            axis,
+            points: Vec::new(),
+        }
+    }
 
-pub(crate) fn add(&mut self, at: f64, goodputs: [f64; 2]) { self.points.push((at, goodputs)); }
+    pub(crate) fn add(&mut self, at: f64, goodputs: [f64; 2]) {
+        self.points.push((at, goodputs));
+    }
 }
 
 pub(crate) fn draw_goodput(path: &Path, plots: &[Plot; 2]) -> Result<(), Box<dyn Error>> {
-let root = SVGBackend::new(path, (1000, 340)).into_drawing_area();
-root.fill(&WHITE)?;
-for (area, plot) in root.split_evenly((1, 2)).iter().zip(plots) {
-let end = plot.points.last().map_or(1.0, |&(at, _)| at);
-let mut chart = ChartBuilder::on(area).caption(plot.title, ("sans-serif", 18)).margin(14).x_label_area_size(40).y_label_area_size(50).build_cartesian_2d(0.0..end, 0.0..130.0)?;
-let (mut mesh, plain) = (chart.configure_mesh(), |value: &f64| format!("{value:.0}"));
-mesh.x_label_formatter(&plain).y_label_formatter(&plain).label_style(("sans-serif", 15));
-mesh.max_light_lines(0).x_desc(plot.axis).y_desc("goodput, in % of the capacity").draw()?;
-for (side, (name, color)) in [("almadia", BLUE), ("etcd", RED)].into_iter().enumerate() {
-let line = LineSeries::new(plot.points.iter().map(|(at, it)| (*at, it[side])), color.filled()).point_size(2);
-chart.draw_series(line)?.label(name).legend(move |at| Circle::new(at, 3, color.filled()));
-}
-chart.configure_series_labels().label_font(("sans-serif", 15)).position(SeriesLabelPosition::UpperRight).draw()?;
-}
-Ok(root.present()?)
+    let root = SVGBackend::new(path, (1000, 340)).into_drawing_area();
+    root.fill(&WHITE)?;
+    for (area, plot) in root.split_evenly((1, 2)).iter().zip(plots) {
+        let end = plot.points.last().map_or(1.0, |&(at, _)| at);
+        let mut chart = ChartBuilder::on(area)
+            .caption(plot.title, ("sans-serif", 18))
+            .margin(14)
+            .x_label_area_size(40)
+            .y_label_area_size(50)
+            .build_cartesian_2d(0.0..end, 0.0..130.0)?;
+        let (mut mesh, plain) = (chart.configure_mesh(), |value: &f64| format!("{value:.0}"));
+        mesh.x_label_formatter(&plain)
+            .y_label_formatter(&plain)
+            .label_style(("sans-serif", 15));
+        mesh.max_light_lines(0)
+            .x_desc(plot.axis)
+            .y_desc("goodput, in % of the capacity")
+            .draw()?;
+        for (side, (name, color)) in [("almadia", BLUE), ("etcd", RED)].into_iter().enumerate() {
+            let line = LineSeries::new(
+                plot.points.iter().map(|(at, it)| (*at, it[side])),
+                color.filled(),
+            )
+            .point_size(2);
+            chart
+                .draw_series(line)?
+                .label(name)
+                .legend(move |at| Circle::new(at, 3, color.filled()));
+        }
+        chart
+            .configure_series_labels()
+            .label_font(("sans-serif", 15))
+            .position(SeriesLabelPosition::UpperRight)
+            .draw()?;
+    }
+    Ok(root.present()?)
 }

@@ -23,9 +23,18 @@ pub(crate) struct Links {
 impl Links {
     /// Starts a relay for each of these addresses.
     pub(crate) fn start(targets: &[String]) -> io::Result<Arc<Self>> {
-        let listeners = targets.iter().map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
-        let addresses = listeners.iter().map(|it| Ok(it.local_addr()?.to_string())).collect::<io::Result<_>>()?;
-        let links = Arc::new(Self { addresses, busy_until: Mutex::new([[Instant::now(); HOSTS]; HOSTS]) });
+        let listeners = targets
+            .iter()
+            .map(|_| TcpListener::bind("127.0.0.1:0"))
+            .collect::<io::Result<Vec<_>>>()?;
+        let addresses = listeners
+            .iter()
+            .map(|it| Ok(it.local_addr()?.to_string()))
+            .collect::<io::Result<_>>()?;
+        let links = Arc::new(Self {
+            addresses,
+            busy_until: Mutex::new([[Instant::now(); HOSTS]; HOSTS]),
+        });
         for (to, listener) in listeners.into_iter().enumerate() {
             let (links, target) = (Arc::clone(&links), targets[to].clone());
             spawn(move || {
@@ -48,14 +57,21 @@ impl Links {
         let mut first = [0; 2048];
         caller.peek(&mut first)?;
         let first = String::from_utf8_lossy(&first);
-        let from = (0..HOSTS).find(|&it| it != to && first.contains(&self.addresses[it])).unwrap_or(to);
+        let from = (0..HOSTS)
+            .find(|&it| it != to && first.contains(&self.addresses[it]))
+            .unwrap_or(to);
         let callee = TcpStream::connect(target)?;
         let (links, source, sink) = (Arc::clone(&self), callee.try_clone()?, caller.try_clone()?);
         spawn(move || links.carry([to, from], source, sink));
         self.carry([from, to], caller, callee)
     }
 
-    fn carry(&self, [from, to]: [usize; 2], mut source: TcpStream, mut sink: TcpStream) -> io::Result<()> {
+    fn carry(
+        &self,
+        [from, to]: [usize; 2],
+        mut source: TcpStream,
+        mut sink: TcpStream,
+    ) -> io::Result<()> {
         sink.set_nodelay(true)?;
         let (sender, packets) = mpsc::channel::<(Instant, Vec<u8>)>();
         spawn(move || {
@@ -68,10 +84,13 @@ impl Links {
         let mut buffer = [0; 8 << 10];
         while let length @ 1.. = source.read(&mut buffer)? {
             let mut busy_until = self.busy_until.lock().expect("no relay panics");
-            let sent = busy_until[from][to].max(Instant::now()) + Duration::from_secs(length as u64) / BANDWIDTH;
+            let sent = busy_until[from][to].max(Instant::now())
+                + Duration::from_secs(length as u64) / BANDWIDTH;
             busy_until[from][to] = sent;
             drop(busy_until);
-            sender.send((sent + ROUND_TRIP / 2, buffer[..length].to_vec())).map_err(io::Error::other)?;
+            sender
+                .send((sent + ROUND_TRIP / 2, buffer[..length].to_vec()))
+                .map_err(io::Error::other)?;
             sleep((sent - Instant::now()).saturating_sub(QUEUE_TIME));
         }
         Ok(())

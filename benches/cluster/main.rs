@@ -13,8 +13,8 @@ mod etcd;
 mod figure;
 mod links;
 mod many;
-mod overload;
 mod openraft;
+mod overload;
 mod placed_host;
 mod placement;
 mod processes;
@@ -47,7 +47,16 @@ const CALM: Duration = Duration::from_secs(20);
 type Measure = fn(&Path) -> Result<(), Box<dyn Error>>;
 
 /// The measurements that run only if they are named.
-const LONG: [(&str, Measure); 8] = [("snapshots", snapshots::measure), ("rates", rates::measure), ("state", state::measure), ("placement", placement::compare), ("growth", placement::grow), ("busy", busy::measure), ("tenants", tenants::measure), ("overload", overload::compare)];
+const LONG: [(&str, Measure); 8] = [
+    ("snapshots", snapshots::measure),
+    ("rates", rates::measure),
+    ("state", state::measure),
+    ("placement", placement::compare),
+    ("growth", placement::grow),
+    ("busy", busy::measure),
+    ("tenants", tenants::measure),
+    ("overload", overload::compare),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     // Cargo adds `--bench`.
@@ -60,7 +69,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             "large-state" => return state::serve(directory, address, cluster),
             "many-groups" => return many::serve(directory, address, cluster),
             "overloaded" => return overload::serve(directory, address, cluster),
-"placed" => return placed_host::serve(directory, address, cluster),
+            "placed" => return placed_host::serve(directory, address, cluster),
             "tenant-host" => return tenant_host::serve(directory, address, cluster),
             "typed" => return typed::serve(directory, address, cluster),
             _ => {}
@@ -96,7 +105,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("10,000 groups, of which 100 write");
         println!("{}\n", run(&mut Hosts::start(directory.path())?, load)?);
     }
-    for (_, measure) in LONG.iter().filter(|(name, _)| is_named(name)) { measure(directory.path())?; }
+    for (_, measure) in LONG.iter().filter(|(name, _)| is_named(name)) {
+        measure(directory.path())?;
+    }
     if is_named("many") {
         many::measure(directory.path())?;
         measure_idle_groups(directory.path())?;

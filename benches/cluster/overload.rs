@@ -49,16 +49,27 @@ impl Run {
 type Successes = Vec<(f64, f64)>;
 
 fn block_on<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     tokio::task::LocalSet::new().block_on(&runtime, work)
 }
 
-async fn offer(load: f64, seconds: u64, write: impl AsyncFn(u64) -> bool + 'static) -> Outcome<Successes> {
-    let (start, write, mut tasks, mut successes) = (Instant::now(), Rc::new(write), Vec::new(), Vec::new());
+async fn offer(
+    load: f64,
+    seconds: u64,
+    write: impl AsyncFn(u64) -> bool + 'static,
+) -> Outcome<Successes> {
+    let (start, write, mut tasks, mut successes) =
+        (Instant::now(), Rc::new(write), Vec::new(), Vec::new());
     for number in 0..(load * CAPACITY * seconds as f64) as u64 {
         let (began, write) = (number as f64 / (load * CAPACITY), Rc::clone(&write));
         sleep_until(start + Duration::from_secs_f64(began)).await;
-        tasks.push(tokio::task::spawn_local(async move { write(number).await.then(|| (began, start.elapsed().as_secs_f64())) }));
+        tasks.push(tokio::task::spawn_local(async move {
+            write(number)
+                .await
+                .then(|| (began, start.elapsed().as_secs_f64()))
+        }));
     }
     for task in tasks {
         successes.extend(task.await?);
@@ -68,7 +79,10 @@ async fn offer(load: f64, seconds: u64, write: impl AsyncFn(u64) -> bool + 'stat
 
 /// Runs a host, whose own relay is the first one in `cluster`. `lead` makes it the leader, and `LOAD SECONDS` returns its successes.
 pub(crate) fn serve(directory: &str, address: &str, cluster: &[String]) -> Outcome<()> {
-    let builder = Host::builder(directory).listen(address).advertise(&cluster[0]).cluster(cluster);
+    let builder = Host::builder(directory)
+        .listen(address)
+        .advertise(&cluster[0])
+        .cluster(cluster);
     let host = builder.open(Values::default())?;
     for line in std::io::stdin().lines() {
         let successes = block_on(async {
@@ -79,7 +93,10 @@ pub(crate) fn serve(directory: &str, address: &str, cluster: &[String]) -> Outco
                 return Ok(Vec::new());
             };
             let host = host.with_timeout(TIMEOUT);
-            offer(load.parse()?, seconds.parse()?, async move |_| host.write(&VALUE[..]).await.is_ok()).await
+            offer(load.parse()?, seconds.parse()?, async move |_| {
+                host.write(&VALUE[..]).await.is_ok()
+            })
+            .await
         })?;
         println!("{}", serde_json::to_string(&successes)?);
     }
@@ -91,8 +108,13 @@ fn run_hosts(directory: &Path, run: Run) -> Outcome<Successes> {
     let (links, mut hosts) = (Links::start(&inner)?, Vec::new());
     for (at, address) in inner.iter().enumerate() {
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg("overloaded").arg(directory.path().join(address)).arg(address);
-        hosts.push(Dialogue::start(command.args(links.addresses.iter().cycle().skip(at).take(HOSTS)))?);
+        command
+            .arg("overloaded")
+            .arg(directory.path().join(address))
+            .arg(address);
+        hosts.push(Dialogue::start(
+            command.args(links.addresses.iter().cycle().skip(at).take(HOSTS)),
+        )?);
     }
     hosts[0].send("lead")?;
     hosts[0].receive(Duration::from_secs(60))?;
@@ -104,7 +126,11 @@ fn run_hosts(directory: &Path, run: Run) -> Outcome<Successes> {
 fn run_etcd(directory: &Path, run: Run) -> Outcome<Successes> {
     let (directory, inner) = (tempfile::tempdir_in(directory)?, addresses(HOSTS)?);
     let links = Links::start(&inner)?;
-    let servers = Servers::start_behind(directory.path(), addresses(HOSTS)?.into_iter().zip(inner).collect(), &links.addresses)?;
+    let servers = Servers::start_behind(
+        directory.path(),
+        addresses(HOSTS)?.into_iter().zip(inner).collect(),
+        &links.addresses,
+    )?;
     let servers = servers.ok_or("install etcd for this comparison")?;
     block_on(async {
         let (leader, mut clients) = (servers.leader().await?, Vec::new());
@@ -113,7 +139,12 @@ fn run_etcd(directory: &Path, run: Run) -> Outcome<Successes> {
         }
         run.plan_outage(links);
         let write = async move |number: u64| {
-            let write = put(&clients[number as usize % clients.len()], &leader, number.to_string().into(), Bytes::from_static(&VALUE));
+            let write = put(
+                &clients[number as usize % clients.len()],
+                &leader,
+                number.to_string().into(),
+                Bytes::from_static(&VALUE),
+            );
             matches!(timeout(TIMEOUT, write).await, Ok(Ok(())))
         };
         offer(run.load, run.seconds, write).await
@@ -124,33 +155,67 @@ fn run_etcd(directory: &Path, run: Run) -> Outcome<Successes> {
 fn run_both(directory: &Path, run: Run) -> Outcome<[Successes; 2]> {
     scope(|scope| {
         let etcd = scope.spawn(|| run_etcd(directory, run).map_err(|it| it.to_string()));
-        Ok([run_hosts(directory, run)?, etcd.join().expect("it does not panic")?])
+        Ok([
+            run_hosts(directory, run)?,
+            etcd.join().expect("it does not panic")?,
+        ])
     })
 }
 
 /// Returns the rate of these times within a period, in per cent of the capacity.
 fn percent(times: impl Iterator<Item = f64>, from: u64, seconds: u64) -> f64 {
-    let count = times.filter(|it| (from as f64..(from + seconds) as f64).contains(it)).count();
+    let count = times
+        .filter(|it| (from as f64..(from + seconds) as f64).contains(it))
+        .count();
     100.0 * count as f64 / seconds as f64 / CAPACITY
 }
 
 pub(crate) fn compare(directory: &Path) -> Outcome<()> {
-    println!("links of 2 MiB/s and 50 ms, writes of 32 KiB with a timeout of 5 s. This takes six minutes");
-    let mut by_load = Plot::new("Goodput by offered load", "offered load, as a multiple of the capacity");
+    println!(
+        "links of 2 MiB/s and 50 ms, writes of 32 KiB with a timeout of 5 s. This takes six minutes"
+    );
+    let mut by_load = Plot::new(
+        "Goodput by offered load",
+        "offered load, as a multiple of the capacity",
+    );
     for load in [0.5, 0.9, 2.0, 5.0, 10.0] {
-        let all = run_both(directory, Run { load, seconds: WARM_SECONDS + 12, outage_seconds: 0 })?;
+        let all = run_both(
+            directory,
+            Run {
+                load,
+                seconds: WARM_SECONDS + 12,
+                outage_seconds: 0,
+            },
+        )?;
         let [own, other] = all.map(|it| percent(it.iter().map(|&(_, end)| end), WARM_SECONDS, 12));
-        println!("{load} times the capacity: the goodput is {own:.0}% of it, and {other:.0}% with etcd");
+        println!(
+            "{load} times the capacity: the goodput is {own:.0}% of it, and {other:.0}% with etcd"
+        );
         by_load.add(load, [own, other]);
     }
     let mut by_time = Plot::new("70% load, no network from 12 s to 17 s", "seconds");
     for outage_seconds in [5, 60] {
         let (load, healed) = (0.7, WARM_SECONDS + outage_seconds + 15);
-        let all = run_both(directory, Run { load, seconds: healed + 20, outage_seconds })?;
-        let [own, other] = all.each_ref().map(|it| percent(it.iter().map(|&(began, _)| began), healed, 15) / load);
-        println!("from 15 s after an outage of {outage_seconds} s: {own:.0}% of the writes succeed, and {other:.0}% with etcd");
+        let all = run_both(
+            directory,
+            Run {
+                load,
+                seconds: healed + 20,
+                outage_seconds,
+            },
+        )?;
+        let [own, other] = all
+            .each_ref()
+            .map(|it| percent(it.iter().map(|&(began, _)| began), healed, 15) / load);
+        println!(
+            "from 15 s after an outage of {outage_seconds} s: {own:.0}% of the writes succeed, and {other:.0}% with etcd"
+        );
         for second in (0..healed + 20).filter(|_| outage_seconds == 5) {
-            by_time.add(second as f64 + 0.5, all.each_ref().map(|it| percent(it.iter().map(|&(_, end)| end), second, 1)));
+            by_time.add(
+                second as f64 + 0.5,
+                all.each_ref()
+                    .map(|it| percent(it.iter().map(|&(_, end)| end), second, 1)),
+            );
         }
     }
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("overload.svg");

@@ -394,29 +394,46 @@ fn a_group_is_quiescent_when_everybody_has_everything() {
 
 #[test]
 fn entries_stay_in_the_log_until_their_peer_has_a_budget() {
-let mut node = open(settings(1), disk(3, &[]));
-assert!(!node.set_budget(id(2), Some(0)));
-elect(&mut node);
-tell(&mut node, 2, 1, accepted(1));
-assert!(node.set_budget(id(2), Some(0)));
-for _ in 0..3 { propose(&mut node, "x"); }
-assert!(settle(&mut node).appends_to(2).is_empty());
-assert_eq!(node.why_paused(id(2)), Some(almadia::Paused::NoBudget));
-for (budget, count, left) in [(Some(1), 1, Some(0)), (None, 2, None)] {
-node.set_budget(id(2), budget);
-let sent: usize = settle(&mut node).appends_to(2).iter().map(|it| it.entries.len()).sum();
-assert_eq!((sent, node.progress(id(2)).unwrap().budget()), (count, left));
-}
+    let mut node = open(settings(1), disk(3, &[]));
+    assert!(!node.set_budget(id(2), Some(0)));
+    elect(&mut node);
+    tell(&mut node, 2, 1, accepted(1));
+    assert!(node.set_budget(id(2), Some(0)));
+    for _ in 0..3 {
+        propose(&mut node, "x");
+    }
+    assert!(settle(&mut node).appends_to(2).is_empty());
+    assert_eq!(node.why_paused(id(2)), Some(almadia::Paused::NoBudget));
+    for (budget, count, left) in [(Some(1), 1, Some(0)), (None, 2, None)] {
+        node.set_budget(id(2), budget);
+        let sent: usize = settle(&mut node)
+            .appends_to(2)
+            .iter()
+            .map(|it| it.entries.len())
+            .sum();
+        assert_eq!(
+            (sent, node.progress(id(2)).unwrap().budget()),
+            (count, left)
+        );
+    }
 }
 
 #[test]
 fn a_repeated_probe_can_be_empty() {
-for is_empty in [false, true] {
-let mut node = open(settings(1).empty_repeated_probes(is_empty), disk(3, &[]));
-elect(&mut node);
-let answer = almadia::HeartbeatResponse { commit_index: almadia::LogIndex::ZERO, token: almadia::Token::None };
-let output = tell(&mut node, 2, 1, almadia::Body::HeartbeatResponse(answer));
-assert_eq!(output.appends_to(2)[0].entries.is_empty(), is_empty);
-assert_eq!(tell(&mut node, 2, 1, accepted(0)).appends_to(2)[0].entries.len(), 1);
-}
+    for is_empty in [false, true] {
+        let mut node = open(settings(1).empty_repeated_probes(is_empty), disk(3, &[]));
+        elect(&mut node);
+        let answer = almadia::HeartbeatResponse {
+            commit_index: almadia::LogIndex::ZERO,
+            token: almadia::Token::None,
+        };
+        let output = tell(&mut node, 2, 1, almadia::Body::HeartbeatResponse(answer));
+        assert_eq!(output.appends_to(2)[0].entries.is_empty(), is_empty);
+        assert_eq!(
+            tell(&mut node, 2, 1, accepted(0)).appends_to(2)[0]
+                .entries
+                .len(),
+            1
+        );
+    }
 }

@@ -56,17 +56,22 @@ impl Servers {
         directory: &Path,
         addresses: Vec<(String, String)>,
     ) -> Result<Option<Self>, Box<dyn Error>> {
-let advertised = Vec::from_iter(addresses.iter().map(|(_, peer)| peer.clone()));
-Self::start_behind(directory, addresses, &advertised)
-}
+        let advertised = Vec::from_iter(addresses.iter().map(|(_, peer)| peer.clone()));
+        Self::start_behind(directory, addresses, &advertised)
+    }
 
-/// Like [`start`](Self::start), but the servers reach each other at the advertised addresses.
-pub fn start_behind(directory: &Path, addresses: Vec<(String, String)>, advertised: &[String]) -> Result<Option<Self>, Box<dyn Error>> {
+    /// Like [`start`](Self::start), but the servers reach each other at the advertised addresses.
+    pub fn start_behind(
+        directory: &Path,
+        addresses: Vec<(String, String)>,
+        advertised: &[String],
+    ) -> Result<Option<Self>, Box<dyn Error>> {
         if Command::new("etcd").arg("--version").output().is_err() {
             println!("skipped: the program `etcd` is not installed");
             return Ok(None);
         }
-        let cluster = advertised.iter().enumerate(); let cluster = cluster.map(|(at, peer)| format!("{at}=http://{peer}"));
+        let cluster = advertised.iter().enumerate();
+        let cluster = cluster.map(|(at, peer)| format!("{at}=http://{peer}"));
         let cluster = cluster.collect::<Vec<_>>().join(",");
         let mut servers = Vec::new();
         for (at, (client, peer)) in addresses.into_iter().enumerate() {
@@ -79,7 +84,10 @@ pub fn start_behind(directory: &Path, addresses: Vec<(String, String)>, advertis
                 .args(["--listen-client-urls", &url])
                 .args(["--advertise-client-urls", &url])
                 .args(["--listen-peer-urls", &peer])
-                .args(["--initial-advertise-peer-urls", &format!("http://{}", advertised[at])])
+                .args([
+                    "--initial-advertise-peer-urls",
+                    &format!("http://{}", advertised[at]),
+                ])
                 .args(["--initial-cluster", &cluster])
                 // Otherwise the database keeps all old values.
                 .args(["--auto-compaction-mode", "revision"])

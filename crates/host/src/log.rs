@@ -188,6 +188,8 @@ const NEW: &str = "new";
 const NEW_KEPT: &str = "new-kept";
 /// The usual size of a page in the cache of the system.
 const PAGE_BYTES: u64 = 4096;
+/// No zeros follow a write of this size.
+const LARGE_WRITE_BYTES: u64 = 64 << 10;
 
 /// The number of a log file has at most this number of bits.
 const NUMBER_BITS: u32 = 40;
@@ -475,7 +477,12 @@ impl<F: Files> Log<F> {
         if end > allocated {
             // The space is filled with zeros. Otherwise the system would only note the size of a hole, and each write would also
             // change the description of the file, which takes twice as long.
-            let step = self.options.allocation_bytes.max(1);
+            // A large write gains nothing from this, and the zeros would take up to half of a busy disk.
+            let step = if end - start >= LARGE_WRITE_BYTES {
+                PAGE_BYTES
+            } else {
+                self.options.allocation_bytes.max(1)
+            };
             allocated = end.next_multiple_of(step);
             self.buffer.resize((allocated - start) as usize, 0);
         } else if start.div_ceil(PAGE_BYTES) < end.div_ceil(PAGE_BYTES) {

@@ -86,7 +86,7 @@ pub(crate) const DAMAGED_COPY_TICKS: u64 = 10 * ELECTION_TICKS;
 pub(crate) const MAX_TRANSPORT_TICK: Duration = Duration::from_millis(100);
 
 /// With a long election timeout, the timeouts of connections and the pause of a backup grow up to this factor.
-pub(crate) const MAX_SLOWNESS: f64 = 3.0;
+pub(crate) const MAX_SLOWNESS: f64 = 2.0;
 /// The time between two checks whether the TLS files have changed.
 pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -21,11 +21,11 @@ use parking_lot::Mutex;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::{sleep, timeout};
 
-use crate::protocol::TIMEOUT;
 use self::connection::{Connector, Request, escape, read_all};
 use self::leaders::Leaders;
 pub use self::watch::RemoteWatch;
 use crate::error::{Error, ErrorKind};
+use crate::protocol::TIMEOUT;
 use crate::protocol::{AGE, HOST_ID, KEY, LEADER, MESSAGE_PACK, to_message_pack};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -216,11 +216,18 @@ impl Client {
                 return Err(error);
             }
             may_be_applied = error.may_be_applied();
-// Another host would pass the call to the same leader.
-let wait = if error.is_overloaded { OVERLOAD_PAUSE.mul_f64(rand::random_range(1.0..2.0)) } else {
-self.leave(at);
-(at, failures) = ((at + 1) % hosts, failures + 1);
-if failures % hosts == 0 { pause } else { Duration::ZERO } };
+            // Another host would pass the call to the same leader.
+            let wait = if error.is_overloaded {
+                OVERLOAD_PAUSE.mul_f64(rand::random_range(1.0..2.0))
+            } else {
+                self.leave(at);
+                (at, failures) = ((at + 1) % hosts, failures + 1);
+                if failures % hosts == 0 {
+                    pause
+                } else {
+                    Duration::ZERO
+                }
+            };
             if start.elapsed() + wait >= self.0.timeout {
                 return Err(error);
             }
@@ -319,9 +326,16 @@ impl<S: Service> RemoteGroup<S> {
             Instant::now(),
         );
         let reply = self.client.persist(&self.path, |at, is_repetition| {
-            let Shared { timeout, attempt_timeout, .. } = *self.client.0;
-let left = timeout.saturating_sub(first.elapsed()).min(attempt_timeout);
-let mut request = self.request("call", &body).header(KEY, key).header(TIMEOUT, u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+            let Shared {
+                timeout,
+                attempt_timeout,
+                ..
+            } = *self.client.0;
+            let left = timeout.saturating_sub(first.elapsed()).min(attempt_timeout);
+            let mut request = self
+                .request("call", &body)
+                .header(KEY, key)
+                .header(TIMEOUT, u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
             if is_repetition {
                 request = request.header(AGE, first.elapsed().as_millis() + 1);
             }

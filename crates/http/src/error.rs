@@ -13,8 +13,9 @@ pub struct Error {
     kind: ErrorKind,
     detail: String,
     may_be_applied: bool,
-#[serde(default, skip_serializing_if = "std::ops::Not::not")]
-pub(crate) is_overloaded: bool, }
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_overloaded: bool,
+}
 
 /// The sort of an [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +54,8 @@ impl Error {
         Self {
             kind,
             detail: detail.to_string(),
-            may_be_applied: false, is_overloaded: false,
+            may_be_applied: false,
+            is_overloaded: false,
         }
     }
 

@@ -4,13 +4,14 @@ use metrics::counter;
 
 use crate::placement::MoveReason;
 
-const PLAIN: [&str; 9] = [
+const PLAIN: [&str; 10] = [
     "almadia_damaged_files",
     "almadia_keys_dropped_early",
     "almadia_leader_changes",
     "almadia_log_bytes",
     "almadia_scrub_bytes",
     "almadia_scrub_passes",
+    "almadia_shed_writes",
     "almadia_snapshot_bytes_sent",
     "almadia_snapshots_restored",
     "almadia_undecodable_messages",

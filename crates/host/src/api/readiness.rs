@@ -28,6 +28,7 @@ impl Trials {
         let count = self.running.len();
         self.running.retain_mut(|(id, trial)| {
             let is_answered = match trial {
+                Trial::Passed => Poll::Ready(true),
                 Trial::Local(it) => Pin::new(it).poll(context).map(|it| matches!(it, Ok(Ok(_)))),
                 Trial::Routed(it) => Pin::new(it)
                     .poll(context)

@@ -17,6 +17,7 @@ use crate::membership::{CATALOG, FIRST_GROUP, Liveness, host_of};
 use crate::placement::{Question, Record, Router};
 use crate::status::State;
 use crate::tuning::MAX_SAMPLED;
+use crate::tuning::SAMPLE_TICKS;
 
 /// The groups that a look calls.
 #[derive(Clone, Copy, PartialEq)]
@@ -29,6 +30,7 @@ pub(crate) enum Sample {
 
 /// A call of a probe.
 pub(crate) enum Trial {
+    Passed,
     Local(Receiver<Result<Delivery, ReadError>>),
     Routed(Receiver<Option<Result<Bytes, String>>>),
 }
@@ -49,6 +51,8 @@ pub(crate) struct Sampler {
     pub(crate) witness: Option<GroupId>,
     /// The last sampled group on all hosts, and the last placed one.
     cursors: [u64; 2],
+    /// The last group that has answered a write of this host, and the tick.
+    pub(crate) last_write: Option<(GroupId, u64)>,
 }
 
 /// The parts that a look reads and calls.
@@ -121,9 +125,17 @@ impl Prober<'_> {
         };
         planted!(ReadyByFirstGroup => ids = vec![FIRST_GROUP]);
         ids.extend((sample != Sample::None && !has_catalog).then_some(CATALOG));
+        // Under overload, a read can wait for longer than a probe. A write that has returned since the first sample proves as much.
+        let written = sampler.last_write.filter(|&(id, tick)| {
+            sample == Sample::Further
+                && now - tick < SAMPLE_TICKS
+                && id != CATALOG
+                && self.may_answer(id)
+        });
         let trials = ids
             .into_iter()
             .filter_map(|id| Some((id, self.call(id)?)))
+            .chain(written.map(|(id, _)| (id, Trial::Passed)))
             .collect();
         Ok(Look {
             now,

@@ -121,6 +121,7 @@ impl Budget {
     /// Forgets the bytes on the last connection. The path of the new one can be slower.
     pub(crate) fn reconnect(&mut self) {
         self.marks.clear();
+        self.unmarked *= u64::from(self.is_limited);
         self.window = Window::new(4 * self.unit_bytes, self.unit_bytes);
         (self.in_flight, self.next_probe, self.is_draining) = (self.unmarked, None, false);
     }

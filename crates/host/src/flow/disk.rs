@@ -49,9 +49,17 @@ impl DiskPace {
 
     /// Records a durable write.
     pub(crate) fn written(&mut self, bytes: u64, took: Duration) {
-        if bytes <= SMALL_BYTES || took < self.sync_time() {
+        // The batches of a slow disk grow. Up to a limit, the time that their size cannot explain counts too.
+        let unexplained = took.saturating_sub(Duration::from_secs_f64(bytes as f64 / SLOWEST_RATE));
+        let time = match bytes <= SMALL_BYTES || took < self.sync_time() {
+            true => Some(took),
+            false => {
+                Some(unexplained).filter(|&it| bytes <= 4 * SMALL_BYTES && it > self.sync_time())
+            }
+        };
+        if let Some(time) = time {
             self.last_times.rotate_right(1);
-            self.last_times[0] = took;
+            self.last_times[0] = time;
         }
         self.window.adjust(
             Sample {

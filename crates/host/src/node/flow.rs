@@ -11,6 +11,7 @@ use crate::flow::{
 };
 use crate::group::Groups;
 use crate::jobs::reply;
+use crate::log::GroupId;
 use crate::machine::{Caller, WRITE_BYTES};
 use crate::membership::{FIRST_GROUP, Features, host_node};
 use crate::settings::Settings;
@@ -106,7 +107,8 @@ impl Engine {
             .add(to, CallerWrite { command, caller }, outlet, now);
     }
 
-    pub(super) fn writes_finished(&mut self, to: Destination) {
+    pub(super) fn writes_finished(&mut self, id: GroupId, to: Destination) {
+        self.checkup.sampler.last_write = Some((id, self.groups.now()));
         let (now, outlet) = (
             self.groups.instant,
             &mut Destinations(&mut self.groups, &mut self.placement),

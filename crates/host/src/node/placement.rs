@@ -247,7 +247,7 @@ impl Engine {
             }
             Relay::Results(_) => {
                 parts.router.receive(id, relay, groups.now());
-                self.writes_finished(Destination::Placed(id));
+                self.writes_finished(id, Destination::Placed(id));
             }
             Relay::Leads(_) | Relay::Dropped(_) | Relay::Answer(..) | Relay::Held(..) => {
                 parts.router.receive(id, relay, groups.now())

@@ -129,7 +129,7 @@ impl Engine {
                 .get(id)
                 .filter(|_| id != FIRST_GROUP)
                 .map(|it| it.key());
-            self.writes_finished(Destination::Local(target));
+            self.writes_finished(id, Destination::Local(target));
         }
         if id == FIRST_GROUP {
             self.learn(finished.summary);

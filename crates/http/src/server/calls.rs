@@ -15,7 +15,6 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
-use crate::protocol::TIMEOUT;
 use super::access::Role;
 use super::body;
 use super::format::{Encoded, Format};
@@ -26,6 +25,7 @@ use super::services::{Key, Services};
 use super::tenants::Operation;
 use super::watches::{EVENTS, Watches};
 use crate::error::{Error, ErrorKind};
+use crate::protocol::TIMEOUT;
 use crate::protocol::{AGE, HOST_ID, JSON, KEY, LEADER};
 
 /// A call with a key may wait this long, even if keys are kept for a shorter time.
@@ -129,9 +129,12 @@ fn creation(calls: Arc<Calls>) -> Route {
 }
 
 fn timeout_in(headers: &HeaderMap) -> Result<Option<Duration>, Error> {
-let parse = |value: &HeaderValue| value.to_str().ok()?.parse().ok().map(Duration::from_millis);
-let invalid = || Error::invalid(format!("`{TIMEOUT}` must be a number of milliseconds"));
-headers.get(TIMEOUT).map(|it| parse(it).ok_or_else(invalid)).transpose()
+    let parse = |value: &HeaderValue| value.to_str().ok()?.parse().ok().map(Duration::from_millis);
+    let invalid = || Error::invalid(format!("`{TIMEOUT}` must be a number of milliseconds"));
+    headers
+        .get(TIMEOUT)
+        .map(|it| parse(it).ok_or_else(invalid))
+        .transpose()
 }
 
 fn key_in(headers: &HeaderMap) -> Result<Option<Key>, Error> {
@@ -183,7 +186,8 @@ impl Calls {
     }
 
     async fn call(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
-        let (arrival, key) = (Instant::now(), &key_in(&request.headers)?); let patience = timeout_in(&request.headers)?;
+        let (arrival, key) = (Instant::now(), &key_in(&request.headers)?);
+        let patience = timeout_in(&request.headers)?;
         let (name, command) = &self.receive(&mut request, body, Operation::Call).await?;
         let now = Instant::now();
         let deadline = match key {
@@ -196,8 +200,12 @@ impl Calls {
                 "the request has taken too long for its key",
             ));
         }
-        let shed_at = patience.map_or(deadline, |it| arrival + it.min(deadline - arrival)).into_std();
-let call = self.services.with_group(name, |it| async move { it.call(command, key.as_ref(), shed_at).await });
+        let shed_at = patience
+            .map_or(deadline, |it| arrival + it.min(deadline - arrival))
+            .into_std();
+        let call = self.services.with_group(name, |it| async move {
+            it.call(command, key.as_ref(), shed_at).await
+        });
         let (reply, leader) = until(deadline, call).await?;
         let response = self.respond(command.format, reply);
         let mut response = response.map_err(|it| it.maybe_applied(true))?;

@@ -111,7 +111,10 @@ impl From<WriteError> for Error {
             | WriteError::TooFewHosts => ErrorKind::Conflict,
             _ => ErrorKind::Unavailable,
         };
-        let mut result = Self::new(kind, with_commands(error)).maybe_applied(error.may_be_applied()); result.is_overloaded = error == WriteError::Busy; result
+        let mut result =
+            Self::new(kind, with_commands(error)).maybe_applied(error.may_be_applied());
+        result.is_overloaded = error == WriteError::Busy;
+        result
     }
 }
 

@@ -31,12 +31,16 @@ pub(super) struct Key(pub(super) Bytes, pub(super) Option<Instant>);
 
 pub(super) trait Group: Send + Sync {
     /// Returns the reply, and the host of the leader if it is known. The caller gives up at the deadline.
-fn call<'a>(&'a self, command: &'a Encoded, key: Option<&'a Key>, deadline: Instant) -> Pending<'a, (Vec<u8>, Option<u64>)>;
+    fn call<'a>(
+        &'a self,
+        command: &'a Encoded,
+        key: Option<&'a Key>,
+        deadline: Instant,
+    ) -> Pending<'a, (Vec<u8>, Option<u64>)>;
     fn query<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Vec<u8>>;
     fn watch<'a>(&'a self, question: &'a Encoded) -> Pending<'a, Answers>;
     fn turns(&self) -> &Turns;
     fn verify(&self) -> Pending<'_, Verification>;
-    
 }
 
 struct Exposed<H, S: Service> {
@@ -77,10 +81,14 @@ macro_rules! group {
             fn call<'a>(
                 &'a self,
                 encoded: &'a Encoded,
-                key: Option<&'a Key>, deadline: Instant) -> Pending<'a, (Vec<u8>, Option<u64>)> {
+                key: Option<&'a Key>,
+                deadline: Instant,
+            ) -> Pending<'a, (Vec<u8>, Option<u64>)> {
                 Box::pin(async move {
                     let (command, _memory) = encoded.decode().await?;
-let handle = self.handle.with_load_shedding(deadline.saturating_duration_since(Instant::now()));
+                    let handle = self
+                        .handle
+                        .with_load_shedding(deadline.saturating_duration_since(Instant::now()));
                     if !(self.is_public)(&command) {
                         return Err(Error::new(
                             ErrorKind::Forbidden,
@@ -96,7 +104,8 @@ let handle = self.handle.with_load_shedding(deadline.saturating_duration_since(I
                     };
                     encoded
                         .format
-                        .encode(&reply?).map(|it| (it, $last_leader(&handle)))
+                        .encode(&reply?)
+                        .map(|it| (it, $last_leader(&handle)))
                         .map_err(|it| it.maybe_applied(true))
                 })
             }
@@ -122,7 +131,6 @@ let handle = self.handle.with_load_shedding(deadline.saturating_duration_since(I
             fn verify(&self) -> Pending<'_, Verification> {
                 Box::pin(async { Ok(self.handle.verify().await?) })
             }
-
         }
     };
 }

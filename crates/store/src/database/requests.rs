@@ -155,7 +155,7 @@ impl Database {
                 Some(route) => {
                     tracing::Span::current().record("region", route.id.0);
                     let left = deadline.saturating_duration_since(Instant::now());
-match timeout_at(deadline, route.write_within(left, command.clone())).await {
+                    match timeout_at(deadline, route.write_within(left, command.clone())).await {
                         Ok(Ok(Outcome::OutsideOfRegion)) if !fits(&route.range) => {
                             return Err(invalid(SPREAD));
                         }

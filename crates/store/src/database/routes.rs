@@ -2,10 +2,10 @@
 //!
 //! The first key of a region never changes. So an old table is harmless: the region refuses a key that it has given away.
 
-use std::time::Duration;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use almadia_host::{Bytes, OnDisk, Placed, Replicated, Status, WriteError};
 
@@ -65,13 +65,17 @@ impl Route {
         }
     }
 
-/// Like [`write`](Self::write), for a client that waits for this time. An overloaded region returns `Busy`.
-pub(super) async fn write_within(&self, time: Duration, command: Bytes) -> Result<Outcome, WriteError> {
-Ok(match &self.group {
-Group::Shared(group) => group.with_load_shedding(time).write(command).await?.0,
-Group::Placed(group) => group.with_load_shedding(time).write(command).await?.0,
-})
-}
+    /// Like [`write`](Self::write), for a client that waits for this time. An overloaded region returns `Busy`.
+    pub(super) async fn write_within(
+        &self,
+        time: Duration,
+        command: Bytes,
+    ) -> Result<Outcome, WriteError> {
+        Ok(match &self.group {
+            Group::Shared(group) => group.with_load_shedding(time).write(command).await?.0,
+            Group::Placed(group) => group.with_load_shedding(time).write(command).await?.0,
+        })
+    }
 
     pub(super) async fn write(&self, command: impl Into<Bytes>) -> Result<Outcome, WriteError> {
         Ok(match &self.group {

@@ -25,12 +25,11 @@ impl Speed {
         self.spent.fetch_add(self.sync_time.load(Relaxed), Relaxed);
     }
 
-    /// The zeros of a new log file are free, because a busy host soon reuses its files.
     pub(crate) fn write(&self, bytes: &[u8]) {
-        let time = bytes.len() as u64 * self.kibibyte_time.load(Relaxed) / 1024;
-        if time > 0 && bytes.iter().any(|&it| it != 0) {
-            self.spent.fetch_add(time, Relaxed);
-        }
+        self.spent.fetch_add(
+            bytes.len() as u64 * self.kibibyte_time.load(Relaxed) / 1024,
+            Relaxed,
+        );
     }
 
     pub(crate) fn end_limits(&self) {

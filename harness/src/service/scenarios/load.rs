@@ -4,6 +4,8 @@ mod callers;
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use almadia_host::{Bottleneck, Problem};
+
 use self::callers::{Attempt, Callers, TIMEOUT, WRITE_BYTES};
 use crate::service::cluster::{FOREVER, MILLISECOND, SECOND, Time};
 use crate::service::world::World;
@@ -26,7 +28,7 @@ fn median_millis(attempts: &[Attempt]) -> u64 {
 }
 
 /// Offers twice and ten times the capacity. Each measurement begins when an unlimited queue would let no write succeed.
-fn overload(mut callers: Callers<'_, '_>, capacity: u64) {
+fn overload(mut callers: Callers<'_, '_>, capacity: u64, bottleneck: Bottleneck) {
     let terms = callers.terms();
     for (factor, warm_up) in [(2, 10 * SECOND), (10, 6 * SECOND)] {
         let (start, time) = (callers.world.now() + warm_up, 8 * SECOND);
@@ -48,6 +50,11 @@ fn overload(mut callers: Callers<'_, '_>, capacity: u64) {
             ..=capacity * TIMEOUT / SECOND,
             "entries without a success",
         );
+        let is_named = |it: &_| matches!(it, Problem::Overloaded { bottleneck: named, .. } if *named == bottleneck);
+        assert!(
+            (0..3).any(|at| callers.world.has_problem(at, is_named)),
+            "no status names the bottleneck"
+        );
         let readiness = callers
             .world
             .complete_on(1, |it| async move { it.can_serve().await });
@@ -68,7 +75,7 @@ fn overload(mut callers: Callers<'_, '_>, capacity: u64) {
 }
 
 pub(super) fn a_full_link_keeps_its_goodput(world: &mut World<'_>) {
-    overload(with_limited_links(world), CAPACITY);
+    overload(with_limited_links(world), CAPACITY, Bottleneck::Link);
 }
 
 pub(super) fn busy_disks_keep_their_goodput(world: &mut World<'_>) {
@@ -80,7 +87,7 @@ pub(super) fn busy_disks_keep_their_goodput(world: &mut World<'_>) {
             .kibibyte_time
             .store(SECOND * 1024 / BANDWIDTH, Relaxed);
     }
-    overload(callers, CAPACITY);
+    overload(callers, CAPACITY, Bottleneck::Disk);
 }
 
 pub(super) fn slow_state_machines_keep_their_goodput(world: &mut World<'_>) {
@@ -92,7 +99,7 @@ pub(super) fn slow_state_machines_keep_their_goodput(world: &mut World<'_>) {
             .command_time
             .store(COMMAND_TIME, Relaxed);
     }
-    overload(callers, SECOND / COMMAND_TIME);
+    overload(callers, SECOND / COMMAND_TIME, Bottleneck::StateMachine);
 }
 
 pub(super) fn writes_succeed_soon_after_an_outage(world: &mut World<'_>) {

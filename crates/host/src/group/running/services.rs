@@ -200,8 +200,12 @@ impl RunningGroup {
         let is_leader = self.is_leader();
         if let Some(checks) = self.checks.as_mut().filter(|_| !self.raft.is_removed()) {
             let (members, now) = (self.raft.node().membership(), (clock, self.raft.now()));
-            self.is_checking = checks.tick(members, now, own, &|id| hosts.is_lost(id))
-                || is_leader && checks.has_duty();
+            // A sleeping replica with a full disk gets no entries, so further standings would bring nothing.
+            let rests = self.raft.is_asleep() && !own.is_verifying;
+            let is_absent =
+                |id| hosts.is_lost(id) || rests && (self.raft.is_disk_full() || hosts.is_full(id));
+            self.is_checking =
+                checks.tick(members, now, own, &is_absent) || is_leader && checks.has_duty();
         }
     }
 
