@@ -547,8 +547,10 @@ impl Storage {
 
     fn written(&mut self, count: usize, took: Duration) -> Consequence {
         self.written_at = self.now;
-        self.pace
-            .written(self.unwritten.range(..count).map(|it| it.0).sum(), took);
+        // An empty batch does not reach the disk.
+        if let bytes @ 1.. = self.unwritten.range(..count).map(|it| it.0).sum::<u64>() {
+            self.pace.written(bytes, took);
+        }
         let mut all = Vec::new();
         for (bytes, reports) in self.unwritten.drain(..count) {
             self.unwritten_bytes -= bytes;

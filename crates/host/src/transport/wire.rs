@@ -449,7 +449,7 @@ pub(crate) fn in_parts<T>(
 mod tests {
     use super::*;
 
-    fn frames() -> [Frame; 18] {
+    fn frames() -> [Frame; 21] {
         let message = Message {
             from: NodeId::new(7).unwrap(),
             to: NodeId::new(1 << 52).unwrap(),

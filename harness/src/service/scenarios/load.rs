@@ -65,7 +65,8 @@ fn overload(mut callers: Callers<'_, '_>, capacity: u64, bottleneck: Bottleneck)
         callers.pass(TIMEOUT + SECOND);
     }
     assert_eq!(callers.terms(), terms, "overload causes elections");
-    let attempts = callers.run(capacity / 2, 2 * SECOND);
+    // Small batches fill a new log file with zeros first, so half of the capacity could still occupy a disk.
+    let attempts = callers.run(capacity / 4, 2 * SECOND);
     callers.pass(SECOND);
     callers.expect(
         median_millis(&attempts),
@@ -176,16 +177,16 @@ pub(super) fn leaders_stay_on_equally_slow_disks(world: &mut World<'_>) {
     callers.expect(callers.terms() - terms, ..=0, "elections on slow disks");
 }
 
-pub(super) fn leaders_leave_a_slow_disk_once(world: &mut World<'_>) {
+pub(super) fn leaders_leave_a_slow_disk_and_stay_away(world: &mut World<'_>) {
     let mut callers = Callers::new(world);
     callers.groups.truncate(3);
-    let terms = callers.terms();
     callers.world.cluster.machines[0]
         .breakdown
         .speed
         .sync_time
         .store(300 * MILLISECOND, Relaxed);
     callers.run(10, 15 * SECOND);
+    let terms = callers.terms();
     let attempts = callers.run(10, 5 * SECOND);
     callers.pass(15 * SECOND);
     callers.expect(
@@ -193,12 +194,7 @@ pub(super) fn leaders_leave_a_slow_disk_once(world: &mut World<'_>) {
         ..=2 * callers.round_trip / MILLISECOND + 100,
         "ms for a write beside a slow disk",
     );
-    // The first group can move too.
-    callers.expect(
-        callers.terms() - terms,
-        ..=callers.groups.len() as u64 + 1,
-        "hand-overs",
-    );
+    callers.expect(callers.terms() - terms, ..=0, "further hand-overs");
 }
 
 pub(super) fn leaders_return_after_the_backlog_is_applied(world: &mut World<'_>) {

@@ -7,7 +7,7 @@ scenarios! {
     load::a_returning_host_gets_each_entry_once: Load, MEMORY;
     load::an_import_leaves_room_for_other_groups: Load, MEMORY;
     load::leaders_stay_on_equally_slow_disks: Load, MEMORY;
-    load::leaders_leave_a_slow_disk_once: Load, MEMORY;
+    load::leaders_leave_a_slow_disk_and_stay_away: Load, MEMORY;
     load::leaders_return_after_the_backlog_is_applied: Load, MEMORY;
     load::a_backup_works_across_regions: Load, MEMORY;
     load::groups_sleep_beside_a_full_disk: Load, MEMORY;

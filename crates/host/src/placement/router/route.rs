@@ -362,7 +362,7 @@ mod tests {
             route.queue_behind(routes, 0);
             route.ask(0, Question::Ready, caller);
             (0..1000).find(|&now| {
-                route.tick(now);
+                route.tick(now, false);
                 route.leader.is_none()
             })
         };
