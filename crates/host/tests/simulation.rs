@@ -84,7 +84,7 @@ fn a_leader_whose_disk_hangs_lets_another_host_lead() {
 /// Votes fit into the reserved space.
 #[test]
 fn full_disks_prevent_no_election_and_no_read() {
-    for seed in 0..20 {
+    for seed in (0..20).chain([48, 66, 128, 162]) {
         assert!(reads_with_full_disks(seed), "seed {seed}");
     }
 }

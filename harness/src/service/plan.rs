@@ -139,6 +139,8 @@ pub(crate) struct Plan {
     pub(crate) has_steady_clients: bool,
     /// The cluster of a scenario about load.
     pub(crate) load_variant: u64,
+    /// Whether links, disks and state machines have a finite speed during the storms.
+    pub(crate) has_finite_resources: bool,
 }
 
 impl Plan {
@@ -163,6 +165,7 @@ impl Plan {
             has_late_hosts: false,
             has_steady_clients: false,
             load_variant: 0,
+            has_finite_resources: false,
         }
     }
 
@@ -336,6 +339,10 @@ impl Plan {
         self.climate.may_poll = dice.chance(500);
         self.has_late_hosts = dice.chance(400);
         self.has_steady_clients = dice.chance(200);
+        self.has_finite_resources = dice.chance(200);
+        if self.has_finite_resources {
+            self.climate.limits.window_bytes = 1 << 10;
+        }
     }
 
     fn draw_weights(&mut self, dice: &mut Dice) {

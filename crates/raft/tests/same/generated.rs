@@ -117,6 +117,7 @@ fn both_crates_stall_after_the_commit_of_an_addition_is_lost() {
                 Choices {
                     is_unrepaired,
                     forgets_term: false,
+                    stores_light_commit: true,
                     ..Choices::of(12_084)
                 },
                 crates,

@@ -87,6 +87,8 @@ pub(crate) struct Network {
     owners: BTreeMap<(ProcessId, ConnectionId), Direction>,
     opened: u64,
     pub(crate) latency: Time,
+    /// A further delay, until the faults end.
+    pub(crate) extra_latency: Time,
     /// The bytes per second from each machine to each other one. All their streams share this, and take turns.
     pub(crate) bandwidth: Option<u64>,
     /// The time until which each of these links is busy.
@@ -182,7 +184,11 @@ impl Network {
         let bytes_per_second = limits.map(|it| it.0).min().unwrap_or(10 << 20);
         let bytes = item.size_bytes() as u64;
         let end = &mut ends[side];
-        let start = end.sent.back().map_or(0, |it| it.0).max(now + self.latency);
+        let start = end
+            .sent
+            .back()
+            .map_or(0, |it| it.0)
+            .max(now + self.latency + self.extra_latency);
         let arrives = start + bytes * SECOND / bytes_per_second;
         end.sent.push_back((arrives, item));
         if !std::mem::replace(&mut end.is_scheduled, true) {
@@ -351,7 +357,7 @@ impl Network {
     /// Ends the limits of all links, also for the bytes that are on their way.
     pub(crate) fn end_slowness(&mut self, now: Time) {
         self.slow_until.fill((0, 0));
-        self.bandwidth = None;
+        (self.bandwidth, self.extra_latency) = (None, 0);
         let soon = now + SECOND;
         for (&stream, ends) in &mut self.streams {
             for (side, end) in ends.iter_mut().enumerate() {

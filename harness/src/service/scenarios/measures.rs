@@ -23,9 +23,13 @@ pub(super) fn reads_with_full_disks(world: &mut World<'_>) -> bool {
     world.pass(5 * SECOND);
     world.cluster.crash(leader);
     world.pass(10 * SECOND);
-
+    // A host notices a full disk when its log file has to grow. It can then stay behind a leader that has not noticed it yet.
+    let is_full = |at| world.has_problem(at, |it| matches!(it, almadia_host::Problem::DiskFull));
+    let end = |at| world.status(at, FIRST).last_entry;
+    let is_behind = |&new: &usize| is_full(leader) && !is_full(new) && end(leader) < end(new);
+    let reader = world.cluster.leader().filter(is_behind).unwrap_or(leader);
     let before = world.totals().reads;
-    world.read(leader, FIRST);
+    world.read(reader, FIRST);
     world.pass(5 * SECOND);
     world.totals().reads > before
 }

@@ -12,6 +12,8 @@
 //! This module uses the truth about the cluster to decide what happens next. It lets a loss or a risky task begin only while the
 //! cluster can bear it, so that each run can heal.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::{World, deceptions, delays, disasters, endurance, readiness};
 use crate::service::checks;
 use crate::service::cluster::{MILLISECOND, SECOND, Time};
@@ -155,6 +157,9 @@ pub(super) fn storm(world: &mut World<'_>, duration: Time) {
     if world.cluster.crashes_in_jobs {
         world.faults.mark(Fault::CrashInJob, end);
     }
+    if world.plan.has_finite_resources {
+        limit_resources(world);
+    }
     // Few faults let the operator complete changes, and many faults overlap.
     let fault_chance = [30, 70, 170][world.dice.position(3)];
     while world.now() < end {
@@ -177,6 +182,23 @@ pub(super) fn storm(world: &mut World<'_>, duration: Time) {
         }
         if world.whole_since.is_some() && world.dice.chance(100) {
             lose_something(world);
+        }
+    }
+}
+
+/// Lets the usual calls fill the links, the disks or the state machines, until the faults end.
+fn limit_resources(world: &mut World<'_>) {
+    let (cluster, dice) = (&mut world.cluster, &mut world.dice);
+    cluster.network.bandwidth = Some(32 << 10 << dice.below(4));
+    cluster.network.extra_latency = [0, 0, 25, 130][dice.position(4)] * MILLISECOND;
+    for machine in &cluster.machines {
+        let speed = &machine.breakdown.speed;
+        for (time, millis) in [
+            (&speed.command_time, 20),
+            (&speed.sync_time, 40),
+            (&speed.kibibyte_time, 4),
+        ] {
+            time.store(dice.below(2) * dice.below(millis * MILLISECOND), Relaxed);
         }
     }
 }
