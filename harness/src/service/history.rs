@@ -260,7 +260,7 @@ impl Facts {
 
     /// The replicas that a recovery has replaced can still apply a fenced write that the group has refused. It is no transaction then.
     pub(crate) fn note_refusal(&mut self, group: u64, number: u64) {
-        if self.group(group).is_recovered() {
+        if self.group(group).is_recovering() {
             self.refused.insert(number);
         }
     }
@@ -661,6 +661,15 @@ impl Order {
 
     pub(crate) fn heal(&mut self) {
         self.healed = self.recoveries.len();
+    }
+
+    /// Returns the number of the recoveries after which the cluster has healed.
+    pub(crate) const fn settled_recoveries(&self) -> usize {
+        self.healed
+    }
+
+    pub(crate) fn is_recovered_since(&self, settled: usize) -> bool {
+        self.lowest_floor(settled).is_some()
     }
 
     /// Returns whether the group may have gone back at some time.

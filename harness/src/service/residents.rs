@@ -95,13 +95,15 @@ impl Residents {
     where
         M: Machine + Placeable<Answer = Point>,
     {
+        let mut before = history.lock().group(group).settled_recoveries();
         while let Ok(point) = watch.next().await {
             let last = self.watches.borrow_mut().insert(group, Some(point));
             let mut facts = history.lock();
             let is_old = last.flatten().is_some_and(|it| it.count >= point.count);
-            if is_old && !facts.group(group).is_recovered() {
+            if is_old && !facts.group(group).is_recovered_since(before) {
                 facts.violate(format!("a watch of group {group} on {} has gone back in time: {point:?} follows {last:?}", name(at)));
             }
+            before = facts.group(group).settled_recoveries();
             facts.answers += 1;
         }
     }

@@ -24,8 +24,8 @@ impl<M: Machine> Replicated<M> {
     /// Returns a handle for callers that have a timer of their own, and give up after this time. It starts no timer.
     ///
     /// Under overload, the host does not send a waiting write whose result would come too late. With [`with_timeout`](Self::with_timeout),
-    /// such a write ends at its time limit. With this handle, it returns [`Busy`](crate::WriteError::Busy) earlier, so its caller learns
-    /// that it was not applied.
+    /// such a write ends at its timeout. With this handle, it returns [`Busy`](crate::WriteError::Busy) earlier, so its caller learns
+    /// that it was not applied. If the group has no leader, a waiting write returns `TimedOut` after this time.
     #[must_use]
     pub fn with_load_shedding(&self, timeout: Duration) -> Self {
         let mut handle = self.clone();

@@ -55,6 +55,8 @@ pub(crate) struct GroupState {
 
 /// The groups, by their keys.
 pub(crate) trait Outlet<K, W> {
+    /// Returns whether a group needs no turn while it has no write in flight.
+    fn goes_first(&self, key: K) -> bool;
     /// Returns `None` if the group ends its writes with an error. They need not wait for that.
     fn state(&self, key: K) -> Option<GroupState>;
     /// Returns the number that the next write will get.
@@ -119,8 +121,14 @@ struct Flow<W> {
     waiting: VecDeque<(Instant, W)>,
     /// The bytes that count in the pool.
     pooled: u64,
-    /// A flow without progress leaves its pool, so that it cannot stop other groups.
+    /// The bytes of the oldest batches, which have stopped to count there because they are late.
+    overdue: u64,
+    /// Whether the pool has progress, but this flow has none. It then leaves the pool, so that it cannot stop other groups.
+    /// If all flows could do so after an outage, nothing would limit their sum.
     is_stalled: bool,
+    goes_first: bool,
+    /// False if no waiting write has a timeout.
+    has_timeouts: bool,
     is_in_line: bool,
 }
 
@@ -129,23 +137,55 @@ struct Pool<K> {
     /// The number of flows with bytes in this pool.
     flows: usize,
     line: VecDeque<K>,
+    /// The lowest latency since the last write that had no queue in front of it.
+    fastest: Duration,
+    /// The time at which the newest write with a result was sent.
+    answered: Instant,
+}
+
+impl<K> Pool<K> {
+    fn observe(&mut self, batch: &Batch, target: Duration, now: Instant) {
+        let (bytes, took) = (batch.bytes, now.saturating_duration_since(batch.sent));
+        if took < self.fastest || batch.in_pool == bytes || self.gate.window.is_smallest() {
+            self.fastest = took;
+        }
+        self.answered = self.answered.max(batch.sent);
+        self.gate.observe(
+            Sample {
+                bytes,
+                in_flight: batch.in_pool.max(bytes),
+                took,
+            },
+            target * 4 / 3,
+            now,
+        );
+    }
 }
 
 #[derive(Clone, Copy)]
 struct Rules {
     unit_bytes: u64,
     election_timeout: Duration,
-    /// The latency of a write without any queue.
+    /// The latency of a write that waits in no queue, but needs the most distant host and the slowest disk.
     base_latency: Duration,
 }
 
 impl Rules {
-    /// Returns the target latency of a flow. Reads wait for the same queues, so these are short even without a timeout.
-    fn target(&self, timeout: Option<Duration>) -> Duration {
-        let longest = self.election_timeout.max(Duration::from_secs(1)) * 3 / 4;
-        timeout
-            .map_or(longest, |it| longest.min(it / 5))
-            .max(self.base_latency * 3 / 2)
+    /// Returns the target latency without a timeout. Reads wait for the same queues, so it is short.
+    fn longest_target(&self) -> Duration {
+        self.usual_target().max(self.base_latency * 3 / 2)
+    }
+
+    fn usual_target(&self) -> Duration {
+        self.election_timeout.max(Duration::from_secs(1)) * 3 / 4
+    }
+
+    /// Returns the target latency of a flow. A slow host that the quorum does not need must not raise it to the timeout.
+    fn target<K>(&self, timeout: Option<Duration>, pool: &Pool<K>) -> Duration {
+        timeout.map_or(self.longest_target(), |it| {
+            let base = self.base_latency.min(pool.fastest.max(it / 4));
+            self.usual_target().min(it / 5).max(base * 3 / 2)
+        })
     }
 
     fn pool<'a, K>(
@@ -159,10 +199,12 @@ impl Rules {
             gate: gate(),
             flows: 0,
             line: VecDeque::new(),
+            fastest: Duration::MAX,
+            answered: now,
         })
     }
 
-    const fn flow<W>(&self, now: Instant) -> Flow<W> {
+    const fn flow<W>(&self, goes_first: bool, now: Instant) -> Flow<W> {
         let gate = Gate::new(Window::new(2 * self.unit_bytes, self.unit_bytes / 16), now);
         Flow {
             gate,
@@ -170,7 +212,10 @@ impl Rules {
             batches: VecDeque::new(),
             waiting: VecDeque::new(),
             pooled: 0,
+            overdue: 0,
             is_stalled: false,
+            goes_first,
+            has_timeouts: false,
             is_in_line: false,
         }
     }
@@ -190,7 +235,7 @@ impl<W: Write> Flow<W> {
             if self.is_stalled {
                 0
             } else {
-                self.gate.in_flight
+                self.gate.in_flight - self.overdue
             },
             pool,
         );
@@ -210,7 +255,8 @@ impl<W: Write> Flow<W> {
     /// Returns whether a write can be sent without a turn.
     fn may_send<K>(&self, pool: &Pool<K>) -> bool {
         let is_exempt = self.is_stalled
-            || self.batches.is_empty() && pool.flows < FEW_FLOWS && !self.is_in_line;
+            || self.batches.is_empty()
+                && (self.goes_first || pool.flows < FEW_FLOWS && !self.is_in_line);
         self.gate.is_open() && (is_exempt || pool.gate.is_open() && pool.line.is_empty())
     }
 
@@ -256,9 +302,10 @@ impl<W: Write> Flow<W> {
             let (bytes, took, target) = (
                 batch.bytes,
                 now.saturating_duration_since(batch.sent),
-                rules.target(batch.timeout),
+                rules.target(batch.timeout, pool),
             );
             self.gate.in_flight -= bytes;
+            self.overdue = self.overdue.saturating_sub(bytes);
             if has_results || took > target {
                 self.gate.observe(
                     Sample {
@@ -271,51 +318,82 @@ impl<W: Write> Flow<W> {
                 );
             }
             if has_results {
-                pool.gate.observe(
-                    Sample {
-                        bytes,
-                        in_flight: batch.in_pool.max(bytes),
-                        took,
-                    },
-                    target * 4 / 3,
-                    now,
-                );
-                self.is_stalled = false;
+                pool.observe(batch, target, now);
             }
+            self.is_stalled =
+                !has_results && (self.is_stalled || pool.answered > batch.sent + target);
             self.batches.pop_front();
         }
         self.update(pool);
     }
 
-    /// Drops the first waiting writes, if their results would come too late.
+    /// Takes the writes in flight out of the pool, if none has ended for a long time.
+    fn check_progress<K>(&mut self, pool: &Pool<K>, target: Duration, now: Instant) {
+        if let Some(oldest) = self
+            .batches
+            .front()
+            .filter(|_| now > self.gate.progressed + 3 * target)
+        {
+            self.is_stalled |= pool.answered > oldest.sent + target;
+            (self.overdue, self.gate.progressed) = (self.gate.in_flight, now);
+        }
+    }
+
+    /// Returns the error for the first waiting write, if its result would come too late.
+    fn first_refusal<K>(&self, pool: &Pool<K>, rules: &Rules, now: Instant) -> Option<WriteError> {
+        let (arrival, write) = self.waiting.front()?;
+        let shared = if self.is_in_line {
+            pool.gate.needed_time()
+        } else {
+            Duration::ZERO
+        };
+        let waited = now.saturating_duration_since(*arrival)
+            + Duration::from_millis(write.patience().waited_millis.into());
+        match write.patience().timeout() {
+            Some(timeout)
+                if self.leader.is_some()
+                    && waited + shared.max(self.gate.needed_time()).min(timeout * 3 / 4)
+                        >= timeout =>
+            {
+                Some(WriteError::Busy)
+            }
+            // This is no overload, so another host may help.
+            Some(timeout) if waited >= timeout => Some(WriteError::TimedOut),
+            Some(_) | None => (waited >= rules.election_timeout && write.is_abandoned())
+                .then_some(WriteError::TimedOut),
+        }
+    }
+
+    /// Sheds writes until the first one can still succeed.
     fn shed<K>(&mut self, pool: &Pool<K>, rules: &Rules, now: Instant) {
-        while let Some((arrival, write)) = self.waiting.front() {
-            let shared = if self.is_in_line {
-                pool.gate.needed_time()
-            } else {
-                Duration::ZERO
-            };
-            let waited = now.saturating_duration_since(*arrival)
-                + Duration::from_millis(write.patience().waited_millis.into());
-            let error = match write.patience().timeout() {
-                Some(timeout) if waited >= timeout => WriteError::TimedOut,
-                Some(timeout)
-                    if self.leader.is_some()
-                        && waited + shared.max(self.gate.needed_time()).min(timeout * 3 / 4)
-                            > timeout =>
-                {
-                    WriteError::Busy
-                }
-                Some(_) | None if waited >= rules.election_timeout && write.is_abandoned() => {
-                    WriteError::TimedOut
-                }
-                Some(_) | None => return,
-            };
+        while let Some(error) = self.first_refusal(pool, rules, now) {
             self.waiting
                 .pop_front()
                 .into_iter()
                 .for_each(|(_, it)| refuse(it, error));
         }
+    }
+
+    /// Also sheds later writes, which can have shorter timeouts.
+    fn shed_all<K>(&mut self, pool: &Pool<K>, rules: &Rules, now: Instant) {
+        if !std::mem::take(&mut self.has_timeouts) {
+            return;
+        }
+        for _ in 0..self.waiting.len() {
+            match (
+                self.first_refusal(pool, rules, now),
+                self.waiting.pop_front(),
+            ) {
+                (Some(error), Some((_, write))) => refuse(write, error),
+                (None, Some((arrival, write))) => self.enqueue(arrival, write),
+                (_, None) => {}
+            }
+        }
+    }
+
+    fn enqueue(&mut self, arrival: Instant, write: W) {
+        self.has_timeouts |= write.patience().timeout().is_some();
+        grow_queue(&mut self.waiting).push_back((arrival, write));
     }
 
     /// Sends the waiting writes that need no turn, and waits for a turn if only the pool is in the way.
@@ -373,7 +451,7 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
         let flow = self
             .flows
             .entry(key)
-            .or_insert_with(|| Box::new(rules.flow(now)));
+            .or_insert_with(|| Box::new(rules.flow(outlet.goes_first(key), now)));
         if flow.batches.is_empty() && flow.waiting.is_empty() {
             let Some(state) = outlet.state(key) else {
                 outlet.send(key, write);
@@ -389,12 +467,12 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
             Some(&(first, _))
                 if patience.is_hasty
                     && flow.leader.is_some()
-                    && now > first + rules.target(patience.timeout()) =>
+                    && now > first + rules.target(patience.timeout(), pool) =>
             {
                 refuse(write, WriteError::Busy)
             }
             Some(_) | None => {
-                flow.waiting.push_back((now, write));
+                flow.enqueue(now, write);
                 flow.drain(key, pool, outlet, (rules, now));
             }
         }
@@ -460,14 +538,16 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
                 return false;
             };
             flow.follow(state.leader, &mut self.pools);
-            flow.is_stalled |=
-                !flow.batches.is_empty() && now > flow.gate.progressed + 3 * rules.target(None);
+
             let pool = rules.pool(&mut self.pools, flow.leader, now);
+            flow.check_progress(pool, rules.longest_target(), now);
             flow.finish((state.oldest, false), pool, rules, now);
+            flow.shed_all(pool, rules, now);
             flow.drain(key, pool, outlet, (rules, now));
             if !flow.waiting.is_empty()
                 && !flow.is_stalled
-                && now < pool.gate.progressed + rules.target(None)
+                && flow.overdue == 0
+                && now < pool.gate.progressed + rules.longest_target()
             {
                 busy.extend(flow.leader.filter(|it| !busy.contains(it)));
             }
@@ -505,3 +585,6 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,7 +2,7 @@
 
 use almadia::LogIndex;
 
-use crate::tuning::ELECTION_TICKS;
+use crate::tuning::{DECLINE_TICKS, ELECTION_TICKS};
 
 /// A follower collects up to about this number of entries for one job.
 const USUAL_ENTRIES: u64 = 32;
@@ -49,6 +49,11 @@ impl Backlog {
     /// Returns whether more entries wait than the state machine has applied in the last election timeout.
     pub(crate) fn is_long(&self, applied: LogIndex, committed: LogIndex) -> bool {
         committed.0 > applied.0 + USUAL_ENTRIES + self.count(applied).max(self.last_count.into())
+    }
+
+    /// Returns whether the leader has to be reminded of a long backlog in this tick.
+    pub(crate) fn is_due(&self) -> bool {
+        u64::from(self.period_ticks) % DECLINE_TICKS == 0
     }
 
     pub(crate) const fn is_late(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The resources for which work has waited in most of the recent ticks. A short burst is no problem.
+//! The resources for which work has waited in most of the recent ticks. Short bursts are not reported.
 
 use std::collections::BTreeMap;
 
@@ -41,14 +41,16 @@ impl Bottlenecks {
 
     /// Names a leader only if this host knows no cause.
     fn reported(&self) -> impl Iterator<Item = Resource> {
-        let all = || {
-            self.0
-                .iter()
-                .filter(|(_, score)| score.is_reported)
-                .map(|(&it, _)| it)
-        };
-        let has_cause = all().any(|it| it.bottleneck != Bottleneck::Leader);
-        all().filter(move |it| !has_cause || it.bottleneck != Bottleneck::Leader)
+        let all = self
+            .0
+            .iter()
+            .filter(|(_, score)| score.is_reported)
+            .map(|(&it, _)| it);
+        let has_cause = self.0.iter().any(|(it, score)| {
+            it.bottleneck != Bottleneck::Leader
+                && (score.is_reported || score.ticks >= FULL_SCORE / 2)
+        });
+        all.filter(move |it| !has_cause || it.bottleneck != Bottleneck::Leader)
     }
 
     pub(crate) fn problems(

@@ -60,6 +60,10 @@ impl Write for CallerWrite {
 struct Destinations<'a>(&'a mut Groups, &'a mut PlacementParts);
 
 impl Outlet<Destination, CallerWrite> for Destinations<'_> {
+    fn goes_first(&self, to: Destination) -> bool {
+        matches!(to, Destination::Local(target) if target.is_none_or(|it| it.group == FIRST_GROUP))
+    }
+
     fn state(&self, to: Destination) -> Option<GroupState> {
         let Self(groups, parts) = self;
         match to {

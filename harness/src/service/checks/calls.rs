@@ -165,7 +165,7 @@ impl Calls {
             let mut facts = view.cluster.history.lock();
             let (is_fenced, order) = (facts.fenced.contains_key(&number), facts.group(group));
             // A recovery can drop the first copy of a fenced write, together with the hosts that have applied it.
-            let is_applied = match is_fenced && order.is_recovered() {
+            let is_applied = match is_fenced && order.is_recovering() {
                 true => order.contains(order.before().seen, number),
                 false => order.after(number).is_some(),
             };

@@ -27,19 +27,24 @@ fn median_millis(attempts: &[Attempt]) -> u64 {
     latencies[latencies.len() / 2] / MILLISECOND
 }
 
+/// Offers a rate, and returns the successes for 100 seconds.
+fn goodput(callers: &mut Callers<'_, '_>, rate: u64, warm_up: Time) -> u64 {
+    let (start, time) = (callers.world.now() + warm_up, 8 * SECOND);
+    let attempts = callers.run(rate, warm_up + time);
+    let ends = attempts
+        .iter()
+        .filter_map(|it| Some(it.began + it.latency()?));
+    100 * ends.filter(|&it| it >= start).count() as u64 * SECOND / time
+}
+
 /// Offers twice and ten times the capacity. Each measurement begins when an unlimited queue would let no write succeed.
 fn overload(mut callers: Callers<'_, '_>, capacity: u64, bottleneck: Bottleneck) {
     let terms = callers.terms();
     for (factor, warm_up) in [(2, 10 * SECOND), (10, 6 * SECOND)] {
-        let (start, time) = (callers.world.now() + warm_up, 8 * SECOND);
         let (stored, written) = (callers.stored(0), callers.world.totals().writes);
-        let attempts = callers.run(factor * capacity, warm_up + time);
-        let ends = attempts
-            .iter()
-            .filter_map(|it| Some(it.began + it.latency()?));
-        let goodput = ends.filter(|&it| it >= start).count() as u64;
+        let goodput = goodput(&mut callers, factor * capacity, warm_up);
         callers.expect(
-            100 * goodput * SECOND / time / capacity,
+            goodput / capacity,
             80..,
             &format!("% of the capacity at {factor} times the load"),
         );
@@ -119,6 +124,36 @@ pub(super) fn writes_succeed_soon_after_an_outage(world: &mut World<'_>) {
             &format!("% of the writes succeed after an outage of {seconds} s"),
         );
     }
+}
+
+pub(super) fn the_goodput_returns_after_an_outage_under_overload(world: &mut World<'_>) {
+    let mut callers = with_limited_links(world);
+    let end = callers.world.now() + 10 * SECOND;
+    callers.world.cluster.network.cut_all(end);
+    let goodput = goodput(&mut callers, 3 * CAPACITY, 25 * SECOND);
+    callers.expect(
+        goodput / CAPACITY,
+        80..,
+        "% of the capacity after an outage",
+    );
+}
+
+pub(super) fn a_slow_minority_leaves_the_goodput_of_short_timeouts(world: &mut World<'_>) {
+    let mut callers = with_limited_links(world);
+    callers.machines = vec![0];
+    callers.world.cluster.machines[2]
+        .breakdown
+        .speed
+        .sync_time
+        .store(900 * MILLISECOND, Relaxed);
+    callers.run(2, 10 * SECOND);
+    callers.timeout = 3 * SECOND / 2;
+    let goodput = goodput(&mut callers, 2 * CAPACITY, 6 * SECOND);
+    callers.expect(
+        goodput / CAPACITY,
+        80..,
+        "% of the capacity beside a slow disk",
+    );
 }
 
 pub(super) fn a_returning_host_gets_each_entry_once(world: &mut World<'_>) {

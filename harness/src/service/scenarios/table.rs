@@ -11,6 +11,8 @@ scenarios! {
     load::leaders_return_after_the_backlog_is_applied: Load, MEMORY;
     load::a_backup_works_across_regions: Load, MEMORY;
     load::groups_sleep_beside_a_full_disk: Load, MEMORY;
+    load::the_goodput_returns_after_an_outage_under_overload: Load, MEMORY;
+    load::a_slow_minority_leaves_the_goodput_of_short_timeouts: Load, MEMORY;
     checkups::a_new_host_names_the_member_that_it_may_replace: Hosts(3), MEMORY;
     checkups::a_transfer_across_a_cut_causes_no_series_of_elections: Hosts(3), MEMORY;
     checkups::a_removal_ends_although_a_policy_rises: Placement, BOTH;

@@ -10,7 +10,7 @@ use crate::group::groups::{Groups, GroupsView};
 use crate::group::raft::write_bytes;
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
-use crate::membership::CATALOG;
+use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::situations::situation;
 use crate::storage::Storage;
 use crate::tuning::{ELECTION_TICKS, GROUP_BYTES};
@@ -34,7 +34,11 @@ impl Room {
         self.probes.remove(&group.id());
         if group.is_leader() && group.raft.has_writes() && !mem::replace(&mut group.is_queued, true)
         {
-            self.queued.push_back(group.id());
+            // The first group goes first, unless it is busy itself.
+            match group.id() == FIRST_GROUP && group.committed() == group.last_entry().index {
+                true => self.queued.push_front(group.id()),
+                false => self.queued.push_back(group.id()),
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! How much a replica may send: its part of the [budget](crate::flow::Budget) of each peer.
 //!
 //! A follower without space drops entries, but answers heartbeats. The Raft node would read and send them again after each answer.
-//! So it gets only one entry at a time, and a sick one gets it after growing pauses. The repetitions never end, because the news of
+//! So it gets only one entry at a time, and an unhealthy one gets it after growing pauses. The retries never end, because the news of
 //! its recovery can be lost.
 
 use std::collections::BTreeMap;
@@ -34,7 +34,8 @@ pub(super) struct Budgets {
 }
 
 fn priority(group: &RunningGroup, to: NodeId) -> Priority {
-    let is_needed = !group.is_leader() || group.has_caught_up(to);
+    let is_needed =
+        !group.is_leader() || group.has_caught_up(to) || group.raft.needs_for_quorum(to);
     match is_needed {
         _ if group.id() == CATALOG => Priority::Control,
         true if group.id() == FIRST_GROUP || group.raft.node().has_pending_conf_change() => {
@@ -120,7 +121,7 @@ impl Budgets {
             true => peers.extend(members.members()),
             false => peers.extend(members.incoming().iter().chain(members.learners())),
         }
-        group.raft.spares_full_disks = false;
+        let mut spares_all = None;
         let fetched = self.fetched.remove(&id).unwrap_or_default();
         peers.retain(|&to| {
             let Some(progress) = group.raft.node().progress(to) else {
@@ -140,9 +141,10 @@ impl Budgets {
                     .into(),
                 ),
             };
-            group.raft.spares_full_disks |= is_futile
-                && repetition == Some(0)
-                && transport.all_have(&[host_node(to)], Features::FLOW);
+            if is_futile && progress.match_index() < group.last_entry().index {
+                *spares_all.get_or_insert(true) &=
+                    repetition == Some(0) && transport.all_have(&[host_node(to)], Features::FLOW);
+            }
             let fetched = fetched
                 .iter()
                 .find(|(its, _)| *its == to)
@@ -156,6 +158,7 @@ impl Budgets {
             group.raft.set_budget(to, bytes);
             special.is_none()
         });
+        group.raft.spares_full_disks = spares_all == Some(true);
         self.peers = peers;
     }
 

@@ -254,11 +254,12 @@ impl Groups {
 /// Updates what a group knows about its disk, its leader and its backlog. Returns whether its state machine works, but is late.
 fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transport) -> bool {
     group.backlog.tick(group.applied, group.handed);
+    let is_news = group.raft.backlog_ticks.is_none() || group.backlog.is_due();
     group.raft.set_backlog(group.has_long_backlog());
     group.raft.is_disk_working = storage.makes_progress() && !planted!(BusyDiskHangs);
     if let Some(leader) = group.other_leader() {
         group.raft.has_reliable_leader = group.raft.has_writes() && transport.is_reliable(leader);
-        if group.raft.backlog_ticks.is_some() {
+        if group.raft.backlog_ticks.is_some() && is_news {
             transport.send(leader, Frame::Backlog(group.id()));
         }
     }

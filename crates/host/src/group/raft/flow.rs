@@ -9,10 +9,10 @@ use crate::files::Files;
 use crate::flow::Unapplied;
 use crate::machine::command::write_id;
 use crate::membership::Liveness;
-use crate::tuning::ELECTION_TICKS;
+use crate::tuning::{ELECTION_TICKS, MOMENT};
 
 /// A replica with a long backlog leaves the elections to the others for this number of ticks.
-const RESTRAINT_TICKS: u64 = 3 * ELECTION_TICKS;
+const RESTRAINT_TICKS: u64 = 2 * ELECTION_TICKS;
 
 impl<F: Files> Group<F> {
     pub(crate) fn set_budget(&mut self, peer: NodeId, bytes: u64) {
@@ -30,6 +30,21 @@ impl<F: Files> Group<F> {
     /// Returns the numbers from that of the oldest unfinished request of this host to that of the newest one.
     pub(crate) fn write_numbers(&self) -> Range<u64> {
         self.writes.numbers()
+    }
+
+    /// Returns whether this leader commits nothing until a lagging voter has caught up.
+    pub(crate) fn needs_for_quorum(&self, peer: NodeId) -> bool {
+        let is_current = |id| {
+            !self.peers.is_silent(id, self.now, MOMENT)
+                && self
+                    .node
+                    .progress(id)
+                    .is_some_and(|it| self.has_caught_up(it.match_index()))
+        };
+        let members = self.node.membership();
+        members.is_voter(peer)
+            && self.peers.are_known()
+            && !members.has_quorum(|id| id == self.node.id() || is_current(id))
     }
 
     pub(crate) fn has_unsent_writes(&self) -> bool {

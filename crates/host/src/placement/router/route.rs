@@ -243,6 +243,10 @@ impl Route {
                 let write = self.writes.get(number);
                 if write.is_some_and(|it| it.1.result.is_closed()) {
                     self.take(number);
+                    // This is no answer. Otherwise, callers with short timeouts would keep the long timer from ever firing.
+                    if is_reliable && self.fronts[0].0 == Some(number) {
+                        self.fronts[0].0 = self.writes.numbers().next();
+                    }
                 }
             }
         }

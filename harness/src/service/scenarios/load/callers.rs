@@ -24,13 +24,14 @@ const PLACES: [&[usize]; 3] = [&[0, 1, 2], &[0], &[1]];
 /// The beginning of a write, and the time of its success.
 pub(super) struct Attempt {
     pub(super) began: Time,
+    timeout: Time,
     succeeded: Rc<Cell<Option<Time>>>,
 }
 
 impl Attempt {
     /// Returns `None` unless the write has succeeded within its timeout.
     pub(super) fn latency(&self) -> Option<Time> {
-        Some(self.succeeded.get()? - self.began).filter(|&it| it <= TIMEOUT)
+        Some(self.succeeded.get()? - self.began).filter(|&it| it <= self.timeout)
     }
 }
 
@@ -39,6 +40,7 @@ pub(super) struct Callers<'w, 'a> {
     pub(super) groups: Vec<u64>,
     pub(super) round_trip: Time,
     pub(super) machines: Vec<usize>,
+    pub(super) timeout: Time,
     clock: Rc<Cell<Time>>,
 }
 
@@ -80,6 +82,7 @@ impl<'w, 'a> Callers<'w, 'a> {
             groups,
             round_trip,
             machines,
+            timeout: TIMEOUT,
             clock: Rc::default(),
         }
     }
@@ -89,8 +92,10 @@ impl<'w, 'a> Callers<'w, 'a> {
             self.machines[self.world.dice.position(self.machines.len())],
             self.world.now(),
         );
+        let timeout = self.timeout;
         let attempt = Attempt {
             began,
+            timeout,
             succeeded: Rc::default(),
         };
         let (clock, succeeded) = (Rc::clone(&self.clock), Rc::clone(&attempt.succeeded));
@@ -100,9 +105,9 @@ impl<'w, 'a> Callers<'w, 'a> {
             let ticket = Ticket { number, at, group };
             console.record(Record::Began(ticket));
             console.record(Record::Hasty(ticket));
-            console.call_until(began + TIMEOUT, at, ("write", group), async move {
+            console.call_until(began + timeout, at, ("write", group), async move {
                 let result = match found.await {
-                    Ok(handle) => handle.with_load_shedding(TIMEOUT).write(command).await,
+                    Ok(handle) => handle.with_load_shedding(timeout).write(command).await,
                     Err(refusal) => return refusal,
                 };
                 succeeded.set(result.is_ok().then(|| clock.get()));
