@@ -11,6 +11,8 @@ mod common {
 mod cli;
 mod embedder;
 mod faulty_embedders;
+#[cfg(feature = "cli")]
+mod host_log;
 #[cfg(feature = "host")]
 mod host_scenarios;
 mod interaction;

@@ -15,6 +15,7 @@
 mod compaction;
 mod groups;
 mod life_cycle;
+mod observer;
 mod opener;
 mod pace;
 mod peers;

@@ -30,6 +30,7 @@ mod group;
 #[doc(hidden)]
 pub mod host_engine;
 mod jobs;
+mod journal;
 pub mod log;
 mod machine;
 mod membership;
@@ -82,4 +83,6 @@ pub use service::{Context, EffectId, Effects, Served, Service, Work};
 pub use settings::Divergence;
 pub use status::notice::{LostValue, Notice};
 pub use status::problem::{Bottleneck, Obstacle, Operation, Problem};
-pub use status::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification};
+pub use status::{
+    BusyGroup, PendingChange, ReplicaStatus, SnapshotTransfer, State, Status, Verification,
+};

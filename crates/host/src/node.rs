@@ -51,6 +51,7 @@ use crate::cluster::{
 };
 use crate::error::OpenError;
 use crate::group::{Compaction, Groups, LifeCycle, Scrubber};
+use crate::journal::Journal;
 use crate::machine::AnyReplica;
 use crate::membership::{ClusterId, Plan};
 use crate::recovery::Agent;
@@ -99,11 +100,12 @@ pub struct Engine {
 
 impl Engine {
     fn new(
-        settings: Settings,
+        mut settings: Settings,
         directory: HostDirectory,
         first_replica: Arc<dyn AnyReplica>,
         now: Instant,
     ) -> Self {
+        settings.journal = Journal::default();
         let (transport, tick) = (Transport::new(&settings, &directory), settings.tick());
         let (log, snapshots, about) = (directory.log, directory.snapshots, directory.about);
         let storage = Storage::new(log, snapshots, about, &settings);
@@ -201,6 +203,7 @@ impl Engine {
     /// Ends all calls and all work. The last job makes the remaining changes durable.
     fn stop(&mut self) {
         self.is_stopped = true;
+        self.write_journal();
         // The waiting jobs can own state machines or their readers, which they then drop.
         let mut jobs = Vec::new();
         self.take_jobs(&mut jobs);

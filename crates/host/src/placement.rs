@@ -46,6 +46,7 @@ mod retirements;
 mod router;
 mod server;
 mod sizes;
+mod steps;
 pub(crate) mod surveys;
 mod trailing;
 mod view;

@@ -153,4 +153,5 @@ pub(crate) enum Fault {
     AllAdmitted,
     BusyDiskHangs,
     BacklogIgnored,
+    HeardIsWorking,
 }

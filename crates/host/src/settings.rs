@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::journal::Journal;
 use crate::log::Options;
 use crate::membership::Features;
 use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
@@ -114,6 +115,8 @@ impl fmt::Debug for WallClock {
 /// The settings that [`HostBuilder`](crate::HostBuilder) collects.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// Each engine sets its own, which its parts find here.
+    pub(crate) journal: Journal,
     /// The path of the directory, only for messages.
     pub(crate) directory: PathBuf,
     /// The address at which the host listens.
@@ -171,6 +174,7 @@ impl Settings {
 
     pub(crate) fn new(directory: PathBuf) -> Self {
         Self {
+            journal: Journal::default(),
             directory,
             listening: None,
             cluster: Vec::new(),

@@ -86,6 +86,20 @@ pub struct Status {
     pub kind_versions: BTreeMap<String, u32>,
     /// What an operator should know about an upgrade of the services on this host, or about a recovery.
     pub notices: Vec<Notice>,
+    /// Up to five groups whose replicas on this host had the most calls in a recent period of ten seconds. The busiest one comes first.
+    pub busiest_groups: Vec<BusyGroup>,
+}
+
+/// The load of one group on this host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct BusyGroup {
+    /// The id of the group.
+    pub group: u64,
+    /// Its name, if it is a placed group.
+    pub name: Option<String>,
+    /// The rate of the applied entries and of the linearizable reads.
+    pub calls_per_second: u64,
 }
 
 /// The result of [`verify`](crate::Replicated::verify). It lists the names of all members except this one. For a
@@ -190,7 +204,7 @@ pub struct ReplicaStatus {
     /// the leader knows this.
     pub last_entry: Option<u64>,
     /// The reason why this host cannot connect to the replica, although its host is running. For example, that host refuses the
-    /// certificate of this one. While there is a problem, this host can receive messages from the replica, but cannot send any.
+    /// certificate of this one. If a problem lasts for some seconds, the replica also counts as unreachable.
     pub problem: Option<String>,
 }
 

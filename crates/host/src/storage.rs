@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use almadia::{LogId, LogIndex};
-use metrics::{counter, histogram};
+use metrics::{counter, gauge, histogram};
 
 pub(crate) use self::group::{
     GroupStorage, PLACED, has_state, is_placed, is_temporary, is_to_recover, read_diverged,
@@ -47,11 +47,13 @@ use self::writer::{LogOutcome, LogState};
 use crate::files::AnyFiles;
 use crate::flow::DiskPace;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::journal::{Journal, LogLine};
 use crate::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
 use crate::settings::Settings;
 use crate::snapshots::Snapshots;
 use crate::status::problem::Problem;
+use crate::tuning::LOGGED_WRITE;
 use crate::tuning::{
     CLEAN_TICKS, DAMAGED_COPY_TICKS, ELECTION_TICKS, HANGING_TICKS, INLINE_WRITE_BYTES,
     INLINE_WRITE_TIME, LOG_CHECK_TICKS, WRITE_RETRY_TICKS,
@@ -157,6 +159,7 @@ pub(crate) struct Storage {
     /// The ticks from which the next cleaning and the next check are due.
     next_clean: u64,
     next_check: u64,
+    pub(crate) journal: Journal,
     /// The time that the last write has taken.
     write_time: Duration,
     pub(crate) pace: DiskPace,
@@ -208,6 +211,7 @@ impl Storage {
             next_damaged_copy: 0,
             next_clean: 0,
             next_check: LOG_CHECK_TICKS,
+            journal: settings.journal.clone(),
             write_time: Duration::ZERO,
             pace: DiskPace::new(settings.limits.window_bytes, settings.tick()),
         }
@@ -462,6 +466,10 @@ impl Storage {
         self.is_untidy |= self.scarce_bytes.is_some();
     }
 
+    pub(crate) fn record_metrics(&self) {
+        gauge!("almadia_log_queue_bytes").set(self.unwritten_bytes as f64);
+    }
+
     pub(crate) fn has_file(&self, id: FileId) -> bool {
         self.log.has_file(id)
     }
@@ -550,6 +558,12 @@ impl Storage {
         // An empty batch does not reach the disk.
         if let bytes @ 1.. = self.unwritten.range(..count).map(|it| it.0).sum::<u64>() {
             self.pace.written(bytes, took);
+            if took >= LOGGED_WRITE {
+                self.journal.record_with(
+                    LogLine::warn("the disk is slow"),
+                    &format_args!("{took:.0?} to write and sync {bytes} bytes"),
+                );
+            }
         }
         let mut all = Vec::new();
         for (bytes, reports) in self.unwritten.drain(..count) {

@@ -6,7 +6,8 @@
 //! * `connections` opens links, and `names` keeps the results of DNS.
 //! * `dialing` begins handshakes, and `lane` sends frames. `admission` answers handshakes, and receives frames.
 //! * `receipts` connects the lanes to the budgets of flow control.
-//! * `paths` finds the peers that only small packets reach. `terms` compares the settings of the hosts.
+//! * `paths` finds the peers that only small packets reach, and `one_way` those that accept no connection.
+//! * `traffic` measures the connections. `terms` compares the settings of the hosts.
 //! * `sending` and `receiving` transfer snapshots. `streams` reads those that have no file.
 //! * `asking` carries the requests of a recovery, and `fencing` refuses the hosts that it has excluded. `comparing` serves the recovery
 //!   of an earlier release.
@@ -24,6 +25,7 @@ mod fencing;
 mod lane;
 mod names;
 pub(crate) mod net;
+mod one_way;
 mod paths;
 mod receipts;
 mod receiving;
@@ -33,6 +35,7 @@ mod survey;
 mod terms;
 #[cfg(test)]
 mod tests;
+mod traffic;
 pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -47,14 +50,17 @@ use self::asking::Exchange;
 use self::comparing::{Compared, Comparing};
 use self::connections::{Connections, Notice};
 use self::lane::{Kind, Lane};
+use self::one_way::OneWay;
 use self::paths::PathTest;
 use self::receiving::{Appended, Receiving};
 use self::sending::{Offer, Piece, Sending};
 use self::streams::{Capture, Produced};
 use self::terms::AllTerms;
+use self::traffic::Measurements;
 use self::wire::Purpose;
 use crate::flow::Budget;
 use crate::jobs::TypedJob;
+use crate::journal::Journal;
 use crate::log::GroupId;
 use crate::membership::{
     ClusterId, FIRST_GROUP, Features, Fence, Greeting, Identity, Member, Members, ReplicaId,
@@ -145,6 +151,8 @@ struct Peer {
     announced: Option<String>,
     lanes: [Lane; 2],
     budget: Option<Budget>,
+    one_way: OneWay,
+    measurements: Measurements,
     /// The time of the last frame from the replica.
     heard: Duration,
     /// Whether the replica has accepted a connection of this process, and so does not know it as an old copy.
@@ -194,6 +202,7 @@ pub(crate) struct Transport {
     /// The time of the next check of the TLS files. `None` without TLS, and during a check.
     next_reload: Option<Duration>,
     reports: VecDeque<Report>,
+    journal: Journal,
 }
 
 impl Transport {
@@ -238,6 +247,7 @@ impl Transport {
             transfer_errors: BTreeMap::new(),
             next_reload: settings.has_tls.then_some(RELOAD_INTERVAL),
             reports: VecDeque::new(),
+            journal: settings.journal.clone(),
         }
     }
 
@@ -451,6 +461,7 @@ impl Transport {
             }
         }
         self.end_old_tests();
+        self.review_one_way_peers();
         self.tick_budgets();
         self.strangers.retain(|_, it| now - it.1 < STRANGER_TIME);
         self.written.clear();
@@ -562,6 +573,7 @@ impl Transport {
         let now = self.connections.now;
         match self.roles.remove(&link) {
             Some(Role::Lane(peer, kind)) if self.lane(peer, kind).link == Some(link) => {
+                self.log_failure(peer, kind);
                 self.note_failure(peer, kind);
                 self.lane(peer, kind).failed(now);
                 self.lose(peer, kind);
@@ -588,12 +600,14 @@ impl Transport {
     pub(crate) fn effects(&mut self) -> impl Iterator<Item = NetEffect> {
         let now = self.connections.now;
         while let Some(to) = self.written.pop() {
-            self.peers
-                .entry(to)
-                .or_default()
-                .mark(self.instant, Budget::takes_mark);
+            let peer = self.peers.entry(to).or_default();
+            peer.mark(self.instant, Budget::takes_mark);
+            let is_tested = peer.one_way.since.is_some_and(|it| peer.heard > it);
             for kind in [Kind::Data, Kind::Control] {
-                if self.lane(to, kind).wants_link(now) {
+                if self
+                    .lane(to, kind)
+                    .wants_link(now, is_tested && kind == Kind::Control)
+                {
                     self.lane(to, kind).link =
                         Some(self.dial(to, Purpose::Frames, Role::Lane(to, kind)));
                 }

@@ -605,3 +605,11 @@ pub(crate) const RESERVED_BYTES: usize = 12 << 20;
 /// When a majority has joined, the restore of a cluster waits this long for the other hosts, so that the groups spread over all.
 /// At its end, a restore waits as long for hosts that have become silent.
 pub(crate) const RESTORE_PATIENCE_TICKS: u64 = 10 * ELECTION_TICKS;
+
+/// A host logs a pause of its process, a write to its disk, and a delay on an empty link from these times on.
+pub(crate) const LOGGED_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const LOGGED_WRITE: Duration = Duration::from_millis(250);
+pub(crate) const LOGGED_DELAY: Duration = Duration::from_millis(150);
+
+/// A host that is heard counts as silent if it has accepted no connection for this time.
+pub(crate) const ONE_WAY_TIME: Duration = Duration::from_secs(6);

@@ -25,7 +25,7 @@ const OUTSIDE_WORLD: [&str; 13] = [
 ];
 
 /// The modules at the top of the crate. Each one uses only those before it.
-const LAYERS: [&str; 29] = [
+const LAYERS: [&str; 30] = [
     "planted",
     "situations",
     "small",
@@ -36,6 +36,7 @@ const LAYERS: [&str; 29] = [
     "log",
     "snapshots",
     "membership",
+    "journal",
     "error",
     "status",
     "settings",
@@ -209,4 +210,19 @@ fn two_yields_serve_a_connection_with_data() {
         yield_now().await;
         assert!(reader.is_finished());
     });
+}
+
+#[test]
+fn the_readme_lists_each_metric_with_its_type() {
+    let mut count = 0;
+    for text in sources().values() {
+        for kind in ["counter", "gauge", "histogram"] {
+            for rest in text.split(&format!("{kind}!(\"")).skip(1) {
+                let row = format!("| `{}` | {kind} |", rest.split('"').next().unwrap());
+                assert!(include_str!("../README.md").contains(&row), "{row}");
+                count += 1;
+            }
+        }
+    }
+    assert!(count > 50);
 }

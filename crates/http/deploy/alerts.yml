@@ -44,3 +44,22 @@ groups:
         expr: almadia_http_certificate_expiry_seconds - time() < 7 * 24 * 3600
         annotations:
           summary: "The HTTP certificate of {{ $labels.instance }} expires within a week. Replace its files."
+      - alert: HostCertificateExpires
+        expr: almadia_certificate_expiry_seconds - time() < 7 * 24 * 3600
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} for other hosts expires within a week. Replace its files."
+      - alert: DiskFills
+        expr: almadia_disk_free_bytes < 0.1 * almadia_disk_size_bytes
+        for: 10m
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is 90% full. Free some space, or add a host."
+      - alert: GroupsHaveNoLeader
+        expr: almadia_groups_without_leader > 0
+        for: 2m
+        annotations:
+          summary: "Groups on {{ $labels.instance }} have no leader. `almadiactl groups` lists them."
+      - alert: RequestsFail
+        expr: rate(almadia_http_requests_total{status=~"5.."}[5m]) > 0.1
+        for: 10m
+        annotations:
+          summary: "{{ $labels.instance }} answers with the status {{ $labels.status }}. Check `almadiactl health`."

@@ -10,6 +10,8 @@ data:
     listen = "0.0.0.0:7001"
     # These hosts form the cluster. Keep this list when you add pods.
     cluster = ["wallet-0.hosts.wallet.svc:7001", "wallet-1.hosts.wallet.svc:7001", "wallet-2.hosts.wallet.svc:7001"]
+    # Set this to true as soon as the cluster has formed. Pods with empty volumes then never form a second one.
+    join = false
     tls_certificate = "/etc/wallet/host-tls/tls.crt"
     tls_key = "/etc/wallet/host-tls/tls.key"
     tls_authority = "/etc/wallet/host-tls/ca.crt"
@@ -54,8 +56,8 @@ spec:
   replicas: 3
   # The first pod is not ready before the others run.
   podManagementPolicy: Parallel
-  # The time in which a restarted host catches up, before an update stops the next one.
-  minReadySeconds: 30
+  # A rolling update would stop a pod while another one is down. `update.sh` replaces the pods.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app: wallet}
   template:

@@ -50,7 +50,7 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Error> {
 }
 
 /// Returns at least one token.
-#[cfg(any(feature = "server", feature = "cli"))]
+#[cfg(feature = "cli")]
 pub(crate) fn read_tokens(path: &Path) -> Result<Vec<String>, Error> {
     let tokens = Some(read_any_tokens(path)?).filter(|it| !it.is_empty());
     tokens.ok_or_else(|| failure(path, "it contains no token. Write one into each line"))

@@ -21,6 +21,7 @@ mod pieces;
 mod protocol;
 #[cfg(feature = "server")]
 mod server;
+mod stderr;
 
 /// The version of axum that [`Api::routes`] takes.
 #[cfg(feature = "server")]
@@ -35,6 +36,8 @@ pub use self::error::{Error, ErrorKind};
 pub use self::metrics::Metrics;
 #[cfg(feature = "server")]
 pub use self::server::{Access, Api, Attempt, Limits, Operation, ServerConfig, Settings};
+#[doc(hidden)]
+pub use self::stderr::LogWriter;
 
 /// The script that draws the groups on their hosts, for the page of the example database. This is not part of the API.
 #[doc(hidden)]

@@ -16,11 +16,12 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-const HELP: &str = "See the README of almadia-host";
+type HelpTexts = BTreeMap<String, String>;
 
 /// The upper bounds of the buckets in all histograms, in seconds.
-const BUCKETS: [f64; 14] = [
+const BUCKETS: [f64; 17] = [
     0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
+    10.0, 30.0, 120.0,
 ];
 
 /// A recorder for the crate `metrics`, and a collector for the crate `prometheus-client`. Its clones share their measurements.
@@ -29,6 +30,7 @@ pub struct Metrics {
     counters: Table<Counter>,
     gauges: Table<Level>,
     histograms: Table<Histogram>,
+    help: Arc<RwLock<HelpTexts>>,
 }
 
 impl Metrics {
@@ -41,6 +43,12 @@ impl Metrics {
             installed.ok().map(|()| metrics)
         };
         GLOBAL.get_or_init(install).as_ref()
+    }
+
+    fn describe(&self, name: &KeyName, text: &str) {
+        // The encoder adds no escapes.
+        let text = text.replace(['\\', '"', '\n'], " ");
+        self.help.write().insert(name.as_str().to_owned(), text);
     }
 
     /// Lets the example database keep an earlier name for a counter. This is not part of the API.
@@ -122,18 +130,19 @@ impl<M: EncodeMetric> Table<M> {
         })
     }
 
-    fn encode(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn encode(&self, encoder: &mut DescriptorEncoder<'_>, texts: &HelpTexts) -> fmt::Result {
         let all = Vec::from_iter(self.0.read().clone());
         for family in all.chunk_by(|first, second| first.0.name() == second.0.name()) {
             let (name, kind) = (family[0].0.name(), family[0].1.0.metric_type());
+            let help = texts.get(name).map_or(name, String::as_str);
             if family[0].0.labels().len() == 0 {
                 family[0]
                     .1
                     .0
-                    .encode(encoder.encode_descriptor(name, HELP, None, kind)?)?;
+                    .encode(encoder.encode_descriptor(name, help, None, kind)?)?;
                 continue;
             }
-            let mut encoder = encoder.encode_descriptor(name, HELP, None, kind)?;
+            let mut encoder = encoder.encode_descriptor(name, help, None, kind)?;
             for (key, series) in family {
                 let labels = Vec::from_iter(key.labels().map(|it| (it.key(), it.value())));
                 series.0.encode(encoder.encode_family(&labels)?)?;
@@ -145,16 +154,25 @@ impl<M: EncodeMetric> Table<M> {
 
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        self.counters.encode(&mut encoder)?;
-        self.gauges.encode(&mut encoder)?;
-        self.histograms.encode(&mut encoder)
+        let texts = self.help.read();
+        self.counters.encode(&mut encoder, &texts)?;
+        self.gauges.encode(&mut encoder, &texts)?;
+        self.histograms.encode(&mut encoder, &texts)
     }
 }
 
 impl Recorder for Metrics {
-    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
-    fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
-    fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+    fn describe_counter(&self, name: KeyName, _: Option<Unit>, text: SharedString) {
+        self.describe(&name, &text);
+    }
+
+    fn describe_gauge(&self, name: KeyName, _: Option<Unit>, text: SharedString) {
+        self.describe(&name, &text);
+    }
+
+    fn describe_histogram(&self, name: KeyName, _: Option<Unit>, text: SharedString) {
+        self.describe(&name, &text);
+    }
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> metrics::Counter {
         metrics::Counter::from_arc(self.counters.get(key, Counter::default))

@@ -147,9 +147,11 @@ async fn the_log_shows_the_start_the_state_and_each_change() {
     let names = Vec::from_iter(
         counters
             .flat_map(|it| it.split('`'))
-            .filter(|it| it.starts_with("almadia_")),
+            .filter(|it| it.starts_with("almadia_") && !it.starts_with("almadia_peer_")),
     );
     assert!(names.len() > 10);
+    assert!(metrics.contains("# HELP almadia_log_bytes The bytes written"));
+    assert!(metrics.contains(r#"almadia_http_requests_total{status="404"}"#));
     for name in names
         .into_iter()
         .chain(["almadia_moves_planned", "almadia_http_refusals"])

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use almadia_store_front::telemetry::Telemetry;
 use clap::{Args, Parser, Subcommand};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::options::{Options, Placing};
 use crate::processes::Processes;
@@ -113,6 +114,8 @@ pub fn main() -> std::process::ExitCode {
 async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Serve(node) => {
+            // Tools send this signal after they have renewed a file.
+            let _hang_up = signal(SignalKind::hangup())?;
             // After an upgrade has replaced the file, the system no longer knows its path.
             let program = std::env::current_exe()?;
             if serve(&node, stop_signal()).await? == Served::StartAgain {
@@ -179,7 +182,6 @@ fn fail(error: &dyn std::fmt::Display) -> std::process::ExitCode {
 
 /// Returns when the process is asked to stop, by ctrl-c or by a signal.
 async fn stop_signal() {
-    use tokio::signal::unix::{SignalKind, signal};
     let terminated = async {
         if let Ok(mut signal) = signal(SignalKind::terminate()) {
             signal.recv().await;

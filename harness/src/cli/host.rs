@@ -83,6 +83,9 @@ pub(crate) struct Arguments {
     /// List the rare situations that the runs have reached, each with the number of these runs and their first seeds.
     #[arg(long)]
     situations: bool,
+    /// Print the log messages of the hosts from this level on, between the faults and the operations of the run.
+    #[arg(long, value_name = "LEVEL", num_args = 0..=1, default_missing_value = "info")]
+    log: Option<tracing::Level>,
 }
 
 impl Arguments {
@@ -145,6 +148,15 @@ thread_local! {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
+    if let Some(level) = arguments.log {
+        let log = tracing_subscriber::fmt()
+            .with_max_level(level)
+            .with_writer(io::stderr);
+        log.with_ansi(false)
+            .with_target(false)
+            .without_time()
+            .init();
+    }
     super::reporting(|out| simulate(arguments, out))
 }
 
@@ -213,7 +225,10 @@ fn simulate(arguments: &Arguments, out: &mut dyn Write) -> io::Result<ExitCode> 
 
 /// Makes one run for each seed, and uses all processors. Returns the results in the order of the seeds.
 fn run_all(seeds: &Range<u64>, arguments: &Arguments) -> Vec<(u64, Outcome)> {
-    let threads = thread::available_parallelism().map_or(1, NonZero::get);
+    let threads = match arguments.log {
+        Some(_) => 1,
+        None => thread::available_parallelism().map_or(1, NonZero::get),
+    };
     let next = AtomicU64::new(seeds.start);
     let mut outcomes = thread::scope(|scope| {
         let run = |_| {

@@ -142,6 +142,7 @@ impl<'a> Cluster<'a> {
 
     /// Records an event for the report of a failed run.
     pub(crate) fn note(&mut self, event: impl std::fmt::Display) {
+        tracing::info!(parent: None, millis = self.now / 1000, "simulator: {event}");
         self.events.push(format!(
             "{:8.3} s  {event}",
             self.now as f64 / SECOND as f64

@@ -54,6 +54,8 @@ pub(crate) enum Fault {
     StuckTimer,
     /// The connections of a machine pass only small frames.
     WrongMtu,
+    /// A machine can connect to the others, but accepts no connection.
+    BlockedPort,
 }
 
 /// The faults that a storm draws, with their weights. Those of the user's code follow in [`Fault::passing`].
@@ -115,7 +117,7 @@ impl Fault {
         PASSING.into_iter().chain(code)
     }
 
-    /// Returns the faults that a plan draws together. [`Self::WrongMtu`] has a stage of its own.
+    /// Returns the faults that a plan draws together. [`Self::WrongMtu`] and [`Self::BlockedPort`] have a stage of their own.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::passing().map(|it| it.0).chain(OTHERS)
     }
@@ -494,6 +496,10 @@ impl Faults {
                     [[until; 2], [until, 0], [0, until]][self.dice.position(3)];
                 totals.wrong_mtus += 1;
             }
+            Fault::BlockedPort => {
+                network.port_blocked_until[at] = until;
+                totals.stalls += 1;
+            }
             Fault::Dns => {
                 cluster.dns_fault = (until, is_both);
                 totals.dns_faults += u64::from(cluster.climate.has_names);
@@ -625,6 +631,7 @@ impl Faults {
             .for_each(|it| it.end_faults(now, limit));
         let cuts = cluster.network.cut_until.iter_mut().flatten();
         let cuts = cuts.chain(cluster.network.narrow_until.iter_mut().flatten());
+        let cuts = cuts.chain(&mut cluster.network.port_blocked_until);
         cuts.filter(|it| **it <= limit).for_each(|it| *it = 0);
         cluster.network.end_slowness(now);
         cluster.dns_fault.0 = 0;

@@ -88,8 +88,8 @@ impl Aim {
     pub(crate) fn of(seed: u64) -> Self {
         static ALL: LazyLock<Vec<Aim>> = LazyLock::new(|| {
             let rare = possible().filter(|it| !it.0.is_frequent() || RARE.contains(&it.1));
-            // The hosts need longer to notice this fault than a collision lasts.
-            let rare = rare.filter(|it| it.0 != Fault::WrongMtu);
+            // The hosts need longer to notice these faults than a collision lasts.
+            let rare = rare.filter(|it| !matches!(it.0, Fault::WrongMtu | Fault::BlockedPort));
             let aims = rare.map(|(fault, operation, (_, sort))| Aim {
                 fault,
                 operation,
@@ -138,7 +138,7 @@ fn possible() -> impl Iterator<Item = Pair> {
             .flat_map(move |it| groups(it.1).map(move |group| (fault, it.0, group)))
     };
     Fault::all()
-        .chain([Fault::WrongMtu])
+        .chain([Fault::WrongMtu, Fault::BlockedPort])
         .flat_map(of)
         .filter(is_possible)
 }

@@ -131,7 +131,7 @@ pub(crate) struct Plan {
     /// Whether the run has to have its permanent faults, and ends afterwards.
     pub(crate) ends_with_permanent: bool,
     /// Whether a run without a disaster ends with a wrong MTU, and with hosts that return after the recovery of their groups.
-    pub(crate) has_wrong_mtu: bool,
+    pub(crate) has_broken_path: bool,
     pub(crate) has_returning_hosts: bool,
     /// Whether hosts learn late of adoptions, deletions and recoveries.
     pub(crate) has_late_hosts: bool,
@@ -160,7 +160,7 @@ impl Plan {
             has_recovery: false,
             has_restore: false,
             ends_with_permanent: false,
-            has_wrong_mtu: false,
+            has_broken_path: false,
             has_returning_hosts: false,
             has_late_hosts: false,
             has_steady_clients: false,
@@ -334,7 +334,7 @@ impl Plan {
         }
         self.climate.has_residents = dice.chance(300) && !self.climate.lacks_features();
         // The first release confirms no bytes, so it cannot notice this fault.
-        self.has_wrong_mtu = dice.chance(300) && !self.climate.has_old_release;
+        self.has_broken_path = dice.chance(300) && !self.climate.has_old_release;
         self.has_returning_hosts = dice.chance(700);
         self.climate.may_poll = dice.chance(500);
         self.has_late_hosts = dice.chance(400);

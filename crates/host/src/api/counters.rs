@@ -1,21 +1,23 @@
-//! The list of the counters that the parts of a host report.
+//! The registration of the metrics that the parts of a host report. Their table in the README is also the source of their help texts.
 
-use metrics::counter;
+use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 
 use crate::placement::MoveReason;
 
-const PLAIN: [&str; 10] = [
-    "almadia_damaged_files",
-    "almadia_keys_dropped_early",
-    "almadia_leader_changes",
-    "almadia_log_bytes",
-    "almadia_scrub_bytes",
-    "almadia_scrub_passes",
-    "almadia_shed_writes",
-    "almadia_snapshot_bytes_sent",
-    "almadia_snapshots_restored",
-    "almadia_undecodable_messages",
-];
+/// Returns the name, the type and the meaning of each metric.
+fn table() -> impl Iterator<Item = [&'static str; 3]> {
+    let rows = include_str!("../../README.md")
+        .lines()
+        .filter(|it| it.starts_with("| `almadia_"));
+    rows.filter_map(|row| {
+        let mut cells = row.split('|').skip(1).map(str::trim);
+        Some([
+            cells.next()?.trim_matches('`'),
+            cells.next()?,
+            cells.next()?,
+        ])
+    })
+}
 
 const BY_OUTCOME: [(&str, &[&str]); 5] = [
     ("almadia_effects", &["ok", "failed"]),
@@ -25,14 +27,26 @@ const BY_OUTCOME: [(&str, &[&str]); 5] = [
     ("almadia_writes", &["ok", "refused", "unknown"]),
 ];
 
-/// Registers all counters of a host with the recorder of the crate `metrics`. Prometheus misses the first event of an unregistered one.
+/// Registers the counters, the histograms and the help texts of a host with the recorder of the crate `metrics`.
+/// Prometheus misses the first event of an unregistered counter.
 ///
 /// A host does this when it starts. Call it only if you install your recorder later.
 pub fn register_counters() {
     use MoveReason::{Balance, Drain, Load, Operator, Policy, Repair, Size, Space, Zones};
-    for name in PLAIN {
-        counter!(name).increment(0);
+    for [name, kind, help] in table() {
+        let has_labels = name.starts_with("almadia_peer_") || help.contains(", by `");
+        match kind {
+            "counter" => describe_counter!(name, help),
+            "gauge" => describe_gauge!(name, help),
+            _ => describe_histogram!(name, help),
+        }
+        match kind {
+            "counter" if !has_labels => counter!(name).increment(0),
+            "histogram" if !has_labels => drop(histogram!(name)),
+            _ => {}
+        }
     }
+    gauge!("almadia_problems_by_kind", "kind" => "unreachable").increment(0);
     for (name, outcomes) in BY_OUTCOME {
         for &outcome in outcomes {
             counter!(name, "outcome" => outcome).increment(0);

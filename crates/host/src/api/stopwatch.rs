@@ -6,7 +6,7 @@ use std::time::Instant;
 use metrics::{Counter, Histogram, IntoF64};
 
 /// It runs only if the program has a recorder, because reading the clock twice takes 3% of the time of a small write.
-pub(super) struct Stopwatch(Option<(Instant, Histogram)>);
+pub(super) struct Stopwatch<const IS_WRITE: bool>(Option<(Instant, Histogram)>);
 
 /// A value that notices whether a recorder reads it.
 struct Probe<'a>(&'a Cell<bool>);
@@ -18,16 +18,28 @@ impl IntoF64 for Probe<'_> {
     }
 }
 
-impl Stopwatch {
+/// A caller with its own timer drops the call.
+impl<const IS_WRITE: bool> Drop for Stopwatch<IS_WRITE> {
+    fn drop(&mut self) {
+        if self.0.is_some() {
+            self.stop(match IS_WRITE {
+                true => metrics::counter!("almadia_writes", "outcome" => "unknown"),
+                false => metrics::counter!("almadia_reads", "outcome" => "failed"),
+            });
+        }
+    }
+}
+
+impl<const IS_WRITE: bool> Stopwatch<IS_WRITE> {
     pub(super) fn start(durations: Histogram) -> Self {
         let is_recorded = Cell::new(false);
         durations.record_many(Probe(&is_recorded), 0);
         Self(is_recorded.get().then(|| (Instant::now(), durations)))
     }
 
-    pub(super) fn stop(&self, outcomes: Counter) {
+    pub(super) fn stop(&mut self, outcomes: Counter) {
         outcomes.increment(1);
-        if let Some((start, durations)) = &self.0 {
+        if let Some((start, durations)) = self.0.take() {
             durations.record(start.elapsed());
         }
     }
@@ -37,7 +49,7 @@ impl Stopwatch {
 pub(super) async fn measure_read<T, E>(
     read: impl Future<Output = Result<T, E>> + Unpin,
 ) -> Result<T, E> {
-    let stopwatch = Stopwatch::start(metrics::histogram!("almadia_read_seconds"));
+    let mut stopwatch = Stopwatch::<false>::start(metrics::histogram!("almadia_read_seconds"));
     let result = read.await;
     stopwatch.stop(match result {
         Ok(_) => metrics::counter!("almadia_reads", "outcome" => "ok"),

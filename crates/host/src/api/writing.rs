@@ -141,7 +141,7 @@ impl WritePath {
             poll_fn(move |it| stage.poll(it, shows_overload)),
             WriteError::TimedOut,
         );
-        let stopwatch = Stopwatch::start(histogram!("almadia_write_seconds"));
+        let mut stopwatch = Stopwatch::<true>::start(histogram!("almadia_write_seconds"));
         poll_fn(move |context| {
             let written = ready!(Pin::new(&mut write).poll(context));
 

@@ -51,7 +51,7 @@ pub(crate) struct Sampler {
     pub(crate) witness: Option<GroupId>,
     /// The last sampled group on all hosts, and the last placed one.
     cursors: [u64; 2],
-    /// The last group that has answered a write of this host, and the tick.
+    /// The last group that has answered a write of this host, or has applied one beside an overloaded state machine, and the tick.
     pub(crate) last_write: Option<(GroupId, u64)>,
 }
 

@@ -1,5 +1,6 @@
 //! The part of the status that describes the whole host, and the log messages about its problems.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use metrics::gauge;
 
 use super::health::Neighbors;
 use crate::group::GroupsView;
+use crate::journal::{Journal, LogLine};
 use crate::status::State;
 use crate::status::problem::Problem;
 use crate::status::published::{HostStatus, Published};
@@ -18,6 +20,13 @@ pub(crate) struct Reporter {
     pub(crate) published: Arc<Published>,
     /// The problems that were last written to the log of the program.
     logged: Vec<Problem>,
+    /// The number of the problems of each kind that has ever occurred. A gauge cannot be removed.
+    kinds: BTreeMap<String, u32>,
+}
+
+/// A name must not begin a line of the log, or control a terminal.
+fn one_line(problem: &Problem) -> String {
+    problem.to_string().replace(char::is_control, " ")
 }
 
 /// Returns whether two problems have the same cause. Their texts can differ, for example because they contain the time.
@@ -33,6 +42,7 @@ impl Reporter {
         Self {
             published,
             logged: Vec::new(),
+            kinds: BTreeMap::new(),
         }
     }
 
@@ -79,10 +89,9 @@ impl Reporter {
         hosts.updated = groups.instant;
     }
 
-    /// Publishes a status, records its metrics, and logs new and solved problems.
-    pub(crate) fn publish(&mut self, status: HostStatus) {
-        let new = &status.problems;
-        let old = mem::replace(&mut self.logged, new.clone());
+    /// Logs the new and the solved problems, and counts all by their kinds.
+    fn follow_problems(&mut self, new: &[Problem], journal: &Journal) {
+        let old = mem::replace(&mut self.logged, new.to_vec());
         let lacks = |list: &[Problem], problem| !list.iter().any(|it| is_same(it, problem));
         for problem in new.iter().filter(|it| lacks(&old, it)) {
             let is_severe = matches!(
@@ -90,12 +99,37 @@ impl Reporter {
                 Problem::DiskFull | Problem::NeedsUpgrade { .. } | Problem::Diverged { .. }
             );
             match is_severe {
-                true => tracing::error!("{problem}. {}", problem.remedy()),
-                false => tracing::warn!("{problem}. {}", problem.remedy()),
+                _ if !journal.admits(
+                    LogLine::warn("further problems have the same remedy")
+                        .because(problem.remedy()),
+                ) =>
+                {
+                    tracing::debug!("{}", one_line(problem))
+                }
+                true => tracing::error!("{}. {}", one_line(problem), problem.remedy()),
+                false => tracing::warn!("{}. {}", one_line(problem), problem.remedy()),
             }
         }
         for problem in old.iter().filter(|it| lacks(new, it)) {
-            tracing::info!(%problem, "a problem has ended");
+            journal.record_with(LogLine::info("a problem has ended"), problem);
+        }
+        self.kinds.values_mut().for_each(|it| *it = 0);
+        for problem in new {
+            let fields = serde_json::to_value(problem).unwrap_or_default();
+            *self
+                .kinds
+                .entry(fields["kind"].as_str().unwrap_or_default().to_owned())
+                .or_default() += 1;
+        }
+        for (kind, &count) in &self.kinds {
+            gauge!("almadia_problems_by_kind", "kind" => kind.clone()).set(count);
+        }
+    }
+
+    /// Publishes a status, and records its metrics.
+    pub(crate) fn publish(&mut self, status: HostStatus, journal: &Journal) {
+        if status.problems != self.logged {
+            self.follow_problems(&status.problems, journal);
         }
         gauge!("almadia_log_size_bytes").set(status.log_bytes as f64);
         gauge!("almadia_log_limit_bytes").set(status.max_log_bytes as f64);

@@ -3,6 +3,7 @@
 //! The directory is held by its descriptor. So it stays the same if the process changes its working directory, or if the
 //! directory is renamed.
 
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -63,7 +64,9 @@ impl Directory {
         let folders = path.ancestors().filter(|it| !it.as_os_str().is_empty());
         let missing: Vec<&Path> = folders.take_while(|it| !it.is_dir()).collect();
         for folder in missing.into_iter().rev() {
-            match fs::create_dir(folder) {
+            // Other users must not read the data, whatever the umask is.
+            let mode = if folder == path { 0o770 } else { 0o777 };
+            match fs::DirBuilder::new().mode(mode).create(folder) {
                 // Another process was faster. Its directory has the same parent.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
                 created => created?,
@@ -92,7 +95,7 @@ impl Directory {
     }
 
     fn open_with(&self, name: &str, flags: OFlags) -> io::Result<fs::File> {
-        let mode = Mode::from_raw_mode(0o666);
+        let mode = Mode::from_raw_mode(0o660);
         Ok(openat(&self.0, name, flags | OFlags::CLOEXEC, mode)?.into())
     }
 }

@@ -129,6 +129,8 @@ struct Flow<W> {
     goes_first: bool,
     /// False if no waiting write has a timeout.
     has_timeouts: bool,
+    /// The number of the writes that were shed since the last report.
+    shed_writes: u32,
     is_in_line: bool,
 }
 
@@ -216,6 +218,7 @@ impl Rules {
             is_stalled: false,
             goes_first,
             has_timeouts: false,
+            shed_writes: 0,
             is_in_line: false,
         }
     }
@@ -370,7 +373,7 @@ impl<W: Write> Flow<W> {
             self.waiting
                 .pop_front()
                 .into_iter()
-                .for_each(|(_, it)| refuse(it, error));
+                .for_each(|(_, it)| self.refuse(it, error));
         }
     }
 
@@ -384,11 +387,17 @@ impl<W: Write> Flow<W> {
                 self.first_refusal(pool, rules, now),
                 self.waiting.pop_front(),
             ) {
-                (Some(error), Some((_, write))) => refuse(write, error),
+                (Some(error), Some((_, write))) => self.refuse(write, error),
                 (None, Some((arrival, write))) => self.enqueue(arrival, write),
                 (_, None) => {}
             }
         }
+    }
+
+    fn refuse(&mut self, write: W, error: WriteError) {
+        metrics::counter!("almadia_shed_writes").increment(1);
+        self.shed_writes = self.shed_writes.saturating_add(1);
+        write.refuse(error);
     }
 
     fn enqueue(&mut self, arrival: Instant, write: W) {
@@ -422,9 +431,12 @@ impl<W: Write> Flow<W> {
     }
 }
 
-fn refuse(write: impl Write, error: WriteError) {
-    metrics::counter!("almadia_shed_writes").increment(1);
-    write.refuse(error);
+/// A group whose writes have waited for long, or were shed.
+pub(crate) struct Delay<K> {
+    pub(crate) key: K,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) waiting_writes: usize,
+    pub(crate) shed_writes: u32,
 }
 
 pub(crate) struct Admission<K, W> {
@@ -469,7 +481,7 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
                     && flow.leader.is_some()
                     && now > first + rules.target(patience.timeout(), pool) =>
             {
-                refuse(write, WriteError::Busy)
+                flow.refuse(write, WriteError::Busy)
             }
             Some(_) | None => {
                 flow.enqueue(now, write);
@@ -527,6 +539,7 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
             if flow.batches.is_empty() && flow.waiting.is_empty() {
                 return is_recent(&flow.gate)
                     && (flow.is_stalled
+                        || flow.shed_writes > 0
                         || flow.is_in_line
                         || flow.gate.window.bytes != 2 * rules.unit_bytes);
             }
@@ -558,6 +571,22 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
             pool.flows > 0 || is_recent(&pool.gate)
         });
         busy
+    }
+
+    pub(crate) fn take_delays(&mut self, now: Instant) -> impl Iterator<Item = Delay<K>> {
+        let target = self.rules.longest_target();
+        self.flows.iter_mut().filter_map(move |(&key, flow)| {
+            let is_late = flow
+                .waiting
+                .front()
+                .is_some_and(|&(arrival, _)| now > arrival + target);
+            (is_late || flow.shed_writes > 0).then(|| Delay {
+                key,
+                leader: flow.leader,
+                waiting_writes: flow.waiting.len(),
+                shed_writes: std::mem::take(&mut flow.shed_writes),
+            })
+        })
     }
 
     pub(crate) fn waiting_writes(&self) -> usize {

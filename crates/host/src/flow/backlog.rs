@@ -17,6 +17,8 @@ pub(crate) struct Backlog {
     /// An entry that the state machine has received, and the ticks since then.
     awaited: LogIndex,
     awaited_ticks: u8,
+    /// Whether the previous such entry was late.
+    was_late: bool,
 }
 
 impl Backlog {
@@ -27,6 +29,7 @@ impl Backlog {
             period_ticks: 0,
             awaited: applied,
             awaited_ticks: 0,
+            was_late: false,
         }
     }
 
@@ -42,6 +45,7 @@ impl Backlog {
         }
         self.awaited_ticks = self.awaited_ticks.saturating_add(1);
         if applied >= self.awaited {
+            self.was_late = self.awaited_ticks >= LATE_TICKS && handed > applied;
             (self.awaited, self.awaited_ticks) = (handed, 0);
         }
     }
@@ -56,7 +60,11 @@ impl Backlog {
         u64::from(self.period_ticks) % DECLINE_TICKS == 0
     }
 
+    pub(crate) const fn has_become_late(&self) -> bool {
+        self.awaited_ticks == LATE_TICKS
+    }
+
     pub(crate) const fn is_late(&self) -> bool {
-        self.awaited_ticks >= LATE_TICKS
+        self.awaited_ticks >= LATE_TICKS || self.was_late
     }
 }

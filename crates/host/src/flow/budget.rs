@@ -92,6 +92,7 @@ pub(crate) struct Budget {
     contention_ticks: u32,
     working_ticks: u32,
     peer_disk_ticks: u32,
+    queue_ticks: u32,
 }
 
 impl Budget {
@@ -115,6 +116,7 @@ impl Budget {
             contention_ticks: 0,
             working_ticks: 0,
             peer_disk_ticks: 0,
+            queue_ticks: 0,
         }
     }
 
@@ -250,6 +252,9 @@ impl Budget {
                 .round_trip
                 .insert(self.round_trip.map_or(took, |it| it.min(took)));
             let queue_time = round_trip / 2 + QUEUE_TIME;
+            if took > round_trip + round_trip / 8 + QUEUE_TIME {
+                self.queue_ticks = CONTENTION_TICKS;
+            }
             // Without a queue, the window can grow faster.
             let target = (round_trip + queue_time)
                 * if took < round_trip + queue_time / 4 {
@@ -271,6 +276,18 @@ impl Budget {
         self.is_draining &= !self.marks.is_empty();
     }
 
+    /// Returns the time for which the oldest mark has waited, if it is a probe.
+    pub(crate) fn probe_time(&self, now: Instant) -> Option<Duration> {
+        self.marks
+            .front()
+            .filter(|it| it.bytes == 0)
+            .map(|it| now.saturating_duration_since(it.sent))
+    }
+
+    pub(crate) const fn unconfirmed_bytes(&self) -> u64 {
+        self.in_flight - self.unmarked
+    }
+
     pub(crate) const fn round_trip(&self) -> Option<Duration> {
         self.round_trip
     }
@@ -282,6 +299,7 @@ impl Budget {
             &mut self.contention_ticks,
             &mut self.working_ticks,
             &mut self.peer_disk_ticks,
+            &mut self.queue_ticks,
         ] {
             *ticks = ticks.saturating_sub(1);
         }
@@ -300,9 +318,9 @@ impl Budget {
         (self.contention_ticks > 0).then_some(share)
     }
 
-    /// Returns whether senders wait although the link works.
-    pub(crate) fn is_full(&self) -> bool {
-        self.has_senders() && self.working_ticks > 0
+    /// Returns whether senders wait although the link works. If callers wait, their whole queue can also be on the link.
+    pub(crate) fn is_full(&self, do_callers_wait: bool) -> bool {
+        self.has_senders() && self.working_ticks > 0 || do_callers_wait && self.queue_ticks > 0
     }
 
     pub(crate) const fn waits_for_disk(&self) -> bool {

@@ -33,6 +33,7 @@ use self::saves::Saves;
 use self::trials::Trials;
 use super::groups::{GroupOutput, Groups, GroupsView};
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::journal::LogLine;
 use crate::log::{GroupId, Need};
 use crate::machine::{Purpose, SaveReport, Trial};
 use crate::membership::{ReplicaKey, Split};
@@ -359,7 +360,12 @@ impl Compaction {
                     // The group may have replaced the missing file meanwhile.
                     let group = groups.get_mut(id);
                     if let Some(group) = group.filter(|it| it.last_snapshot() == Some(last)) {
-                        tracing::warn!(group = %id, "the snapshot file is missing, so the host writes a new one");
+                        storage.journal.record(
+                            LogLine::warn(
+                                "the snapshot file is missing, so the host writes a new one",
+                            )
+                            .group(id),
+                        );
                         group.has_bad_snapshot = true;
                         groups.wake(id);
                     }

@@ -20,6 +20,7 @@ mod status;
 mod ticks;
 mod timetable;
 mod turns;
+mod usage;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -35,6 +36,7 @@ use self::budgets::Budgets;
 use self::consistency::held_version;
 use self::fetching::Fetching;
 use self::timetable::Timetable;
+use self::usage::Usage;
 
 use super::running::{Activity, Line, RunningGroup};
 
@@ -101,6 +103,7 @@ pub(crate) struct Groups {
     pub(super) with_losses: Vec<GroupId>,
     /// The number of entries that all groups have applied since the last tick.
     pub(super) applied_entries: u64,
+    usage: Usage,
     /// What the cluster has advised this new host, and at which tick.
     pub(crate) advice: Option<(String, u64)>,
     pub(crate) jobs: Jobs<GroupDone>,
@@ -148,6 +151,7 @@ impl Groups {
             untried: VecDeque::new(),
             with_losses: Vec::new(),
             applied_entries: 0,
+            usage: Usage::default(),
             advice: None,
             jobs: Jobs::new(),
         }

@@ -32,6 +32,7 @@ use super::opener::OpenResult;
 use super::running::RunningGroup;
 use crate::error::OUTDATED;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Applier, GroupNews, Summary, Waiter};
 use crate::membership::{FIRST_GROUP, RESERVED, ReplicaKey};
@@ -291,7 +292,10 @@ impl LifeCycle {
 
     /// Stops a group that cannot continue. Its status then shows the reason, and its callers receive errors.
     pub(crate) fn fail(&mut self, id: GroupId, state: State, groups: &mut Groups) {
-        tracing::error!(group = %id, %state, "the group has stopped on this host");
+        groups.settings.journal.record_with(
+            LogLine::error("the group has stopped on this host").group(id),
+            &state,
+        );
         self.end(id, state, groups);
         self.due.insert(id);
     }

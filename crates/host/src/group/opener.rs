@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use almadia::{Config, LogId, LogIndex, NodeId, Term};
 use parking_lot::Mutex;
 
+use super::observer::GroupJournal;
 use super::raft::Group;
 use super::running::RunningGroup;
 use crate::error::OpenError;
@@ -48,7 +49,18 @@ impl Opener {
         let (storage, mut summary) = replica.open(opening)?;
         let config = config(settings, origin, summary.last_applied, self.seed)?;
         let (me, members) = (config.id(), Arc::clone(&summary.members));
-        let mut raft = Group::open(config, storage, origin, members, settings.replace_ticks())?;
+        let journal = Arc::new(GroupJournal {
+            id: key.group,
+            journal: settings.journal.clone(),
+        });
+        let mut raft = Group::open_with(
+            config,
+            storage,
+            origin,
+            members,
+            settings.replace_ticks(),
+            Some(journal),
+        )?;
         if key.group != FIRST_GROUP && !settings.has_leases {
             // A lease counts the ticks of all hosts of the group, so the clock must not rest.
             raft = raft.resting_when_idle();

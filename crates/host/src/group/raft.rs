@@ -29,12 +29,14 @@ use self::placed::Placed;
 use self::requests::{Forwarded, Stamping};
 use self::sleep::News;
 use self::stalls::Stall;
+use super::observer::GroupJournal;
 use super::pace::Pace;
 use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::writes::Writes;
 use crate::flow::Unapplied;
+use crate::journal::LogLine;
 use crate::log::{Batch, Directory, Files};
 use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
@@ -131,6 +133,8 @@ pub struct Group<F: Files = Directory> {
     unapplied: Unapplied<Origin>,
     /// Whether the followers with full disks get no entries now, and can sleep without them.
     pub(super) spares_full_disks: bool,
+    /// `None` outside of an engine.
+    journal: Option<Arc<GroupJournal>>,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
     unfit_until: BTreeMap<NodeId, u64>,
     /// The last entry that compaction may remove, while another replica catches up from a snapshot.
@@ -158,10 +162,24 @@ impl<F: Files> Group<F> {
         members: Arc<Members>,
         replace_after: u64,
     ) -> Result<Self, StartError> {
+        Self::open_with(config, storage, origin, members, replace_after, None)
+    }
+
+    pub(super) fn open_with(
+        config: Config,
+        storage: GroupStorage<F>,
+        origin: Origin,
+        members: Arc<Members>,
+        replace_after: u64,
+        journal: Option<Arc<GroupJournal>>,
+    ) -> Result<Self, StartError> {
         let id = storage.id();
         let saved = storage.last_snapshot().ok().flatten();
         let (stored, members_term) = (storage.hard_state(), config.applied().term);
-        let mut node = RawNode::new(config, storage)?;
+        let mut node = match journal.clone() {
+            Some(observer) => RawNode::with_observer(config, storage, observer)?,
+            None => RawNode::new(config, storage)?,
+        };
         node.set_skip_commit_broadcast(true);
         let pipeline = Pipeline::new(stored, node.commit_index());
         let applied = node.last_applied();
@@ -210,6 +228,7 @@ impl<F: Files> Group<F> {
             omits_copies: false,
             unapplied: Unapplied::new(),
             spares_full_disks: false,
+            journal,
             stall: None,
             awaits_scan: false,
             unfit_until: BTreeMap::new(),
@@ -335,7 +354,7 @@ impl<F: Files> Group<F> {
         self.watch_stall(hosts);
         match self.abstains() {
             true => self.tick_without_campaign()?,
-            false => self.node.tick_many(ticks)?,
+            false => self.tick_with_campaign(ticks)?,
         }
         self.note_silence();
         Ok(true)
@@ -429,6 +448,9 @@ impl<F: Files> Group<F> {
             // The sender asks again. An idle leader receives too few messages to know whether the other node runs. It has woken
             // up now.
             return Ok(());
+        }
+        if let Body::TransferLeader { transferee } = message.body {
+            self.log_hand_over(transferee, "a caller has requested it");
         }
         if self.outranks(&message) {
             self.campaign();
@@ -535,6 +557,10 @@ impl<F: Files> Group<F> {
             self.node.recycle(ready);
         }
         self.halted()
+    }
+
+    fn log(&self, line: LogLine) {
+        self.journal.iter().for_each(|it| it.record(line));
     }
 
     fn halted(&self) -> Result<(), Halted> {

@@ -62,6 +62,8 @@ pub(crate) struct RunningGroup {
     ticked_with: LogIndex,
     /// Whether the state machine has tasks that get their job at the next tick.
     pub(super) has_late_tasks: bool,
+    /// The applied entries and the reads since the busiest groups were last ranked.
+    pub(super) recent_calls: u32,
     pub(super) activity: Activity,
     /// Whether the host has woken the group for a reason that only a tick notices.
     pub(super) needs_tick: bool,
@@ -171,6 +173,7 @@ impl RunningGroup {
             steady_until: 0,
             ticked_with,
             has_late_tasks: false,
+            recent_calls: 0,
             activity: Activity::Asleep,
             needs_tick: false,
             is_checking: false,

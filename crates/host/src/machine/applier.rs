@@ -256,9 +256,12 @@ impl Applier {
                     return report(MachineReport::Failed(error));
                 }
             }
+            let took = clock() - start;
+            if let Some(Task::Apply(_)) = task {
+                metrics::histogram!("almadia_apply_seconds").record(took);
+            }
             if let Some(Task::Apply(runs)) = task.filter(|_| !self.replica.has_disk()) {
                 let count: usize = runs.iter().map(Entries::len).sum();
-                let took = clock() - start;
                 let new = (took.div_duration_f64(INLINE_APPLY_TIME) as u8).min(MAX_DOUBTS);
                 let old = self.doubts.load(Ordering::Relaxed).saturating_sub(1);
                 self.doubts.store(old.max(new), Ordering::Relaxed);

@@ -11,11 +11,13 @@ use crate::flow::{
 };
 use crate::group::Groups;
 use crate::jobs::reply;
+use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{Caller, WRITE_BYTES};
 use crate::membership::{FIRST_GROUP, Features, host_node};
 use crate::settings::Settings;
 use crate::status::problem::Bottleneck;
+use crate::tuning::ELECTION_TICKS;
 
 pub(super) struct FlowParts {
     pub(super) admission: Admission<Destination, CallerWrite>,
@@ -145,6 +147,9 @@ impl Engine {
 
     pub(super) fn tick_flow(&mut self) {
         self.compare_disks();
+        if self.groups.now() % ELECTION_TICKS == 0 {
+            self.log_delays();
+        }
         let (flow, storage, timeout) = (
             &mut self.flow,
             &self.storage,
@@ -166,6 +171,7 @@ impl Engine {
             &mut Destinations(&mut self.groups, &mut self.placement),
         );
         let leaders = flow.admission.tick(base_latency, outlet, now).into_iter();
+        let links = self.transport.full_resources(leaders.len() > 0);
         let leaders = leaders.map(|it| Resource {
             bottleneck: Bottleneck::Leader,
             host: Some(it).filter(|it| it.get() != storage.me()),
@@ -181,8 +187,28 @@ impl Engine {
             bottleneck,
             host: None,
         });
-        flow.bottlenecks
-            .tick(own.chain(leaders).chain(self.transport.full_resources()));
+        flow.bottlenecks.tick(own.chain(leaders).chain(links));
+    }
+
+    fn log_delays(&mut self) {
+        for it in self.flow.admission.take_delays(self.groups.instant) {
+            let line = match it.shed_writes {
+                0 => LogLine::info("writers are slowed"),
+                _ => LogLine::warn("writes are shed"),
+            };
+            let reason = match it.leader {
+                Some(_) => "they arrive faster than their leader completes them",
+                None => "the group has no leader",
+            };
+            let id = match it.key {
+                Destination::Placed(id) => id,
+                Destination::Local(target) => target.map_or(FIRST_GROUP, |it| it.group),
+            };
+            self.settings.journal.record_with(
+                line.group(id).peer(it.leader).because(reason),
+                &format_args!("{} wait, {} were shed", it.waiting_writes, it.shed_writes),
+            );
+        }
     }
 
     fn compare_disks(&mut self) {

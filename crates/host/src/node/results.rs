@@ -110,6 +110,9 @@ impl Engine {
             return;
         };
         let (id, results) = (finished.id, finished.results);
+        if groups.has_late_machine && groups.get(id).is_some_and(|it| it.leader().is_some()) {
+            self.checkup.sampler.last_write = Some((id, groups.now()));
+        }
         let origins = &finished.summary.large_origins;
         if let Some(group) = origins.first().and_then(|_| groups.touch(id)) {
             let hosts = group.release_results(origins, transport).into_iter();

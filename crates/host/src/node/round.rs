@@ -37,6 +37,7 @@ impl Engine {
         self.compaction.start_saves(&mut self.groups);
         self.needs_round |= self.groups.has_due_turns() || self.placement.has_work();
         self.collect_effects();
+        self.write_journal();
     }
 
     /// Collects the output of a group.

@@ -1,16 +1,20 @@
 //! The status of the whole host, from the problems and the work of all parts.
 
+use std::sync::Arc;
+
 use almadia::NodeId;
+use metrics::{Label, gauge};
 
 use super::Engine;
 use crate::cluster::upgrade;
 use crate::group::RunningGroup;
 use crate::log::GroupId;
 use crate::membership::{Features, host_of};
+use crate::status::BusyGroup;
 use crate::status::notice::Notice;
 use crate::status::problem::{HostKey, Problem};
 use crate::status::published::HostStatus;
-use crate::tuning::MAX_GROUP_PROBLEMS;
+use crate::tuning::{ELECTION_TICKS, MAX_GROUP_PROBLEMS};
 
 impl Engine {
     pub(super) fn publish_hosts(&self) {
@@ -27,6 +31,31 @@ impl Engine {
         let mark = self.placement.reconciler.mark_of(GroupId(id));
         let name = record.map(|it| &it.about.name);
         name.or(mark.map(|it| &it.name)).cloned()
+    }
+
+    pub(super) fn write_journal(&self) {
+        let now = Some(self.groups.instant).filter(|_| !self.is_stopped);
+        let host_name = |id| self.reporter.published.hosts.lock().name(id);
+        self.settings
+            .journal
+            .flush(now, &|id| self.group_name(id), &host_name);
+    }
+
+    /// The labels are the names of the members, so a replaced host continues its series.
+    fn record_peers(&mut self) {
+        let (groups, me) = (&self.groups, self.storage.me());
+        for id in groups.member_ids().into_iter().filter(|it| it.get() != me) {
+            let Some(name) = groups.first().and_then(|it| it.name(id)) else {
+                continue;
+            };
+            let labels = [Label::new("peer", Arc::<str>::from(name))];
+            self.transport.record_metrics(id, &labels);
+            gauge!("almadia_peer_reachable", labels.iter())
+                .set(u8::from(self.neighbors.is_reachable(id)));
+            if let Some(seconds) = groups.clocks.offset_seconds(id, groups.moment()) {
+                gauge!("almadia_peer_clock_offset_seconds", labels.iter()).set(seconds);
+            }
+        }
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -89,6 +118,11 @@ impl Engine {
     }
 
     pub(super) fn publish_host(&mut self) {
+        if self.groups.now() % (2 * ELECTION_TICKS) == 1 {
+            self.record_peers();
+        }
+        self.groups.rank_busiest();
+        self.storage.record_metrics();
         let (groups, storage) = (&self.groups, &self.storage);
         let (life_cycle, neighbors) = (&self.life_cycle, &self.neighbors);
         let (wanted, catalog) = (groups.wanted(), &self.placement.catalog);
@@ -98,7 +132,8 @@ impl Engine {
                 .iter_mut()
                 .for_each(|it| it.replica = host_of(it.replica));
         }
-        groups.record_metrics(self.flow.admission.waiting_writes());
+        let (writes, reads) = self.placement.router.waiting_callers();
+        groups.record_metrics(writes + self.flow.admission.waiting_writes(), reads);
         self.flow.bottlenecks.record_metrics();
         let status = HostStatus {
             problems: self.problems(),
@@ -121,9 +156,13 @@ impl Engine {
             compatible_with: self.settings.compatible_with.clone(),
             has_ended_upgrade: storage.about.formats.has(Features::FORMATS),
             kind_versions: catalog.versions.clone(),
+            busiest_groups: Vec::from_iter(groups.busiest().iter().map(|it| BusyGroup {
+                name: self.group_name(it.group),
+                ..*it
+            })),
             log_bytes: storage.size_bytes(),
             max_log_bytes: storage.max_bytes(),
         };
-        self.reporter.publish(status);
+        self.reporter.publish(status, &self.settings.journal);
     }
 }

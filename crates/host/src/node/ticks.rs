@@ -6,10 +6,11 @@ use super::Engine;
 use crate::cluster::Bootstrap;
 use crate::group::RunningGroup;
 use crate::jobs::reply;
+use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::status::State;
-use crate::tuning::DETAILS_TICKS;
+use crate::tuning::{DETAILS_TICKS, LOGGED_PAUSE};
 
 impl Engine {
     /// Lets the time pass. The lease of another host begins when that host sends a message, so this comes before each event. It
@@ -20,6 +21,9 @@ impl Engine {
         }
         self.groups.set_instant(now);
         self.transport.instant = Some(now);
+        if now > self.clock.next {
+            self.note_pause(now);
+        }
         let ticks = self.clock.ticks(now);
         let transport_tick = match &mut self.transport_clock {
             Some(clock) => (clock.ticks(now) > 0).then_some(clock.tick),
@@ -35,6 +39,19 @@ impl Engine {
             self.needs_round = true;
             self.tick(ticks);
             self.reporter.published.ticked.notify_waiters();
+        }
+    }
+
+    /// Without this message, a frozen machine would look like a broken network.
+    fn note_pause(&self, now: Instant) {
+        let late = now - self.clock.next;
+        if late >= LOGGED_PAUSE && self.groups.now() > 0 {
+            metrics::counter!("almadia_pauses").increment(1);
+            let line = LogLine::warn("this host has paused")
+                .because("its process was suspended, or has lacked processor time or memory");
+            self.settings
+                .journal
+                .record_with(line, &format_args!("for {late:.1?}"));
         }
     }
 

@@ -278,9 +278,7 @@ impl Coordinator {
                 }
                 self.is_planning = false;
                 for change in &changes {
-                    if let Change::Group(group, _, GroupChange::Retarget(hosts, reason)) = change {
-                        let hosts: Vec<_> = hosts.iter().map(|&it| catalog.view.name(it)).collect();
-                        tracing::info!(group, ?hosts, %reason, "the planner moves a group");
+                    if let Change::Group(.., GroupChange::Retarget(_, reason)) = change {
                         counter!("almadia_moves_planned", "reason" => reason.to_string())
                             .increment(1);
                     }

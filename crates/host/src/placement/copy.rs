@@ -19,6 +19,7 @@ use super::machine::{CatalogMachine, Updates, decode_result, encode};
 use super::orders::Order;
 use super::record::{Description, Record, hosts_of};
 use super::request::{Orderer, Outlook, Watcher};
+use super::steps::log_change;
 use super::view::ClusterView;
 use super::weight::Weight;
 use crate::cluster::PlacedGroups;
@@ -27,6 +28,7 @@ use crate::group::{
     Groups, GroupsView, LifeCycle, OpenRequest, Opened, OwnCommand, Proposals, RunningGroup,
 };
 use crate::jobs::reply;
+use crate::journal::Journal;
 use crate::log::GroupId;
 use crate::machine::{Beginning, SharedReplica};
 use crate::membership::{CATALOG, Members, NamesChange};
@@ -63,6 +65,7 @@ pub(crate) struct CatalogCopy {
     pub(crate) is_outdated: bool,
     /// The highest index of the catalog on which this host has acted.
     acted: u64,
+    journal: Journal,
     updates: Arc<Mutex<Updates>>,
     opening: Option<Receiver<Result<Opened, OpenError>>>,
     next_opening: u64,
@@ -94,6 +97,7 @@ impl CatalogCopy {
             acted: acted.unwrap_or(0),
             updates: Arc::default(),
             opening: None,
+            journal: storage.journal.clone(),
             next_opening: 0,
             error: None,
             proposals: Proposals::new(),
@@ -236,6 +240,12 @@ impl CatalogCopy {
             return;
         }
         let updates = mem::take(&mut *self.updates.lock());
+        // After a restart, the catalog applies old commands again.
+        if self.is_usable() && self.view.catalog.head.index > 0 {
+            for (&id, record) in &updates.records {
+                log_change(id, record.as_deref(), &self.view, &self.journal);
+            }
+        }
         updates.apply_to(&mut self.view.catalog);
         self.view.catalog.changed_names.clear();
         self.changed

@@ -42,7 +42,7 @@ pub(super) fn decode_result(mut result: &[u8]) -> Option<u64> {
 #[derive(Default)]
 pub(crate) struct Updates {
     head: Option<Head>,
-    records: BTreeMap<u64, Option<Arc<Record>>>,
+    pub(super) records: BTreeMap<u64, Option<Arc<Record>>>,
     reserved: BTreeMap<String, Option<Reservation>>,
     aborted: Vec<u64>,
 }

@@ -39,6 +39,7 @@ use super::record::Record;
 use super::{GroupInfo, PlacementError};
 use crate::files::AnyFiles;
 use crate::group::{Groups, GroupsView, LifeCycle, LifeDone, RunningGroup};
+use crate::journal::LogLine;
 use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED};
@@ -492,7 +493,9 @@ impl Reconciler {
             );
             return self.enter(id, Stage::Condemned);
         }
-        tracing::info!(group = %id, "this host has destroyed its replica");
+        storage
+            .journal
+            .record(LogLine::info("this host has destroyed its replica").group(id));
         self.failures.remove(&id);
         self.on_probation.remove(&id);
         self.enter(id, Stage::Forgetting);

@@ -49,6 +49,17 @@ impl Router {
         }
     }
 
+    /// Returns the numbers of the unfinished writes and reads.
+    pub(crate) fn waiting_callers(&self) -> (usize, usize) {
+        let routes = self.active.iter().filter_map(|id| self.routes.get(id));
+        routes.fold((0, 0), |(writes, reads), it| {
+            (
+                writes + it.writes.numbers().count(),
+                reads + it.waiting_reads(),
+            )
+        })
+    }
+
     pub(crate) fn has_work(&self) -> bool {
         !self.touched.is_empty()
     }

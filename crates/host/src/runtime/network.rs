@@ -121,7 +121,9 @@ impl Network {
         self.runtime.spawn(async move {
             for number in 0.. {
                 match listener.accept().await {
-                    Ok((stream, _)) => network.accept(ConnectionId::accepted(number), stream),
+                    Ok((stream, caller)) => {
+                        network.accept(ConnectionId::accepted(number), stream, caller)
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept connections. The host tries again");
                         tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -132,10 +134,10 @@ impl Network {
         Ok(())
     }
 
-    fn accept(&self, id: ConnectionId, stream: TcpStream) {
+    fn accept(&self, id: ConnectionId, stream: TcpStream, caller: SocketAddr) {
         report(&self.events, NetEvent::Accepted(id));
         let tls = self.tls.clone();
-        self.serve(id, async move {
+        self.serve(id, Some(caller), async move {
             stream.set_nodelay(true)?;
             match tls {
                 Some(tls) => tls.accept(stream).await,
@@ -146,7 +148,7 @@ impl Network {
 
     fn connect(&self, id: ConnectionId, address: String, sockets: Vec<SocketAddr>) {
         let tls = self.tls.clone();
-        self.serve(id, async move {
+        self.serve(id, None, async move {
             let stream = TcpStream::connect(&sockets[..]).await?;
             stream.set_nodelay(true)?;
             match tls {
@@ -159,6 +161,7 @@ impl Network {
     fn serve(
         &self,
         id: ConnectionId,
+        caller: Option<SocketAddr>,
         open: impl Future<Output = io::Result<Stream>> + Send + 'static,
     ) {
         let connection = Arc::new(Mutex::new(Connection {
@@ -179,7 +182,12 @@ impl Network {
                 poll_fn(|context| shared.lock().poll(context)).await
             };
             let error = served.await.err().filter(is_tls_error);
-            let tls_error = error.map(|it| it.to_string());
+            let tls_error = error.map(|it| {
+                caller.map_or_else(
+                    || it.to_string(),
+                    |from| format!("{it} (from {})", from.ip()),
+                )
+            });
             report(&events, NetEvent::Closed(id, tls_error));
         });
         let served = (connection, task.abort_handle());

@@ -13,6 +13,7 @@ mod socket;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -170,11 +171,17 @@ impl Tls {
     pub(super) fn check(&self) -> Result<(), String> {
         let now = UnixTime::now();
         let unusable = |error| format!("the new TLS files cannot be used: {error}");
-        self.reload(now).map_err(unusable)?;
+        let reloaded = self.reload(now).map_err(unusable);
         let (current, path) = (
             Arc::clone(&self.current.lock()),
             self.files.certificate.display(),
         );
+        if let Some(Ok(end)) =
+            pem::expiry(&current.own.chain[0]).map(|it| it.duration_since(UNIX_EPOCH))
+        {
+            metrics::gauge!("almadia_certificate_expiry_seconds").set(end.as_secs_f64());
+        }
+        reloaded?;
         let refused =
             |error| format!("other hosts will refuse the TLS certificate {path}: {error}");
         current.verify(now).map_err(refused)?;

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use super::Status;
-use crate::status::problem::Problem;
+use crate::status::problem::{Label, Problem};
 
 impl Status {
     /// Returns the name of the member to which a replica belongs, for example that of the [`leader`](Self::leader).
@@ -48,7 +48,7 @@ impl Serialize for Status {
             done_bytes: it.done_bytes,
             size_bytes: it.size_bytes,
         });
-        let mut out = serializer.serialize_struct("Status", 29)?;
+        let mut out = serializer.serialize_struct("Status", 30)?;
         out.serialize_field("name", &self.name_of(self.replica))?;
         out.serialize_field("leader", &self.leader.and_then(|it| self.name_of(it)))?;
         out.serialize_field("members", &Vec::from_iter(self.members.keys()))?;
@@ -61,7 +61,7 @@ impl Serialize for Status {
         }
         fields!(state version no_leader is_leader replica cluster term last_applied committed last_entry log_entries);
         fields!(is_idle is_disk_hanging wanted_members learners pending_changes log_bytes max_log_bytes notices);
-        fields!(held_version kind_versions compatible_with has_ended_upgrade);
+        fields!(held_version kind_versions compatible_with has_ended_upgrade busiest_groups);
         out.end()
     }
 }
@@ -110,6 +110,14 @@ impl fmt::Display for Status {
             if !replica.is_reachable {
                 f.write_str(", does not answer")?;
             }
+        }
+        for it in &self.busiest_groups {
+            write!(
+                f,
+                "\nbusy: {}, {} calls/s",
+                Label(it.group, &it.name),
+                it.calls_per_second
+            )?;
         }
         for change in &self.pending_changes {
             let kind = match change.is_addition {

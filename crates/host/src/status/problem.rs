@@ -333,6 +333,14 @@ pub enum Problem {
         /// The member that has it, or at the other end of the link. `None` for this host.
         member: Option<String>,
     },
+    /// Another host sends messages to this one, but cannot be connected to. It counts as unreachable, so its replicas are replaced.
+    #[non_exhaustive]
+    CannotConnect {
+        /// The address of the other host.
+        address: String,
+        /// The name of its member.
+        member: Option<String>,
+    },
 }
 
 /// The resource that limits an [overloaded](Problem::Overloaded) cluster.
@@ -478,6 +486,9 @@ impl Problem {
             }
             Self::NotJoined { .. } => {
                 "Check the settings and the status of the listed hosts. If their cluster works, add this host as a member"
+            }
+            Self::CannotConnect { .. } => {
+                "Open its port in the firewalls between the hosts, and check its settings `listen` and `advertise`"
             }
             Self::LargePacketsLost { .. } => {
                 "Check the MTU of both hosts and of the network between them, and that they can open new connections"

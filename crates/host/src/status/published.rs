@@ -11,7 +11,7 @@ use almadia::{NoLeader, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
+use super::{BusyGroup, PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
 use crate::membership::{Members, ReplicaId, host_of};
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
@@ -85,6 +85,7 @@ pub(crate) struct HostStatus {
     pub(crate) learners: BTreeSet<String>,
     pub(crate) pending_changes: Vec<PendingChange>,
     pub(crate) transfers: Vec<SnapshotTransfer>,
+    pub(crate) busiest_groups: Vec<BusyGroup>,
     pub(crate) log_bytes: u64,
     pub(crate) max_log_bytes: u64,
 }
@@ -233,6 +234,7 @@ impl GroupStatus {
             learners: host.learners,
             pending_changes: host.pending_changes,
             transfers: host.transfers,
+            busiest_groups: host.busiest_groups,
             log_bytes: host.log_bytes,
             max_log_bytes: host.max_log_bytes,
             version: self.version,

@@ -187,7 +187,9 @@ impl Writer {
 
     /// Returns the free space, if the disk can fill soon. The catalog then needs space for a snapshot, or it could miss the deletions.
     fn review_space(&self, log: &Log<AnyFiles>) -> Option<u64> {
-        let (free, _) = self.snapshots.space_bytes()?;
+        let (free, size) = self.snapshots.space_bytes()?;
+        metrics::gauge!("almadia_disk_free_bytes").set(free as f64);
+        metrics::gauge!("almadia_disk_size_bytes").set(size as f64);
         (free.saturating_sub(TIGHT_BYTES) / 2 < log.max_bytes()).then_some(())?;
         if !log.is_disk_full() && read_acted(&log.group(CATALOG)).is_some() {
             self.snapshots.reserve(log.reserve_bytes() / 4);

@@ -95,6 +95,7 @@ impl Transport {
                 Role::Comparing
             }
         };
+        self.connections.set_peer(link, from);
         self.roles.insert(link, role);
     }
 
@@ -248,7 +249,7 @@ impl Transport {
             if !peer.has_admitted && !planted!(OldCopyApplies) {
                 distrust_commit(&mut frame);
             }
-            if !is_blocked {
+            if !is_blocked && peer.one_way.problem.is_none() {
                 self.reports.push_back(Report::Frame(from, frame));
             }
         }

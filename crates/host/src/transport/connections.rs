@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use almadia::NodeId;
 use bytes::{Bytes, BytesMut};
 
 use super::names::Names;
@@ -45,6 +46,13 @@ pub(super) struct Connections {
     names: Names,
     /// The last problem at each address, and its time.
     problems: BTreeMap<String, (Problem, Duration)>,
+    pub(super) traffic: BTreeMap<NodeId, ByteCounts>,
+}
+
+#[derive(Default)]
+pub(super) struct ByteCounts {
+    pub(super) sent: u64,
+    pub(super) received: u64,
 }
 
 #[derive(Default)]
@@ -59,6 +67,7 @@ struct Connection {
     requested: u64,
     sent: u64,
     dial: Option<Dial>,
+    peer: Option<NodeId>,
 }
 
 impl Connection {
@@ -182,6 +191,13 @@ impl Connections {
         }
     }
 
+    /// Counts the further bytes of a link for this peer.
+    pub(super) fn set_peer(&mut self, link: Link, peer: NodeId) {
+        if let Some(connection) = self.all.get_mut(&link) {
+            connection.peer = Some(peer);
+        }
+    }
+
     pub(super) fn answer(&mut self, link: Link, answer: &Answer) {
         self.send(link, json(answer));
     }
@@ -200,6 +216,9 @@ impl Connections {
             return;
         };
         connection.queued += bytes.len() as u64;
+        if let Some(peer) = connection.peer {
+            self.traffic.entry(peer).or_default().sent += bytes.len() as u64;
+        }
         let is_watched = connection.queued - connection.requested >= receipt_bytes;
         let receipt = is_watched.then_some(connection.queued);
         connection.requested = receipt.unwrap_or(connection.requested);
@@ -270,10 +289,14 @@ impl Connections {
             }
             NetEvent::Received(id, bytes) => {
                 if let Some(connection) = self.current(id) {
+                    let (peer, size) = (connection.peer, bytes.len() as u64);
                     connection.buffer.unsplit(bytes);
                     match connection.stage {
                         Stage::Open => self.notices.push_back(Notice::Received(id.link)),
                         Stage::Resolving | Stage::Handshake => self.shake_hands(id.link),
+                    }
+                    if let Some(peer) = peer {
+                        self.traffic.entry(peer).or_default().received += size;
                     }
                 }
             }

@@ -8,6 +8,7 @@ use super::lane::Kind;
 use super::net::Link;
 use super::wire::{Answer, Hello, Purpose, VERSION};
 use super::{Report, Role, Transport};
+use crate::journal::LogLine;
 use crate::membership::{ClusterId, Features, ReplicaId};
 use crate::tuning::MAX_OTHERS;
 
@@ -111,6 +112,10 @@ impl Transport {
         let now = self.connections.now;
         let peer = match self.roles.get(&link) {
             Some(&Role::Lane(peer, kind)) => {
+                if self.lane(peer, kind).is_lost && kind == Kind::Control {
+                    self.journal
+                        .record(LogLine::info("a connection works again").peer(peer));
+                }
                 self.lane(peer, kind).opened(features, now);
                 if kind == Kind::Data {
                     self.budget(peer).reconnect();
@@ -138,6 +143,7 @@ impl Transport {
                 return self.connections.close(link);
             }
         };
+        self.connections.set_peer(link, peer);
         let peer = self.peers.entry(peer).or_default();
         (peer.address, peer.has_admitted) = (Some(address), true);
     }

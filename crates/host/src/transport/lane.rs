@@ -99,7 +99,7 @@ pub(super) struct Lane {
 
 impl Lane {
     /// Returns the number of bytes that wait in the lane and in its link.
-    fn queued_bytes(&self, connections: &Connections) -> u64 {
+    pub(super) fn queued_bytes(&self, connections: &Connections) -> u64 {
         self.backlog(connections) + self.pending.len() as u64
     }
 
@@ -136,9 +136,9 @@ impl Lane {
             .map_or(!self.is_lost, |it| it.has(Features::FLOW))
     }
 
-    /// Returns whether the lane has frames, and may try to connect now.
-    pub(super) fn wants_link(&self, now: Duration) -> bool {
-        self.link.is_none() && !self.pending.is_empty() && now >= self.retry_at
+    /// Returns whether the lane has frames or is being tested, and may try to connect now.
+    pub(super) fn wants_link(&self, now: Duration, is_tested: bool) -> bool {
+        self.link.is_none() && (is_tested || !self.pending.is_empty()) && now >= self.retry_at
     }
 
     /// Passes the waiting frames to the link, if it is open.

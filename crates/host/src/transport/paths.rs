@@ -12,7 +12,7 @@ use std::time::Duration;
 use almadia::NodeId;
 
 use super::lane::Kind;
-use super::{Report, Role, Transport};
+use super::{Peer, Report, Role, Transport};
 use crate::membership::Features;
 use crate::status::problem::Problem;
 use crate::tuning::{CONFIRM_TIMEOUT, PROBLEM_TIME};
@@ -129,7 +129,7 @@ impl Transport {
     }
 
     /// Makes a peer notice that its frames were lost.
-    fn close_links_from(&mut self, peer: NodeId) {
+    pub(super) fn close_links_from(&mut self, peer: NodeId) {
         for (&link, role) in &self.roles {
             if matches!(role, Role::Inbound(it) if it.from == peer) {
                 self.connections.close(link);
@@ -149,8 +149,21 @@ impl Transport {
     }
 
     pub(super) fn blocked_paths(&self) -> impl Iterator<Item = (NodeId, &Problem)> {
+        // An error of TLS or DNS says more.
+        let is_unexplained = |it: &Peer| {
+            it.address
+                .as_ref()
+                .is_none_or(|it| self.connections.problem(it).is_none())
+        };
+        let one_way = self.peers.iter().filter_map(move |(&to, it)| {
+            Some((
+                to,
+                it.one_way.problem.as_ref().filter(|_| is_unexplained(it))?,
+            ))
+        });
         self.path_tests
             .iter()
             .filter_map(|(&to, it)| Some((to, it.problem.as_ref()?)))
+            .chain(one_way)
     }
 }

@@ -110,6 +110,13 @@ impl Transport {
             .iter()
             .filter(|&&it| it == RECEIPT || it == LATE_RECEIPT)
         {
+            if let Some(took) = self
+                .budget(from)
+                .probe_time(now)
+                .filter(|_| answer == RECEIPT)
+            {
+                self.note_round_trip(from, took);
+            }
             self.budget(from).receive(answer == LATE_RECEIPT, now);
         }
     }
@@ -145,9 +152,9 @@ impl Transport {
     }
 
     /// Returns the links and the disks of peers for which senders wait now.
-    pub(crate) fn full_resources(&self) -> impl Iterator<Item = Resource> {
+    pub(crate) fn full_resources(&self, do_callers_wait: bool) -> impl Iterator<Item = Resource> {
         self.budgets()
-            .filter(|(_, it)| it.is_full())
+            .filter(move |(_, it)| it.is_full(do_callers_wait))
             .map(|(id, it)| Resource {
                 bottleneck: if it.waits_for_disk() {
                     Bottleneck::Disk

@@ -127,8 +127,9 @@ impl Shared {
             };
             let handshake =
                 tls.accept_with(socket, |it| it.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
-            if let Ok(stream) = Box::pin(handshake).await {
-                self.converse(Box::new(stream), (&seat, peer), ending).await;
+            match Box::pin(handshake).await {
+                Ok(stream) => self.converse(Box::new(stream), (&seat, peer), ending).await,
+                Err(error) => refusal::handshake_failed(peer, &error),
             }
         };
         // Both are polled after each event of the connection, so the second one sees each change of the seat.

@@ -16,7 +16,7 @@ use tokio_rustls::rustls::{self, crypto::ring};
 use super::access::{Access, Tokens};
 use super::config::ServerConfig;
 use crate::error::Error;
-use crate::files::{failure, read_any_tokens, read_certificates, read_key, read_tokens};
+use crate::files::{failure, read_any_tokens, read_certificates, read_key};
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// A warning that still applies is repeated after this number of periods.
@@ -53,9 +53,14 @@ fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, 
         }
     };
     let chain = read_certificates(certificate)?;
-    if current.as_ref().is_some_and(|it| it.chain == chain) {
-        return Ok(current);
+    let is_valid = |chain: &[CertificateDer<'_>]| pem::is_valid_at(&chain[0], SystemTime::now());
+    if current
+        .as_ref()
+        .is_some_and(|it| it.chain != chain && is_valid(&it.chain) && !is_valid(&chain))
+    {
+        return Err(failure(certificate, "it has expired, or is not valid yet"));
     }
+    // A wrong key would otherwise show only at the next start.
     let secret = read_key(key)?;
     let builder = rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
@@ -70,7 +75,9 @@ fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, 
         )
     };
     let acceptor = Arc::new(tls.map_err(unfit)?).into();
-    Ok(Some(Tls { chain, acceptor }))
+    Ok(current
+        .filter(|it| it.chain == chain)
+        .or(Some(Tls { chain, acceptor })))
 }
 
 /// Records the earliest expiry in the chain, and returns a warning if it is near.
@@ -97,11 +104,13 @@ impl Credentials {
         has_tenants: bool,
     ) -> Result<Self, Error> {
         let [callers, operators, monitors] =
-            token_files(config).map(|it| it.map_or(Ok(Vec::new()), |it| read_tokens(it)));
+            token_files(config).map(|it| it.map_or(Ok(Vec::new()), |it| read_any_tokens(it)));
         let (tokens, tls) = ([callers?, operators?, monitors?], read_tls(config, None)?);
         let is_local = address.ip().is_loopback();
         let is_guarded = !is_local && !config.insecure;
-        let has_tokens = tokens.iter().any(|it| !it.is_empty()) || has_tenants && is_guarded;
+        // A file whose tokens were all revoked admits no request, as it did before the restart.
+        let has_tokens =
+            token_files(config).iter().any(Option::is_some) || has_tenants && is_guarded;
         if is_guarded && !(tls.is_some() && has_tokens) {
             return Err(Error::invalid(format!(
                 "other machines can reach {address}. Set `tls_certificate`, `tls_key`, `caller_tokens` and `operator_tokens`, \
@@ -159,6 +168,17 @@ impl Credentials {
                 None => {}
             }
         }
+        let empty = token_files(&self.config)
+            .into_iter()
+            .zip(&tokens)
+            .filter_map(|(file, own)| file.filter(|_| own.is_empty()));
+        let empty = Vec::from_iter(empty.map(|it| {
+            failure(
+                it,
+                "it contains no token, so its role has no access. Write one into each line",
+            )
+            .to_string()
+        }));
         match self.access.replace_tokens(tokens) {
             Ok(true) => tracing::info!("the HTTP server uses the changed tokens"),
             Ok(false) => {}
@@ -175,6 +195,11 @@ impl Credentials {
         }
         let kept = |it| format!("the HTTP server keeps its earlier credentials: {it}");
         let expiry = (own.as_ref()).and_then(|it| check_expiry(&it.chain, SystemTime::now()));
-        errors.into_iter().map(kept).chain(expiry).collect()
+        errors
+            .into_iter()
+            .map(kept)
+            .chain(expiry)
+            .chain(empty)
+            .collect()
     }
 }

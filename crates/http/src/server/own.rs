@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use super::access::Role;
 use super::body;
 use super::gate::Gate;
+use super::refusal::count_response;
 use super::routes::{Outcome, caught, failed};
 use super::tenants::Operation;
 use crate::error::Error;
@@ -37,7 +38,9 @@ pub(super) fn guarded(routes: Router, role: Role, gate: &Arc<Gate>) -> Router {
         let gate = Arc::clone(&gate);
         async move {
             let outcome = caught(serve(&gate, role, request, route)).await;
-            outcome.unwrap_or_else(failed)
+            let response = outcome.unwrap_or_else(failed);
+            count_response(response.status());
+            response
         }
     }))
 }

@@ -1,8 +1,19 @@
-//! The reasons for which a server refuses a request, and their counter.
+//! The reasons for which a server refuses a request, and the counters of the requests.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use axum::http::StatusCode;
+use metrics::{describe_counter, describe_gauge};
+use parking_lot::Mutex;
 
 use crate::error::{Error, ErrorKind};
 
 const NAME: &str = "almadia_http_refusals";
+const REQUESTS: &str = "almadia_http_requests";
+/// Any stranger can cause a failed handshake, so at most one in this time is logged as a warning.
+const WARNING_PERIOD: Duration = Duration::from_secs(10);
 
 /// A limit that is reached now, and may not be on another host.
 #[derive(Clone, Copy)]
@@ -56,10 +67,53 @@ pub(super) fn count(error: &Error) {
     }
 }
 
+pub(super) fn count_response(status: StatusCode) {
+    // A constant label needs no allocation.
+    match status {
+        StatusCode::OK => metrics::counter!(REQUESTS, "status" => "200"),
+        _ => metrics::counter!(REQUESTS, "status" => status.as_str().to_owned()),
+    }
+    .increment(1);
+}
+
+pub(super) fn handshake_failed(from: SocketAddr, error: &io::Error) {
+    static WARNED: Mutex<Option<Instant>> = Mutex::new(None);
+    // The probes of load balancers only open and close a connection.
+    if error.kind() != io::ErrorKind::InvalidData {
+        return;
+    }
+    metrics::counter!(NAME, "reason" => "tls").increment(1);
+    if WARNED
+        .lock()
+        .is_some_and(|it| it.elapsed() < WARNING_PERIOD)
+    {
+        return tracing::debug!(%from, %error, "the TLS handshake of a client has failed");
+    }
+    *WARNED.lock() = Some(Instant::now());
+    tracing::warn!(%from, %error, "the TLS handshake of a client has failed. Check its URL and its CA");
+}
+
 pub(super) fn register_counter() {
     use Refusal::{Connections, Memory, Stopping, Watches};
+    describe_counter!(NAME, "The refused requests and connections, by `reason`");
+    describe_counter!(REQUESTS, "The answered requests, by `status`");
+    describe_gauge!(
+        "almadia_http_connections",
+        "The open connections of clients"
+    );
+    describe_gauge!(
+        "almadia_http_certificate_expiry_seconds",
+        "The end of the TLS certificate for clients, as Unix time"
+    );
+    for status in ["200", "500", "503"] {
+        metrics::counter!(REQUESTS, "status" => status).increment(0);
+    }
     let limits = [Connections, Watches, Memory, Stopping].map(Refusal::reason);
-    for reason in limits.into_iter().chain(OF_REQUESTS.map(|it| it.1)) {
+    for reason in limits
+        .into_iter()
+        .chain(OF_REQUESTS.map(|it| it.1))
+        .chain(["tls"])
+    {
         metrics::counter!(NAME, "reason" => reason).increment(0);
     }
 }

@@ -200,6 +200,7 @@ pub(super) fn failed(error: Error) -> Response {
 }
 
 fn finish(mut response: Response) -> Response {
+    refusal::count_response(response.status());
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -2,6 +2,7 @@
 
 mod environment;
 mod local;
+mod logging;
 
 use std::env;
 use std::ffi::OsString;
@@ -11,9 +12,6 @@ use std::path::{Path, PathBuf};
 use almadia_host::{BackupFile, BackupProgress, Config, Host, HostBuilder, Machine, Replicated};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Deserialize;
-use tracing::Level;
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::prelude::*;
 
 use super::config::ServerConfig;
 use super::failure::with_commands;
@@ -28,7 +26,7 @@ const USAGE: &str = "Pass one of these:
   --help                            show this text
 
 Variables such as ALMADIA_HOST_NAME, ALMADIA_HTTP_LISTEN and ALMADIA_HTTP_LIMITS_TIMEOUT replace single settings.
-RUST_LOG=warn shows fewer messages, and RUST_LOG=info also those about each group.";
+RUST_LOG=warn shows fewer messages, and RUST_LOG=debug those about each single group.";
 
 /// The settings of one process: a TOML file with the tables `host` (a [`Config`]) and `http`.
 ///
@@ -123,7 +121,7 @@ impl Settings {
     /// 7003, and serve HTTP on 8001 to 8003. The variable `PORT` replaces 7000.
     ///
     /// Unless the program has installed a subscriber of `tracing`, messages go to the standard error output. They show the start, the state,
-    /// problems, and each change by an operator. `RUST_LOG` sets other levels. The call also raises the limit of open files to its maximum.
+    /// problems, decisions, and each change by an operator. `RUST_LOG` sets other levels. The call also raises the limit of open files to its maximum.
     ///
     /// # Errors
     ///
@@ -137,7 +135,7 @@ impl Settings {
             );
             std::process::exit(shown.is_err().into());
         }
-        begin_logging();
+        logging::begin();
         raise_file_limit();
         let wrong = || Error::invalid(format!("the arguments are missing or wrong. {USAGE}"));
         match &arguments[..] {
@@ -182,23 +180,6 @@ impl Settings {
             }
         }
     }
-}
-
-fn begin_logging() {
-    // These parts write a line for each group, and a host can have thousands.
-    let quiet = ["almadia_host::group", "almadia_host::placement"].map(|it| (it, Level::WARN));
-    let usual = || Targets::new().with_default(Level::INFO).with_targets(quiet);
-    let levels = env::var("RUST_LOG").ok().filter(|it| !it.is_empty());
-    let levels = levels.and_then(|it| it.parse().ok()).unwrap_or_else(usual);
-    // Another package can enable colors, which do not belong into a file.
-    let log = tracing_subscriber::fmt::layer().with_ansi(false);
-    let log = log.with_writer(io::stderr);
-    drop(
-        tracing_subscriber::registry()
-            .with(log)
-            .with(levels)
-            .try_init(),
-    );
 }
 
 /// Systems set a low limit only for old programs that use `select`.

@@ -100,6 +100,8 @@ impl Signals {
     pub(super) fn new() -> Result<Self, Error> {
         let failed =
             |it: io::Error| Error::new(ErrorKind::Failed, format!("cannot wait for signals: {it}"));
+        // Tools send SIGHUP after they have renewed a file, which the host notices by itself. Tokio keeps the handler.
+        drop(signal(SignalKind::hangup()).map_err(failed)?);
         Ok(Self {
             terminate: signal(SignalKind::terminate()).map_err(failed)?,
             interrupt: signal(SignalKind::interrupt()).map_err(failed)?,

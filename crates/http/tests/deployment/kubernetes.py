@@ -1,7 +1,11 @@
 """Starts hosts as Kubernetes would: with the commands, variables, volumes, probes, names and order in `deploy/kubernetes.yaml`."""
 
+import itertools
 import json
+import os
 import re
+import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +17,13 @@ SET = OBJECTS["StatefulSet", "wallet"]["spec"]
 POD = SET["template"]["spec"]
 JOB = OBJECTS["CronJob", "backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
 DOMAIN = f"{SET['serviceName']}.wallet.svc"
+# It passes its arguments to the test, and gets an exit code and an output.
+KUBECTL = """#!/bin/sh
+echo "$*" >&2
+read -r code output
+echo "$output"
+exit "$code"
+"""
 
 
 class StatefulSet(Site):
@@ -81,21 +92,55 @@ class StatefulSet(Site):
             until("an answer", lambda: ask(pod.address, 8001, "/groups/acme/query", "balance")[0] == 200)
             self.assertEqual(json.loads(ask(pod.address, 8001, "/groups/acme/query", "balance")[1])["balance"]["free"], expected)
 
-    def test_the_cluster_forms_restarts_grows_and_is_saved(self) -> None:
+    def replace(self, name: str) -> None:
+        old = self.pods.pop(name)
+        self.assertEqual(ask(old.address, 8001, "/groups/acme/call", {"deposit": 1})[0], 200)
+        old.process.terminate()
+        until("the pod is not ready", lambda: ask(old.address, 8001, "/ready")[0] == 503)
+        self.succeeds(old, POD["terminationGracePeriodSeconds"])
+        self.update()
+        self.create(int(name.removeprefix("wallet-")))
+        self.update()
+
+    def run_update(self) -> Iterator[tuple[str, int]]:
+        """Plays kubectl for `update.sh`. Yields the verb and the exit code of each command for a pod."""
+        (self.folder / "kubectl").write_text(KUBECTL)
+        (self.folder / "kubectl").chmod(0o755)
+        variables, pipe = {"PATH": f"{self.folder}:{os.environ['PATH']}"}, subprocess.PIPE
+        script = self.enterContext(subprocess.Popen([DEPLOY / "update.sh"], env=variables, stdin=pipe, stdout=subprocess.DEVNULL, stderr=pipe, text=True))
+        self.addCleanup(script.kill)
+        assert script.stderr
+        for line in script.stderr:
+            code, output = 0, ""
+            match line.split()[2:]:
+                case ["get", "statefulset", *_]:
+                    output = "2"
+                case ["get", "pods", *_]:
+                    output = " ".join(self.pods)
+                case ["exec", pod, "--", *command]:
+                    code = self.run_pod("exec", POD, *command).process.wait(120)
+                    yield "exec", code
+                case ["delete", "pod", pod]:
+                    yield "delete", code
+                    self.replace(pod)
+                case _:
+                    self.fail(line)
+            print(code, output, file=script.stdin, flush=True)
+        self.assertEqual(script.wait(), 0)
+
+    def test_the_cluster_forms_is_updated_grows_and_is_saved(self) -> None:
         founders = range(SET["replicas"])
         self.create(*founders)
         self.settle()
         self.operate("group create wallet acme")
-        for deposits, number in enumerate(reversed(founders), start=1):
-            old = self.pods.pop(f"wallet-{number}")
-            self.assertEqual(ask(old.address, 8001, "/groups/acme/call", {"deposit": 1})[0], 200)
-            old.process.terminate()
-            until("the pod is not ready", lambda: ask(old.address, 8001, "/ready")[0] == 503)
-            self.succeeds(old, POD["terminationGracePeriodSeconds"])
-            self.update()
-            self.create(number)
-            self.settle()
-            self.check_money(deposits)
+        self.assertEqual(SET["updateStrategy"]["type"], "OnDelete")
+        self.pods["wallet-2"].kill()
+        steps = self.run_update()
+        self.assertEqual([next(steps), next(steps)], [("exec", 1)] * 2, "no pod may stop while another one is down")
+        self.create(2)
+        self.settle()
+        self.assertEqual(list(itertools.islice(steps, 60)).count(("delete", 0)), len(founders))
+        self.check_money(len(founders))
 
         for pod in self.pods.values():
             pod.kill()

@@ -5,8 +5,10 @@ import re
 import shlex
 import shutil
 import signal
+import ssl
 import subprocess
 import threading
+import urllib.parse
 import urllib.request
 from collections.abc import Sequence
 from pathlib import Path
@@ -118,7 +120,7 @@ class Units(Site):
         self.assertGreater(seen["opened"], 1)
         print(f"{money} calls, {len(failures)} refused, {seen['opened']} connections of the watch ... ", end="", flush=True)
 
-    def test_the_backup_is_complete_and_prometheus_has_each_metric_of_the_alerts(self) -> None:
+    def test_the_backup_is_complete_and_prometheus_has_each_metric_of_the_alerts_and_the_dashboard(self) -> None:
         self.succeeds(self.run_unit("wallet-backup.service", "backups"))
         (backup,) = (self.folder / "backups").iterdir()
         self.assertIn("acme", run("almadiactl", "inspect", backup))
@@ -128,7 +130,56 @@ class Units(Site):
         self.spawn(["prometheus", f"--config.file={self.folder}/prometheus.yml", f"--storage.tsdb.path={self.folder}/series", "--web.listen-address=127.0.0.1:9090"])
         for name in sorted(set(re.findall(r"almadia_\w+", (DEPLOY / "alerts.yml").read_text()))):
             until(f"{name} of each host", lambda: len(prometheus(f"query?query=sum({name})by(instance)").get("result", [])) == 3)
+        for panel in json.loads((DEPLOY / "dashboard.json").read_text())["panels"]:
+            for target in panel.get("targets", []):
+                query = target["expr"].replace("$instance", ".*").replace("$__rate_interval", "1m")
+                until(query, lambda: len(prometheus(f"query?query={urllib.parse.quote(query)}").get("result", [])) >= 3)
         self.hosts["c"].kill()
         expected = {"HostIsDown", "HostHasProblems"}
         until(f"{expected}", lambda: expected <= {it["labels"]["alertname"] for it in prometheus("alerts").get("alerts", [])})
         self.assertEqual({it["health"] for it in prometheus("rules")["groups"][0]["rules"]}, {"ok"})
+
+    def operate(self, line: str) -> None:
+        self.succeeds(self.run_unit("wallet-backup.service", "backups", f"almadiactl {line}"))
+
+    def restart(self, name: str) -> None:
+        old = self.hosts[name]
+        old.process.send_signal(signal.SIGINT)
+        self.succeeds(old)
+        self.hosts[name] = self.run_unit("wallet.service", name, address=old.address)
+        self.wait_until_ready()
+
+    def replace(self, files: dict[str, str], *messages: str) -> None:
+        """Writes files of all hosts, and waits until each host has logged these messages."""
+        start = len(self.log.read_text())
+        for name, text in files.items():
+            (ETC / "new").write_text(text)
+            (ETC / "new").replace(ETC / name)
+        until(f"{messages}", lambda: all(self.log.read_text()[start:].count(it) >= len(self.hosts) for it in messages))
+
+    def test_the_ca_changes_by_the_steps_of_the_manual(self) -> None:
+        self.openssl("ca", "-subj", "/CN=second authority")
+        new = self.certificate("*.example.com")
+        self.replace({"ca.pem": (ETC / "ca.pem").read_text() + new["ca.crt"]}, "the changed TLS files")
+        self.operate("group create wallet first")
+        files = {f"{name}{ending}": new[part] for name in ["host", "http"] for ending, part in {".pem": "tls.crt", "-key.pem": "tls.key"}.items()}
+        self.replace(files, "the changed TLS files", "the changed certificate")
+        self.operate("group create wallet second")
+        self.replace({"ca.pem": new["ca.crt"]}, "the changed TLS files")
+        for name in self.hosts:
+            self.restart(name)
+            self.operate(f"group create wallet after-{name}")
+
+    def test_mistakes_with_credentials_stop_no_host(self) -> None:
+        address, valid = (self.hosts["a"].address, 8001), (ETC / "http.pem").read_text()
+        expired = run("openssl", "x509", "-in", ETC / "http.pem", "-signkey", ETC / "http-key.pem", "-days", "0")
+        self.replace({"http.pem": expired}, "it has expired, or is not valid yet")
+        self.assertEqual(ssl.get_server_certificate(address), valid)
+        self.replace({"http.pem": valid, "monitors.txt": "# revoked"}, "it contains no token")
+        self.hosts["b"].process.send_signal(signal.SIGHUP)
+        self.restart("a")
+        self.assertEqual(ask(*address, "/metrics", role="monitors")[0], 401)
+        self.assertEqual(run("find", self.folder / "a", "-type", "f", "-perm", "-o=r"), "")
+        with self.assertRaises(ssl.SSLError):
+            ssl.get_server_certificate((address[0], 7001), ca_certs=str(ETC / "public.pem"))
+        until("the address in the log", lambda: "(from 192.0.2.1)" in self.log.read_text())

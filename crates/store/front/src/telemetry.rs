@@ -81,7 +81,7 @@ impl Telemetry {
         let filter = EnvFilter::new(directives(&std::env::var("RUST_LOG").unwrap_or_default()));
         let log = tracing_subscriber::fmt::layer()
             .with_ansi(std::io::stderr().is_terminal())
-            .with_writer(std::io::stderr);
+            .with_writer(|| almadia_http::LogWriter);
         let log = match self.log_format {
             LogFormat::Text => log.with_filter(filter).boxed(),
             LogFormat::Json => log.json().with_filter(filter).boxed(),

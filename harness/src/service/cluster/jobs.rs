@@ -148,6 +148,8 @@ impl Cluster<'_> {
         }
         let breakdown = Arc::clone(&self.machines[id.machine].breakdown);
         let read_bytes = breakdown.read_bytes.load(Relaxed);
+        let _span =
+            tracing::error_span!("host", name = %name(id.machine), millis = now / 1000).entered();
         if let Some(end) = self.pass_events(id) {
             self.poll_calls(id);
             return self.wake_at(id, end);

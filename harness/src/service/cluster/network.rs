@@ -101,6 +101,8 @@ pub(crate) struct Network {
     pub(crate) slow_until: Vec<(u64, Time)>,
     /// The times until which each machine loses the large packets that it sends, and those that it should receive.
     pub(crate) narrow_until: Vec<[Time; 2]>,
+    /// The time until which a firewall drops the packets for the port of each machine. The connections that it opens still work.
+    pub(crate) port_blocked_until: Vec<Time>,
     /// The process that accepts connections on each machine.
     pub(crate) listeners: Vec<Option<ProcessId>>,
     /// The deliveries that the cluster has to schedule, and the events that it has to pass on.
@@ -118,6 +120,7 @@ impl Network {
             cut_until: vec![vec![0; machines]; machines],
             slow_until: vec![(0, 0); machines],
             narrow_until: vec![[0; 2]; machines],
+            port_blocked_until: vec![0; machines],
             listeners: vec![None; machines],
             received_bytes: vec![0; machines],
             ..Self::default()
@@ -259,6 +262,7 @@ impl Network {
             let is_too_large = matches!(item, Item::Bytes(bytes, _) if bytes.len() > SMALL_BYTES)
                 && now < self.narrow_until[from][0].max(self.narrow_until[to][1]);
             let is_blocked = is_too_large
+                || side == 0 && now < self.port_blocked_until[to]
                 || now < self.cut_until[from][to].max(ends[side].stalled_until)
                 || !ends[1 - side].is_reading;
             if arrives > now || is_blocked {

@@ -101,6 +101,28 @@ pub(super) fn a_host_that_loses_large_packets_is_replaced(world: &mut World<'_>)
     });
 }
 
+pub(super) fn a_host_with_a_blocked_port_is_replaced(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, follower, third] = cast(world, id);
+    let blocked = [leader, follower][world.dice.position(2)];
+    world.cluster.network.port_blocked_until[blocked] = FOREVER;
+    world.pass(8 * SECOND);
+    wait_for_problem(world, third, |it| {
+        matches!(
+            it,
+            Problem::CannotConnect {
+                member: Some(_),
+                ..
+            }
+        )
+    });
+    world.write(third, id, 0);
+    set_paused(world, false);
+    world.wait_until("the replica is not replaced", 40 * SECOND, |world| {
+        world.view().progress(0, id) == world.view().progress(third, id)
+    });
+}
+
 /// The wrong clocks are the majority of a group, and later its only voter. The checks of the world compare each stamp with the true time.
 pub(super) fn a_minority_of_the_clocks_moves_no_time(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);

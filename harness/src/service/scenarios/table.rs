@@ -136,6 +136,7 @@ scenarios! {
     damage::an_idle_host_notices_its_broken_disk: Placement, SERVICE;
     deceptions::a_cluster_that_does_not_form_is_a_problem: Hosts(3), MEMORY;
     deceptions::empty_founders_notice_the_survivors: Services(Upgrade::None), MEMORY;
+    deceptions::a_host_with_a_blocked_port_is_replaced: Placement, ALL;
     deceptions::a_host_that_loses_large_packets_is_replaced: Placement, ALL;
     deceptions::a_minority_of_the_clocks_moves_no_time: Placement, SERVICE;
     deceptions::a_time_that_is_ahead_is_reported: Services(Upgrade::None), SERVICE;

@@ -14,13 +14,14 @@ use crate::service::faults::Fault;
 use crate::service::history::Point;
 use crate::service::operator::Task;
 
-/// Gives one machine a wrong MTU: for good, or for a time that ends anywhere in the tests of the hosts.
-pub(super) fn lose_large_packets(world: &mut World<'_>) {
+/// Gives one machine a wrong MTU or a blocked port: for good, or for a time that ends anywhere in the tests of the hosts.
+pub(super) fn break_path(world: &mut World<'_>) {
+    let fault = [Fault::WrongMtu, Fault::BlockedPort][world.dice.position(2)];
     // Damage that shows only at the next start would be a second lasting fault.
     if world.dice.chance(600) && is_stable(world) {
-        return disasters::endure(world, Fault::WrongMtu);
+        return disasters::endure(world, fault);
     }
-    if let Some(hit) = world.faults.aim(&world.cluster, Fault::WrongMtu, &[]) {
+    if let Some(hit) = world.faults.aim(&world.cluster, fault, &[]) {
         let duration = world.dice.below(12 * SECOND);
         let until = world.now() + duration + 2 * SECOND;
         world.faults.inflict(&mut world.cluster, hit, until);

@@ -67,8 +67,8 @@ pub(crate) fn run(world: &mut World<'_>) {
     {
         lose_in_turn(world);
     }
-    if world.plan.has_wrong_mtu {
-        deceptions::lose_large_packets(world);
+    if world.plan.has_broken_path {
+        deceptions::break_path(world);
     }
     if world.plan.has_returning_hosts {
         match world.plan.has_late_hosts {

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use almadia::LogId;
-use metrics::counter;
+use metrics::{counter, histogram};
 
 use super::{Compaction, CompactionDone};
 use crate::error::replica::ReplicaError;
@@ -18,6 +18,7 @@ use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
 use crate::group::watchdog::Watchdog;
 use crate::jobs::{Queue, TypedJob};
+use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{Applier, Flaw, Inspection, Pace, Purpose, Saved, Saving, pause_after};
 use crate::membership::ReplicaKey;
@@ -34,6 +35,7 @@ struct Save {
     watchdog: Watchdog,
     /// The number of fsyncs of the file, and the time of the steps since the last one.
     syncs: u64,
+    began: Instant,
     work: Duration,
 }
 
@@ -118,6 +120,27 @@ impl Saves {
         let are_pinned = self.running.keys().all(|&id| groups.is_pinned(id));
         assert!(are_pinned, "a state machine can be dropped during a save");
     }
+}
+
+fn report(save: Option<&Save>, saved: Option<&Saved>, groups: &Groups) {
+    let outcome = if saved.is_some() { "ok" } else { "failed" };
+    counter!("almadia_snapshots_saved", "outcome" => outcome).increment(1);
+    let (Some(save), Some(Saved::File(_) | Saved::OnDisk(_))) = (save, saved) else {
+        return;
+    };
+    let took = groups.instant - save.began;
+    histogram!("almadia_snapshot_seconds").record(took);
+    let reason = match save.purpose {
+        Purpose::Log => "it replaces entries of the log",
+        Purpose::Host => "a file is needed",
+    };
+    let line = LogLine::info("a snapshot was saved")
+        .group(save.applier.key.group)
+        .because(reason);
+    groups
+        .settings
+        .journal
+        .record_with(line, &format_args!("in {took:.0?}"));
 }
 
 impl Compaction {
@@ -210,6 +233,7 @@ impl Compaction {
                     since: now,
                     watchdog: Watchdog::new(Arc::clone(&inspection), now),
                     syncs: 0,
+                    began: groups.instant,
                     work: Duration::ZERO,
                 };
                 self.saves.running.insert(id, save);
@@ -264,6 +288,7 @@ impl Compaction {
     ) {
         let id = key.group;
         let save = self.saves.running.remove(&id);
+        report(save.as_ref(), saved.as_ref().ok(), groups);
         if let Some(save) = save
             .as_ref()
             .filter(|it| saved.is_ok() && !it.applier.replica.has_disk())
@@ -271,6 +296,7 @@ impl Compaction {
             let ticks = Some((save.since, groups.now()));
             self.note_size(id, save.watchdog.inspection.written_bytes(), ticks, storage);
         }
+
         let (purpose, flaw) = save.map_or((Purpose::Log, None), |it| {
             (it.purpose, it.watchdog.inspection.flaw())
         });
@@ -279,7 +305,7 @@ impl Compaction {
             self.trials.note(key, flaw, groups);
         }
         groups.unpin(id);
-        counter!("almadia_snapshots_saved", "outcome" => if saved.is_ok() { "ok" } else { "failed" }).increment(1);
+
         let Some(group) = groups.get_mut(id).filter(|it| it.key() == key) else {
             return;
         };

@@ -14,6 +14,7 @@ use metrics::counter;
 use super::{GroupDone, Groups};
 use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{Applied, Applier, CheckKind, MachineReport, Summary, Task};
 use crate::membership::ReplicaKey;
@@ -173,6 +174,18 @@ impl Groups {
         let directed = summary.directed.take();
         let has_split_changed = directed.is_some_and(|it| group.raft.set_directed(it));
         self.applied_entries += count;
+        let group = self.view.running.get_mut(&key.group)?;
+        if is_restored {
+            let line = LogLine::info("this replica has installed a snapshot")
+                .group(key.group)
+                .peer(group.leader());
+            self.view
+                .settings
+                .journal
+                .record_with(line, &format_args!("it replaces {count} entries"));
+        } else {
+            self.usage.count(group, count);
+        }
         Some(Finished {
             id: key.group,
             summary,

@@ -49,8 +49,10 @@ fn priority(group: &RunningGroup, to: NodeId) -> Priority {
 impl Budgets {
     pub(super) fn tick(&mut self, now: u64) {
         self.now = now;
-        self.rejections
-            .retain(|_, it| now - it.last < 2 * FUTILE_REPEAT_TICKS);
+        if now % ELECTION_TICKS == 0 {
+            self.rejections
+                .retain(|_, it| now - it.last < 2 * FUTILE_REPEAT_TICKS);
+        }
     }
 
     /// Notes a message before the Raft node gets it.

@@ -11,6 +11,7 @@ use almadia::NodeId;
 use super::{GroupDone, Groups, current};
 use crate::group::running::{Activity, Line, Pause};
 use crate::jobs::TypedJob;
+use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{CheckKind, ComparedCopy, Items, Summary};
 use crate::membership::{FIRST_GROUP, Liveness, ReplicaKey};
@@ -226,7 +227,10 @@ impl Groups {
         let agenda = findings.agenda.map(|it| *it).unwrap_or_default();
         let (checks, version) = (group.checks.as_mut()?, agenda.version);
         if version > checks.agenda().version && read_version(&storage.log(id)) < Some(version) {
-            tracing::info!(group = %id, version, "the group has a new version");
+            storage.journal.record_with(
+                LogLine::info("the group has a new version").group(id),
+                &version,
+            );
             if !planted!(ServiceOldStarts) {
                 write_version(storage.report(Written::Nothing), id, version);
             }

@@ -10,6 +10,7 @@ use super::budgets;
 use super::{Groups, current};
 use crate::flow::Sender;
 use crate::group::running::{Activity, RunningGroup};
+use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, Liveness, ReplicaKey};
 use crate::settings::Settings;
@@ -76,6 +77,13 @@ fn forward(
             transport.send(leader, Frame::Commands(id, part));
         }
     }
+}
+
+/// Returns the leader for which a follower has commands.
+fn receiver_of_writes(group: &RunningGroup) -> Option<NodeId> {
+    group
+        .other_leader()
+        .filter(|_| group.raft.has_unsent_writes())
 }
 
 /// Sends what the other replicas have to know before the next messages, and ends a lease that they do not support.
@@ -160,6 +168,15 @@ impl Groups {
     }
 
     pub(crate) fn snapshot_sent(&mut self, Transferred { key, to, result }: Transferred) {
+        let (journal, about) = (&self.settings.journal, |it: LogLine| {
+            it.group(key.group).peer(to)
+        });
+        match &result {
+            Ok(()) => journal.record(about(LogLine::info("a snapshot was sent"))),
+            Err(error) => {
+                journal.record_with(about(LogLine::info("a snapshot was not sent")), error)
+            }
+        }
         let Some(group) = self.touch_run(key) else {
             return;
         };
@@ -188,14 +205,13 @@ impl Groups {
         storage: &mut Storage,
         transport: &mut Transport,
     ) -> Option<GroupOutput> {
-        let mut group = current(&mut self.view.running, id, self.view.now)?;
+        let (now, instant) = (self.view.now, self.view.instant);
+        let mut group = current(&mut self.view.running, id, now)?;
         if self.timetable.may_sleep(id) {
             group.raft.replace_lost_leader(hosts);
         }
         prepare(group, hosts, transport);
-        let leader = group
-            .other_leader()
-            .filter(|_| group.raft.has_unsent_writes());
+        let leader = receiver_of_writes(group);
         if let Some(leader) = leader {
             room = transport.allowance(leader, Sender::Replica(id));
         }
@@ -223,6 +239,7 @@ impl Groups {
         let role = (group.term(), group.is_leader());
         let has_new_role = mem::replace(&mut group.collected_as, role) != role;
         group.answer_reads(&work.reads);
+        self.usage.note(group, &work, now, instant);
         self.collected.hand_out(group, work.tasks, &mut self.jobs);
         self.fetching
             .collect(group, storage, transport, &mut self.jobs);

@@ -9,22 +9,25 @@ use metrics::{counter, gauge};
 
 use super::Groups;
 use crate::group::running::RunningGroup;
+use crate::journal::{Journal, LogLine};
 use crate::log::GroupId;
 use crate::membership::FIRST_GROUP;
 use crate::status::State;
 use crate::status::problem::Problem;
-use crate::status::published::{self, Leader};
+use crate::status::published::{self, GroupStatus, Leader};
 use crate::tuning::ADVICE_TICKS;
 
 /// The number of groups that this host leads, and the number of their entries that each member lacks.
 #[derive(Clone)]
 pub(super) struct Leaders {
     led: u32,
+    leaderless: u32,
     lags: BTreeMap<NodeId, u64>,
 }
 
 impl Leaders {
     fn add(&mut self, group: &RunningGroup) {
+        self.leaderless += u32::from(group.leader().is_none());
         if group.is_leader() {
             let (node, last) = (group.raft.node(), group.last_entry().index.0);
             self.led += 1;
@@ -61,6 +64,37 @@ fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
     }
 }
 
+/// Logs the differences between a group and its last status.
+fn log_changes(group: &RunningGroup, status: &GroupStatus, state: &State, journal: &Journal) {
+    let (id, raft, node) = (group.id(), &group.raft, group.raft.node());
+    if let Some(leader) = node.leader().filter(|_| !group.shows_leader()) {
+        counter!("almadia_leader_changes").increment(1);
+        journal.record_with(
+            LogLine::info("the group has a new leader")
+                .group(id)
+                .peer(leader),
+            &format_args!("term {}", node.current_term().0),
+        );
+    }
+    let (members, membership) = (members_of(node.membership()), node.membership());
+    let voters = members.iter().filter(|&&it| membership.is_voter(it));
+    if status.term > 0 && !voters.map(|it| it.get()).eq(status.voters()) {
+        let names: Vec<_> = raft.voters().map(|it| it.0).collect();
+        journal.record_with(
+            LogLine::info("the members have changed").group(id),
+            &names.join(", "),
+        );
+    }
+    if status.state != *state && id == FIRST_GROUP && *state == State::Running {
+        tracing::info!("this host takes part in its cluster now");
+    } else if status.state != *state && (id == FIRST_GROUP || status.term > 0) {
+        journal.record_with(
+            LogLine::info("the state of this host has changed").group(id),
+            state,
+        );
+    }
+}
+
 impl Groups {
     /// Updates the status of a group, and logs its changes.
     pub(crate) fn publish(&self, id: GroupId) {
@@ -68,6 +102,7 @@ impl Groups {
             return;
         };
         let (raft, node) = (&group.raft, group.raft.node());
+
         let needs_host = |it: &RunningGroup| !it.raft.is_removed() && !it.raft.is_placed();
         let is_leaving = id == FIRST_GROUP && raft.is_removed() && !planted!(RemovedEarly);
         let state = match is_leaving && self.all().any(needs_host) {
@@ -82,23 +117,9 @@ impl Groups {
             }
         };
         let mut status = group.status.lock();
-        if let Some(leader) = node.leader().filter(|_| !group.shows_leader()) {
-            counter!("almadia_leader_changes").increment(1);
-            let name = raft.name(leader).unwrap_or_default();
-            tracing::info!(group = %id, leader = %name, term = node.current_term().0, "the group has a new leader");
-        }
+        log_changes(group, &status, &state, &self.settings.journal);
         group.shown.set((node.current_term(), node.leader()));
         let (members, membership) = (members_of(node.membership()), node.membership());
-        let voters = members.iter().filter(|&&it| membership.is_voter(it));
-        if !voters.map(|it| it.get()).eq(status.voters()) {
-            let names: Vec<_> = raft.voters().map(|it| it.0).collect();
-            tracing::info!(group = %id, members = ?names, "the members have changed");
-        }
-        if status.state != state && id == FIRST_GROUP && state == State::Running {
-            tracing::info!("this host takes part in its cluster now");
-        } else if status.state != state && (id == FIRST_GROUP || status.term > 0) {
-            tracing::info!(group = %id, %state, "the state of this host has changed");
-        }
         let has_new_state = mem::replace(&mut status.state, state) != status.state;
         status.leader = match node.why_no_leader() {
             Some(reason) => Leader::Unknown(Box::new(reason)),
@@ -129,8 +150,9 @@ impl Groups {
         }
     }
 
-    pub(crate) fn record_metrics(&self, unadmitted_writes: usize) {
-        let (mut apply_lag, mut writes, mut reads) = (0, unadmitted_writes, 0);
+    /// The arguments count the callers that wait outside of the replicas.
+    pub(crate) fn record_metrics(&self, mut writes: usize, mut reads: usize) {
+        let mut apply_lag = 0;
         for group in self.awake() {
             let (node, waiting) = (group.raft.node(), group.waiting_callers());
             apply_lag += node.commit_index().0.saturating_sub(group.applied.0);
@@ -157,6 +179,7 @@ impl Groups {
         let mut all = known.unwrap_or_else(|| {
             let mut further = Leaders {
                 led: 0,
+                leaderless: 0,
                 lags: hosts.iter().map(|&id| (id, 0)).collect(),
             };
             let groups = self.view.running.iter().filter(|it| *it.0 != FIRST_GROUP);
@@ -165,7 +188,12 @@ impl Groups {
         });
         self.further_leaders = Some(all.clone());
         self.get(FIRST_GROUP).into_iter().for_each(|it| all.add(it));
-        let Leaders { led, lags } = all;
+        let Leaders {
+            led,
+            leaderless,
+            lags,
+        } = all;
+        gauge!("almadia_groups_without_leader").set(leaderless);
         gauge!("almadia_groups_led").set(led);
         let Some(first) = self.first() else {
             return;

@@ -8,6 +8,7 @@ use super::Groups;
 use super::applying::apply_job;
 use super::timetable::{Conditions, Timetable};
 use super::turns::Load;
+use crate::journal::LogLine;
 
 use crate::group::running::{Activity, Line, RunningGroup};
 use crate::log::GroupId;
@@ -263,8 +264,16 @@ fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transp
             transport.send(leader, Frame::Backlog(group.id()));
         }
     }
-    group.backlog.is_late()
+    let is_late = group.backlog.is_late()
         && !group.is_machine_slow()
         && !group.is_machine_stuck()
-        && !group.applier.awaits_child()
+        && !group.applier.awaits_child();
+    if is_late && group.backlog.has_become_late() {
+        let waiting = group.committed().0.saturating_sub(group.applied.0);
+        storage.journal.record_with(
+            LogLine::info("the state machine is slow").group(group.id()),
+            &format_args!("{waiting} entries wait"),
+        );
+    }
+    is_late
 }

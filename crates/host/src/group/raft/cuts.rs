@@ -47,7 +47,7 @@ impl<F: Files> Group<F> {
             .filter(|it| self.can_lead(it.1))
             .min();
         if let Some((_, better)) = best {
-            self.transfer_leader(better);
+            self.try_hand_over(better, "the peer reaches more replicas");
         }
     }
 }

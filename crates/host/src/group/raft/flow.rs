@@ -111,7 +111,10 @@ impl<F: Files> Group<F> {
                 .filter(is_better),
         );
         if let Some(at) = self.node.storage().id().0.checked_rem(better.len() as u64) {
-            self.transfer_leader(better[at as usize]);
+            self.try_hand_over(
+                better[at as usize],
+                "its disk is much slower than that of the peer",
+            );
         }
     }
 }

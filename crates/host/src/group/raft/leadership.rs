@@ -4,9 +4,10 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use almadia::{CampaignError, LogIndex, NodeId, Progress, RoleKind};
+use almadia::{CampaignError, Halted, LogIndex, NodeId, Progress, RoleKind};
 
 use super::Group;
+use crate::journal::LogLine;
 use crate::log::Files;
 use crate::membership::Liveness;
 use crate::tuning::{MOMENT, UNFIT_TICKS};
@@ -24,10 +25,46 @@ impl<F: Files> Group<F> {
     ///
     /// The transfer can fail, or be impossible now. So repeat this call until `to` is the leader.
     pub fn transfer_leader(&mut self, to: NodeId) {
+        self.try_hand_over(to, "a caller has requested it");
+    }
+
+    pub(super) fn try_hand_over(&mut self, to: NodeId, reason: &'static str) {
         self.wake();
         if self.can_pass_leadership(to) {
-            drop(self.node.transfer_leader(to));
+            self.hand_over(to, reason);
         }
+    }
+
+    /// A transfer that is under way already goes on.
+    pub(super) fn hand_over(&mut self, to: NodeId, reason: &'static str) {
+        self.log_hand_over(to, reason);
+        drop(self.node.transfer_leader(to));
+    }
+
+    pub(super) fn log_hand_over(&self, to: NodeId, reason: &'static str) {
+        if self.node.role() == RoleKind::Leader
+            && self.node.basic_status().transferee.is_none()
+            && to != self.node.id()
+        {
+            self.log(
+                LogLine::info("this leader hands over")
+                    .peer(to)
+                    .because(reason),
+            );
+        }
+    }
+
+    pub(super) fn tick_with_campaign(&mut self, ticks: u32) -> Result<(), Halted> {
+        let (role, leader) = (self.node.role(), self.node.leader());
+        self.node.tick_many(ticks)?;
+        if role == RoleKind::Follower && self.node.role() != role {
+            self.log(
+                LogLine::info("this replica starts an election")
+                    .peer(leader)
+                    .because("it has heard no leader for an election timeout"),
+            );
+        }
+        Ok(())
     }
 
     /// Returns whether a transfer of leadership to the replica `to` would probably succeed immediately.
@@ -148,8 +185,13 @@ impl<F: Files> Group<F> {
             )
         });
         if let Some(best) = best {
-            // A transfer that is under way already goes on.
-            drop(self.node.transfer_leader(best));
+            let reason = match self.is_leaving {
+                true => "its host stops",
+                false if self.is_disk_full => "its disk is full",
+                false if self.is_disk_hanging() => "its disk does not answer",
+                false => "its state machine or its log makes no progress",
+            };
+            self.hand_over(best, reason);
         }
     }
 

@@ -165,7 +165,10 @@ impl<F: Files> Group<F> {
         match step {
             // If this is refused, the next tick tries it again.
             Some(Step::Change(change)) => drop(self.node.propose_conf_change("", change)),
-            Some(Step::Transfer(to)) => drop(self.node.transfer_leader(to)),
+            Some(Step::Transfer(to)) if self.is_placed() => {
+                self.hand_over(to, "the placement wants the peer to lead")
+            }
+            Some(Step::Transfer(to)) => self.hand_over(to, "it is going to lose its vote"),
             None => {}
         }
     }

@@ -12,6 +12,7 @@ use bytes::BytesMut;
 
 use super::Group;
 use crate::flow::Unapplied;
+use crate::journal::LogLine;
 use crate::log::Files;
 use crate::membership::Liveness;
 use crate::transport::Lull;
@@ -297,6 +298,15 @@ impl<F: Files> Group<F> {
         voters.retain(|&it| it == me || it != gone && !hosts.is_lost(it));
         let position = self.node.storage().id().0.checked_rem(voters.len() as u64);
         if position.is_some_and(|at| voters[at as usize] == me) {
+            let reason = match hosts.is_lost(gone) {
+                true => "the host of its leader is silent",
+                false => "its leader has restarted or stepped down",
+            };
+            self.log(
+                LogLine::info("this replica starts an election")
+                    .peer(gone)
+                    .because(reason),
+            );
             self.campaign();
             self.precedence = PRECEDENCE;
         }

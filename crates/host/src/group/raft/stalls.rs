@@ -6,6 +6,7 @@
 use almadia::{LogIndex, NodeId, RoleKind};
 
 use super::Group;
+use crate::journal::LogLine;
 use crate::log::Files;
 use crate::membership::Liveness;
 use crate::situations::situation;
@@ -46,6 +47,10 @@ impl<F: Files> Group<F> {
             }
             Some(it) if now - it.since >= STALL_TICKS => {
                 situation("a stalled leader steps down", true);
+                self.log(
+                    LogLine::warn("this leader steps down")
+                        .because("it commits nothing, and the others have a healthy majority"),
+                );
                 self.node.step_down(self.node.current_term())
             }
             Some(_) => {}

@@ -115,6 +115,10 @@ impl Route {
         self.writes.is_empty() && self.questions.is_empty()
     }
 
+    pub(super) fn waiting_reads(&self) -> usize {
+        self.questions.len()
+    }
+
     pub(super) fn may_send(&self) -> bool {
         !self.is_empty() || self.has_held() || !self.quit.is_empty()
     }

@@ -45,6 +45,13 @@ pub fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     lifetime(certificate).map(|(_, last)| UNIX_EPOCH + last)
 }
 
+/// Returns false if a certificate has expired at this time, or is not valid yet.
+#[must_use]
+pub fn is_valid_at(certificate: &CertificateDer<'_>, time: SystemTime) -> bool {
+    lifetime(certificate)
+        .is_none_or(|(first, last)| (UNIX_EPOCH + first..=UNIX_EPOCH + last).contains(&time))
+}
+
 /// Returns whether a certificate has expired, or has less than 14 days and less than a sixth of its lifetime left.
 #[must_use]
 pub fn needs_renewal(certificate: &CertificateDer<'_>, now: SystemTime) -> bool {

@@ -85,6 +85,11 @@ impl Clocks {
         self.others.get(&host)
     }
 
+    /// Returns how far the clock of a host is ahead of the own one. The way through the network lowers this.
+    pub(crate) fn offset_seconds(&self, host: NodeId, now: Moment) -> Option<f64> {
+        Some((self.reading(host)?.at(now.instant) as f64 - now.clock as f64) / 1000.0)
+    }
+
     /// Returns whether the host of a replica has recently sent its clock.
     pub(super) fn knows(&self, replica: NodeId) -> bool {
         self.reading(replica).is_some()

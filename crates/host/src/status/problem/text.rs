@@ -164,6 +164,7 @@ impl Problem {
                 address, member, ..
             }
             | Self::LargePacketsLost { address, member }
+            | Self::CannotConnect { address, member }
             | Self::Refused {
                 address, member, ..
             } => *member = of_host(HostKey::Address(address)),
@@ -330,6 +331,11 @@ impl fmt::Display for Problem {
             Self::LargePacketsLost { address, member } => write!(
                 f,
                 "only small packets reach {}, so it counts as unreachable",
+                place(member, address)
+            ),
+            Self::CannotConnect { address, member } => write!(
+                f,
+                "{} runs, but this host cannot connect to it, so it counts as unreachable",
                 place(member, address)
             ),
             Self::Overloaded { bottleneck, member } => {

@@ -5,6 +5,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 use std::{env, fs, io, thread};
 
+use futures_util::FutureExt;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
@@ -12,17 +13,18 @@ use super::{Settings, failed};
 use crate::error::Error;
 use crate::files::failure;
 
-/// Returns when the processes have ended. Unlike Ctrl-C, SIGTERM reaches only their parent.
+/// Returns when the processes have ended. Unlike Ctrl-C, SIGTERM reaches only their parent, and they ignore the SIGHUP of a closed terminal.
 fn kill_at_signal(processes: &mut [Child]) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
+        let mut hang_up = signal(SignalKind::hangup())?;
         let runs = |it: &mut Child| matches!(it.try_wait(), Ok(None));
         while processes.iter_mut().any(runs) {
             let signal = timeout(Duration::from_millis(200), terminate.recv());
-            if signal.await.is_ok() {
+            if signal.await.is_ok() || hang_up.recv().now_or_never().is_some() {
                 return processes.iter_mut().try_for_each(Child::kill);
             }
         }

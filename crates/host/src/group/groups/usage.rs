@@ -1,0 +1,130 @@
+//! The busiest groups of this host, and the time that its leaders need to commit. Idle groups cost nothing here.
+
+use std::mem;
+use std::time::{Duration, Instant};
+
+use almadia::LogIndex;
+use metrics::{counter, gauge, histogram};
+
+use super::Groups;
+use crate::group::pipeline::Work;
+use crate::group::running::RunningGroup;
+use crate::journal::LogLine;
+use crate::log::GroupId;
+use crate::membership::CATALOG;
+use crate::status::BusyGroup;
+
+const PERIOD: Duration = Duration::from_secs(10);
+const LISTED_GROUPS: usize = 5;
+/// A group with fewer calls in a second is not logged as hot.
+const HOT_RATE: u64 = 20;
+
+/// An entry whose commit is being measured.
+struct Sample {
+    group: GroupId,
+    index: LogIndex,
+    appended: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct Usage {
+    period_start: Option<Instant>,
+    /// The groups with calls in this period.
+    called: Vec<GroupId>,
+    busiest: Vec<BusyGroup>,
+    hot: Option<u64>,
+    sample: Option<Sample>,
+    /// There is at most one sample in a tick.
+    sampled_tick: u64,
+}
+
+impl Usage {
+    pub(super) fn count(&mut self, group: &mut RunningGroup, calls: u64) {
+        if calls > 0 && group.id() != CATALOG {
+            self.called
+                .extend((group.recent_calls == 0).then_some(group.id()));
+            group.recent_calls = group
+                .recent_calls
+                .saturating_add(calls.try_into().unwrap_or(u32::MAX));
+        }
+    }
+
+    /// Call this after the output of a group was collected.
+    pub(super) fn note(&mut self, group: &mut RunningGroup, work: &Work, tick: u64, now: Instant) {
+        self.count(group, work.reads.len() as u64);
+        let has_ended = |it: &mut Sample| {
+            it.group == group.id() && (group.committed() >= it.index || !group.is_leader())
+        };
+        if let Some(sample) = self.sample.take_if(has_ended).filter(|_| group.is_leader()) {
+            histogram!("almadia_commit_seconds").record(now - sample.appended);
+        }
+        if work.written.is_some()
+            && self.sampled_tick != tick
+            && self.sample.is_none()
+            && group.is_leader()
+            && group.last_entry().index > group.committed()
+        {
+            self.sampled_tick = tick;
+            self.sample = Some(Sample {
+                group: group.id(),
+                index: group.last_entry().index,
+                appended: now,
+            });
+        }
+    }
+}
+
+impl Groups {
+    /// Returns the result of the last period, without names.
+    pub(crate) fn busiest(&self) -> &[BusyGroup] {
+        &self.usage.busiest
+    }
+
+    /// Ends the period if that is due.
+    pub(crate) fn rank_busiest(&mut self) {
+        let (usage, now) = (&mut self.usage, self.view.instant);
+        let elapsed = now - *usage.period_start.get_or_insert(now);
+        if elapsed < PERIOD {
+            return;
+        }
+        usage.period_start = Some(now);
+        usage.sample.take_if(|it| now - it.appended > PERIOD);
+        let (mut top, mut total) = (Vec::<BusyGroup>::new(), 0);
+        let rate = |calls| (calls as f64 / elapsed.as_secs_f64()) as u64;
+        for id in mem::take(&mut usage.called) {
+            let calls = self
+                .view
+                .running
+                .get_mut(&id)
+                .map_or(0, |it| mem::take(&mut it.recent_calls).into());
+            total += calls;
+            if let calls_per_second @ 1.. = rate(calls) {
+                let at = top.partition_point(|it| it.calls_per_second >= calls_per_second);
+                top.insert(
+                    at,
+                    BusyGroup {
+                        group: id.0,
+                        name: None,
+                        calls_per_second,
+                    },
+                );
+                top.truncate(LISTED_GROUPS);
+            }
+        }
+        counter!("almadia_replica_calls").increment(total);
+        gauge!("almadia_busiest_group_calls_per_second")
+            .set(top.first().map_or(0, |it| it.calls_per_second) as f64);
+        let hot = top.first().filter(|it| {
+            it.calls_per_second >= HOT_RATE.max(rate(total) * 2 / 3) && self.view.len() > 3
+        });
+        let earlier = mem::replace(&mut usage.hot, hot.map(|it| it.group));
+        if let Some(it) = hot.filter(|it| Some(it.group) != earlier) {
+            let line = LogLine::info("one group gets most of the calls").group(GroupId(it.group));
+            self.view.settings.journal.record_with(
+                line,
+                &format_args!("{} of {} in a second", it.calls_per_second, rate(total)),
+            );
+        }
+        usage.busiest = top;
+    }
+}

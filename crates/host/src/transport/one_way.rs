@@ -1,0 +1,44 @@
+//! The peers that connect to this host, but accept no connection from it. A firewall or a wrong address has this effect.
+//!
+//! Such a peer stores no entry, although its keepalives arrive. So this host drops its frames, and all other parts see a silent host.
+//!
+//! **Invariant:** while this host drops the frames of a peer, it keeps trying to connect. Afterwards, the peer learns of the loss.
+
+use std::time::Duration;
+
+use super::Transport;
+use crate::membership::Features;
+use crate::status::problem::Problem;
+use crate::tuning::{ONE_WAY_TIME, SILENCE_TIMEOUT};
+
+#[derive(Default)]
+pub(super) struct OneWay {
+    /// The time since which the peer is heard, but its lanes fail.
+    pub(super) since: Option<Duration>,
+    /// `None` until its frames are dropped.
+    pub(super) problem: Option<Problem>,
+}
+
+impl Transport {
+    pub(super) fn review_one_way_peers(&mut self) {
+        let (now, limit, mut ended) = (
+            self.connections.now,
+            self.connections.extended(ONE_WAY_TIME),
+            Vec::new(),
+        );
+        for (&id, peer) in &mut self.peers {
+            let fails = peer.lanes.iter().any(|it| it.is_lost)
+                && !peer.lanes.iter().any(|it| it.has(Features::NONE));
+            if !fails || now - peer.heard > SILENCE_TIMEOUT || planted!(HeardIsWorking) {
+                ended.extend(std::mem::take(&mut peer.one_way).problem.map(|_| id));
+            } else if peer.heard > *peer.one_way.since.get_or_insert(now) + limit {
+                let address = peer.address.clone().unwrap_or_default();
+                peer.one_way.problem = Some(Problem::CannotConnect {
+                    address,
+                    member: None,
+                });
+            }
+        }
+        ended.into_iter().for_each(|it| self.close_links_from(it));
+    }
+}

@@ -1,0 +1,87 @@
+//! The metrics and the log messages about the connections to each peer.
+
+use std::mem;
+use std::time::Duration;
+
+use almadia::NodeId;
+use metrics::{Label, counter, gauge, histogram};
+
+use super::Transport;
+use super::lane::Kind;
+use crate::journal::LogLine;
+use crate::membership::Features;
+use crate::tuning::LOGGED_DELAY;
+
+/// No metric takes the round trips of a peer that is not a member.
+const MAX_ROUND_TRIPS: usize = 16;
+
+/// What has happened since the metrics were last recorded.
+#[derive(Default)]
+pub(super) struct Measurements {
+    failures: u64,
+    round_trips: Vec<Duration>,
+    /// It falls at once, and rises slowly.
+    usual_round_trip: Option<Duration>,
+}
+
+impl Transport {
+    /// Call this before the lane forgets the link that has ended.
+    pub(super) fn log_failure(&mut self, to: NodeId, kind: Kind) {
+        let peer = self.peers.entry(to).or_default();
+        peer.measurements.failures += 1;
+        let (lane, broken) = (
+            &peer.lanes[kind as usize],
+            LogLine::info("a connection has broken"),
+        );
+        let line = match lane.has(Features::NONE) {
+            false => LogLine::debug("a connection cannot be opened"),
+            true if lane.has_stalled(self.connections.now) => {
+                broken.because("the peer no longer acknowledges its bytes")
+            }
+            true => broken.because("it was closed or reset"),
+        };
+        self.journal.record(line.peer(to));
+    }
+
+    /// Records the round trip of an empty link.
+    pub(super) fn note_round_trip(&mut self, to: NodeId, took: Duration) {
+        let Measurements {
+            round_trips,
+            usual_round_trip,
+            ..
+        } = &mut self.peers.entry(to).or_default().measurements;
+        round_trips.extend((round_trips.len() < MAX_ROUND_TRIPS).then_some(took));
+        let usual = usual_round_trip.unwrap_or(took);
+        *usual_round_trip = Some(took.min((15 * usual + took) / 16));
+        if took > 2 * usual + LOGGED_DELAY {
+            let line = LogLine::info("a round trip was slow")
+                .peer(to)
+                .because("packets were lost or delayed, or a host has paused");
+            self.journal
+                .record_with(line, &format_args!("{took:.0?} instead of {usual:.0?}"));
+        }
+    }
+
+    pub(crate) fn record_metrics(&mut self, id: NodeId, labels: &[Label]) {
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
+        let bytes = self.connections.traffic.remove(&id).unwrap_or_default();
+        counter!("almadia_peer_sent_bytes", labels.iter()).increment(bytes.sent);
+        counter!("almadia_peer_received_bytes", labels.iter()).increment(bytes.received);
+        counter!("almadia_peer_connection_failures", labels.iter())
+            .increment(mem::take(&mut peer.measurements.failures));
+        let queued: u64 = peer
+            .lanes
+            .iter()
+            .map(|it| it.queued_bytes(&self.connections))
+            .sum();
+        let in_flight = peer.budget.as_ref().map_or(0, |it| it.unconfirmed_bytes());
+        gauge!("almadia_peer_queue_bytes", labels.iter()).set(queued.max(in_flight) as f64);
+        let times = histogram!("almadia_peer_round_trip_seconds", labels.iter());
+        peer.measurements
+            .round_trips
+            .drain(..)
+            .for_each(|it| times.record(it));
+    }
+}

@@ -1,0 +1,26 @@
+#!/bin/sh
+# Replaces the outdated pods of kubernetes.yaml one at a time. Run only one copy of this script. After an interruption, run it again.
+set -eu
+
+kube() { kubectl --namespace wallet "$@"; }
+field() { kube get statefulset wallet --output "jsonpath={$1}"; }
+
+# Runs almadiactl in a pod, until it succeeds.
+await() {
+    until kube exec "$pod" -- almadiactl --url "https://$pod.hosts.wallet.svc:8001" \
+        --authority /etc/wallet/http-tls/ca.crt --token-file /etc/wallet/tokens/operators "$@"; do
+        echo "$pod: waiting for 'almadiactl $*'"
+        sleep 2
+    done
+}
+
+generation=$(field .metadata.generation)
+until [ "$(field .status.observedGeneration)" -ge "$generation" ]; do sleep 1; done
+revision=$(field .status.updateRevision)
+pods=$(kube get pods --selector "app=wallet,controller-revision-hash!=$revision" --output 'jsonpath={.items[*].metadata.name}')
+for pod in $pods; do
+    await can-stop "$pod"
+    kube delete pod "$pod"
+    await ready
+done
+echo "all pods run $revision"
