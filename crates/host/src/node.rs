@@ -109,7 +109,12 @@ impl Engine {
         let (transport, tick) = (Transport::new(&settings, &directory), settings.tick());
         let (log, snapshots, about) = (directory.log, directory.snapshots, directory.about);
         let storage = Storage::new(log, snapshots, about, &settings);
-        let published = Arc::new(Published::new(storage.me(), settings.key_limits, now));
+        let published = Arc::new(Published::new(
+            storage.me(),
+            settings.key_limits,
+            settings.journal.clone(),
+            now,
+        ));
         let (settings, shown) = (Arc::new(settings), Arc::clone(&published));
         let life_cycle = LifeCycle::new(settings.clone(), shown, first_replica, &storage);
         Self {

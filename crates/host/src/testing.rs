@@ -100,7 +100,12 @@ impl Parts {
             directory.about,
             &settings,
         );
-        let published = Arc::new(Published::new(storage.me(), settings.key_limits, now));
+        let published = Arc::new(Published::new(
+            storage.me(),
+            settings.key_limits,
+            settings.journal.clone(),
+            now,
+        ));
         let (settings, first) = (
             Arc::new(settings),
             Arc::new(SharedReplica::new(Probe::default())),

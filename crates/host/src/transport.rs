@@ -602,7 +602,8 @@ impl Transport {
         while let Some(to) = self.written.pop() {
             let peer = self.peers.entry(to).or_default();
             peer.mark(self.instant, Budget::takes_mark);
-            let is_tested = peer.one_way.since.is_some_and(|it| peer.heard > it);
+            let is_tested =
+                peer.one_way.is_heard && peer.one_way.since.is_some_and(|it| peer.heard > it);
             for kind in [Kind::Data, Kind::Control] {
                 if self
                     .lane(to, kind)

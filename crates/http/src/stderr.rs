@@ -1,14 +1,15 @@
 //! A writer of log messages that never lets a blocked standard error output stop a host.
 //!
-//! A thread writes the messages. A caller waits briefly for its own one, because the process can end next. Once that has taken too
-//! long, no caller waits until the queue is empty again. The writers of `tracing-appender` would need a guard in `main` instead.
+//! A thread writes the messages. A caller waits briefly for its own one, because the process can end next. These waits take at most
+//! a tenth of each second. The writers of `tracing-appender` would need a guard in `main` instead.
 
 use std::io::{self, Write};
 use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{mem, thread};
 
-const TIMEOUT: Duration = Duration::from_millis(100);
+const PERIOD: Duration = Duration::from_secs(1);
+const WAIT_IN_PERIOD: Duration = Duration::from_millis(100);
 const MAX_QUEUED_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
@@ -18,7 +19,8 @@ struct Queue {
     queued: u64,
     written: u64,
     dropped: u64,
-    is_behind: bool,
+    period_end: Option<Instant>,
+    wait_left: Duration,
 }
 
 #[derive(Default)]
@@ -48,12 +50,16 @@ impl Shared {
         queue.bytes.extend(line.chain([b'\n']));
         queue.queued += 1;
         self.changed.notify_all();
-        let number = queue.queued;
+        let (number, start) = (queue.queued, Instant::now());
+        if queue.period_end <= Some(start) {
+            (queue.period_end, queue.wait_left) = (Some(start + PERIOD), WAIT_IN_PERIOD);
+        }
+        let timeout = queue.wait_left;
         if let Ok((mut queue, _)) = self
             .changed
-            .wait_timeout_while(queue, TIMEOUT, |it| it.written < number && !it.is_behind)
+            .wait_timeout_while(queue, timeout, |it| it.written < number)
         {
-            queue.is_behind |= queue.written < number;
+            queue.wait_left = queue.wait_left.saturating_sub(start.elapsed());
         }
     }
 
@@ -76,9 +82,7 @@ impl Shared {
                 "{dropped} messages are lost, because the standard error output was blocked"
             ));
         }
-        let mut queue = self.queue();
-        queue.written = number;
-        queue.is_behind &= !queue.bytes.is_empty();
+        self.queue().written = number;
         self.changed.notify_all();
     }
 }
@@ -126,6 +130,5 @@ mod tests {
         assert!(output.ends_with(
             b"x\n1976 messages are lost, because the standard error output was blocked\n"
         ));
-        assert!(!shared.queue().is_behind);
     }
 }

@@ -114,8 +114,10 @@ pub fn main() -> std::process::ExitCode {
 async fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Serve(node) => {
-            // Tools send this signal after they have renewed a file.
-            let _hang_up = signal(SignalKind::hangup())?;
+            // Tools send this signal after they have renewed a file. In a terminal, it still ends the node together with its parent.
+            if std::fs::File::open("/dev/tty").is_err() {
+                drop(signal(SignalKind::hangup())?);
+            }
             // After an upgrade has replaced the file, the system no longer knows its path.
             let program = std::env::current_exe()?;
             if serve(&node, stop_signal()).await? == Served::StartAgain {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -127,8 +128,10 @@ impl Processes {
 
     /// Starts a node. Fails if the system does not start the process.
     pub fn start(&mut self, at: usize) -> io::Result<()> {
-        let dir = self.dir(at);
-        std::fs::create_dir_all(&dir)?;
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o770)
+            .create(self.dir(at))?;
         let log = File::options()
             .create(true)
             .append(true)

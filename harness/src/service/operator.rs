@@ -416,6 +416,11 @@ impl Operator {
             }
         } else if matches!(problem, Problem::RestoreUnfinished { .. }) {
             self.abandon_copy(console, at);
+        } else if matches!(problem, Problem::UpgradeEnded { .. })
+            && self.rollout.goal() == Some(true)
+        {
+            // A recovery has left only members that had already restarted without the setting.
+            console.shut_down(at);
         } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {
             console.totals().divergences += 1;
             Self::give_up_directory(console, at, problem.to_string());

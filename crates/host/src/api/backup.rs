@@ -69,7 +69,7 @@ impl NewBackup {
             let file = builder
                 .prefix("backup.")
                 .suffix(".incomplete")
-                .permissions(old.clone().unwrap_or(Permissions::from_mode(0o666)))
+                .permissions(old.clone().unwrap_or(Permissions::from_mode(0o660)))
                 .tempfile_in(target.parent().unwrap_or(&target))?;
             // The umask has applied to them. Some file systems have no permissions.
             drop(old.map(|it| file.as_file().set_permissions(it)));

@@ -19,6 +19,7 @@ use super::replicated::Replicated;
 use super::timeout::race;
 use super::writing::WritePath;
 use crate::error::CallError;
+use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{Machine, SharedReplica, guarded};
 use crate::membership::FIRST_GROUP;
@@ -326,7 +327,14 @@ impl<M: Machine> EffectRunner<M> {
                 // The error can quote a command, so a caller could fill the log of the program.
                 let error = String::from_iter(error.chars().take(MAX_LOGGED_CHARS));
                 let name = source.name.as_deref();
-                if attempt.is_power_of_two() {
+                if attempt.is_power_of_two()
+                    && self
+                        .client
+                        .host
+                        .published
+                        .journal
+                        .admits(LogLine::warn("further effects have failed"))
+                {
                     tracing::warn!(group, name, %id, attempt, error, "an effect has failed, and will be tried again");
                 }
             }

@@ -98,12 +98,13 @@ impl Reporter {
                 problem,
                 Problem::DiskFull | Problem::NeedsUpgrade { .. } | Problem::Diverged { .. }
             );
+            let summary = if is_severe {
+                LogLine::error
+            } else {
+                LogLine::warn
+            }("further problems have the same remedy");
             match is_severe {
-                _ if !journal.admits(
-                    LogLine::warn("further problems have the same remedy")
-                        .because(problem.remedy()),
-                ) =>
-                {
+                _ if !journal.admits(summary.because(problem.remedy())) => {
                     tracing::debug!("{}", one_line(problem))
                 }
                 true => tracing::error!("{}. {}", one_line(problem), problem.remedy()),
@@ -111,7 +112,13 @@ impl Reporter {
             }
         }
         for problem in old.iter().filter(|it| lacks(new, it)) {
-            journal.record_with(LogLine::info("a problem has ended"), problem);
+            match journal.admits(
+                LogLine::info("further problems with this remedy have ended")
+                    .because(problem.remedy()),
+            ) {
+                true => tracing::info!(problem = %one_line(problem), "a problem has ended"),
+                false => tracing::debug!(problem = %one_line(problem), "a problem has ended"),
+            }
         }
         self.kinds.values_mut().for_each(|it| *it = 0);
         for problem in new {

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{BusyGroup, PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
+use crate::journal::Journal;
 use crate::membership::{Members, ReplicaId, host_of};
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
@@ -257,6 +258,7 @@ pub(crate) struct Published {
     pub(crate) groups: Mutex<BTreeSet<u64>>,
     /// Wakes the callers that wait for a status, at each tick and at the end.
     pub(crate) ticked: Notify,
+    pub(crate) journal: Journal,
     pub(crate) key_limits: (Duration, u64),
     /// Whether placement is enabled. Then `groups` contains the catalog, which users do not see.
     has_placement: AtomicBool,
@@ -265,13 +267,19 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    pub(crate) fn new(replica: u64, key_limits: (Duration, u64), now: Instant) -> Self {
+    pub(crate) fn new(
+        replica: u64,
+        key_limits: (Duration, u64),
+        journal: Journal,
+        now: Instant,
+    ) -> Self {
         Self {
             first: Arc::new(Mutex::new(GroupStatus::new(now))),
             hosts: Mutex::new(Hosts::new(replica, now)),
             host: Mutex::default(),
             groups: Mutex::default(),
             ticked: Notify::new(),
+            journal,
             key_limits,
             has_placement: AtomicBool::new(false),
             has_bounds: AtomicBool::new(false),

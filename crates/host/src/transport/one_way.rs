@@ -17,6 +17,7 @@ pub(super) struct OneWay {
     pub(super) since: Option<Duration>,
     /// `None` until its frames are dropped.
     pub(super) problem: Option<Problem>,
+    pub(super) is_heard: bool,
 }
 
 impl Transport {
@@ -29,7 +30,12 @@ impl Transport {
         for (&id, peer) in &mut self.peers {
             let fails = peer.lanes.iter().any(|it| it.is_lost)
                 && !peer.lanes.iter().any(|it| it.has(Features::NONE));
-            if !fails || now - peer.heard > SILENCE_TIMEOUT || planted!(HeardIsWorking) {
+            peer.one_way.is_heard = now - peer.heard <= self.connections.extended(SILENCE_TIMEOUT);
+            // A pause or a restart of the peer does not open its port.
+            if !fails
+                || !peer.one_way.is_heard && peer.one_way.problem.is_none()
+                || planted!(HeardIsWorking)
+            {
                 ended.extend(std::mem::take(&mut peer.one_way).problem.map(|_| id));
             } else if peer.heard > *peer.one_way.since.get_or_insert(now) + limit {
                 let address = peer.address.clone().unwrap_or_default();

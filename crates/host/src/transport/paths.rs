@@ -158,7 +158,10 @@ impl Transport {
         let one_way = self.peers.iter().filter_map(move |(&to, it)| {
             Some((
                 to,
-                it.one_way.problem.as_ref().filter(|_| is_unexplained(it))?,
+                it.one_way
+                    .problem
+                    .as_ref()
+                    .filter(|_| it.one_way.is_heard && is_unexplained(it))?,
             ))
         });
         self.path_tests

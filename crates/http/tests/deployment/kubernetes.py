@@ -116,7 +116,7 @@ class StatefulSet(Site):
                 case ["get", "statefulset", *_]:
                     output = "2"
                 case ["get", "pods", *_]:
-                    output = " ".join(self.pods)
+                    output = " ".join(self.pods) if "!=" in line else ""
                 case ["exec", pod, "--", *command]:
                     code = self.run_pod("exec", POD, *command).process.wait(120)
                     yield "exec", code
@@ -136,7 +136,7 @@ class StatefulSet(Site):
         self.assertEqual(SET["updateStrategy"]["type"], "OnDelete")
         self.pods["wallet-2"].kill()
         steps = self.run_update()
-        self.assertEqual([next(steps), next(steps)], [("exec", 1)] * 2, "no pod may stop while another one is down")
+        self.assertEqual([next(steps) for _ in range(3)][1:], [("exec", 1)] * 2, "no pod may stop while another one is down")
         self.create(2)
         self.settle()
         self.assertEqual(list(itertools.islice(steps, 60)).count(("delete", 0)), len(founders))

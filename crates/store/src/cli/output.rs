@@ -96,7 +96,7 @@ fn temporary(target: &Path, exists: bool) -> io::Result<NamedTempFile> {
     let folder = target.parent().unwrap_or(target);
     fs::metadata(folder)?;
     // The umask applies to a new file. An old one may be secret, so its successor begins as a private file.
-    let mode = Permissions::from_mode(if exists { 0o600 } else { 0o666 });
+    let mode = Permissions::from_mode(if exists { 0o600 } else { 0o660 });
     let mut builder = tempfile::Builder::new();
     let created = builder
         .suffix(".incomplete")

@@ -121,6 +121,9 @@ pub(super) fn a_host_with_a_blocked_port_is_replaced(world: &mut World<'_>) {
     world.wait_until("the replica is not replaced", 40 * SECOND, |world| {
         world.view().progress(0, id) == world.view().progress(third, id)
     });
+    world.write(blocked, id, 0);
+    world.cluster.network.port_blocked_until[blocked] = 0;
+    world.wait_for_calls("write");
 }
 
 /// The wrong clocks are the majority of a group, and later its only voter. The checks of the world compare each stamp with the true time.

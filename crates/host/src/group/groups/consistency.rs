@@ -260,8 +260,12 @@ impl Groups {
         }
         group.begin_encoding(last, Arc::clone(&inspection));
         let applier = Arc::clone(&group.applier);
+        let journal = self.settings.journal.clone();
         let warn = move |error: &std::io::Error| {
-            tracing::warn!(group = %id, %error, "the state cannot be verified");
+            journal.record_with(
+                LogLine::warn("the state cannot be verified").group(id),
+                error,
+            )
         };
         self.pin(id);
         self.jobs.push(TypedJob::background(move || {

@@ -264,16 +264,15 @@ fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transp
             transport.send(leader, Frame::Backlog(group.id()));
         }
     }
-    let is_late = group.backlog.is_late()
-        && !group.is_machine_slow()
-        && !group.is_machine_stuck()
-        && !group.applier.awaits_child();
-    if is_late && group.backlog.has_become_late() {
+    if group.backlog.has_become_late() && !group.applier.awaits_child() {
         let waiting = group.committed().0.saturating_sub(group.applied.0);
         storage.journal.record_with(
             LogLine::info("the state machine is slow").group(group.id()),
             &format_args!("{waiting} entries wait"),
         );
     }
-    is_late
+    group.backlog.is_late()
+        && !group.is_machine_slow()
+        && !group.is_machine_stuck()
+        && !group.applier.awaits_child()
 }

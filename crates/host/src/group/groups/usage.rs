@@ -15,6 +15,8 @@ use crate::membership::CATALOG;
 use crate::status::BusyGroup;
 
 const PERIOD: Duration = Duration::from_secs(10);
+/// A group without a quorum must not prevent the samples of the others.
+const MAX_COMMIT_TIME: Duration = Duration::from_secs(5);
 const LISTED_GROUPS: usize = 5;
 /// A group with fewer calls in a second is not logged as hot.
 const HOT_RATE: u64 = 20;
@@ -83,12 +85,19 @@ impl Groups {
     /// Ends the period if that is due.
     pub(crate) fn rank_busiest(&mut self) {
         let (usage, now) = (&mut self.usage, self.view.instant);
+        usage.sample.take_if(|it| !self.view.contains(it.group));
+        if let Some(sample) = usage
+            .sample
+            .take_if(|it| now - it.appended > MAX_COMMIT_TIME)
+        {
+            histogram!("almadia_commit_seconds").record(now - sample.appended);
+        }
         let elapsed = now - *usage.period_start.get_or_insert(now);
         if elapsed < PERIOD {
             return;
         }
         usage.period_start = Some(now);
-        usage.sample.take_if(|it| now - it.appended > PERIOD);
+
         let (mut top, mut total) = (Vec::<BusyGroup>::new(), 0);
         let rate = |calls| (calls as f64 / elapsed.as_secs_f64()) as u64;
         for id in mem::take(&mut usage.called) {
