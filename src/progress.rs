@@ -208,6 +208,13 @@ impl Progress {
         (self.budget != UNLIMITED).then_some(self.budget)
     }
 
+    #[inline]
+    pub(crate) const fn spend(&mut self, bytes: u64) {
+        if self.budget != UNLIMITED {
+            self.budget = self.budget.saturating_sub(bytes);
+        }
+    }
+
     pub(crate) fn set_window(&mut self, window: Option<Window>) {
         self.change_rare(|rare| rare.own_window = window);
     }
@@ -337,9 +344,6 @@ impl Progress {
     /// size of its entries. If the append contains no entries, `last` is the index of its `prev_log`.
     #[inline]
     pub(crate) fn sent(&mut self, last: LogIndex, bytes: u64) {
-        if self.budget != UNLIMITED {
-            self.budget = self.budget.saturating_sub(bytes);
-        }
         match &mut self.state {
             ProgressState::Probe { awaiting } => *awaiting = true,
             ProgressState::Replicate { inflight, nudge } => {

@@ -241,8 +241,10 @@ fn send_append<S: Storage>(
     };
     if end < core.log.last_index() {
         let entries = up_to(end, prev_log, entries);
+        progress.spend(entries.size_bytes());
         send_entries(core, peer, progress, prev_log, &entries);
     } else {
+        progress.spend(entries.size_bytes());
         send_entries(core, peer, progress, prev_log, entries);
     }
     Ok(())
