@@ -63,3 +63,13 @@ groups:
         for: 10m
         annotations:
           summary: "{{ $labels.instance }} answers with the status {{ $labels.status }}. Check `almadiactl health`."
+      - alert: DiskIsSlow
+        expr: histogram_quantile(0.9, rate(almadia_log_write_seconds_bucket[5m])) > 0.1
+        for: 10m
+        annotations:
+          summary: "The writes of {{ $labels.instance }} to its log take more than 100 ms. Check its disk."
+      - alert: PeerIsSlow
+        expr: histogram_quantile(0.9, rate(almadia_peer_round_trip_seconds_bucket[5m])) > 0.25
+        for: 10m
+        annotations:
+          summary: "Round trips from {{ $labels.instance }} to {{ $labels.peer }} are slow. Look for packet loss or a full link."
