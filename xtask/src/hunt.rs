@@ -26,7 +26,11 @@ pub(crate) fn bug(id: &str) -> bool {
 
 /// Removes the command `host` from the simulator. No hunt uses it, and it takes most of the build time.
 const WITHOUT_HOST: &[Patch] = &[
-    ("Cargo.toml", "\"dep:tokio\", \"host\"]", "\"dep:tokio\"]"),
+    (
+        "Cargo.toml",
+        "\"dep:tracing-subscriber\", \"host\"]",
+        "\"dep:tracing-subscriber\"]",
+    ),
     ("src/cli.rs", "#[cfg(unix)]", "#[cfg(feature = \"host\")]"),
     (
         "src/main.rs",

@@ -96,7 +96,6 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("unfenced", "a host that a recovery has excluded is admitted", Test("a_host_that_a_recovery_has_excluded_is_refused_and_learns_it")),
     ("copies-dropped", "a recovery drops the other copies of a group at once", Scenario("a_recovery_keeps_the_other_copies")),
     ("replaced-destroyed", "a replica with writes that a recovery has dropped is destroyed", Scenario("a_replaced_majority_sets_its_writes_aside")),
-    ("heard-is-working", "a host that accepts no connection counts as working", Scenario("a_host_with_a_blocked_port_is_replaced")),
     ("path-untested", "a host that loses large packets counts as working", Scenario("a_host_that_loses_large_packets_is_replaced")),
     ("transfer-path-untested", "a snapshot waits forever for a host that loses large packets", Scenario("a_stalled_snapshot_tests_its_path")),
     ("service-other-replica", "a replica that a recovery has replaced counts as diverged", Scenario("a_replaced_replica_is_compared_with_no_other")),
@@ -161,4 +160,6 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("all-admitted", "each write is sent at once", Scenario("a_full_link_keeps_its_goodput")),
     ("busy-disk-hangs", "a write that waits in a queue counts as hanging", Scenario("leaders_stay_on_equally_slow_disks")),
     ("backlog-ignored", "a replica leads before it has applied its backlog", Scenario("leaders_return_after_the_backlog_is_applied")),
+    // A host works only if it can be reached.
+    ("heard-is-working", "a host that accepts no connection counts as working", Scenario("a_host_with_a_blocked_port_is_replaced")),
 ];
