@@ -542,12 +542,6 @@ impl Transport {
                 if let Some(answers) = connections.buffer(link).map(std::mem::take) {
                     self.take_receipts(peer, &answers);
                     self.note_confirmation(peer, kind);
-                    // A lane can overflow with too few bytes for a report of the system. Its lost commands must not wait for their timer.
-                    if self.connections.backlog(link) == 0
-                        && self.lane(peer, kind).has(Features::FLOW)
-                    {
-                        self.regain(peer, kind);
-                    }
                 }
             }
             Some(Role::Sending(_)) => self.sending.received(link, connections),

@@ -330,10 +330,3 @@ fn a_state_whose_clones_share_memory_is_found_in_the_first_run() {
         "{message}"
     );
 }
-
-/// In this run, the commands of a follower overflow its small lane.
-#[test]
-fn dropped_commands_do_not_wait_for_their_timer() {
-    let (totals, _) = check_world(4_000_563, &Selection::default());
-    assert!(totals.writes > 0, "{totals:?}");
-}
