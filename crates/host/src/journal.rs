@@ -6,6 +6,7 @@
 //! level. The others get the level `DEBUG`, and one summary counts them. No line contains a command, a result or a state.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fmt, mem};
@@ -109,13 +110,22 @@ struct State {
     period_end: Option<Instant>,
 }
 
+#[derive(Debug, Default)]
+struct Shared {
+    state: Mutex<State>,
+    /// False if the state is empty. Most rounds then need no lock.
+    is_used: AtomicBool,
+}
+
 /// All clones belong to one engine.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Journal(Arc<Mutex<State>>);
+pub(crate) struct Journal(Arc<Shared>);
 
 impl Journal {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        self.0.is_used.store(true, Relaxed);
+        state
     }
 
     pub(crate) fn record(&self, line: LogLine) {
@@ -154,6 +164,9 @@ impl Journal {
 
     /// Returns the new lines, and the summaries if their period has ended. `now` is `None` at the end of the engine.
     fn take(&self, now: Option<Instant>) -> Vec<Pending> {
+        if !self.0.is_used.load(Relaxed) {
+            return Vec::new();
+        }
         let state = &mut *self.state();
         if !state.tallies.is_empty()
             && now.is_none_or(|it| it >= *state.period_end.get_or_insert(it + PERIOD))
@@ -168,6 +181,7 @@ impl Journal {
                 more: Some(it.count - LINES_PER_PERIOD),
             }));
         }
+        self.0.is_used.store(!state.tallies.is_empty(), Relaxed);
         mem::take(&mut state.pending)
     }
 

@@ -330,3 +330,10 @@ fn a_state_whose_clones_share_memory_is_found_in_the_first_run() {
         "{message}"
     );
 }
+
+/// In this run, the budget of a follower is larger than its lane.
+#[test]
+fn a_lane_drops_no_commands_that_have_a_budget() {
+    let (totals, _) = check_world(4_000_563, &Selection::default());
+    assert!(totals.writes > 0, "{totals:?}");
+}

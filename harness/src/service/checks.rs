@@ -103,6 +103,8 @@ pub(crate) enum Record {
     Compared(ChecksumReport),
     /// A call of this kind has failed for the placed group with this name.
     Refused(&'static str, String, PlacementError),
+    /// A machine does not know the outcome of its split of this group.
+    SplitInDoubt(usize, String),
     /// The name of a placed group has led to another id.
     OtherGroup(String),
     Closed(usize, u64),
@@ -217,6 +219,9 @@ impl Checks {
             Record::Refused(what, group, error) => {
                 totals.splits_aborted += u64::from(error == PlacementError::SplitAborted);
                 calls::check_refusal(view, (what, &group), &error, recoveries.has_happened());
+            }
+            Record::SplitInDoubt(at, group) => {
+                calls::check_doubt(view, at, &group, recoveries.has_happened())
             }
             Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
             Record::Closed(at, group) => hosts::check_closed(view, at, group),

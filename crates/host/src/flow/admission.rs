@@ -127,8 +127,8 @@ struct Flow<W> {
     /// If all flows could do so after an outage, nothing would limit their sum.
     is_stalled: bool,
     goes_first: bool,
-    /// False if no waiting write has a timeout.
-    has_timeouts: bool,
+    /// Whether a waiting write can be due before the one in front of it.
+    is_unordered: bool,
     /// The number of the writes that were shed since the last report.
     shed_writes: u32,
     is_in_line: bool,
@@ -217,7 +217,7 @@ impl Rules {
             overdue: 0,
             is_stalled: false,
             goes_first,
-            has_timeouts: false,
+            is_unordered: false,
             shed_writes: 0,
             is_in_line: false,
         }
@@ -342,15 +342,21 @@ impl<W: Write> Flow<W> {
         }
     }
 
-    /// Returns the error for the first waiting write, if its result would come too late.
-    fn first_refusal<K>(&self, pool: &Pool<K>, rules: &Rules, now: Instant) -> Option<WriteError> {
-        let (arrival, write) = self.waiting.front()?;
+    /// Returns the error for a waiting write, if its result would come too late.
+    fn refusal<K>(
+        &self,
+        arrival: Instant,
+        write: &W,
+        pool: &Pool<K>,
+        rules: &Rules,
+        now: Instant,
+    ) -> Option<WriteError> {
         let shared = if self.is_in_line {
             pool.gate.needed_time()
         } else {
             Duration::ZERO
         };
-        let waited = now.saturating_duration_since(*arrival)
+        let waited = now.saturating_duration_since(arrival)
             + Duration::from_millis(write.patience().waited_millis.into());
         match write.patience().timeout() {
             Some(timeout)
@@ -369,7 +375,11 @@ impl<W: Write> Flow<W> {
 
     /// Sheds writes until the first one can still succeed.
     fn shed<K>(&mut self, pool: &Pool<K>, rules: &Rules, now: Instant) {
-        while let Some(error) = self.first_refusal(pool, rules, now) {
+        while let Some(error) = self
+            .waiting
+            .front()
+            .and_then(|(arrival, write)| self.refusal(*arrival, write, pool, rules, now))
+        {
             self.waiting
                 .pop_front()
                 .into_iter()
@@ -379,17 +389,13 @@ impl<W: Write> Flow<W> {
 
     /// Also sheds later writes, which can have shorter timeouts.
     fn shed_all<K>(&mut self, pool: &Pool<K>, rules: &Rules, now: Instant) {
-        if !std::mem::take(&mut self.has_timeouts) {
+        if !std::mem::take(&mut self.is_unordered) {
             return;
         }
-        for _ in 0..self.waiting.len() {
-            match (
-                self.first_refusal(pool, rules, now),
-                self.waiting.pop_front(),
-            ) {
-                (Some(error), Some((_, write))) => self.refuse(write, error),
-                (None, Some((arrival, write))) => self.enqueue(arrival, write),
-                (_, None) => {}
+        for (arrival, write) in std::mem::take(&mut self.waiting) {
+            match self.refusal(arrival, &write, pool, rules, now) {
+                Some(error) => self.refuse(write, error),
+                None => self.enqueue(arrival, write),
             }
         }
     }
@@ -401,7 +407,12 @@ impl<W: Write> Flow<W> {
     }
 
     fn enqueue(&mut self, arrival: Instant, write: W) {
-        self.has_timeouts |= write.patience().timeout().is_some();
+        let new = write.patience();
+        self.is_unordered |= new.timeout().is_some()
+            && self.waiting.back().is_some_and(|(_, last)| {
+                let last = last.patience();
+                last.timeout_millis != new.timeout_millis || last.waited_millis < new.waited_millis
+            });
         grow_queue(&mut self.waiting).push_back((arrival, write));
     }
 

@@ -11,6 +11,7 @@ use crate::group::{CompactionDone, GroupDone, LifeDone, OpenRequest, Scrubbed};
 use crate::jobs::{Queue, TypedJob, Worker};
 use crate::log::GroupId;
 use crate::machine::{Caller, Reader, Waiter};
+use crate::membership::FIRST_GROUP;
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
 use crate::placement::{
     Answered, CoordinatorDone, Listener, LocalRead, Measured, PlacementRequest, SurveyDone,
@@ -133,6 +134,15 @@ pub(crate) enum Destination {
     Local(CallTarget),
     /// A placed group, through the router.
     Placed(GroupId),
+}
+
+impl Destination {
+    pub(super) fn group(self) -> GroupId {
+        match self {
+            Self::Placed(id) => id,
+            Self::Local(target) => target.map_or(FIRST_GROUP, |it| it.group),
+        }
+    }
 }
 
 pub(crate) enum Request {

@@ -12,7 +12,7 @@ use crate::flow::{
 use crate::group::Groups;
 use crate::jobs::reply;
 use crate::journal::LogLine;
-use crate::log::GroupId;
+
 use crate::machine::{Caller, WRITE_BYTES};
 use crate::membership::{FIRST_GROUP, Features, host_node};
 use crate::settings::Settings;
@@ -63,7 +63,7 @@ struct Destinations<'a>(&'a mut Groups, &'a mut PlacementParts);
 
 impl Outlet<Destination, CallerWrite> for Destinations<'_> {
     fn goes_first(&self, to: Destination) -> bool {
-        matches!(to, Destination::Local(target) if target.is_none_or(|it| it.group == FIRST_GROUP))
+        to.group() == FIRST_GROUP
     }
 
     fn state(&self, to: Destination) -> Option<GroupState> {
@@ -73,7 +73,7 @@ impl Outlet<Destination, CallerWrite> for Destinations<'_> {
             Destination::Placed(id) => parts.router.state(id, &parts.catalog),
             Destination::Local(target) => {
                 let group = groups
-                    .get(target.map_or(FIRST_GROUP, |it| it.group))
+                    .get(to.group())
                     .filter(|it| target.is_none_or(|key| it.key() == key))?;
                 let leader = group
                     .leader()
@@ -113,8 +113,8 @@ impl Engine {
             .add(to, CallerWrite { command, caller }, outlet, now);
     }
 
-    pub(super) fn writes_finished(&mut self, id: GroupId, to: Destination) {
-        self.checkup.sampler.last_write = Some((id, self.groups.now()));
+    pub(super) fn writes_finished(&mut self, to: Destination) {
+        self.checkup.sampler.last_write = Some((to.group(), self.groups.now()));
         let (now, outlet) = (
             self.groups.instant,
             &mut Destinations(&mut self.groups, &mut self.placement),
@@ -200,12 +200,9 @@ impl Engine {
                 Some(_) => "they arrive faster than their leader completes them",
                 None => "the group has no leader",
             };
-            let id = match it.key {
-                Destination::Placed(id) => id,
-                Destination::Local(target) => target.map_or(FIRST_GROUP, |it| it.group),
-            };
+
             self.settings.journal.record_with(
-                line.group(id).peer(it.leader).because(reason),
+                line.group(it.key.group()).peer(it.leader).because(reason),
                 &format_args!("{} wait, {} were shed", it.waiting_writes, it.shed_writes),
             );
         }

@@ -100,6 +100,12 @@ impl Engine {
         self.placement.catalog.describe(&self.groups)
     }
 
+    /// Returns whether the catalog has caught up from a snapshot since the start.
+    #[must_use]
+    pub const fn has_skipped_catalog_entries(&self) -> bool {
+        self.placement.catalog.has_skipped
+    }
+
     /// Returns the size of the records in a snapshot of the catalog, in bytes.
     #[must_use]
     pub fn catalog_bytes(&self) -> usize {
@@ -247,7 +253,7 @@ impl Engine {
             }
             Relay::Results(_) => {
                 parts.router.receive(id, relay, groups.now());
-                self.writes_finished(id, Destination::Placed(id));
+                self.writes_finished(Destination::Placed(id));
             }
             Relay::Leads(_) | Relay::Dropped(_) | Relay::Answer(..) | Relay::Held(..) => {
                 parts.router.receive(id, relay, groups.now())

@@ -102,7 +102,8 @@ impl Engine {
     fn group_done(&mut self, done: GroupDone) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, placement) = (&mut self.transport, &mut self.placement);
-        if let GroupDone::Machine(key, MachineReport::Applied(writes, ..)) = &done {
+        if let GroupDone::Machine(key, MachineReport::Applied(writes, _, is_restored)) = &done {
+            placement.catalog.has_skipped |= *is_restored && key.group == CATALOG;
             send_results(key.group, writes, groups, &mut placement.outbox);
             placement.meter.changed(key.group, writes.len(), groups);
         }
@@ -132,7 +133,7 @@ impl Engine {
                 .get(id)
                 .filter(|_| id != FIRST_GROUP)
                 .map(|it| it.key());
-            self.writes_finished(id, Destination::Local(target));
+            self.writes_finished(Destination::Local(target));
         }
         if id == FIRST_GROUP {
             self.learn(finished.summary);

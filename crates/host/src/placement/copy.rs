@@ -78,6 +78,8 @@ pub(crate) struct CatalogCopy {
     pub(crate) changed: Vec<GroupId>,
     /// Whether the orders of splits wait for a backup.
     pub(crate) delays_splits: bool,
+    /// Whether the running replica has skipped commands with a snapshot. It then misses the splits that were given up.
+    pub(crate) has_skipped: bool,
 }
 
 impl CatalogCopy {
@@ -105,6 +107,7 @@ impl CatalogCopy {
             watchers: Vec::new(),
             changed: Vec::new(),
             delays_splits: false,
+            has_skipped: false,
         }
     }
 

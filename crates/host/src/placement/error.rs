@@ -81,9 +81,9 @@ pub enum PlacementError {
     )]
     SplitAborted,
     /// A move got another target before it was complete, or the outcome of a split is unknown: its new group is gone, or a recovery
-    /// has continued it without its parent.
+    /// has continued it without its parent. A host that catches up from a snapshot of the catalog also returns this for a split that was given up.
     #[error(
-        "the move got another target, for example because a host was lost, or a recovery or a deletion has ended the split. `Placement::report` shows the result"
+        "the move got another target, for example because a host was lost, or the outcome of the split is unknown. `Placement::report` shows the result"
     )]
     Superseded,
     /// A value cannot be encoded or decoded, or the state machine has failed to answer.

@@ -116,7 +116,14 @@ impl Lane {
     /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
     pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
         // Repeated commands could otherwise displace the acknowledgements without which they are never committed.
-        let reserve = if is_bulk(frame) { 0 } else { MAX_FRAME_BYTES };
+        let reserve = match is_bulk(frame) {
+            // The budget limits commands, and their sender would retry them only after a long time.
+            true if matches!(frame, Frame::Commands(..)) && self.expects_receipts() => {
+                MAX_FRAME_BYTES / 2
+            }
+            true => 0,
+            false => MAX_FRAME_BYTES,
+        };
         if self.queued_bytes(connections) > connections.limits.queued_bytes + reserve as u64 {
             return false;
         }

@@ -249,6 +249,19 @@ pub(super) fn check_refusal(
     );
 }
 
+/// As `Superseded` states, a snapshot of the catalog does not show why the new group of a split is gone.
+pub(super) fn check_doubt(view: View<'_, '_>, at: usize, parent: &str, is_recovered: bool) {
+    let host = view.cluster.machines[at].running.as_ref();
+    if host.is_none_or(|it| !it.engine.has_skipped_catalog_entries()) {
+        check_refusal(
+            view,
+            ("split", parent),
+            &PlacementError::Superseded,
+            is_recovered,
+        );
+    }
+}
+
 pub(super) fn check_deletion(result: Result<(), WriteError>) {
     let is_possible = matches!(
         result,

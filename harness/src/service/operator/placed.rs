@@ -481,6 +481,12 @@ impl Operator {
                 Ok(group) => group.split(&child, [own.1, new.1]).await,
                 Err(refusal) => return refusal,
             };
+            if matches!(result, Err(PlacementError::Superseded)) {
+                return Signal::then(move |operator, console| {
+                    operator.placed.expire_report(console.now());
+                    console.record(Record::SplitInDoubt(at, parent));
+                });
+            }
             on_success(
                 ("split", parent),
                 result,

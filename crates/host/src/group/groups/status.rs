@@ -65,7 +65,13 @@ fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
 }
 
 /// Logs the differences between a group and its last status.
-fn log_changes(group: &RunningGroup, status: &GroupStatus, state: &State, journal: &Journal) {
+fn log_changes(
+    group: &RunningGroup,
+    status: &GroupStatus,
+    state: &State,
+    has_new_voters: bool,
+    journal: &Journal,
+) {
     let (id, raft, node) = (group.id(), &group.raft, group.raft.node());
     if let Some(leader) = node.leader().filter(|_| !group.shows_leader()) {
         counter!("almadia_leader_changes").increment(1);
@@ -76,9 +82,8 @@ fn log_changes(group: &RunningGroup, status: &GroupStatus, state: &State, journa
             &format_args!("term {}", node.current_term().0),
         );
     }
-    let (members, membership) = (members_of(node.membership()), node.membership());
-    let voters = members.iter().filter(|&&it| membership.is_voter(it));
-    if status.term > 0 && !voters.map(|it| it.get()).eq(status.voters()) {
+    // Without a leader, a restarted replica only applies old changes again.
+    if has_new_voters && status.term > 0 && node.leader().is_some() {
         let names: Vec<_> = raft.voters().map(|it| it.0).collect();
         journal.record_with(
             LogLine::info("the members have changed").group(id),
@@ -117,9 +122,17 @@ impl Groups {
             }
         };
         let mut status = group.status.lock();
-        log_changes(group, &status, &state, &self.settings.journal);
-        group.shown.set((node.current_term(), node.leader()));
         let (members, membership) = (members_of(node.membership()), node.membership());
+        let voters = members.iter().filter(|&&it| membership.is_voter(it));
+        let has_new_voters = !voters.map(|it| it.get()).eq(status.voters());
+        log_changes(
+            group,
+            &status,
+            &state,
+            has_new_voters,
+            &self.settings.journal,
+        );
+        group.shown.set((node.current_term(), node.leader()));
         let has_new_state = mem::replace(&mut status.state, state) != status.state;
         status.leader = match node.why_no_leader() {
             Some(reason) => Leader::Unknown(Box::new(reason)),

@@ -189,7 +189,7 @@ impl<F: Files> Group<F> {
                 true => "its host stops",
                 false if self.is_disk_full => "its disk is full",
                 false if self.is_disk_hanging() => "its disk does not answer",
-                false => "its state machine or its log makes no progress",
+                false => "it cannot store or apply entries",
             };
             self.hand_over(best, reason);
         }
