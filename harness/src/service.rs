@@ -9,7 +9,7 @@
 //! faults end. [`check_world`] tests `almadia-host` itself in this way.
 //!
 //! Use [`simulate_service`] and [`simulate_upgrade`] to test a `Service`, and [`simulate_placed`] and [`simulate_placed_upgrade`] if it
-//! is placed. Use [`simulate`] to test a `StateMachine`:
+//! is placed. Use [`simulate_engine`] to test a placed `DiskStateMachine`, and [`simulate`] to test a `StateMachine`:
 //!
 //! ```
 //! use std::io::{self, Read};
@@ -74,7 +74,10 @@ use std::sync::Arc;
 
 use almadia_host::{DiskStateMachine, OnDisk, Placeable, Service, StateMachine};
 
-use self::code::{Code, Placeably, PlacedProgram, Sort, Subject, Upgrade};
+use self::code::{
+    AnyEngine, Code, Duties, EngineDisks, Placeably, PlacedProgram, Sort, Subject, Upgrade,
+};
+pub use self::code::{Engine, Location};
 use self::pairs::Aim;
 pub use self::pairs::Pairs;
 use self::plan::Plan;
@@ -111,11 +114,14 @@ pub fn simulate<M: StateMachine>(
 ///
 /// `open` receives the number of a disk, and opens the state machine on this disk. For example, use one directory for each
 /// number. Each disk must be empty at first. When a simulated host crashes, its state machine is dropped, and opened again
-/// with the same number. No written data is lost, so these runs do not test a power failure.
+/// with the same number. No written data is lost, so these runs do not test a power failure. [`simulate_engine`] does that, and also
+/// splits and moves groups.
+///
+/// The runs compare `data_to_verify` if the state machine has such data, and otherwise the snapshots.
 ///
 /// # Panics
 ///
-/// Panics if two hosts have different states or results, or if the state machine does not store its position in the log.
+/// Panics if two hosts have different states or results, or if a method breaks its duty. The message names that duty.
 pub fn simulate_on_disk<M: DiskStateMachine>(
     seeds: Range<u64>,
     open: impl Fn(u64) -> M,
@@ -127,6 +133,42 @@ pub fn simulate_on_disk<M: DiskStateMachine>(
         &|disk| Box::new(OnDisk(open(disk))),
         &command,
     )
+}
+
+/// Tests a storage engine under placed groups, with one random run for each seed.
+///
+/// Each seed first tests the duties of the single methods, for example with snapshot readers that fail. It then runs a cluster whose groups
+/// split, move, and are restored and deleted, with the faults of [`simulate`]. With [`Engine::lose_unflushed`], restarts also lose data.
+///
+/// Snapshots may be copies of files that differ between equal replicas. The runs then need `data_to_verify`.
+///
+/// # Panics
+///
+/// Panics if a method breaks its duty. The message names that duty and the seed.
+pub fn simulate_engine(seeds: Range<u64>, engine: impl Engine) -> Totals {
+    run_engine(seeds, &(Arc::new(engine) as _))
+}
+
+fn run_engine(seeds: Range<u64>, engine: &Arc<dyn AnyEngine + Send + Sync>) -> Totals {
+    let mut totals = Totals::default();
+    for seed in seeds {
+        println!("seed {seed}");
+        Duties::check(
+            seed,
+            &|at| engine.open(at),
+            &|dice| engine.command(dice),
+            Some(&**engine),
+        );
+        let disks = EngineDisks::new(Arc::clone(engine), seed);
+        totals.add(run_for_user(
+            seed,
+            Sort::Disk,
+            Upgrade::None,
+            Code::Engine(&disks),
+        ));
+        disks.remove_all().expect("`remove` must succeed");
+    }
+    totals
 }
 
 /// Tests a [`Service`] on simulated hosts, with one random run for each seed.
@@ -297,6 +339,9 @@ fn run_machine(
     for seed in seeds {
         println!("seed {seed}");
         let open = &|disk| open(seed << 32 | disk);
+        if sort == Sort::Disk {
+            Duties::check(seed, &|at| Ok(open(at.replica)), command, None);
+        }
         totals.add(run_for_user(
             seed,
             sort,
@@ -317,7 +362,10 @@ fn run_service(seeds: Range<u64>, upgrade: Upgrade, code: Code<'_>) -> Totals {
 
 fn run_for_user(seed: u64, sort: Sort, upgrade: Upgrade, code: Code<'_>) -> Totals {
     let mut dice = Dice::new(seed);
-    let plan = Plan::for_user(&mut dice, sort, upgrade, matches!(code, Code::Placed(_)));
+    let plan = match code.engine() {
+        Some(_) => Plan::for_engine(&mut dice),
+        None => Plan::for_user(&mut dice, sort, upgrade, matches!(code, Code::Placed(_))),
+    };
     let repetition = format!("pass the seeds {seed}..{}", seed + 1);
     run(
         World::new(dice, plan, code),

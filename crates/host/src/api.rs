@@ -40,6 +40,7 @@ mod service;
 mod shortcuts;
 mod stopwatch;
 mod timeout;
+mod transactions;
 mod waiting;
 mod watch;
 mod writing;

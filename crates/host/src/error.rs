@@ -5,10 +5,12 @@ pub(crate) mod recovery;
 pub(crate) mod replica;
 
 use core::net::SocketAddr;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use almadia::{StartError, StorageError};
+use parking_lot::Mutex;
 use thiserror::Error;
 
 use self::replica::ReplicaError;
@@ -221,7 +223,8 @@ pub enum WriteError {
         "not applied: this group does not exist, or is the first group. `groups` lists the other groups"
     )]
     NoSuchGroup,
-    /// A member runs a release that does not know this request, or has not connected to this host since its upgrade.
+    /// A member runs a release that does not know this request, or has not connected to this host since its upgrade. A transaction
+    /// also gets this error while [`compatible_with`](crate::HostBuilder::compatible_with) prevents the end of an upgrade.
     #[error(
         "not applied: not all members run a release that knows this request. Upgrade them, and try again"
     )]
@@ -287,7 +290,7 @@ impl WriteError {
     }
 }
 
-/// Why a call of a [`Service`](crate::Service) has no reply.
+/// Why a call of a [`Service`](crate::Service) has no reply, or a [transaction](crate::Placed::execute) has no response.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CallError {
@@ -314,6 +317,9 @@ pub enum CallError {
         "an earlier call may have been applied: the group may have forgotten its key. Read the state to find out, or raise `keep_keys` and `max_key_bytes`"
     )]
     KeyForgotten,
+    /// The leader has failed to [evaluate](crate::Transactional::evaluate) a transaction, for this reason.
+    #[error("not applied: the leader cannot evaluate the transaction: {0}")]
+    Evaluation(String),
 }
 
 impl CallError {
@@ -322,7 +328,11 @@ impl CallError {
     pub const fn may_be_applied(&self) -> bool {
         match self {
             Self::Write(error) => error.may_be_applied(),
-            Self::Command(_) | Self::Key | Self::NeedsVersion(_) | Self::OtherCommand => false,
+            Self::Command(_)
+            | Self::Key
+            | Self::NeedsVersion(_)
+            | Self::OtherCommand
+            | Self::Evaluation(_) => false,
             Self::Reply(_) | Self::KeyForgotten => true,
         }
     }
@@ -354,6 +364,8 @@ enum Cause {
         "this host does not lead the group. Read on the leader, which the status of the group names"
     )]
     NotLeader,
+    #[error("this host does not lead the group. Read on its leader, the member {0:?}")]
+    OtherLeader(&'static String),
 }
 
 impl ReadError {
@@ -362,7 +374,20 @@ impl ReadError {
     pub(crate) const PAUSED: Self = Self::new(Cause::Paused);
     pub(crate) const TIMED_OUT: Self = Self::new(Cause::TimedOut);
     pub(crate) const NO_REPLICA: Self = Self::new(Cause::NoReplica);
-    pub(crate) const NOT_LEADER: Self = Self::new(Cause::NotLeader);
+
+    pub(crate) fn not_leader(leader: Option<String>) -> Self {
+        /// The error is `Copy`, so the process keeps the name of each member that has led.
+        static NAMES: Mutex<BTreeSet<&String>> = Mutex::new(BTreeSet::new());
+        Self::new(leader.map_or(Cause::NotLeader, |name| {
+            let mut names = NAMES.lock();
+            let name = names
+                .get(&name)
+                .copied()
+                .unwrap_or_else(|| Box::leak(Box::new(name)));
+            names.insert(name);
+            Cause::OtherLeader(name)
+        }))
+    }
 
     const fn new(cause: Cause) -> Self {
         Self { cause }
@@ -389,7 +414,17 @@ impl ReadError {
     /// Returns whether a read returns no [`Fence`](crate::Fence), because this host does not lead the group.
     #[must_use]
     pub const fn is_not_leader(&self) -> bool {
-        matches!(self.cause, Cause::NotLeader)
+        matches!(self.cause, Cause::NotLeader | Cause::OtherLeader(_))
+    }
+
+    /// Returns the name of the member that leads in place of this host, if this host knows it. The hint can be outdated.
+    #[must_use]
+    pub fn leader(&self) -> Option<&str> {
+        if let Cause::OtherLeader(name) = self.cause {
+            Some(name)
+        } else {
+            None
+        }
     }
 }
 

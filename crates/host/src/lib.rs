@@ -73,6 +73,7 @@ pub use error::replica::ReplicaError;
 pub use error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
 pub use placement::report::{GroupReport, HostReport, MoveReport, PlacementReport};
+pub use placement::transactional::{Keys, Transactional};
 pub use placement::{
     GroupInfo, LeadershipEvent, LeadershipEvents, MoveReason, Placeable, PlacementError, Policy,
 };

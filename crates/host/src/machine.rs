@@ -41,10 +41,11 @@ pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,
 };
 pub(crate) use self::command::{
-    Decoded, LogCommand, child_in, is_routed, is_thaw, is_write, reset_in, written_data,
+    Decoded, LogCommand, TransactionRequest, child_in, is_routed, is_thaw, is_transaction_request,
+    is_write, reset_in, written_data,
 };
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
-pub(crate) use self::fence::{Period, fenced_output};
+pub(crate) use self::fence::{Guard, Period, fenced_output, mark_applied};
 pub(crate) use self::group_file::GroupFile;
 pub(crate) use self::group_list::GroupNews;
 pub(crate) use self::inert::{is_inert, marked};

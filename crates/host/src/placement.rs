@@ -13,6 +13,7 @@
 //! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader, and ends `drains`.
 //! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
 //! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
+//! * `transactions` latches, evaluates and logs the requests for a `transactional` state machine.
 //! * `local_reads` use the replica on this host, and `leaderships` reports the groups that it leads.
 //! * The `announcer` passes the groups that have changed to the `inbox` of each runner of effects.
 //! * `restoring` chooses the steps of a restore.
@@ -49,6 +50,8 @@ mod sizes;
 mod steps;
 pub(crate) mod surveys;
 mod trailing;
+pub(crate) mod transactional;
+mod transactions;
 mod view;
 mod weight;
 
@@ -81,6 +84,7 @@ pub(crate) use self::router::Router;
 pub(crate) use self::server::{Answered, Server, decode_verification, send_results};
 pub(crate) use self::sizes::Measured;
 pub(crate) use self::surveys::{SurveyDone, Surveys, local_replicas};
+pub(crate) use self::transactions::{Evaluated, Transactions};
 use crate::machine::OnDisk;
 use crate::service::{Served, Service};
 

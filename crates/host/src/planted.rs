@@ -50,6 +50,8 @@ pub(crate) enum Fault {
     FenceTerm,
     FenceSplit,
     FenceRepetition,
+    LatchReleasedEarly,
+    RefusalUnlogged,
     LocalReadUnconfirmed,
     LocalReadUnborn,
     EarlyRead,

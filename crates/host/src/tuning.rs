@@ -334,6 +334,10 @@ pub(crate) const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS;
 /// The maximum size of the commands of other hosts that wait for room in the log of the leader, in bytes.
 pub(crate) const MAX_FORWARDED_BYTES: usize = 64 << 20;
 
+/// One job evaluates at most this number of transactions, and begins no further one after this time. Commands wait meanwhile.
+pub(crate) const MAX_EVALUATIONS: usize = 256;
+pub(crate) const EVALUATION_TIME: Duration = Duration::from_millis(10);
+
 /// After a read, a leader with leases stays awake for this number of ticks, so that further reads can use the lease.
 pub(crate) const LEASE_TICKS: u64 = 60;
 

@@ -105,6 +105,8 @@ pub(crate) enum Record {
     Refused(&'static str, String, PlacementError),
     /// A machine does not know the outcome of its split of this group.
     SplitInDoubt(usize, String),
+    /// A transaction or a split has returned that it has no effect, perhaps with the state that it has read.
+    Declined(Ticket, Option<Point>),
     /// The name of a placed group has led to another id.
     OtherGroup(String),
     Closed(usize, u64),
@@ -223,6 +225,7 @@ impl Checks {
             Record::SplitInDoubt(at, group) => {
                 calls::check_doubt(view, at, &group, recoveries.has_happened())
             }
+            Record::Declined(ticket, read) => calls.declined(view, ticket, read),
             Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
             Record::Closed(at, group) => hosts::check_closed(view, at, group),
             Record::Deleted(result) => calls::check_deletion(result),

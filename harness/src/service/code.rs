@@ -3,6 +3,8 @@
 //! * `chain` and `ledger` are the state machine and the service with which the simulator tests `almadia-host` itself. The functions
 //!   `simulate` and `simulate_service` replace them by those of their caller. `typed` hides the type of a service.
 //! * `observed` wraps each state machine. It reports each command to the history.
+//! * `transaction` lets them evaluate transactions.
+//! * `engine` is the storage engine of a user. `duties` tests its single calls, without a cluster.
 //! * `checkpoint` has the snapshots that only their own machine can restore.
 //! * `breakdown` holds the defects of one machine, which make calls of this code fail, panic or hang.
 //! * `workshop` opens state machines, and contains the kinds of placed groups.
@@ -10,9 +12,13 @@
 mod breakdown;
 mod chain;
 mod checkpoint;
+mod duties;
+mod engine;
 mod ledger;
 mod observed;
 mod speed;
+mod subject;
+mod transaction;
 mod typed;
 mod workshop;
 
@@ -20,9 +26,14 @@ use std::sync::Arc;
 
 pub(crate) use self::breakdown::{Breakdown, Crashing, Defect, Hook, Mishap, PANIC};
 pub(crate) use self::chain::Disks;
+pub(crate) use self::duties::Duties;
+pub(crate) use self::engine::{AnyEngine, EngineDisks};
+pub use self::engine::{Engine, Location};
 use self::ledger::{Declared, First, Ledger, Undeclared};
 pub(crate) use self::ledger::{LIST_BYTES, Skew, confirmation, outbox_of};
-pub(crate) use self::observed::{Observed, Subject, Wrapped, encode, mark_of};
+pub(crate) use self::observed::{Observed, Wrapped, encode, mark_of};
+pub(crate) use self::subject::Subject;
+pub(crate) use self::transaction::{Request, Response};
 pub(crate) use self::typed::{Placeably, PlacedProgram, Program};
 pub(crate) use self::workshop::{COPY, Visit, Workshop};
 use crate::Dice;
@@ -88,8 +99,20 @@ pub(crate) enum Code<'a> {
         &'a dyn Fn(u64) -> Box<dyn Subject>,
         &'a dyn Fn(&mut Dice) -> Vec<u8>,
     ),
+    /// The storage engine of a user, for placed groups and for the others.
+    Engine(&'a Arc<EngineDisks>),
     /// The old and the new program of a service.
     Service([&'a dyn Program; 2]),
     /// The same for a service that is also placed.
     Placed(&'a [Arc<dyn PlacedProgram>; 2]),
+}
+
+impl<'a> Code<'a> {
+    pub(crate) const fn engine(self) -> Option<&'a Arc<EngineDisks>> {
+        if let Self::Engine(it) = self {
+            Some(it)
+        } else {
+            None
+        }
+    }
 }

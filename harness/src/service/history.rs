@@ -6,6 +6,8 @@
 //! Only a recovery or a restore may take a group back. Its order then gets a second branch, which must begin with all commands that
 //! the remaining disks could supply.
 
+mod isolation;
+
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +17,7 @@ use almadia_host::host_engine::{CheckKind, IsSame, NOTHING, REFUSED};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::isolation::Transaction;
 use super::code::Visit;
 
 /// The advice for the author of a state machine, which is shown if two hosts differ.
@@ -59,6 +62,12 @@ pub(crate) struct Facts {
     pub(crate) fenced: BTreeMap<u64, (u64, Point)>,
     /// Those of them that a recovered group has refused.
     refused: BTreeSet<u64>,
+    /// The state from which each fenced split was planned, by the number of the command for the parent.
+    pub(crate) fenced_splits: BTreeMap<u64, Point>,
+    /// The transactions that leaders evaluate, by their numbers.
+    pub(crate) transactions: BTreeMap<u64, Transaction>,
+    /// For the engine of a user: the checksum of each state, by the hash of its commands.
+    pub(crate) contents: BTreeMap<u64, u32>,
     /// The number of replicas that have begun with a local snapshot.
     pub(crate) links: u64,
 }
@@ -258,28 +267,6 @@ impl Facts {
         inherits
     }
 
-    /// The replicas that a recovery has replaced can still apply a fenced write that the group has refused. It is no transaction then.
-    pub(crate) fn note_refusal(&mut self, group: u64, number: u64) {
-        if self.group(group).is_recovering() {
-            self.refused.insert(number);
-        }
-    }
-
-    /// Returns whether a command is a fenced write, and this state has changed since its read. Other writes stand for other keys.
-    fn loses_update(&self, group: u64, number: u64, state: Point) -> bool {
-        let Some(&(_, read)) = self.fenced.get(&number).filter(|it| it.0 == group) else {
-            return false;
-        };
-        let order = &self.groups[&group];
-        let branch = order.branches.iter().find(|it| it.has(state));
-        let mut between = (read.count..state.count).filter_map(|count| branch?.step(count));
-        !order.follows(state, read)
-            || between.any(|it| {
-                self.fenced.contains_key(&it.number) && !self.refused.contains(&it.number)
-                    || self.splitting.contains(&it.number)
-            })
-    }
-
     /// Records that a host has applied a command between two states.
     pub(crate) fn applied(
         &mut self,
@@ -297,9 +284,7 @@ impl Facts {
         if self.inherits(group, after) {
             return;
         }
-        if self.loses_update(group, number, before) {
-            self.violate(format!("group {group}: a fenced write is applied after a transaction or a split that its read has not seen"));
-        }
+        self.check_fence(group, number, before);
         let known = self.group(group).branches.iter().find(|it| it.has(after));
         let violation = match known
             .and_then(|it| it.step(before.count))

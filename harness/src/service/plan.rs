@@ -280,6 +280,16 @@ impl Plan {
         plan
     }
 
+    /// Returns the plan of a random run with the storage engine of a user.
+    pub(super) fn for_engine(dice: &mut Dice) -> Self {
+        let mut plan = Self::for_user(dice, Sort::Disk, Upgrade::None, true);
+        plan.tasks.extend([Task::Split, Task::Move]);
+        // During an adoption, the operator can open the same data a second time. Most engines lock their files.
+        plan.tasks.remove(&Task::Adopt);
+        plan.has_late_hosts = false;
+        plan
+    }
+
     fn with(dice: &mut Dice, (sorts, upgrade): (Vec<Sort>, Upgrade), has_placement: bool) -> Self {
         // Small clusters change their members in other ways. For example, a single member cannot leave before another member has a
         // vote. Large ones take much time.

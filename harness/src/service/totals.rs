@@ -194,6 +194,10 @@ totals! {
     fenced_writes: "fenced writes applied",
     /// The number of writes whose fences were outdated.
     fenced_refusals: "fenced writes refused",
+    /// The number of transactions that have returned with a command.
+    transactions: "transactions applied",
+    /// The number of transactions that have returned without a command.
+    declined_transactions: "transactions refused",
     /// The number of linearizable reads of placed replicas on the host of the caller.
     local_reads: "local reads",
     /// The number of replicas that have begun with a local snapshot.

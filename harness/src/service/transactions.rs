@@ -1,18 +1,17 @@
 //! The program of a database: it evaluates transactions on the leader, and reads local replicas. It has only a [`Console`].
-//!
-//! A transaction reads, stalls for any time, and then writes with its fence. All transactions of a group use the same key, so
+//! It uses `execute`, and also fences. A transaction with a fence reads, stalls for any time, and then writes with its fence. All transactions of a group use the same key, so
 //! each process locks the group for one term, as the manual demands. The history checks that no other transaction comes in between.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use almadia_host::{Fence, WriteError};
+use almadia_host::{CallError, Fence, WriteError};
 
 use super::checks::{Record, Ticket};
-use super::cluster::{Console, FIRST, Signal};
-use super::code::Sort;
-use super::history::Point;
+use super::cluster::{Console, FIRST, MILLISECOND, Signal, Time};
+use super::code::{Request, Sort};
+use super::history::{Point, Transaction};
 use super::operator::{Operator, Rollout, find_placed};
 use super::residents::RESIDENT;
 use crate::Dice;
@@ -97,7 +96,87 @@ pub(crate) fn do_something(operator: &Operator, console: &mut Console<'_, '_>, d
         {
             read_local(operator, console, (at, group));
         }
+        if let Some(&group) = placed
+            .get(dice.position(placed.len()))
+            .filter(|_| dice.chance(100))
+        {
+            for _ in 0..=dice.below(3) {
+                let limit = if dice.chance(250) {
+                    console.now() + dice.below(20 * MILLISECOND)
+                } else {
+                    Time::MAX
+                };
+                let keys = if dice.chance(100) {
+                    u8::MAX
+                } else {
+                    dice.below(16) as u8
+                };
+                execute(operator, console, (at, group), keys, limit, dice);
+            }
+        }
     }
+}
+
+/// Begins a transaction that the leader evaluates. Its caller drops it at the time `limit`.
+pub(crate) fn execute(
+    operator: &Operator,
+    console: &mut Console<'_, '_>,
+    (at, group): (usize, u64),
+    keys: u8,
+    limit: Time,
+    dice: &mut Dice,
+) -> Option<()> {
+    operator.sort_of(group).filter(|&it| it != Sort::Service)?;
+    let found = find_placed(operator, console, at, group)?;
+    let (number, command) = console.numbered(&console.plain_command(dice), 0, None);
+    let request = Request {
+        number,
+        keys,
+        omits_keys: dice.chance(50),
+        command: command.into(),
+    };
+    console.history().lock().transactions.insert(
+        number,
+        Transaction {
+            keys,
+            results: BTreeMap::new(),
+        },
+    );
+    let ticket = Ticket { number, at, group };
+    console.record(Record::Began(ticket));
+    console.call_until(limit, at, ("write", group), async move {
+        let result = match found.await {
+            Ok(handle) => handle.execute(request).await,
+            Err(refusal) => return refusal,
+        };
+        Signal::then(move |_, console| {
+            let record = match result {
+                Ok(response) if response.is_accepted => {
+                    console.totals().transactions += 1;
+                    let result = console.history().lock().transactions[&number]
+                        .results
+                        .get(&response.read.hash)
+                        .cloned();
+                    Record::Wrote(
+                        ticket,
+                        Ok(result
+                            .expect("a response belongs to an evaluation that was not applied")),
+                        false,
+                    )
+                }
+                Ok(response) => Record::Declined(ticket, Some(response.read)),
+                Err(CallError::Evaluation(text)) if text.contains("simulated") => {
+                    Record::Declined(ticket, None)
+                }
+                Err(CallError::Write(error)) => Record::Wrote(ticket, Err(error), false),
+                Err(error) => panic!("a transaction has failed without a cause: {error}"),
+            };
+            console.totals().declined_transactions +=
+                u64::from(matches!(record, Record::Declined(..)));
+            console.record(record);
+        })
+    });
+    Some(())
 }
 
 fn begin_read(console: &mut Console<'_, '_>, (at, group): (usize, u64)) -> Ticket {

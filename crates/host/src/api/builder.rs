@@ -16,6 +16,7 @@ use crate::files::directory::{Directory, Lock};
 use crate::machine::{AnyReplica, Machine, SharedReplica};
 use crate::membership::Features;
 use crate::node::launch;
+use crate::placement::transactional::{Transactional, evaluate};
 use crate::placement::{GroupInfo, Kinds, Placeable};
 use crate::runtime::tls::{self, Tls};
 use crate::runtime::{self, Blocking};
@@ -273,7 +274,20 @@ impl HostBuilder {
         open: impl Fn(&GroupInfo) -> io::Result<M> + Send + Sync + 'static,
         remove: impl Fn(&GroupInfo) -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {
-        self.kinds.add(name.into(), open, Arc::new(remove));
+        self.kinds.add(name.into(), open, Arc::new(remove), None);
+        self
+    }
+
+    /// Like [`kind_on_disk`](Self::kind_on_disk), for groups that also [execute](crate::Placed::execute) transactions. For a state machine in
+    /// memory, pass `|_| Ok(())` as `remove`. An existing kind can change to this call.
+    pub fn transactional_kind<M: Machine + Transactional>(
+        mut self,
+        name: impl Into<String>,
+        open: impl Fn(&GroupInfo) -> io::Result<M> + Send + Sync + 'static,
+        remove: impl Fn(&GroupInfo) -> io::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        self.kinds
+            .add(name.into(), open, Arc::new(remove), Some(evaluate::<M>));
         self
     }
 

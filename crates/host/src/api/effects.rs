@@ -362,8 +362,7 @@ impl<M: Machine> EffectRunner<M> {
         };
         let applied = async {
             let command = errands.handle(work).await?;
-            let result =
-                writes.write::<M>((&self.client.host, None), (command, None), true, |_| ());
+            let result = writes.write((&self.client.host, None), (command, None), true, |_| ());
             let result = result.await.map_err(|it| it.to_string())?;
             errands.refusal(&result).map_or(Ok(()), Err)
         };

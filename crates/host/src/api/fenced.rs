@@ -10,15 +10,17 @@ use super::placed::Placed;
 use super::replicated::Replicated;
 use super::stopwatch::measure_read;
 use crate::error::{CallError, ReadError, WriteError};
-use crate::machine::{Machine, Period, Replica};
+use crate::machine::{Guard, Machine, Period, Replica};
 use crate::membership::FIRST_GROUP;
 use crate::node::event::Request;
-use crate::placement::{LeadershipEvents, Placeable};
+use crate::placement::{LeadershipEvents, Placeable, PlacementError, PlacementRequest};
 use crate::service::{Served, Service, decode_reply, encode_call};
 
 /// The condition for a write that was computed from a read on the leader: since that read, the group has had no other leader and no split.
 ///
 /// An ordinary write is repeated under the next leader, where it could overwrite a newer value. A fenced write is refused instead.
+/// Prefer [`Placed::execute`], which works on any host, and manages the fences and the locks for you.
+///
 ///
 /// A fence does not order the writes under one leader, with or without a fence. Lock your keys in this process from the read until the write
 /// has returned. If the write [may still be applied](WriteError::may_be_applied), or if you drop its future, write none of them until a read
@@ -120,7 +122,13 @@ impl<M: Machine> Replicated<M> {
         match status.is_leader {
             true => Ok(status.term),
             false if status.state.has_ended() => Err(ReadError::STOPPED),
-            false => Err(ReadError::NOT_LEADER),
+            false => {
+                let leader = status.leader.id();
+                drop(status);
+                Err(ReadError::not_leader(
+                    leader.and_then(|it| self.host.published.hosts.lock().name(it)),
+                ))
+            }
         }
     }
 
@@ -146,9 +154,12 @@ impl<M: Machine> Replicated<M> {
     }
 
     async fn write_behind(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
-        let write = (command, Some(fence.period_in(&self.host, self.group_id())?));
+        let write = (
+            command,
+            Some(Guard::Fence(fence.period_in(&self.host, self.group_id())?)),
+        );
         self.writes
-            .write::<M>((&self.host, self.timeout), write, true, |_| ())
+            .write((&self.host, self.timeout), write, true, |_| ())
             .await
     }
 }
@@ -190,7 +201,65 @@ impl<M: Machine + Placeable> Placed<M> {
 
     async fn write_behind(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
         let period = fence.period_in(&self.client.host, self.id())?;
-        self.write_bytes(command, Some(period)).await
+        self.write_bytes(command, Some(Guard::Fence(period))).await
+    }
+
+    /// Like [`split`](Self::split), but only if no other split comes between the read of the fence and this one. So of two splits that were
+    /// planned from the same bounds, one is refused. Call this on the host that has read the fence.
+    ///
+    /// # Errors
+    ///
+    /// [`PlacementError::Fenced`] after another split, or if the leader changes before this split has begun. Also the errors of `split`.
+    pub async fn split_fenced(
+        &self,
+        fence: Fence,
+        name: &str,
+        own: impl Into<Bytes>,
+        new: impl Into<Bytes>,
+    ) -> Result<Self, PlacementError> {
+        const {
+            assert!(
+                !M::IS_TYPED,
+                "a `Service` takes no bytes: use `split_service`"
+            )
+        };
+        let (client, commands) = (&self.client, [own.into(), new.into()]);
+        let split = async {
+            loop {
+                let order = self.split_order(
+                    name,
+                    commands.clone(),
+                    Some(self.epoch_behind(fence).await?),
+                );
+                if let Some(id) = client
+                    .attempt(|it| PlacementRequest::Order(order, it))
+                    .await?
+                {
+                    return self.await_split(id, name).await;
+                }
+            }
+        };
+        client.in_time(split).await
+    }
+
+    /// Returns an epoch of the record of this group, before which no split has followed the fence.
+    ///
+    /// The log of a group at rest has all its splits, so the second read sees them. Each later split raises the epoch.
+    async fn epoch_behind(&self, fence: Fence) -> Result<u64, PlacementError> {
+        let id = self.id();
+        let epoch = self.client.watch(move |it| match it.view.catalog.get(id) {
+            Some(record) => record.is_at_rest().then_some(Some(record.epoch)),
+            None => Some(None),
+        });
+        let epoch = epoch
+            .await?
+            .ok_or_else(|| PlacementError::NoSuchGroup(self.name().to_owned()))?;
+        match self.read_fenced(|_| ()).await {
+            Ok(((), now)) if now == fence && !fence.period.is_frozen() => Ok(epoch),
+            Err(error) if error.is_timed_out() => Err(PlacementError::TimedOut),
+            Err(ReadError::STOPPED) => Err(PlacementError::Stopped),
+            Ok(_) | Err(_) => Err(PlacementError::Fenced),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use super::stopwatch::measure_read;
 use super::writing::WritePath;
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
-use crate::machine::{Machine, Period, marked};
+use crate::machine::{Guard, Machine, Output, marked};
 use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, decode_answer,
@@ -145,14 +145,21 @@ impl<M: Machine + Placeable> Placed<M> {
     pub(super) async fn write_bytes(
         &self,
         command: Bytes,
-        fence: Option<Period>,
+        guard: Option<Guard>,
     ) -> Result<M::Output, WriteError> {
-        let host = (&*self.client.host, self.client.timeout);
+        self.write_within(self.client.timeout, command, guard).await
+    }
+
+    pub(super) fn write_within<O: Output>(
+        &self,
+        timeout: Option<Duration>,
+        command: Bytes,
+        guard: Option<Guard>,
+    ) -> impl Future<Output = Result<O, WriteError>> {
         self.writes
-            .write::<M>(host, (command, fence), true, |it| {
+            .write((&self.client.host, timeout), (command, guard), true, |it| {
                 self.last_leader.store(it.leader, Relaxed)
             })
-            .await
     }
 
     /// Returns the [answer](Placeable::answer) of the state machine. Its state contains every command whose write had returned on any host
@@ -205,7 +212,8 @@ impl<M: Machine + Placeable> Placed<M> {
     /// Returns where the group lives, which host leads it, whether it lacks replicas, and its current move.
     ///
     /// The call asks only the hosts of the group, needs no leader, and does not wake the group. It waits for at most three election timeouts
-    /// for hosts that do not answer. [`LocalReplica::status`](crate::LocalReplica::status) has the details of one replica.
+    /// for hosts that do not answer, and for half of one after the leader has answered.
+    /// [`LocalReplica::status`](crate::LocalReplica::status) has the details of one replica.
     ///
     /// # Errors
     ///
@@ -244,7 +252,10 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// Either both commands are applied or none, and both see the same state. Their results are dropped. Writes wait while each host copies
     /// its replica, or [links its files](crate::DiskStateMachine::local_snapshot). A write that comes later reaches this group, so the state
-    /// machine should refuse keys that it has given away.
+    /// machine should refuse keys that it has given away. Reads wait too, while a group applies its command. The call can return before the
+    /// new group has applied `new`, and [`ready`](Self::ready) waits for that.
+    ///
+    /// If two callers can split the same group, use [`split_fenced`](Self::split_fenced).
     ///
     /// The call waits for a current move. Once it has begun, the split continues even if you drop the future or if hosts stop.
     ///
@@ -269,21 +280,42 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     async fn split_bytes(&self, name: &str, commands: [Bytes; 2]) -> Outcome<Self> {
-        let order = GroupOrder::Split(name.to_owned(), commands);
-        let order = Order::Group(self.name().to_owned(), Some(self.id.0), order);
         let split = async {
-            let id = self.client.order(order).await?;
-            let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
-                Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
-                Some(child) => child.parent().is_none().then_some(Ok(())),
-                None if it.view.catalog.aborted.contains(&id) => {
-                    Some(Err(PlacementError::SplitAborted))
-                }
-                None => Some(Err(PlacementError::Superseded)),
-            });
-            ended.await?.map(|()| Self::new(&self.client, id, name))
+            let id = self
+                .client
+                .order(self.split_order(name, commands, None))
+                .await?;
+            self.await_split(id, name).await
         };
         self.client.in_time(split).await
+    }
+
+    /// With an epoch, the order is valid only while the record of this group has that one.
+    pub(super) fn split_order(
+        &self,
+        name: &str,
+        commands: [Bytes; 2],
+        epoch: Option<u64>,
+    ) -> Order {
+        let order = GroupOrder::Split {
+            name: name.to_owned(),
+            commands,
+            epoch,
+        };
+        Order::Group(self.name().to_owned(), Some(self.id.0), order)
+    }
+
+    /// Returns the new group of a split when this group has applied its command.
+    pub(super) async fn await_split(&self, id: u64, name: &str) -> Outcome<Self> {
+        let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
+            Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
+            Some(child) => child.parent().is_none().then_some(Ok(())),
+            None if it.view.catalog.aborted.contains(&id) => {
+                Some(Err(PlacementError::SplitAborted))
+            }
+            None => Some(Err(PlacementError::Superseded)),
+        });
+        ended.await?.map(|()| Self::new(&self.client, id, name))
     }
 
     /// Writes the whole state of the group into a file on this host, while the group continues to work. The file contains all commands

@@ -19,7 +19,7 @@ use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, host_of};
 use crate::placement::{
     Description, GroupInfo, GroupOrder, Order, Origin, Placeable, PlacementError, PlacementReport,
-    PlacementRequest, Policy,
+    PlacementRequest, Policy, Record,
 };
 use crate::recovery::recover_group;
 use crate::status::Status;
@@ -202,6 +202,57 @@ impl Placement {
         group.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
     }
 
+    /// Returns the range that has a key, if the name of each range is `prefix` and then its first key. So this is the last group with this prefix
+    /// whose name is not after `prefix` and `key`, in the order of bytes. The names of other groups must not begin with the prefix.
+    ///
+    /// The lookup takes logarithmic time, and sends no message if it finds a group. It uses this host's copy of the catalog, which can be
+    /// stale. So let each range refuse the keys outside of its bounds. After such a refusal, call [`refresh`](Self::refresh) and retry.
+    ///
+    /// # Errors
+    ///
+    /// The same errors as [`group`](Self::group).
+    #[doc(alias = "locate", alias = "route")]
+    pub async fn range_of<M: Machine + Placeable>(
+        &self,
+        prefix: &str,
+        key: &str,
+    ) -> Result<Placed<M>, PlacementError> {
+        let find = async {
+            if let Ok(found) = self.find_range(prefix, key).await {
+                return Ok(found);
+            }
+            self.0.read().await?;
+            self.find_range(prefix, key).await
+        };
+        let (id, record) = Box::pin(self.0.in_time(find)).await?;
+        self.0.host.kinds.check::<M>(&record.about.kind)?;
+        Ok(Placed::new(&self.0, id, &record.about.name))
+    }
+
+    async fn find_range(&self, prefix: &str, key: &str) -> Outcome<(u64, Arc<Record>)> {
+        let (key, prefix_bytes) = ([prefix, key].concat(), prefix.len());
+        let found = self.0.watch(move |it| {
+            // The first range has the prefix as its name. An error must not show the key.
+            let prefix = &key[..prefix_bytes];
+            let name = it.view.name_up_to(prefix, &key).unwrap_or(prefix);
+            Some(
+                it.view
+                    .find_serving(name)
+                    .map(|(id, _)| (id, Arc::clone(&it.view.catalog.records[&id]))),
+            )
+        });
+        found.await?
+    }
+
+    /// Waits until this host's copy of the catalog has each change that had returned on any host before this call, such as a split.
+    ///
+    /// # Errors
+    ///
+    /// If placement is not enabled, or this host stops. The call waits while the catalog has no leader.
+    pub async fn refresh(&self) -> Result<(), PlacementError> {
+        self.0.in_time(self.0.read()).await
+    }
+
     /// Returns the id and the kind of a group.
     /// Its future is large, and would make each task larger that may need it.
     async fn look_up(&self, name: &str) -> Outcome<(u64, String)> {
@@ -217,11 +268,8 @@ impl Placement {
     async fn find(&self, name: &str) -> Outcome<(u64, String)> {
         let name = name.to_owned();
         let found = self.0.watch(move |it| {
-            let found = it.view.find(&name);
-            Some(found.and_then(|(id, record)| match record.is_restoring() {
-                true => Err(PlacementError::Restoring(name.clone())),
-                false => Ok((id, record.about.kind.clone())),
-            }))
+            let found = it.view.find_serving(&name);
+            Some(found.map(|(id, record)| (id, record.about.kind.clone())))
         });
         found.await?
     }

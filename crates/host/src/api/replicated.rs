@@ -126,7 +126,7 @@ impl<M: Machine> Replicated<M> {
         command: Bytes,
         may_wait: bool,
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
-        self.writes.write::<M>(
+        self.writes.write(
             (&self.host, self.timeout),
             (command, None),
             may_wait,

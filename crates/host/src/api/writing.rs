@@ -19,15 +19,12 @@ use super::timeout::within;
 use crate::error::{MAX_WRITE_BYTES, WriteError};
 use crate::flow::Patience;
 use crate::log::GroupId;
-use crate::machine::{
-    Caller, Delivery, Machine, Output, Period, QUEUE_BYTES, WRITE_BYTES, fenced_output,
-};
+use crate::machine::{Caller, Delivery, Guard, Output, QUEUE_BYTES, WRITE_BYTES, fenced_output};
 use crate::node::event::{Destination, Request};
 
 type Written = Result<Delivery, WriteError>;
 
-/// A command, and the period of its fence.
-type Write = (Bytes, Option<Period>);
+type Write = (Bytes, Option<Guard>);
 
 enum Stage<'a> {
     Refused(WriteError),
@@ -41,7 +38,7 @@ impl Stage<'_> {
     fn send(
         host: &Host,
         to: Destination,
-        (command, fence): Write,
+        (command, guard): Write,
         permit: OwnedSemaphorePermit,
         patience: Patience,
     ) -> Self {
@@ -49,7 +46,7 @@ impl Stage<'_> {
             result,
             _permit: permit,
             patience,
-            fence: fence.map(Box::new),
+            guard: guard.map(Box::new),
         };
         Self::Sent(host.ask(|result| Request::Write(to, command, caller(result))))
     }
@@ -113,13 +110,13 @@ impl WritePath {
     }
 
     /// Begins a write at once, and records its metrics. `may_wait` says whether it waits under overload. `note` sees the result first.
-    pub(super) fn write<'a, M: Machine>(
+    pub(super) fn write<'a, O: Output>(
         &'a self,
         (host, timeout): (&'a Host, Option<Duration>),
         write: Write,
         may_wait: bool,
         note: impl Fn(&Delivery),
-    ) -> impl Future<Output = Result<M::Output, WriteError>> {
+    ) -> impl Future<Output = Result<O, WriteError>> {
         let is_fenced = write.1.is_some();
         let timeout_millis = timeout
             .into_iter()
@@ -156,7 +153,7 @@ impl WritePath {
                     true => fenced_output(it).ok_or(WriteError::Fenced),
                     false => Ok(it),
                 })
-                .and_then(|it| M::Output::from_bytes(&it).ok_or(WriteError::ResultLost));
+                .and_then(|it| O::from_bytes(&it).ok_or(WriteError::ResultLost));
             // Constant labels need no allocation.
             stopwatch.stop(match &result {
                 Ok(_) => counter!("almadia_writes", "outcome" => "ok"),

@@ -150,6 +150,14 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
         }
     }
 
+    /// Lets the roll call with this open question end within half of an election timeout, because the other answers matter less.
+    pub(crate) fn hurry(&mut self, ticket: Ticket, applies: impl FnOnce(&Q) -> bool) -> Option<()> {
+        let attempt = self.attempts.get(&ticket)?;
+        let call = self.running.get_mut(&attempt.call)?;
+        applies(&call.questions[attempt.position])
+            .then(|| call.ticks = call.ticks.max(SURVEY_TICKS - ELECTION_TICKS / 2))
+    }
+
     /// Returns a question that the owner has to send, with its host and its ticket.
     pub(crate) fn next_question(&mut self) -> Option<(u64, Ticket, Q)> {
         self.unsent.pop_front()

@@ -268,7 +268,7 @@ impl RunningGroup {
         if self.raft.is_disk_full() {
             return reply(caller.result, Err(WriteError::DiskFull));
         }
-        match self.raft.write_in(caller.fence.as_deref(), &command) {
+        match self.raft.write_in(caller.guard.as_deref(), &command) {
             Some(number) => self.applier.callers.add(number, caller),
             // One unfinished write can block the numbers of many later ones that are finished.
             None => self.waiting.push_back((command, caller)),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::fence::Period;
+use super::fence::Guard;
 use super::replica::Applied;
 use super::results::{MAX_UNFINISHED, Origin};
 use crate::error::{ReadError, WriteError};
@@ -32,8 +32,7 @@ pub(crate) struct Caller {
     pub(crate) result: oneshot::Sender<Result<Delivery, WriteError>>,
     /// The memory that is reserved for this request. When the permit is dropped, other writes can use that memory.
     pub(crate) _permit: OwnedSemaphorePermit,
-    /// The only period in which a fenced write may be applied.
-    pub(crate) fence: Option<Box<Period>>,
+    pub(crate) guard: Option<Box<Guard>>,
     pub(crate) patience: Patience,
 }
 
@@ -226,7 +225,7 @@ mod tests {
                         result,
                         _permit: permit,
                         patience: Patience::default(),
-                        fence: None,
+                        guard: None,
                     },
                     Some(vec![number].into()),
                 ),

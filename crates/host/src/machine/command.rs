@@ -4,7 +4,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::fence::{Period, mark_applied};
+use super::fence::{Guard, Period, mark_applied};
 use super::results::{Origin, RequestId};
 use crate::log::GroupId;
 use crate::membership::{ClusterChange, Directive, Features, NamesChange, Reset, is_route};
@@ -32,6 +32,12 @@ const THAW: u8 = 8;
 const RESET: u8 = 9;
 /// The kind of a write with a fence. Its content is a [`Period`], and then the data. A host sends it only if all members know this kind.
 const FENCED_WRITE: u8 = 10;
+/// The kind of a transaction on its way to the leader. No log contains it.
+const TRANSACTION_REQUEST: u8 = 11;
+/// The kind of an evaluated transaction. Its content is a [`Period`], the size of the response in 4 bytes, the response, and the data.
+const TRANSACTION: u8 = 12;
+/// Like [`TRANSACTION`], without data for the state machine.
+const RESPONSE: u8 = 13;
 /// The size of the fields before the content of a command, in bytes.
 const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
 
@@ -72,7 +78,10 @@ pub(crate) struct Decoded {
 pub(crate) enum Content {
     /// [`written_data`] returns its data.
     Write,
+    /// Also a transaction with a command.
     FencedWrite(Period),
+    /// A transaction without a command.
+    Response(Period),
     ChangeNames(NamesChange),
     CreateGroup(GroupId),
     DeleteGroup(GroupId),
@@ -85,32 +94,48 @@ pub(crate) enum Content {
 
 /// Returns whether these bytes are the command of a user's write. Only such commands wait when the log or the disk is full.
 pub(crate) fn is_write(command: &[u8]) -> bool {
-    matches!(command.first(), Some(&(WRITE | FENCED_WRITE)))
+    matches!(
+        command.first(),
+        Some(&(WRITE | FENCED_WRITE | TRANSACTION | RESPONSE))
+    )
 }
 
 /// Returns the part of a valid write that the state machine receives.
 pub(crate) fn written_data(command: &[u8]) -> &[u8] {
-    let fence_bytes = if command[0] == FENCED_WRITE {
-        Period::BYTES
-    } else {
-        0
-    };
-    &command[HEADER_BYTES + fence_bytes..]
+    let content = &command[HEADER_BYTES..];
+    match command[0] {
+        FENCED_WRITE => &content[Period::BYTES..],
+        TRANSACTION | RESPONSE => split_response(content).map_or(&[], |(_, data)| data),
+        _ => content,
+    }
+}
+
+/// Returns the response and the data in the content of an evaluated transaction.
+fn split_response(content: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut rest = content.get(Period::BYTES..)?;
+    let size = rest.try_get_u32_le().ok()?;
+    rest.split_at_checked(size as usize)
 }
 
 /// Returns the result of a valid write for which the state machine has returned this output.
 #[inline]
 pub(super) fn result_of(command: &[u8], output: Bytes) -> Bytes {
-    if command[0] == FENCED_WRITE {
-        mark_applied(&output)
-    } else {
-        output
+    match command[0] {
+        FENCED_WRITE => mark_applied(&output),
+        TRANSACTION | RESPONSE => mark_applied(
+            split_response(&command[HEADER_BYTES..]).map_or(&[], |(response, _)| response),
+        ),
+        _ => output,
     }
 }
 
 /// Returns the id of a user's write.
 pub(crate) fn write_id(command: &[u8]) -> Option<RequestId> {
-    let mut header = command.get(1..HEADER_BYTES).filter(|_| is_write(command))?;
+    is_write(command).then(|| id_of(command))?
+}
+
+fn id_of(command: &[u8]) -> Option<RequestId> {
+    let mut header = command.get(1..HEADER_BYTES)?;
     let origin = Origin {
         replica: header.get_u64_le(),
         start: header.get_u32_le(),
@@ -149,6 +174,50 @@ pub(super) fn is_verify(command: &[u8]) -> bool {
     command.first() == Some(&VERIFY)
 }
 
+pub(crate) fn is_transaction_request(command: &[u8]) -> bool {
+    command.first() == Some(&TRANSACTION_REQUEST)
+}
+
+/// A transaction that the leader has not evaluated yet.
+#[derive(Clone)]
+pub(crate) struct TransactionRequest {
+    pub(crate) id: RequestId,
+    command: Bytes,
+}
+
+impl TransactionRequest {
+    pub(crate) fn decode(command: Bytes) -> Option<Self> {
+        let id = id_of(&command)?;
+        let unfinished = (&command[HEADER_BYTES - 4..]).get_u32_le();
+        // Otherwise no replica could decode the entry.
+        (id.number >= unfinished.into()).then_some(Self { id, command })
+    }
+
+    pub(crate) fn content(&self) -> &[u8] {
+        &self.command[HEADER_BYTES..]
+    }
+
+    /// Returns the entry for an evaluation in this period.
+    pub(crate) fn to_entry(&self, period: Period, response: &[u8], data: Option<&[u8]>) -> Bytes {
+        let kind = if data.is_some() {
+            TRANSACTION
+        } else {
+            RESPONSE
+        };
+        let size = (response.len() as u32).to_le_bytes();
+        [
+            &[kind],
+            &self.command[1..HEADER_BYTES],
+            period.encode().as_flattened(),
+            &size,
+            response,
+            data.unwrap_or_default(),
+        ]
+        .concat()
+        .into()
+    }
+}
+
 impl LogCommand {
     /// Encodes a write.
     ///
@@ -159,17 +228,18 @@ impl LogCommand {
         Self::write_in(None, chunk, id, oldest, data)
     }
 
-    /// Like [`write`](Self::write). With a period, the write is fenced.
+    /// Like [`write`](Self::write). With a guard, the write is fenced, or a transaction.
     pub(crate) fn write_in(
-        period: Option<&Period>,
+        guard: Option<&Guard>,
         chunk: &mut BytesMut,
         id: RequestId,
         oldest: u64,
         data: &[u8],
     ) -> Bytes {
-        match period {
+        match guard {
             None => Self::encode(chunk, WRITE, id, oldest, data),
-            Some(period) => {
+            Some(Guard::Latches) => Self::encode(chunk, TRANSACTION_REQUEST, id, oldest, data),
+            Some(Guard::Fence(period)) => {
                 let content = [period.encode().as_flattened(), data].concat();
                 Self::encode(chunk, FENCED_WRITE, id, oldest, &content)
             }
@@ -294,6 +364,7 @@ impl LogCommand {
             Content::CreateGroup(group) => Request::CreateGroup(group),
             Content::DeleteGroup(_)
             | Content::FencedWrite(_)
+            | Content::Response(_)
             | Content::Verify
             | Content::ChangeCluster(_)
             | Content::Directive(_)
@@ -337,6 +408,8 @@ impl Decoded {
             VERIFY => Content::Verify,
             WRITE => Content::Write,
             FENCED_WRITE => Content::FencedWrite(Period::decode(bytes)?),
+            TRANSACTION => Content::FencedWrite(split_response(bytes).and(Period::decode(bytes))?),
+            RESPONSE => Content::Response(split_response(bytes).and(Period::decode(bytes))?),
             THAW => Content::Thaw,
             _ => Content::from_json(kind, bytes)?,
         };
@@ -360,10 +433,21 @@ fn the_released_bytes_stay() {
         },
         number: 7,
     };
-    let period = Period::decode(&Vec::from_iter(0..Period::BYTES as u8));
+    let period = Period::decode(&Vec::from_iter(0..Period::BYTES as u8)).unwrap();
+    let request = LogCommand::write_in(Some(&Guard::Latches), &mut BytesMut::new(), id, 3, b"data");
+    let transaction = TransactionRequest::decode(request.clone()).unwrap();
     let commands = [
+        request,
+        transaction.to_entry(period, b"yes", Some(b"data")),
+        transaction.to_entry(period, b"no", None),
         LogCommand::write(&mut BytesMut::new(), id, 3, b"data"),
-        LogCommand::write_in(period.as_ref(), &mut BytesMut::new(), id, 3, b"data"),
+        LogCommand::write_in(
+            Some(&Guard::Fence(period)),
+            &mut BytesMut::new(),
+            id,
+            3,
+            b"data",
+        ),
         LogCommand::change_names(id, 3, &NamesChange::default()),
         LogCommand::create_group(id, 3, GroupId(5)),
         LogCommand::delete_group(id, 3, GroupId(5)),
@@ -374,7 +458,11 @@ fn the_released_bytes_stay() {
         LogCommand::reset(&Reset::default()),
         LogCommand::write_of_recovery(5, b"data"),
     ];
-    assert!(commands.iter().all(|it| Decoded::of(it).is_some()));
+    assert!(
+        commands
+            .iter()
+            .all(|it| Decoded::of(it).is_some() != is_transaction_request(it))
+    );
     samples::pin_kinds("command", &commands, include_str!("command.rs"));
     samples::pin_json::<NamesChange>("names-change");
     samples::pin_json::<ClusterChange>("cluster-change");

@@ -53,7 +53,8 @@ pub trait DiskStateMachine: Send + Sync + 'static {
     /// If the disk cannot be read. In this case, the host does not start.
     fn position(&self) -> io::Result<Option<Bytes>>;
 
-    /// Makes all earlier transactions durable. The host keeps their commands in its log until this method has succeeded.
+    /// Makes all earlier transactions durable, and also the last [`restore`](Self::restore). The host keeps their commands and that snapshot
+    /// until this method has succeeded.
     ///
     /// # Errors
     ///

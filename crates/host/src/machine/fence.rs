@@ -22,10 +22,19 @@ pub(crate) struct Period {
     split: u64,
 }
 
+/// What protects a write from the changes after its read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Guard {
+    /// The caller has read in this period.
+    Fence(Period),
+    /// The write is the request of a transaction. The leader reads, and adds the fence.
+    Latches,
+}
+
 impl Period {
     pub(super) const BYTES: usize = 16;
 
-    pub(super) fn new(term: Term, split: Option<Split>) -> Self {
+    pub(crate) fn new(term: Term, split: Option<Split>) -> Self {
         let number = |it: Split| it.child << 1 | u64::from(it.stage != SplitStage::Frozen);
         Self {
             term: term.0,
@@ -37,6 +46,11 @@ impl Period {
     pub(super) fn admits(self, fence: Self) -> bool {
         (self.term == fence.term || planted!(FenceTerm))
             && (self.split == fence.split || planted!(FenceSplit))
+    }
+
+    /// Returns whether a split is in progress.
+    pub(crate) const fn is_frozen(self) -> bool {
+        self.split > 0 && self.split % 2 == 0
     }
 
     pub(super) fn encode(self) -> [[u8; 8]; 2] {
@@ -51,7 +65,7 @@ impl Period {
     }
 }
 
-pub(super) fn mark_applied(output: &[u8]) -> Bytes {
+pub(crate) fn mark_applied(output: &[u8]) -> Bytes {
     [&[APPLIED], output].concat().into()
 }
 

@@ -399,7 +399,7 @@ impl<M: Machine> Replica<M> {
 
     /// Returns whether an entry is a fenced write outside of its period.
     fn refuses(&self, entry: LogId, content: &Content) -> bool {
-        matches!(content, &Content::FencedWrite(it) if !Period::new(entry.term, self.state.split()).admits(it))
+        matches!(content, &(Content::FencedWrite(it) | Content::Response(it)) if !Period::new(entry.term, self.state.split()).admits(it))
     }
 
     /// Carries out a new request, and returns the result. A write on a disk is left for later.
@@ -425,6 +425,7 @@ impl<M: Machine> Replica<M> {
                 }
                 result_of(data, result)
             }
+            Content::Response(_) => result_of(data, Bytes::new()),
             Content::ChangeNames(change) => self.state.change_names(change, index.0).into_bytes(),
             Content::ChangeCluster(change) => self.state.change_cluster(change).into_bytes(),
             Content::Directive(directive) => {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::disk::panic_message;
+use super::fence::Period;
 use super::group_list::GroupNews;
 use super::history::History;
 use super::items::Items;
@@ -105,6 +106,8 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn split(&self) -> Option<Split>;
     /// Calls `read` with the state machine, unless the group has stopped.
     fn inspect(&self, read: &mut dyn FnMut(&dyn Any));
+    /// Like [`inspect`](Self::inspect), but only if the state machine has applied all commands, and is in this period.
+    fn inspect_in(&self, period: Period, read: &mut dyn FnMut(&dyn Any));
     fn into_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
     /// Returns what wakes the callers that wait for a change of the state, or for its end.
     fn changes(&self) -> &Notify;
@@ -414,6 +417,16 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
 
     fn inspect(&self, read: &mut dyn FnMut(&dyn Any)) {
         self.read(|machine| read(machine));
+    }
+
+    fn inspect_in(&self, period: Period, read: &mut dyn FnMut(&dyn Any)) {
+        let slot = self.slot.read();
+        if let Some(replica) = self
+            .readable(&slot)
+            .filter(|it| it.is_settled() && it.period() == period)
+        {
+            read(replica.machine());
+        }
     }
 
     fn into_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {

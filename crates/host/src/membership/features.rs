@@ -54,10 +54,12 @@ impl Features {
     pub(crate) const BOUNDS: Self = Self(1048576);
     /// `Frame::Mark` with its receipts, `Frame::SyncTime` and `Frame::Backlog`. A follower with a full disk sleeps without all entries.
     pub(crate) const FLOW: Self = Self(2097152);
+    /// The requests and the entries of transactions.
+    pub(crate) const TRANSACTIONS: Self = Self(4194304);
     /// The stored formats that begin only with the record that ends an upgrade.
-    pub(crate) const FORMATS: Self = Self::BOUNDS;
+    pub(crate) const FORMATS: Self = Self::BOUNDS.with(Self::TRANSACTIONS);
     /// All features of this release.
-    pub const ALL: Self = Self(4194303);
+    pub const ALL: Self = Self(8388607);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
     /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f and c0cd8d3b.

@@ -1,11 +1,13 @@
 //! The calls of the handles.
 
+use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
 use super::Engine;
-use super::event::Request;
+use super::event::{Destination, Request};
 use crate::error::WriteError;
 use crate::jobs::reply;
+use crate::machine::{Caller, Guard};
 use crate::membership::{FIRST_GROUP, Features};
 use crate::storage::{About, Written};
 
@@ -31,16 +33,9 @@ impl Engine {
         let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
         let (members, transport) = (&mut self.members, &mut self.transport);
         let parts = &mut self.placement;
+
         match request {
-            Request::Write(_, _, caller)
-                if caller.fence.is_some() && !members.enable_fenced_writes(groups, transport) =>
-            {
-                reply(caller.result, Err(WriteError::NeedsUpgrade))
-            }
-            Request::Write(to, command, caller) => {
-                self.linger.write_arrived();
-                self.admit(to, command, caller);
-            }
+            Request::Write(to, command, caller) => self.write(to, command, caller),
             Request::Read(target, needs_majority, reader) => {
                 if let Some(group) = groups.touch_target(target) {
                     group.read(needs_majority, reader);
@@ -85,6 +80,21 @@ impl Engine {
             Request::Stop(true) => self.leave(None),
             Request::Stop(false) => self.stop(),
         }
+    }
+
+    fn write(&mut self, to: Destination, command: Bytes, caller: Caller) {
+        let is_known = match caller.guard.as_deref() {
+            None => true,
+            Some(Guard::Fence(_)) => self
+                .members
+                .enable_fenced_writes(&self.groups, &self.transport),
+            Some(Guard::Latches) => self.storage.about.formats.has(Features::TRANSACTIONS),
+        };
+        if !is_known {
+            return reply(caller.result, Err(WriteError::NeedsUpgrade));
+        }
+        self.linger.write_arrived();
+        self.admit(to, command, caller);
     }
 
     fn store(&mut self, change: impl FnOnce(&mut About), caller: Sender<()>) {

@@ -14,7 +14,8 @@ use crate::machine::{Caller, Reader, Waiter};
 use crate::membership::FIRST_GROUP;
 use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
 use crate::placement::{
-    Answered, CoordinatorDone, Listener, LocalRead, Measured, PlacementRequest, SurveyDone,
+    Answered, CoordinatorDone, Evaluated, Listener, LocalRead, Measured, PlacementRequest,
+    SurveyDone,
 };
 use crate::recovery::{AgentDone, RecoveryCall};
 use crate::status::Verification;
@@ -119,6 +120,7 @@ pub(super) enum Outcome {
     Scrubber(Box<Scrubbed>),
     Coordinator(Box<CoordinatorDone>),
     Answer(Box<Answered>),
+    Evaluation(Box<Evaluated>),
     Survey(Box<SurveyDone>),
     Meter(Box<Measured>),
     Agent(Box<AgentDone>),

@@ -17,7 +17,7 @@ use crate::placement::surveys::Part;
 use crate::placement::{
     Announcer, CatalogCopy, Coordinator, Kinds, Leaderships, Local, LocalRead, Meter, Order,
     Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Retirements,
-    Router, Server, Surveys, local_replicas, read_mark, surveys,
+    Router, Server, Surveys, Transactions, local_replicas, read_mark, surveys,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
@@ -29,6 +29,7 @@ pub(super) struct PlacementParts {
     pub(super) reconciler: Reconciler,
     pub(super) router: Router,
     pub(super) server: Server,
+    pub(super) transactions: Transactions,
     pub(super) surveys: Surveys,
     retirements: Retirements,
     pub(super) meter: Meter,
@@ -47,6 +48,7 @@ impl PlacementParts {
             reconciler: Reconciler::default(),
             router: Router::new(storage.me(), storage.about.starts),
             server: Server::default(),
+            transactions: Transactions::default(),
             surveys: Surveys::new(storage.about.starts),
             meter: Meter::new(),
             retirements: Retirements::default(),
@@ -188,7 +190,13 @@ impl Engine {
         parts
             .meter
             .count_reads(read.group, read.must_lead.into(), groups);
-        read.begin(self.storage.me(), &parts.catalog, &parts.reconciler, groups);
+        read.begin(
+            self.storage.me(),
+            &parts.catalog,
+            &parts.reconciler,
+            &parts.router,
+            groups,
+        );
     }
 
     pub(super) fn receive_relay(&mut self, from: NodeId, id: GroupId, content: &[u8]) {
@@ -215,7 +223,8 @@ impl Engine {
                 let reads = questions.iter().filter(|it| it.1.is_query()).count();
                 parts.meter.count_reads(id, reads, groups);
                 let calls = (commands, questions);
-                server.serve((from, id, replica), calls, reconciler, groups, outbox);
+                let requests = server.serve((from, id, replica), calls, reconciler, groups, outbox);
+                requests.and_then(|it| parts.transactions.add(id, it, reconciler, groups));
             }
             Relay::Retire(ticket, index) => {
                 parts

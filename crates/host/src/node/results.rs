@@ -39,6 +39,7 @@ impl Engine {
             }
             Outcome::Agent(done) => self.with_agent(|agent, host, _| agent.done(*done, host)),
             Outcome::Answer(done) => _ = parts.server.done(*done, reconciler, groups, outbox),
+            Outcome::Evaluation(done) => _ = parts.transactions.done(*done, groups, outbox),
             Outcome::Meter(done) => parts.meter.done(*done),
             Outcome::Survey(done) => parts.surveys.done(*done, reconciler, groups, outbox),
         }
@@ -105,6 +106,7 @@ impl Engine {
         if let GroupDone::Machine(key, MachineReport::Applied(writes, _, is_restored)) = &done {
             placement.catalog.has_skipped |= *is_restored && key.group == CATALOG;
             send_results(key.group, writes, groups, &mut placement.outbox);
+            placement.transactions.applied(key.group, writes);
             placement.meter.changed(key.group, writes.len(), groups);
         }
         let Some(finished) = groups.done(done, storage, transport) else {
@@ -125,6 +127,7 @@ impl Engine {
             placement.reconciler.split_changed(id, groups);
             placement.server.dismiss(id, groups, &mut placement.outbox);
         }
+        placement.transactions.advance(id, groups);
         placement.server.applied(id, &placement.reconciler, groups);
         (placement.announcer).applied(id, &placement.reconciler, groups);
         self.linger.answered(results.len(), groups.instant);
@@ -217,6 +220,7 @@ impl Engine {
                 }
                 parts.server.dismiss(id, groups, &mut parts.outbox);
                 parts.leaderships.review(id, &parts.catalog, groups);
+                parts.transactions.advance(id, &mut self.groups);
             }
             LifeEvent::FilesRemoved(id, result) => {
                 parts.reconciler.cleared(id, result, groups.now(), storage)

@@ -53,6 +53,7 @@ impl Engine {
             }
             if output.has_new_role {
                 transport.cancel_streams(id);
+                placement.transactions.advance(id, groups);
                 placement.leaderships.review(id, &placement.catalog, groups);
             }
             compaction.review(id, output, groups, transport);
@@ -100,6 +101,7 @@ impl Engine {
         let placement = &mut self.placement;
         take(&mut self.groups.jobs, Outcome::Group, jobs);
         take(&mut placement.server.jobs, Outcome::Answer, jobs);
+        take(&mut placement.transactions.jobs, Outcome::Evaluation, jobs);
         take(&mut placement.surveys.jobs, Outcome::Survey, jobs);
         take(&mut placement.meter.jobs, Outcome::Meter, jobs);
         take(&mut placement.coordinator.jobs, Outcome::Coordinator, jobs);

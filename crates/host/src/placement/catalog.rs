@@ -277,12 +277,9 @@ impl Catalog {
     /// Returns the description of each group that is not being restored.
     /// Also returns the groups that take part in a split, each with the group whose leader continues it.
     pub(crate) fn listing(&self) -> (BTreeMap<u64, Option<Description>>, BTreeMap<u64, u64>) {
-        let is_child = |it: &Seed| matches!(it, Seed::Split(..) | Seed::LostSplit);
-        let is_splitting =
-            |it: &Record| it.child.is_some() || it.seed.as_deref().is_some_and(is_child);
         let splitting = self
             .groups()
-            .filter(|it| is_splitting(it.1))
+            .filter(|it| it.1.has_unfinished_split())
             .map(|(id, it)| (id, it.parent().unwrap_or(id)))
             .collect();
         (

@@ -118,4 +118,9 @@ pub enum PlacementError {
         "the cluster itself has no leader. Recover all groups (`almadiactl recover`, without --group)"
     )]
     NoMajority,
+    /// The [`Fence`](crate::Fence) of a split is outdated, or comes from another group or another host.
+    #[error(
+        "not split: the group has had another split or another leader since the read. Read its bounds again on the leader"
+    )]
+    Fenced,
 }

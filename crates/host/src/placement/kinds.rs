@@ -8,6 +8,7 @@ use std::{fmt, io};
 use almadia::LogId;
 use bytes::Bytes;
 
+use super::transactional::Evaluate;
 use super::{GroupInfo, Placeable, PlacementError, Remove};
 use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{AnyReplica, Create, Machine, Replaced, SharedReplica, guarded};
@@ -28,6 +29,7 @@ pub(crate) struct Kind {
     pub(crate) remove: Arc<Remove>,
     pub(super) salvage: Arc<Salvage>,
     answer: fn(&dyn Any, &[u8]) -> Result<Bytes, String>,
+    pub(super) evaluate: Option<Evaluate>,
     size_bytes: fn(&dyn Any) -> Option<u64>,
     key_span: fn(&dyn Any, (u64, u64)) -> Option<u64>,
 }
@@ -105,6 +107,7 @@ impl Kinds {
         name: String,
         open: impl Fn(&GroupInfo) -> io::Result<M> + Send + Sync + 'static,
         remove: Arc<Remove>,
+        evaluate: Option<Evaluate>,
     ) {
         let open = Arc::new(open);
         let reopen = Arc::clone(&open);
@@ -131,6 +134,7 @@ impl Kinds {
                     question,
                 )
             },
+            evaluate,
             size_bytes: |machine| machine.downcast_ref::<M>()?.size_bytes(),
             key_span: |machine, limits| Some(machine.downcast_ref::<M>()?.key_span(limits)),
         };

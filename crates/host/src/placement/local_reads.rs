@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use almadia::NodeId;
 use tokio::sync::oneshot::Sender;
 
 use super::copy::CatalogCopy;
 use super::reconciler::Reconciler;
+use super::router::Router;
 use crate::error::ReadError;
 use crate::group::{Groups, RunningGroup};
 use crate::jobs::reply;
@@ -30,6 +32,7 @@ impl LocalRead {
         host: u64,
         catalog: &CatalogCopy,
         reconciler: &Reconciler,
+        router: &Router,
         groups: &mut Groups,
     ) {
         let (id, record) = (self.group, catalog.record(self.group));
@@ -53,7 +56,17 @@ impl LocalRead {
                 let term = self.must_lead.then(|| group.term().0);
                 Ok(Some((Arc::clone(&group.applier.replica), term)))
             }
-            None if self.must_lead => Err(ReadError::NOT_LEADER),
+            None if self.must_lead => {
+                let leader = groups
+                    .get(id)
+                    .and_then(RunningGroup::other_leader)
+                    .map(NodeId::get)
+                    .or_else(|| router.leader(id));
+                let other = leader.map(host_of).filter(|&it| it != host);
+                Err(ReadError::not_leader(other.and_then(|it| {
+                    catalog.catalog().members().get(&it).cloned()
+                })))
+            }
             None if opens => Ok(None),
             None => Err(ReadError::NO_REPLICA),
         };

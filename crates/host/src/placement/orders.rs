@@ -1,6 +1,7 @@
 //! The calls of users as commands of the catalog. An impossible call ends here, before it has changed anything.
 
 use std::collections::BTreeSet;
+use std::ops::Bound::Included;
 
 use bytes::Bytes;
 
@@ -42,7 +43,12 @@ pub(crate) enum GroupOrder {
     Move(String, String),
     /// Lets the member with this name lead.
     Lead(String),
-    Split(String, [Bytes; 2]),
+    Split {
+        name: String,
+        commands: [Bytes; 2],
+        /// The epoch of the record for which the caller has checked its fence.
+        epoch: Option<u64>,
+    },
 }
 
 impl ClusterView {
@@ -52,6 +58,27 @@ impl ClusterView {
         }
         let found = self.catalog.named(name);
         found.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))
+    }
+
+    /// Returns the last name up to `key` that begins with `prefix`. The new group of a split counts when its parent has completed the split.
+    pub(crate) fn name_up_to(&self, prefix: &str, key: &str) -> Option<&str> {
+        let (catalog, names) = (&self.catalog, (Included(prefix), Included(key)));
+        let is_born = |id| catalog.get(id).is_some_and(|it| it.parent().is_none());
+        let listed = catalog
+            .names
+            .range::<str, _>(names)
+            .rfind(|&(_, &id)| is_born(id));
+        let reserved = catalog.reserved.range::<str, _>(names).next_back();
+        listed
+            .map(|(name, _)| name.as_str())
+            .max(reserved.map(|(name, _)| name.as_str()))
+    }
+
+    /// Like [`find`](Self::find), for a group that takes calls.
+    pub(crate) fn find_serving(&self, name: &str) -> Result<(u64, &Record), PlacementError> {
+        Some(self.find(name)?)
+            .filter(|(_, it)| !it.is_restoring())
+            .ok_or_else(|| PlacementError::Restoring(name.to_owned()))
     }
 
     /// Returns the command for an order, or `None` if the order has to wait.
@@ -209,7 +236,10 @@ impl ClusterView {
             GroupOrder::Lead(to) => {
                 Some(self.move_leader(record, to)?).filter(|_| record.is_at_rest())
             }
-            GroupOrder::Split(name, commands) => {
+            GroupOrder::Split {
+                epoch: Some(epoch), ..
+            } if epoch != record.epoch => None,
+            GroupOrder::Split { name, commands, .. } => {
                 self.check_name(&name)?;
                 if commands.iter().any(|it| it.len() > MAX_SPLIT_BYTES) {
                     return Err(PlacementError::TooLarge);

@@ -196,6 +196,15 @@ impl Record {
         self.child.is_some() || self.parent().is_some()
     }
 
+    /// Returns whether the group may still have to apply its command of a split.
+    pub(super) fn has_unfinished_split(&self) -> bool {
+        self.child.is_some()
+            || matches!(
+                self.seed.as_deref(),
+                Some(Seed::Split(..) | Seed::LostSplit)
+            )
+    }
+
     pub(crate) const fn is_restored(&self) -> bool {
         self.seed.is_none() && self.moving.is_none()
     }
@@ -217,7 +226,7 @@ impl Record {
         self.is_restoring() || is_alone && spreads && !self.is_adopting
     }
 
-    pub(super) const fn is_at_rest(&self) -> bool {
+    pub(crate) const fn is_at_rest(&self) -> bool {
         self.moving.is_none() && self.seed.is_none() && self.child.is_none()
     }
 

@@ -60,6 +60,11 @@ impl Router {
         })
     }
 
+    /// Returns the replica that has last got the calls of this host.
+    pub(crate) fn leader(&self, id: GroupId) -> Option<u64> {
+        self.routes.get(&id)?.leader
+    }
+
     pub(crate) fn has_work(&self) -> bool {
         !self.touched.is_empty()
     }
@@ -307,6 +312,12 @@ impl Router {
             let (record, view) = (catalog.record(id)?, &catalog.view);
             let voters = record.voters.iter();
             let (working, absent): (Vec<u64>, _) = voters.partition(|&&it| view.works(record, it));
+            if working.len() > absent.len() && record.has_unfinished_split() {
+                return Some(Problem::SlowSplit {
+                    group: id.0,
+                    group_name: None,
+                });
+            }
             let awaited = if absent.is_empty() { working } else { absent };
             let names = awaited.into_iter().map(|it| view.name(host_of(it)));
             let (group, members) = (id.0, names.collect());

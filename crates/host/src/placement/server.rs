@@ -29,7 +29,7 @@ use crate::error::{MAX_WRITE_BYTES, ReadError};
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
-use crate::machine::{Applied, Delivery};
+use crate::machine::{Applied, Delivery, is_transaction_request};
 use crate::membership::{host_of, is_route};
 use crate::small::{IdMap, grow_map};
 use crate::transport::in_parts;
@@ -120,6 +120,15 @@ fn reply_of(replica: u64, ticket: Ticket, answer: Option<Result<Bytes, String>>)
     answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(ticket, it))
 }
 
+fn take_transactions(commands: &mut Vec<Bytes>) -> Option<Vec<Bytes>> {
+    commands.iter().find(|it| is_transaction_request(it))?;
+    let (requests, others) = commands
+        .drain(..)
+        .partition(|it| is_transaction_request(it));
+    *commands = others;
+    Some(requests)
+}
+
 fn leading_term(id: GroupId, groups: &GroupsView) -> Option<Term> {
     let leader = groups.get(id).filter(|it| it.is_leader())?;
     Some(leader.term())
@@ -149,15 +158,15 @@ pub(crate) fn send_results(
 }
 
 impl Server {
-    /// Serves [`Relay::Calls`] of the host `from` for a replica of a group.
+    /// Serves [`Relay::Calls`] of the host `from` for a replica of a group. Returns the requests of transactions, if it leads.
     pub(crate) fn serve(
         &mut self,
         (from, id, replica): (u64, GroupId, u64),
-        (commands, mut questions): (Vec<Bytes>, Vec<(Ticket, Question)>),
+        (mut commands, mut questions): (Vec<Bytes>, Vec<(Ticket, Question)>),
         reconciler: &Reconciler,
         groups: &mut Groups,
         outbox: &mut Outbox,
-    ) -> Option<()> {
+    ) -> Option<Vec<Bytes>> {
         let mark = reconciler.mark_of(id).filter(|it| it.replica == replica);
         let term = mark.and_then(|_| leading_term(id, groups));
         if mark.is_some() {
@@ -193,6 +202,7 @@ impl Server {
             held(*ticket);
         }
         questions.retain(|it| !matches!(it.1, Question::Verify));
+        let requests = take_transactions(&mut commands);
         if !commands.is_empty() {
             group.forward(commands);
         }
@@ -208,7 +218,7 @@ impl Server {
                 kind,
             });
         }
-        Some(())
+        requests
     }
 
     /// Drops the held questions whose callers have given up.

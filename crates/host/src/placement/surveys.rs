@@ -131,6 +131,10 @@ impl Surveys {
 
     pub(crate) fn receive(&mut self, ticket: Ticket, part: Part, outbox: &mut Outbox) {
         let is_last = matches!(part, Part::Sightings(_));
+        // Only the leader describes a single group.
+        if matches!(&part, Part::Sightings(it) if !it.is_empty()) {
+            self.calls.hurry(ticket, |&of| of != CATALOG);
+        }
         self.calls.receive(ticket, part, |_| is_last);
         self.follow_up(outbox);
     }

@@ -341,6 +341,14 @@ pub enum Problem {
         /// The name of its member.
         member: Option<String>,
     },
+    /// Calls of this host have waited for a split for longer than two election timeouts.
+    #[non_exhaustive]
+    SlowSplit {
+        /// The id of the group.
+        group: u64,
+        /// The name of the group.
+        group_name: Option<String>,
+    },
 }
 
 /// The resource that limits an [overloaded](Problem::Overloaded) cluster.
@@ -441,6 +449,9 @@ impl Problem {
             Self::Machine { .. } => "Repair the state machine or its disk. The host tries again",
             Self::MachineHanging { .. } => {
                 "Check the disk of the state machine, its snapshots, and the code that reads it. If it never returns, end the process"
+            }
+            Self::SlowSplit { .. } => {
+                "Wait, and check the problems of its hosts. For shorter splits, implement `local_snapshot`, and let the commands of a split only change the bounds"
             }
             Self::CallsWait { .. } => {
                 "Check the status of these members, and that the group is open there"

@@ -47,6 +47,15 @@ pub(crate) enum Leader {
     NotAsked(&'static str),
 }
 
+impl Leader {
+    pub(crate) const fn id(&self) -> Option<u64> {
+        match *self {
+            Self::Known(id) => Some(id),
+            Self::Unknown(_) | Self::NotAsked(_) => None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replica {
     pub(crate) id: u64,

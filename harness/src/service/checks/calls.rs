@@ -100,6 +100,11 @@ impl Calls {
         }
     }
 
+    pub(super) fn declined(&mut self, view: View<'_, '_>, ticket: Ticket, read: Option<Point>) {
+        read.inspect(|&it| self.read(view, ticket, it));
+        self.refused.push(ticket);
+    }
+
     pub(super) fn failed(
         &mut self,
         view: View<'_, '_>,
@@ -126,11 +131,16 @@ impl Calls {
             || cluster.machines[ticket.at].breakdown.skew_in(ticket.group) != Skew::None;
         let is_fenced = cluster.history.lock().fenced.contains_key(&ticket.number);
 
+        let is_transaction = cluster
+            .history
+            .lock()
+            .transactions
+            .contains_key(&ticket.number);
         let may_be_shed = self.hasty.remove(&ticket.number);
         let causes = [
             (WriteError::Fenced, is_fenced),
             // A host may not have heard all members yet.
-            (WriteError::NeedsUpgrade, is_fenced),
+            (WriteError::NeedsUpgrade, is_fenced || is_transaction),
             (WriteError::Stopped, true),
             (WriteError::Busy, may_be_shed),
             (WriteError::TimedOut, may_be_shed),
@@ -163,7 +173,10 @@ impl Calls {
     pub(crate) fn check_refused(&mut self, view: View<'_, '_>) {
         for Ticket { group, number, .. } in self.refused.drain(..) {
             let mut facts = view.cluster.history.lock();
-            let (is_fenced, order) = (facts.fenced.contains_key(&number), facts.group(group));
+            let (is_fenced, order) = (
+                facts.fenced.contains_key(&number) || facts.transactions.contains_key(&number),
+                facts.group(group),
+            );
             // A recovery can drop the first copy of a fenced write, together with the hosts that have applied it.
             let is_applied = match is_fenced && order.is_recovering() {
                 true => order.contains(order.before().seen, number),

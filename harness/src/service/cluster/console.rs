@@ -334,10 +334,16 @@ impl<'c, 'a> Console<'c, 'a> {
         self.0.test_backup(group, sort, content)
     }
 
+    /// Returns the two commands of a split, if a user chooses them.
+    pub(crate) fn split_commands(&self, dice: &mut Dice) -> Option<[Vec<u8>; 2]> {
+        self.0.code.engine().map(|it| it.engine.split(dice))
+    }
+
     /// Returns a random command for a state machine that is no service.
     pub(crate) fn plain_command(&self, dice: &mut Dice) -> Vec<u8> {
         match self.0.code {
             Code::Machine(_, command) => command(dice),
+            Code::Engine(it) => it.engine.command(dice),
             Code::Own | Code::Service(_) | Code::Placed(_) => {
                 dice.below(u64::MAX).to_le_bytes().to_vec()
             }

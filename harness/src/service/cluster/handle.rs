@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use almadia_host::host_engine::Backup;
 use almadia_host::{
-    Admin, BackupError, BackupSummary, Fence, GroupReport, HostVerification, LeadershipEvents,
-    NotReady, OpenError, Placed, Placement, PlacementError, ReadError, RecoveryError, RecoveryPlan,
-    Replicated, Status, StopCheck, Verification, Watch, WriteError,
+    Admin, BackupError, BackupSummary, CallError, Fence, GroupReport, HostVerification,
+    LeadershipEvents, NotReady, OpenError, Placed, Placement, PlacementError, ReadError,
+    RecoveryError, RecoveryPlan, Replicated, Status, StopCheck, Verification, Watch, WriteError,
 };
 use bytes::Bytes;
 
 use super::network::Time;
-use crate::service::code::{Observed, Sort, Wrapped};
+use crate::service::code::{Observed, Request, Response, Sort, Wrapped};
 use crate::service::history::Point;
 
 /// A value whose type depends on whether its state machine has a disk.
@@ -196,6 +196,7 @@ impl PlacedHandle {
     forward! {
         async fn write(command: Vec<u8>) -> Result<Bytes, WriteError>;
         async fn write_fenced(fence: Fence, command: Vec<u8>) -> Result<Bytes, WriteError>;
+        async fn execute(request: Request) -> Result<Response, CallError>;
         async fn query(question: Option<(Bytes, u32)>) -> Result<Point, PlacementError>;
         async fn query_confirmed(question: Option<(Bytes, u32)>) -> Result<Point, PlacementError>;
         async fn backup_content() -> Result<Vec<u8>, PlacementError>;
@@ -240,12 +241,20 @@ impl PlacedHandle {
 
     pub(crate) async fn split(
         &self,
+        fence: Option<Fence>,
         name: &str,
         [own, new]: [Vec<u8>; 2],
     ) -> Result<Self, PlacementError> {
-        match self {
-            Self::Memory(it) => it.split(name, own, new).await.map(Self::Memory),
-            Self::Disk(it) => it.split(name, own, new).await.map(Self::Disk),
+        match (self, fence) {
+            (Self::Memory(it), None) => it.split(name, own, new).await.map(Self::Memory),
+            (Self::Disk(it), None) => it.split(name, own, new).await.map(Self::Disk),
+            (Self::Memory(it), Some(fence)) => it
+                .split_fenced(fence, name, own, new)
+                .await
+                .map(Self::Memory),
+            (Self::Disk(it), Some(fence)) => {
+                it.split_fenced(fence, name, own, new).await.map(Self::Disk)
+            }
         }
     }
 }

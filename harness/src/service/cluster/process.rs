@@ -144,6 +144,7 @@ impl Cluster<'_> {
             .store(self.climate.has_sizes, Relaxed);
         Workshop {
             disks: Arc::clone(&self.disks),
+            engine: self.code.engine().cloned(),
             directory: machine.directory,
             volume: machine.volume,
             padding: self.climate.snapshot_padding,
@@ -165,7 +166,7 @@ impl Cluster<'_> {
 
     fn open_in(&mut self, workshop: &Workshop, group: u64, sort: Sort) -> Observed {
         let subject = match self.code {
-            Code::Own | Code::Placed(_) => return workshop.open(group, sort),
+            Code::Own | Code::Placed(_) | Code::Engine(_) => return workshop.open(group, sort),
             Code::Service(programs) => {
                 return workshop.open_service(programs[usize::from(workshop.program.1)], group);
             }

@@ -10,113 +10,19 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use almadia::LogIndex;
 use almadia_host::host_engine::{Agenda, CheckKind, Inspection, Rules, Stamp};
-use almadia_host::{Command, Machine, Output, Placeable};
+use almadia_host::{Command, Machine, Placeable};
 use bytes::{Buf, BufMut, Bytes};
 
 use super::breakdown::{Breakdown, Hook};
 use super::checkpoint::Checkpoint;
 use super::ledger::outbox_of;
+use super::subject::Subject;
 use super::typed::PlacedProgram;
-use crate::service::history::{History, Point};
+use crate::service::history::{ADVICE, History, Point};
 use crate::storage::Place as _;
 
 /// The size of a [`Point`] in a snapshot or a position.
 const POINT_BYTES: usize = 16;
-
-/// A state machine of any type.
-pub(crate) trait Subject: Send + Sync {
-    fn apply(
-        &mut self,
-        commands: &[Command<'_>],
-        finish: &mut dyn FnMut(Vec<Bytes>) -> Bytes,
-    ) -> io::Result<()>;
-    fn position(&self) -> io::Result<Option<Bytes>>;
-    fn flush(&self) -> io::Result<()>;
-    fn snapshot(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>>;
-    fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>>;
-    fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
-    fn restore_stream(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
-    fn rules(&self) -> Option<Rules>;
-    fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String>;
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String>;
-    fn agenda(&self) -> Agenda;
-    fn leave_cluster(&mut self);
-    fn wants_streams(&self) -> bool;
-    fn as_any(&self) -> &dyn Any;
-}
-
-impl<M: Machine> Subject for M {
-    fn apply(
-        &mut self,
-        commands: &[Command<'_>],
-        finish: &mut dyn FnMut(Vec<Bytes>) -> Bytes,
-    ) -> io::Result<()> {
-        let mut finish =
-            |results: Vec<M::Output>| finish(results.into_iter().map(Output::into_bytes).collect());
-        if M::HAS_DISK {
-            return self.apply_all(commands, finish);
-        }
-        finish(
-            commands
-                .iter()
-                .filter_map(|it| self.apply_now(it))
-                .collect(),
-        );
-        Ok(())
-    }
-
-    fn position(&self) -> io::Result<Option<Bytes>> {
-        self.stored_position()
-    }
-
-    fn flush(&self) -> io::Result<()> {
-        self.make_durable()
-    }
-
-    fn snapshot(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
-        self.save_inspected(inspection)
-    }
-
-    fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
-        self.chosen_data()
-    }
-
-    fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
-        self.load(from, position)
-    }
-
-    fn restore_stream(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
-        self.load_stream(from, position)
-    }
-
-    fn rules(&self) -> Option<Rules> {
-        Machine::rules(self)
-    }
-
-    fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String> {
-        Machine::begin_with(self, first_state)
-    }
-
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
-        Machine::prepare(self, command, stamp)
-    }
-
-    fn agenda(&self) -> Agenda {
-        Machine::agenda(self)
-    }
-
-    fn leave_cluster(&mut self) {
-        Machine::leave_cluster(self);
-    }
-
-    fn wants_streams(&self) -> bool {
-        Machine::wants_streams(self)
-    }
-
-    fn as_any(&self) -> &dyn Any {
-        self
-    }
-}
 
 /// Returns the bytes with which the command with this number begins. They identify it in a log.
 pub(crate) const fn mark_of(number: u64) -> [u8; 8] {
@@ -141,7 +47,7 @@ fn decode<'a>(command: &Command<'a>) -> (u64, Command<'a>) {
     (number, Command::new(command.index, &data[..length]))
 }
 
-fn with_point(point: Point, rest: &[u8]) -> Bytes {
+pub(super) fn with_point(point: Point, rest: &[u8]) -> Bytes {
     [&point.count.to_le_bytes(), &point.hash.to_le_bytes(), rest]
         .concat()
         .into()
@@ -161,12 +67,12 @@ pub(crate) struct Observed {
     pub(crate) point: Point,
     /// The time in the last stamp.
     time: u64,
-    group: u64,
+    pub(super) group: u64,
     /// The key of this state machine in the list of its [`Breakdown`].
     instance: u64,
     padding: u64,
     history: History,
-    breakdown: Arc<Breakdown>,
+    pub(super) breakdown: Arc<Breakdown>,
     /// Whether the state machine is a service of a user, and its program if that can be placed.
     pub(super) is_users_service: bool,
     pub(super) program: Option<Arc<dyn PlacedProgram>>,
@@ -176,6 +82,7 @@ pub(crate) struct Observed {
     pub(super) is_database: bool,
     /// Whether it chooses its data to verify.
     pub(super) has_checksums: bool,
+    pub(super) is_users_engine: bool,
 }
 
 impl Observed {
@@ -206,6 +113,7 @@ impl Observed {
             is_old: false,
             is_database: false,
             has_checksums: false,
+            is_users_engine: false,
             program: None,
         }
     }
@@ -214,13 +122,22 @@ impl Observed {
         self.subject.as_any()
     }
 
-    /// Returns the snapshot of the state machine under test.
+    /// Returns the data to verify of the state machine under test, or else its snapshot.
     pub(crate) fn content(&self) -> io::Result<Vec<u8>> {
-        let mut content = Vec::new();
-        self.subject
-            .snapshot(Arc::default())?
-            .read_to_end(&mut content)?;
-        Ok(content)
+        self.subject.content()
+    }
+
+    /// Compares the engine of a user with all others that have had the same commands.
+    pub(super) fn check_content(&self, duty: &str) {
+        if let Some(Ok(content)) = self.is_users_engine.then(|| self.content()) {
+            let (checksum, mut facts) = (crc32fast::hash(&content), self.history.lock());
+            if *facts.contents.entry(self.point.hash).or_insert(checksum) != checksum {
+                facts.violate(format!(
+                    "group {}: two replicas with the same commands differ. {duty}",
+                    self.group
+                ));
+            }
+        }
     }
 
     pub(crate) fn agenda(&self) -> Agenda {
@@ -250,6 +167,12 @@ impl Observed {
                  for example through `Arc<Mutex<_>>`{commands}"
             ));
         }
+    }
+
+    fn with_head(&self, snapshot: impl Read + Send + 'static) -> Box<dyn Read + Send> {
+        self.check_content(ADVICE);
+        let head = with_point(self.point, &vec![b'.'; self.padding as usize]);
+        Box::new(Read::chain(Cursor::new(head), snapshot))
     }
 
     fn after_transaction(&mut self, point: Point, given: &[u8]) {
@@ -292,6 +215,7 @@ impl Observed {
         called.or_else(|error| if self.has_disk { Err(error) } else { Ok(()) })?;
         self.breakdown.speed.apply(commands.len());
         let is_correct = self.breakdown.enter(self.group);
+        let whole = commands;
         let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(decode).unzip();
         let (mut point, mut position, clone) = (self.point, Bytes::new(), self.clone_state());
         self.subject.apply(&commands, &mut |results| {
@@ -302,9 +226,13 @@ impl Observed {
             if self.is_old {
                 facts.old_results.extend(results.iter().cloned());
             }
-            for ((command, &number), result) in commands.iter().zip(&numbers).zip(&results) {
+            for ((command, &number), result) in whole.iter().zip(&numbers).zip(&results) {
                 let after = point.after([number, command.index.0, self.time]);
                 if is_correct {
+                    if facts.transactions.contains_key(&number) {
+                        let read = point_in(&command.data[command.data.len() - POINT_BYTES..]);
+                        facts.check_transaction(self.group, number, read..point, result);
+                    }
                     facts.applied(
                         self.group,
                         [point, after],
@@ -480,6 +408,10 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     }
 
     fn save_local(&self) -> io::Result<Box<dyn Read + Send>> {
+        if self.0.is_users_engine {
+            self.0.breakdown.call(Hook::Snapshot, self.0.group)?;
+            return Ok(self.0.with_head(self.0.subject.local_snapshot()?));
+        }
         if !self.0.is_database {
             return self.save();
         }
@@ -497,11 +429,8 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         it.breakdown.wait_for_lock(it.group);
         let late = LateReader {
             reader: it.subject.snapshot(inspection)?,
-            // A service is cloned, and its bytes may differ each time.
-            expected: it
-                .subject
-                .rules()
-                .is_none()
+            // A service is cloned, and its bytes may differ each time. So may a copy of files.
+            expected: (it.subject.rules().is_none() && it.subject.data_to_verify()?.is_none())
                 .then(|| it.content())
                 .transpose()?,
             read: Vec::new(),
@@ -510,8 +439,7 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
             history: it.history.clone(),
             breakdown: Arc::clone(&it.breakdown),
         };
-        let head = with_point(it.point, &vec![b'.'; it.padding as usize]);
-        Ok(Box::new(Read::chain(Cursor::new(head), late)))
+        Ok(it.with_head(late))
     }
 
     fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
@@ -583,6 +511,9 @@ impl<const DISK: bool> Wrapped<DISK> {
         }
         restored?;
         it.after_transaction(point, &position);
+        it.check_content(
+            "`restore` must replace the whole state by that of `snapshot` or of `local_snapshot`",
+        );
         let mut facts = it.history.lock();
         facts.restores += 1;
         facts.group(it.group).loaded(point);

@@ -9,7 +9,7 @@ use almadia_host::host_engine::{
 use almadia_host::{CallError, Placeable, Served, Service};
 use bytes::Bytes;
 
-use super::observed::Subject;
+use super::subject::Subject;
 use crate::Dice;
 
 /// One version of a service, of any type.

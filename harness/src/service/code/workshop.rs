@@ -8,8 +8,10 @@ use almadia_host::{GroupInfo, Host, HostBuilder, OnDisk};
 
 use super::breakdown::{Breakdown, Hook};
 use super::chain::{Chain, Disks};
+use super::engine::EngineDisks;
 use super::ledger::{FIRST_SUM, HAS_OUTBOX};
-use super::observed::{Observed, Subject, Wrapped};
+use super::observed::{Observed, Wrapped};
+use super::subject::Subject;
 use super::{PlacedProgram, Program, Sort, Upgrade};
 use crate::service::history::History;
 
@@ -27,6 +29,8 @@ pub(crate) struct Visit {
 #[derive(Clone)]
 pub(crate) struct Workshop {
     pub(crate) disks: Arc<Disks>,
+    /// The storage engine of a user, which replaces these disks.
+    pub(crate) engine: Option<Arc<EngineDisks>>,
     /// The numbers of the directory of the host, and of the volume for the data of placed groups.
     pub(crate) directory: u64,
     pub(crate) volume: u64,
@@ -62,6 +66,19 @@ impl Workshop {
 
     /// Opens one of the simulator's own state machines, or the placed service of a user.
     pub(crate) fn open(&self, group: u64, sort: Sort) -> Observed {
+        if let Some(engine) = &self.engine {
+            let subject = engine
+                .open(self.breakdown.machine, self.disk(group))
+                .unwrap_or_else(|error| {
+                    let violation = format!("`open` must succeed, also after a crash: {error}");
+                    self.history.lock().violate(violation.clone());
+                    panic!("{violation}")
+                });
+            let mut observed = self.observe(subject, group, sort);
+            observed.is_users_engine = true;
+            observed.check_content("`open` must find the state that belongs to the stored position, and none after `remove`");
+            return observed;
+        }
         FIRST_SUM.set(self.first_sum);
         HAS_OUTBOX.set(self.has_outbox);
         let subject: Box<dyn Subject> = match sort {
@@ -121,7 +138,7 @@ impl Workshop {
 
     fn add_kind<const DISK: bool>(&self, builder: HostBuilder, sort: Sort) -> HostBuilder {
         let (opener, remover) = (self.clone(), self.clone());
-        builder.kind_on_disk(
+        builder.transactional_kind(
             sort.kind(),
             move |group| {
                 opener.visit(group, false)?;
@@ -130,7 +147,9 @@ impl Workshop {
             move |group| {
                 remover.visit(group, true)?;
                 remover.disks.remove(remover.disk(group.id));
-                Ok(())
+                remover.engine.as_ref().map_or(Ok(()), |it| {
+                    it.remove(remover.breakdown.machine, remover.disk(group.id))
+                })
             },
         )
     }

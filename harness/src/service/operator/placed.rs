@@ -460,7 +460,11 @@ impl Operator {
             format!("{COPY} {}", console.next_number()),
         );
         let parent = self.announce(console, at, id, format_args!("a split into {child}"));
-        let [own, new] = [(); 2].map(|()| {
+        let chosen = console.split_commands(&mut self.dice);
+        let [own, new] = [0, 1].map(|half| {
+            if let Some(chosen) = &chosen {
+                return console.numbered(&chosen[half], 0, None);
+            }
             let typed = (sort == Sort::Service)
                 .then(|| console.typed_command((at, id), None, &mut self.dice, None));
             match typed.flatten() {
@@ -476,11 +480,37 @@ impl Operator {
             name: child.clone(),
             numbers: [own.0, new.0],
         }));
+        let history = console
+            .settings()
+            .is_database
+            .then(|| console.history().clone());
         console.call(at, ("split", id), async move {
             let result = match found.await {
-                Ok(group) => group.split(&child, [own.1, new.1]).await,
+                Ok(group) => {
+                    let read = if history.is_some() {
+                        group.read_fenced().await.ok()
+                    } else {
+                        None
+                    };
+                    if let Some((history, (point, _))) = history.zip(read) {
+                        history.lock().fenced_splits.insert(own.0, point);
+                    }
+                    group
+                        .split(read.map(|(_, fence)| fence), &child, [own.1, new.1])
+                        .await
+                }
                 Err(refusal) => return refusal,
             };
+            if matches!(result, Err(PlacementError::Fenced)) {
+                return Signal::Record(Record::Declined(
+                    Ticket {
+                        number: own.0,
+                        at,
+                        group: id,
+                    },
+                    None,
+                ));
+            }
             if matches!(result, Err(PlacementError::Superseded)) {
                 return Signal::then(move |operator, console| {
                     operator.placed.expire_report(console.now());

@@ -60,6 +60,39 @@ pub(super) fn a_stalled_transaction_is_refused(world: &mut World<'_>) {
     assert_eq!(commit(world, first), (2, 1));
 }
 
+/// Machine 0 has no replica.
+pub(super) fn transactions_outlast_splits_and_leaders(world: &mut World<'_>) {
+    let (id, [leader, ..]) = begin_database(world);
+    let mut dice = Dice::new(world.dice.below(u64::MAX));
+    for step in 0..150 {
+        for keys in [3, 1 << (step % 8)] {
+            world.operate(|operator, console| {
+                transactions::execute(operator, console, (0, id), keys, FOREVER, &mut dice)
+            });
+        }
+        match step {
+            20 => world.operate(|operator, console| operator.split_placed(console, 0, id)),
+            120 => restart(world, leader),
+            _ => {}
+        }
+        world.pass(SECOND / 100);
+    }
+    world.wait_for_calls("write");
+    assert_eq!(
+        world.totals().transactions + world.totals().declined_transactions,
+        300
+    );
+}
+
+pub(super) fn one_of_two_fenced_splits_is_refused(world: &mut World<'_>) {
+    let (id, [leader, ..]) = begin_database(world);
+    (0..2).for_each(|_| {
+        world.operate(|operator, console| operator.split_placed(console, leader, id))
+    });
+    world.wait_for_calls("split");
+    assert_eq!(world.totals().splits, 1);
+}
+
 pub(super) fn a_split_outdates_a_fence(world: &mut World<'_>) {
     let (id, [leader, ..]) = begin_database(world);
     evaluate(world, leader, id);

@@ -260,6 +260,8 @@ scenarios! {
     upgrades::a_group_returns_to_a_host_that_has_lacked_its_kind: Placement, MEMORY;
     databases::a_stalled_transaction_is_refused: Placement, ALL;
     databases::a_split_outdates_a_fence: Placement, ALL;
+    databases::transactions_outlast_splits_and_leaders: Placement, BOTH;
+    databases::one_of_two_fenced_splits_is_refused: Placement, ALL;
     databases::a_new_leader_fences_writes_while_a_member_is_lost: Hosts(3), ALL;
     databases::followers_read_their_own_replicas: Placement, ALL;
     databases::a_local_read_waits_for_the_end_of_a_split: Placement, ALL;

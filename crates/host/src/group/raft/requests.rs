@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::Group;
 use crate::group::pipeline::Work;
 use crate::log::{Files, GroupId};
-use crate::machine::{Decoded, LogCommand, Period, RequestId, Stamp, is_routed, is_thaw, is_write};
+use crate::machine::{Decoded, Guard, LogCommand, RequestId, Stamp, is_routed, is_thaw, is_write};
 use crate::membership::{ClusterChange, Features, NamesChange};
 use crate::small::grow_queue;
 use crate::storage::GroupStorage;
@@ -37,9 +37,7 @@ impl Forwarded {
 
     fn push(&mut self, id: RequestId, command: Bytes) {
         let first = self.commands.front().map(|it| it.0);
-        if self.bytes < MAX_FORWARDED_BYTES
-            && first.is_none_or(|it| it != id && self.ids.insert(id))
-        {
+        if first.is_none_or(|it| it != id && self.ids.insert(id)) {
             self.bytes += command.len();
             grow_queue(&mut self.commands).push_back((id, command));
         }
@@ -182,11 +180,11 @@ impl<F: Files> Group<F> {
         self.write_in(None, data)
     }
 
-    /// Like [`write`](Self::write). With a period, the write is fenced.
-    pub(crate) fn write_in(&mut self, period: Option<&Period>, data: &[u8]) -> Option<u64> {
+    /// Like [`write`](Self::write). With a guard, the write is fenced.
+    pub(crate) fn write_in(&mut self, guard: Option<&Guard>, data: &[u8]) -> Option<u64> {
         self.wake_for_request();
         let chunk = &mut self.chunk;
-        let encode = |id, oldest| LogCommand::write_in(period, chunk, id, oldest, data);
+        let encode = |id, oldest| LogCommand::write_in(guard, chunk, id, oldest, data);
         self.writes.add(encode, self.now)
     }
 
@@ -267,10 +265,21 @@ impl<F: Files> Group<F> {
             };
             if !is_write(&command) {
                 drop(self.node.propose("", command));
-            } else if !self.is_disk_full {
+            } else if !self.is_disk_full
+                && self
+                    .forwarded
+                    .as_ref()
+                    .is_none_or(|it| it.bytes < MAX_FORWARDED_BYTES)
+            {
                 self.forwarded.get_or_insert_default().push(id, command);
             }
         }
+    }
+
+    /// Like [`forward`](Self::forward), for the entry of a transaction. It holds latches, so it is dropped only with the leadership.
+    pub(crate) fn log_transaction(&mut self, id: RequestId, entry: Bytes) {
+        self.wake_for_request();
+        self.forwarded.get_or_insert_default().push(id, entry);
     }
 
     fn append_forwarded(&mut self, room: &mut u64) {

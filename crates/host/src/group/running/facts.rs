@@ -154,6 +154,10 @@ impl RunningGroup {
         self.raft.split()
     }
 
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.raft.is_disk_full()
+    }
+
     pub(crate) fn is_frozen(&self) -> bool {
         self.raft.frozen().is_some()
     }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::RunningGroup;
 use crate::log::GroupId;
+use crate::machine::RequestId;
 use crate::membership::{
     ClusterChange, Directive, Features, Member, NamesChange, ReplicaId, Target, host_of, is_route,
 };
@@ -35,6 +36,11 @@ impl RunningGroup {
     /// Takes commands from another host, which repeats them if necessary.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.raft.forward(commands);
+    }
+
+    /// Makes sure that an entry with this id is applied, unless the period of this leader ends.
+    pub(crate) fn log_transaction(&mut self, id: RequestId, entry: Bytes) {
+        self.raft.log_transaction(id, entry);
     }
 
     /// Releases the results of this replica, if it is among these origins. A host that writes no more would otherwise leave them in each

@@ -320,8 +320,8 @@ impl Route {
         self.writes.send(|id, (command, caller)| {
             let has_room = bytes < max_bytes && room.spent < room.allowance;
             if has_room {
-                let fence = caller.fence.as_deref();
-                commands.push(LogCommand::write_in(fence, &mut chunk, id, oldest, command));
+                let guard = caller.guard.as_deref();
+                commands.push(LogCommand::write_in(guard, &mut chunk, id, oldest, command));
                 bytes += command.len() as u64;
                 room.spent += commands.last().map_or(0, Bytes::len) as u64;
             }

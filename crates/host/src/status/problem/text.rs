@@ -70,6 +70,10 @@ macro_rules! of_one_group {
             group: $group,
             group_name: $name,
             ..
+        } | Problem::SlowSplit {
+            group: $group,
+            group_name: $name,
+            ..
         } | Problem::CallsWait {
             group: $group,
             group_name: $name,
@@ -263,6 +267,7 @@ impl fmt::Display for Problem {
                 f,
                 "the state machine of {group} does not finish a command, a query, its snapshot, its opening or its removal"
             ),
+            Self::SlowSplit { .. } => write!(f, "the calls of {group} wait for its split"),
             Self::CallsWait { members, .. } => write!(
                 f,
                 "the calls of {group} wait: {} must take part",

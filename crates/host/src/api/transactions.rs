@@ -1,0 +1,49 @@
+//! The caller's part of a transaction. `placement/transactions.rs` has the leader's part.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::placed::Placed;
+use crate::error::{CallError, WriteError};
+use crate::machine::{Guard, Machine};
+use crate::placement::transactional::{Transactional, decode_response, encode_request};
+
+impl<M: Machine + Transactional> Placed<M> {
+    /// Runs a transaction on the leader, and returns its response when its command is applied. This works on any host.
+    ///
+    /// Transactions are linearizable. Those with different [keys](Transactional::keys) run concurrently, and share round trips and fsyncs.
+    /// A transaction takes effect at most once, even if hosts fail, or the group moves or splits. If you drop the future, the transaction
+    /// can still take effect, and the leader keeps its latches until then.
+    ///
+    /// Each transaction writes a log entry, even without a command. Use [`query`](Self::query) for pure reads.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError::Evaluation`] if `evaluate` fails or panics, [`WriteError::NeedsUpgrade`] before the cluster has ended its upgrade, and the
+    /// errors of [`write`](Self::write). [`CallError::may_be_applied`] returns whether the transaction may have had an effect.
+    #[doc(alias = "transaction")]
+    pub async fn execute(&self, request: M::Request) -> Result<M::Response, CallError> {
+        let encoded = encode_request::<M>(&request).map_err(CallError::Command)?;
+        drop(request);
+        let limit = self.client.timeout.map(|it| (Instant::now(), it));
+        let mut has_asked = false;
+        loop {
+            let timeout = limit.map(|(start, it)| it.saturating_sub(start.elapsed()));
+            match self
+                .write_within::<Bytes>(timeout, encoded.clone(), Some(Guard::Latches))
+                .await
+            {
+                // The log has refused this id for good, so another id cannot cause a second effect.
+                Err(WriteError::Fenced) => {}
+                // This host may not have applied the end of the upgrade yet.
+                Err(WriteError::NeedsUpgrade) if !has_asked => {
+                    let read = Box::pin(self.client.in_time(self.client.read_first_group()));
+                    read.await.map_err(|_| WriteError::NeedsUpgrade)?;
+                    has_asked = true;
+                }
+                result => return decode_response::<M>(&result?),
+            }
+        }
+    }
+}

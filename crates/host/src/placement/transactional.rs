@@ -1,0 +1,210 @@
+//! The trait for transactions, and the encoding of their requests and responses.
+//!
+//! A request begins with the number of its keys (4 bytes, all bits set for the whole group) and their hashes (8 bytes each). A response
+//! begins with one byte that distinguishes it from the text of a failure. The values of the user follow as MessagePack.
+
+use std::any::Any;
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use twox_hash::XxHash64;
+
+use super::Placeable;
+use crate::error::{CallError, MAX_WRITE_BYTES};
+use crate::machine::OnDisk;
+use crate::service::{format, reading};
+
+const ALL_KEYS: u32 = u32::MAX;
+const FAILURE: u8 = 0;
+const SUCCESS: u8 = 1;
+const MAX_FAILURE_CHARS: usize = 4096;
+
+/// A placed state machine whose leader evaluates transactions, and replicates only their commands.
+///
+/// Register it with [`transactional_kind`](crate::HostBuilder::transactional_kind), and call [`execute`](crate::Placed::execute) on any
+/// host. The leader latches the keys of a request, calls [`evaluate`](Self::evaluate), and keeps the latches until the command is applied.
+/// Requests and responses have the [format and the limits](crate::Service#types) of the commands of a service.
+///
+/// ```
+/// # use std::{collections::BTreeMap, io};
+/// # use almadia_host::{Bytes, Keys, Placeable, Transactional};
+/// struct Stock(BTreeMap<String, u64>);
+/// # impl Placeable for Stock { type Question = (); type Answer = (); fn answer(&self, (): ()) {} }
+///
+/// impl Transactional for Stock {
+///     /// The article to sell.
+///     type Request = String;
+///     /// The remaining number, or `None` if the article was sold out.
+///     type Response = Option<u64>;
+///
+///     fn keys(article: &String) -> Keys {
+///         Keys::of([article])
+///     }
+///
+///     fn evaluate(&self, article: String) -> io::Result<(Option<Bytes>, Option<u64>)> {
+///         let left = self.0.get(&article).and_then(|it| it.checked_sub(1));
+///         Ok((left.map(|it| format!("{it} {article}").into()), left))
+///     }
+/// }
+/// ```
+pub trait Transactional: Placeable {
+    /// The argument of [`execute`](crate::Placed::execute).
+    type Request: Serialize + DeserializeOwned;
+    /// The result of [`execute`](crate::Placed::execute). Use it also for the refusals of your business rules.
+    type Response: Serialize + DeserializeOwned;
+
+    /// Returns each key that a request reads or writes. If they depend on the state, return [`Keys::all`].
+    ///
+    /// **Nothing protects a key that is missing here, or that a plain [`write`](crate::Placed::write) changes.** Such a key can lose updates.
+    fn keys(request: &Self::Request) -> Keys;
+
+    /// Returns the command for `apply`, if the request changes something, and the response. Both together can have 16 MiB.
+    ///
+    /// This need not be deterministic. It can run several times for one request, for example after a split or on a new leader, and only one
+    /// run counts. So it must have no side effects. Make all checks here, including the bounds of a range: the result of `apply` is dropped.
+    ///
+    /// It runs on a thread that applies commands, so keep it short, and do not wait for any group.
+    ///
+    /// # Errors
+    ///
+    /// An error or a panic ends only this request, with [`CallError::Evaluation`].
+    fn evaluate(&self, request: Self::Request) -> io::Result<(Option<Bytes>, Self::Response)>;
+}
+
+impl<M: Transactional> Transactional for OnDisk<M> {
+    type Request = M::Request;
+    type Response = M::Response;
+
+    fn keys(request: &Self::Request) -> Keys {
+        M::keys(request)
+    }
+
+    fn evaluate(&self, request: Self::Request) -> io::Result<(Option<Bytes>, Self::Response)> {
+        self.0.evaluate(request)
+    }
+}
+
+/// The keys that a [transaction](Transactional) latches. It waits for all earlier transactions with one of these keys, and cannot deadlock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(alias = "latch", alias = "lock")]
+pub struct Keys {
+    /// Sorted, and without duplicates. Two keys with the same hash only wait for each other. `None` for the whole group.
+    pub(super) hashes: Option<Vec<u64>>,
+}
+
+impl Keys {
+    /// Latches these keys. Their order and duplicates make no difference.
+    pub fn of(keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
+        Self::hashed(
+            keys.into_iter()
+                .map(|it| XxHash64::oneshot(0, it.as_ref()))
+                .collect(),
+        )
+    }
+
+    /// Latches the whole group, for example for a scan.
+    #[must_use]
+    pub const fn all() -> Self {
+        Self { hashes: None }
+    }
+
+    fn hashed(mut hashes: Vec<u64>) -> Self {
+        hashes.sort_unstable();
+        hashes.dedup();
+        Self {
+            hashes: Some(hashes),
+        }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(128);
+        bytes.put_u32_le(self.hashes.as_ref().map_or(ALL_KEYS, |it| it.len() as u32));
+        self.hashes
+            .iter()
+            .flatten()
+            .for_each(|&it| bytes.put_u64_le(it));
+        bytes
+    }
+
+    /// Removes the keys from the start of a request.
+    pub(super) fn take_from(request: &mut &[u8]) -> Option<Self> {
+        Some(match request.try_get_u32_le().ok()? {
+            ALL_KEYS => Self::all(),
+            count => Self::hashed(
+                (0..count)
+                    .map(|_| request.try_get_u64_le().ok())
+                    .collect::<Option<_>>()?,
+            ),
+        })
+    }
+}
+
+pub(crate) struct Evaluation {
+    pub(super) command: Option<Bytes>,
+    pub(super) response: Vec<u8>,
+}
+
+impl Evaluation {
+    pub(super) fn failure(reason: &str) -> Self {
+        let text = String::from_iter(reason.chars().take(MAX_FAILURE_CHARS));
+        Self {
+            command: None,
+            response: [&[FAILURE], text.as_bytes()].concat(),
+        }
+    }
+}
+
+/// [`evaluate`] for the type of a kind.
+pub(crate) type Evaluate = fn(&dyn Any, &[u8], bool) -> io::Result<Option<Evaluation>>;
+
+/// Returns `None` if the request needs other latches than its caller has named. During an upgrade, the two programs can differ.
+pub(crate) fn evaluate<M: Transactional + 'static>(
+    machine: &dyn Any,
+    mut request: &[u8],
+    has_all_latches: bool,
+) -> io::Result<Option<Evaluation>> {
+    let named = Keys::take_from(&mut request);
+    let request = reading::question(request).map_err(io::Error::other)?;
+    if !has_all_latches && named != Some(M::keys(&request)) {
+        return Ok(None);
+    }
+    let machine: &M = machine.downcast_ref().expect("the kind has opened it");
+    let ((command, value), mut response) = (machine.evaluate(request)?, vec![SUCCESS]);
+    format::encode(&value, &mut response).map_err(io::Error::other)?;
+    match response.len() + command.as_ref().map_or(0, Bytes::len) {
+        0..=MAX_WRITE_BYTES => Ok(Some(Evaluation { command, response })),
+        size => Err(io::Error::other(format!(
+            "its command and its response have {size} bytes, but the maximum is {MAX_WRITE_BYTES}. Use smaller transactions"
+        ))),
+    }
+}
+
+pub(crate) fn encode_request<M: Transactional>(request: &M::Request) -> Result<Bytes, String> {
+    let mut bytes = M::keys(request).encode();
+    format::encode(request, &mut bytes)?;
+    Ok(bytes.into())
+}
+
+pub(crate) fn decode_response<M: Transactional>(response: &[u8]) -> Result<M::Response, CallError> {
+    match response {
+        [SUCCESS, value @ ..] => reading::reply(value).map_err(CallError::Reply),
+        [FAILURE, text @ ..] => Err(CallError::Evaluation(
+            String::from_utf8_lossy(text).into_owned(),
+        )),
+        _ => Err(CallError::Reply("it has an unknown format".to_owned())),
+    }
+}
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    let samples = [
+        Keys::all().encode(),
+        Keys::of(["a", "a"]).encode(),
+        Evaluation::failure("no").response,
+        vec![SUCCESS],
+    ];
+    crate::testing::samples::pin_bytes("transaction", &samples);
+}

@@ -1,0 +1,310 @@
+//! The leader's part of transactions.
+//!
+//! ```text
+//! request --> latches --> evaluation, in a job --> entry with fence and response --> applied --> latches released
+//! ```
+//!
+//! A request travels like a write, and has the id of one. So the router retries it, the first entry with its id decides, and the replicas
+//! store its result. An evaluation without a command is logged too. Otherwise a duplicate could carry out a refused request.
+//!
+//! **Invariant:** between the state that an evaluation has read and its entry, no other transaction with one of its keys is applied. The
+//! fence excludes those of other periods. Within a period, a transaction keeps its latches until an entry with its id is applied.
+//!
+//! An evaluation needs no read index. Its entry is applied only in the same period, which proves that no other leader has written.
+
+mod latches;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use almadia::LogIndex;
+use bytes::Bytes;
+
+use self::latches::Latches;
+use super::reconciler::Reconciler;
+use super::relay::Outbox;
+use super::server::send_results;
+use super::transactional::{Evaluate, Evaluation, Keys};
+use crate::error::MAX_WRITE_BYTES;
+use crate::group::{Groups, GroupsView, RunningGroup};
+use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::log::GroupId;
+use crate::machine::{
+    Applied, Applier, Period, RequestId, TransactionRequest, WRITE_BYTES, guarded, mark_applied,
+};
+use crate::transport::report_undecodable;
+use crate::tuning::{EVALUATION_TIME, MAX_EVALUATIONS, MAX_FORWARDED_BYTES};
+
+const UNREGISTERED: &str = "its program must register the kind with `transactional_kind`";
+
+struct Transaction {
+    request: TransactionRequest,
+    /// The evaluation waits for this entry, because the caller may have seen it on another replica.
+    after: LogIndex,
+    /// `None` until the entry is on its way to the log.
+    entry_bytes: Option<usize>,
+}
+
+/// The unfinished transactions of a leader in one period.
+struct Table {
+    period: Period,
+    evaluate: Option<Evaluate>,
+    open: BTreeMap<RequestId, Transaction>,
+    latches: Latches<RequestId>,
+    has_job: bool,
+    request_bytes: usize,
+    entry_bytes: usize,
+}
+
+enum Attempt {
+    Done(Evaluation),
+    NeedsAllLatches,
+    /// The state machine cannot be read before it has applied this entry.
+    Unreadable(LogIndex),
+    /// The job has used up its time or its memory.
+    Skipped,
+}
+
+/// The result of a job.
+pub(crate) struct Evaluated {
+    group: GroupId,
+    period: Period,
+    attempts: Vec<(RequestId, Attempt)>,
+}
+
+#[derive(Default)]
+pub(crate) struct Transactions {
+    tables: BTreeMap<GroupId, Table>,
+    pub(crate) jobs: Jobs<Evaluated>,
+}
+
+fn leading_period(group: &RunningGroup) -> Option<Period> {
+    group
+        .is_leader()
+        .then(|| Period::new(group.term(), group.split()))
+}
+
+impl Transactions {
+    /// Returns the table of a group. Drops one of an earlier period: its entries are refused, and the server makes their hosts retry.
+    fn table(&mut self, id: GroupId, groups: &GroupsView) -> Option<&mut Table> {
+        let Entry::Occupied(table) = self.tables.entry(id) else {
+            return None;
+        };
+        if groups.get(id).and_then(leading_period) == Some(table.get().period)
+            && !table.get().open.is_empty()
+        {
+            return Some(table.into_mut());
+        }
+        table.remove();
+        None
+    }
+
+    /// Takes requests for a group that this host leads. Like writes, they are dropped without space or memory, and their hosts retry.
+    pub(crate) fn add(
+        &mut self,
+        id: GroupId,
+        requests: Vec<Bytes>,
+        reconciler: &Reconciler,
+        groups: &mut Groups,
+    ) -> Option<()> {
+        self.table(id, groups);
+        let group = groups.get(id).filter(|it| !it.is_disk_full())?;
+        let (period, kind) = (
+            leading_period(group)?,
+            reconciler.kind_of(reconciler.mark_of(id)?)?,
+        );
+        let table = self.tables.entry(id).or_insert_with(|| Table {
+            period,
+            evaluate: kind.evaluate,
+            open: BTreeMap::new(),
+            latches: Latches::new(),
+            has_job: false,
+            request_bytes: 0,
+            entry_bytes: 0,
+        });
+        for request in requests {
+            if table.add(request, group.committed()).is_none() {
+                report_undecodable("transaction", None);
+            }
+        }
+        self.advance(id, groups)
+    }
+
+    /// Releases the latches of the transactions that the log has decided. One without an entry continues, and ends as a duplicate.
+    pub(crate) fn applied(&mut self, id: GroupId, writes: &[Applied]) {
+        if let Some(table) = self.tables.get_mut(&id) {
+            writes.iter().for_each(|it| table.finish(it.id));
+        }
+    }
+
+    /// Begins the evaluations that are due. Call this after each change of the state or of the role of a replica.
+    pub(crate) fn advance(&mut self, id: GroupId, groups: &mut Groups) -> Option<()> {
+        let table = self.table(id, groups)?;
+        let group = groups
+            .get_mut(id)
+            .filter(|it| it.is_current() && !it.is_frozen())?;
+        let job = table.next_job(group)?;
+        group.queries += 1;
+        self.jobs.push(job);
+        Some(())
+    }
+
+    pub(crate) fn done(
+        &mut self,
+        done: Evaluated,
+        groups: &mut Groups,
+        outbox: &mut Outbox,
+    ) -> Option<()> {
+        groups.touch(done.group)?.note_answers();
+        let table = self
+            .table(done.group, groups)
+            .filter(|it| it.period == done.period)?;
+        table.has_job = false;
+        let (group, mut unlogged, mut again) =
+            (groups.get_mut(done.group)?, Vec::new(), Vec::new());
+        for (id, attempt) in done.attempts {
+            let transaction = table.open.get_mut(&id).expect("it has no entry yet");
+            match attempt {
+                Attempt::Done(it) if it.command.is_none() && planted!(RefusalUnlogged) => {
+                    transaction.entry_bytes = Some(0);
+                    table.finish(id);
+                    unlogged.push(Applied {
+                        id,
+                        result: Some(mark_applied(&it.response)),
+                    });
+                }
+                Attempt::Done(it) => {
+                    let entry = transaction.request.to_entry(
+                        done.period,
+                        &it.response,
+                        it.command.as_deref(),
+                    );
+                    transaction.entry_bytes = Some(entry.len());
+                    table.entry_bytes += entry.len();
+                    group.log_transaction(id, entry);
+                    planted!(LatchReleasedEarly => table.latches.release(id));
+                }
+                Attempt::NeedsAllLatches => {
+                    table.latches.release(id);
+                    table.latches.request(id, Keys::all());
+                }
+                Attempt::Unreadable(after) => {
+                    transaction.after = after;
+                    again.push(id);
+                }
+                Attempt::Skipped => again.push(id),
+            }
+        }
+        again
+            .into_iter()
+            .rev()
+            .for_each(|it| table.latches.granted.push_front(it));
+        planted!(RefusalUnlogged => send_results(done.group, &unlogged, groups, outbox));
+        self.advance(done.group, groups)
+    }
+}
+
+impl Table {
+    /// Returns `None` if the request is invalid.
+    fn add(&mut self, request: Bytes, after: LogIndex) -> Option<()> {
+        let request = TransactionRequest::decode(request)?;
+        let keys = Keys::take_from(&mut request.content())?;
+        if let (Entry::Vacant(new), true) = (
+            self.open.entry(request.id),
+            self.request_bytes < MAX_FORWARDED_BYTES,
+        ) {
+            self.request_bytes += WRITE_BYTES + request.content().len();
+            self.latches.request(request.id, keys);
+            new.insert(Transaction {
+                request,
+                after,
+                entry_bytes: None,
+            });
+        }
+        Some(())
+    }
+
+    fn finish(&mut self, id: RequestId) {
+        let Entry::Occupied(open) = self.open.entry(id) else {
+            return;
+        };
+        if let Some(bytes) = open.get().entry_bytes {
+            self.entry_bytes -= bytes;
+            self.request_bytes -= WRITE_BYTES + open.remove().request.content().len();
+            self.latches.release(id);
+        }
+    }
+
+    fn next_job(&mut self, group: &RunningGroup) -> Option<TypedJob<Evaluated>> {
+        // Commands can be much larger than their requests, by which the callers are admitted.
+        (!self.has_job && self.entry_bytes < MAX_WRITE_BYTES).then_some(())?;
+        let granted = self
+            .latches
+            .granted
+            .iter()
+            .take(MAX_EVALUATIONS)
+            .map(|it| &self.open[it]);
+        let due = Vec::from_iter(
+            granted
+                .take_while(|it| it.after <= group.applied)
+                .map(|it| it.request.clone()),
+        );
+        due.first()?;
+        self.latches.granted.drain(..due.len());
+        self.has_job = true;
+        let evaluator = Evaluator {
+            applier: Arc::clone(&group.applier),
+            evaluate: self.evaluate,
+            period: self.period,
+            applied: group.applied,
+            has_all_latches: self.latches.is_exclusive(),
+        };
+        let (group, period) = (group.id(), self.period);
+        Some(TypedJob::new(Queue::Apply(group.0), move |worker| {
+            let (end, mut bytes) = ((worker.now)() + EVALUATION_TIME, 0);
+            let mut attempts = Vec::from_iter(due.iter().map(|it| (it.id, Attempt::Skipped)));
+            for (request, (_, attempt)) in due.iter().zip(&mut attempts) {
+                *attempt = evaluator.attempt(request.content());
+                if let Attempt::Done(it) = attempt {
+                    bytes += it.response.len() + it.command.as_ref().map_or(0, Bytes::len);
+                }
+                if bytes >= MAX_WRITE_BYTES || (worker.now)() >= end {
+                    break;
+                }
+            }
+            (worker.report)(Evaluated {
+                group,
+                period,
+                attempts,
+            });
+        }))
+    }
+}
+
+/// What a job needs to call the code of the user.
+struct Evaluator {
+    applier: Arc<Applier>,
+    evaluate: Option<Evaluate>,
+    period: Period,
+    applied: LogIndex,
+    has_all_latches: bool,
+}
+
+impl Evaluator {
+    fn attempt(&self, request: &[u8]) -> Attempt {
+        let Some(evaluate) = self.evaluate else {
+            return Attempt::Done(Evaluation::failure(UNREGISTERED));
+        };
+        let mut attempt = Attempt::Unreadable(self.applied.next());
+        self.applier
+            .replica
+            .inspect_in(self.period, &mut |machine| {
+                attempt = match guarded(|| evaluate(machine, request, self.has_all_latches)) {
+                    Ok(evaluation) => evaluation.map_or(Attempt::NeedsAllLatches, Attempt::Done),
+                    Err(error) => Attempt::Done(Evaluation::failure(&error.to_string())),
+                }
+            });
+        attempt
+    }
+}
