@@ -3,12 +3,14 @@
 //! `id_map` is for the collections that have an element for each group.
 
 mod id_map;
+mod rare;
 
 use std::collections::VecDeque;
 
 use litemap::LiteMap;
 
 pub(crate) use self::id_map::{Id, IdMap, IdSet};
+pub(crate) use self::rare::Rare;
 
 /// Up to this number of elements, a collection has no unused room.
 const FEW: usize = 4;

@@ -222,9 +222,7 @@ impl Checks {
                 totals.splits_aborted += u64::from(error == PlacementError::SplitAborted);
                 calls::check_refusal(view, (what, &group), &error, recoveries.has_happened());
             }
-            Record::SplitInDoubt(at, group) => {
-                calls::check_doubt(view, at, &group, recoveries.has_happened())
-            }
+            Record::SplitInDoubt(at, group) => calls::check_doubt(view, at, &group, recoveries),
             Record::Declined(ticket, read) => calls.declined(view, ticket, read),
             Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
             Record::Closed(at, group) => hosts::check_closed(view, at, group),

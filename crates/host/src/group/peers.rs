@@ -9,6 +9,7 @@ use almadia::{ConfState, LogIndex, NodeId};
 use litemap::LiteMap;
 
 use crate::membership::{Member, ReplicaId};
+use crate::small::Rare;
 use crate::tuning::DECLINE_TICKS;
 use crate::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
 
@@ -17,13 +18,13 @@ pub(crate) struct Peers {
     /// The tick at which the last message from each member arrived. For a member that has sent nothing yet, the tick at which the
     /// leader began to wait for it.
     heard: LiteMap<NodeId, u64>,
-    candidates: BTreeMap<ReplicaId, (Member, u64)>,
+    candidates: Rare<BTreeMap<ReplicaId, (Member, u64)>>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
     /// Whether the leader has slept for longer than these ticks. Its commit index has not changed meanwhile.
     has_slept: bool,
     /// The tick at which each member has last reported a long backlog.
-    backlogs: LiteMap<NodeId, u64>,
+    backlogs: Rare<BTreeMap<NodeId, u64>>,
 }
 
 impl Peers {
@@ -109,7 +110,7 @@ impl Peers {
     /// Returns the replicas that have recently asked to become members.
     pub(crate) fn candidates(&mut self, now: u64) -> BTreeMap<ReplicaId, Member> {
         self.candidates
-            .retain(|_, (_, asked)| now - *asked <= CANDIDATE_TICKS);
+            .reduce(|all| all.retain(|_, (_, asked)| now - *asked <= CANDIDATE_TICKS));
         let recent = self.candidates.iter();
         recent.map(|(&id, it)| (id, it.0.clone())).collect()
     }

@@ -40,6 +40,7 @@ use crate::journal::LogLine;
 use crate::log::{Batch, Directory, Files};
 use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
+use crate::small::Rare;
 use crate::storage::GroupStorage;
 use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 
@@ -136,7 +137,7 @@ pub struct Group<F: Files = Directory> {
     /// `None` outside of an engine.
     journal: Option<Arc<GroupJournal>>,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
-    unfit_until: BTreeMap<NodeId, u64>,
+    unfit_until: Rare<BTreeMap<NodeId, u64>>,
     /// The last entry that compaction may remove, while another replica catches up from a snapshot.
     retained_after: Option<LogIndex>,
     /// The name and the address that this replica has to record for itself.
@@ -231,7 +232,7 @@ impl<F: Files> Group<F> {
             journal,
             stall: None,
             awaits_scan: false,
-            unfit_until: BTreeMap::new(),
+            unfit_until: Rare::default(),
             retained_after: None,
             renamed: None,
             roles: None,

@@ -5,6 +5,7 @@
 //!
 //! This code accesses neither the Raft node nor the callers.
 
+use crate::small::Rare;
 use std::collections::BTreeMap;
 
 use almadia::LogIndex;
@@ -15,13 +16,13 @@ pub(crate) struct Reads {
     next_read: u64,
     next_request: u64,
     /// Reads that are not part of a request to the leader yet.
-    new: Vec<u64>,
+    new: Rare<Vec<u64>>,
     /// Whether at least one of the new reads needs the confirmation of a majority, even if the leader has a lease.
     needs_majority: bool,
     /// Reads that wait for the answer of the leader, by the number of their request.
-    requested: BTreeMap<u64, Vec<u64>>,
+    requested: Rare<BTreeMap<u64, Vec<u64>>>,
     /// Reads that wait until an entry is applied, by the index of this entry.
-    waiting: BTreeMap<LogIndex, Vec<u64>>,
+    waiting: Rare<BTreeMap<LogIndex, Vec<u64>>>,
 }
 
 impl Reads {
@@ -60,8 +61,10 @@ impl Reads {
             !reads.is_empty()
         };
         retain(&mut self.new);
-        self.requested.retain(|_, reads| retain(reads));
-        self.waiting.retain(|_, reads| retain(reads));
+        self.requested
+            .reduce(|all| all.retain(|_, reads| retain(reads)));
+        self.waiting
+            .reduce(|all| all.retain(|_, reads| retain(reads)));
     }
 
     /// Sends one request for all new reads, if there are any.
@@ -71,7 +74,7 @@ impl Reads {
     pub(crate) fn request(&mut self, send: impl FnOnce(u64, bool) -> bool) {
         if !self.new.is_empty() && send(self.next_request, self.needs_majority) {
             self.needs_majority = false;
-            let reads = std::mem::take(&mut self.new);
+            let reads = std::mem::take(&mut *self.new);
             self.requested.insert(self.next_request, reads);
             self.next_request += 1;
         }
@@ -102,7 +105,7 @@ impl Reads {
             return Vec::new();
         }
         let later = self.waiting.split_off(&applied.next());
-        let ready = std::mem::replace(&mut self.waiting, later);
+        let ready = std::mem::replace(&mut *self.waiting, later);
         ready.into_values().flatten().collect()
     }
 }

@@ -28,6 +28,7 @@ use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer}
 use crate::membership::{CATALOG, Cuts, ReplicaKey};
 use crate::service::Checks;
 use crate::situations::situation;
+use crate::small::Rare;
 use crate::status::State;
 use crate::status::problem::{Operation, Problem};
 use crate::status::published::GroupStatus;
@@ -95,13 +96,13 @@ pub(crate) struct RunningGroup {
     /// The tick since which the disk is full.
     full_since: Option<u64>,
     /// The callers of the reads by their numbers, and the tick at which each began to wait.
-    readers: BTreeMap<u64, (Reader, u64)>,
+    readers: Rare<BTreeMap<u64, (Reader, u64)>>,
     /// Whether the engine reads for other hosts. It needs the answers at once, so no other thread may send them.
     pub(crate) has_guests: bool,
     /// The number of unfinished jobs that answer the queries of other hosts.
     pub(crate) queries: u32,
     /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
-    transfers: Vec<(String, Waiter, u64)>,
+    transfers: Rare<Vec<(String, Waiter, u64)>>,
     /// Whether the last snapshot file is missing or damaged, and must not be sent.
     pub(super) has_bad_snapshot: bool,
     /// Whether the group is in the queue of those that wait for room in the log.
@@ -110,8 +111,8 @@ pub(crate) struct RunningGroup {
     pub(super) is_untried: bool,
     pub(super) is_unsavable: bool,
     /// The indexes between which this replica has begun to differ from a majority.
-    pub(crate) diverged: Option<(u64, u64)>,
-    verifying: Vec<Verifying>,
+    pub(crate) diverged: Option<Box<(u64, u64)>>,
+    verifying: Rare<Vec<Verifying>>,
     encoding: Option<Box<services::Encoding>>,
     pub(crate) status: Arc<Mutex<GroupStatus>>,
     /// The term and the leader in the status.
@@ -121,8 +122,8 @@ pub(crate) struct RunningGroup {
     pub(super) raft: Group<AnyFiles>,
     pub(crate) applier: Arc<Applier>,
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
-    waiting: VecDeque<(Bytes, Caller)>,
-    retentions: BTreeMap<NodeId, Retention>,
+    waiting: Rare<VecDeque<(Bytes, Caller)>>,
+    retentions: Rare<BTreeMap<NodeId, Retention>>,
     pub(crate) checks: Option<Box<Checks>>,
     duty: Option<Box<Duty>>,
     /// The tick from which large results can be released again.
@@ -143,11 +144,11 @@ impl RunningGroup {
             raft,
             applier: Arc::new(applier),
             status,
-            waiting: VecDeque::new(),
-            readers: BTreeMap::new(),
+            waiting: Rare::default(),
+            readers: Rare::default(),
             has_guests: false,
             queries: 0,
-            transfers: Vec::new(),
+            transfers: Rare::default(),
             full_since: None,
             handed: applied,
             backlog: Backlog::new(applied),
@@ -161,7 +162,7 @@ impl RunningGroup {
             read_failure: None,
             refusals: None,
             has_bad_snapshot: false,
-            retentions: BTreeMap::new(),
+            retentions: Rare::default(),
             is_queued: false,
             is_untried: false,
             is_unsavable: false,
@@ -185,7 +186,7 @@ impl RunningGroup {
             duty: None,
             next_release: 0,
             planned_timer: None,
-            verifying: Vec::new(),
+            verifying: Rare::default(),
             encoding: None,
         }
     }
@@ -312,7 +313,7 @@ impl RunningGroup {
     /// Requests all unfinished transfers of leadership again, because the leader may have changed or given up. Answers the callers
     /// whose transfer has succeeded or has become impossible.
     fn continue_transfers(&mut self, cuts: &Cuts) {
-        for (name, caller, since) in std::mem::take(&mut self.transfers) {
+        for (name, caller, since) in self.transfers.take() {
             let voters: BTreeMap<String, u64> = self.raft.voters().collect();
             match voters.get(&name).copied().and_then(NodeId::new) {
                 None => reply(caller, Err(WriteError::NoSuchMember)),
@@ -342,7 +343,7 @@ impl RunningGroup {
     }
 
     fn retry_waiting(&mut self) {
-        for (command, caller) in std::mem::take(&mut self.waiting) {
+        for (command, caller) in self.waiting.take() {
             self.write(command, caller);
         }
     }
@@ -354,7 +355,7 @@ impl RunningGroup {
         self.waiting.clear();
         self.readers.clear();
         self.transfers.clear();
-        (self.duty, self.verifying) = (None, Vec::new());
+        (self.duty, self.verifying) = Default::default();
     }
 
     /// Stops the group on this host, and ends all calls. Returns the applier, which still has the state machine.
@@ -451,9 +452,9 @@ impl RunningGroup {
             reader.is_closed() || lacks_entries && now - since >= 2 * ELECTION_TICKS
         };
         if !self.readers.is_empty() && self.readers.values().any(is_over) {
-            let readers = std::mem::take(&mut self.readers).into_iter();
+            let readers = self.readers.take().into_iter();
             let (over, others) = readers.partition(|(_, it)| is_over(it));
-            self.readers = others;
+            *self.readers = others;
             over.into_values()
                 .for_each(|(reader, _)| reply(reader, Err(ReadError::DISK_FULL)));
             self.raft

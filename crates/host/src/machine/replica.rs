@@ -66,7 +66,7 @@ pub struct Replica<M> {
     /// The cluster and the group of this replica. Without an owner, the replica accepts all data.
     owner: Option<Owner>,
     /// The clusters from which this one was recovered. Their data is accepted too.
-    former_clusters: Vec<u64>,
+    former_clusters: Box<[u64]>,
     /// The last entry that the position on the disk of the state machine includes.
     stored: LogId,
     /// The number of entries whose request an earlier entry had already contained.
@@ -74,7 +74,7 @@ pub struct Replica<M> {
     /// The results of the applied commands, if they are compared with those of other replicas.
     pub(crate) results: Option<Items>,
     /// The reason why the program does not know the entry after the pending requests.
-    unknown: Option<String>,
+    unknown: Option<Box<str>>,
     /// The last entry that has requested a comparison of the states.
     pub(crate) verified: Option<LogIndex>,
     /// Only the running first group has this file, and only if its state machine has a disk.
@@ -110,7 +110,7 @@ impl<M: Machine> Replica<M> {
             pending: Vec::new(),
             applying: None,
             owner: None,
-            former_clusters: Vec::new(),
+            former_clusters: Box::default(),
             stored: LogId::ZERO,
             repeated: 0,
             results: None,
@@ -124,7 +124,7 @@ impl<M: Machine> Replica<M> {
     pub(crate) fn set_owner(&mut self, owner: Owner, former_clusters: &[u64]) {
         self.owner = Some(owner);
         self.state.owner = self.owner;
-        self.former_clusters = former_clusters.to_vec();
+        self.former_clusters = former_clusters.into();
     }
 
     /// Checks the owner that stored data names. Data of the first release names none, and is accepted.
@@ -313,7 +313,7 @@ impl<M: Machine> Replica<M> {
         let mut known = entries.try_for_each(|entry| self.take(entry, &mut report));
         if let Err(ReplicaError::NeedsUpgrade(reason)) = known {
             // The disk can fail first. The call that completes the earlier commands then has to return this error.
-            (self.unknown, known) = (Some(reason), Ok(()));
+            (self.unknown, known) = (Some(reason.into()), Ok(()));
         }
         self.complete(report).and(known)
     }
@@ -499,7 +499,7 @@ impl<M: Machine> Replica<M> {
             report(Applied { id, result });
         }
         let unknown = self.unknown.take();
-        unknown.map_or(Ok(()), |it| Err(ReplicaError::NeedsUpgrade(it)))
+        unknown.map_or(Ok(()), |it| Err(ReplicaError::NeedsUpgrade(it.into())))
     }
 
     /// Makes all applied changes durable, if the state machine has its own disk. Returns the position of the last change. The log

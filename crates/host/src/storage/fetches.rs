@@ -5,13 +5,14 @@
 use almadia::{Entries, EntriesRequest, LogIndex, Purpose, StorageError};
 
 use crate::log::{Files, GroupLog};
+use crate::small::Rare;
 
 /// The node searches the whole range in one call. It cannot campaign while more unapplied entries than this, in bytes, are not in memory.
 const SCAN_BYTES: u64 = 16 << 20;
 
 /// Has at most one fetch for each purpose.
 #[derive(Debug, Default)]
-pub(super) struct Fetches(Vec<(Purpose, Fetch)>);
+pub(super) struct Fetches(Rare<Vec<(Purpose, Fetch)>>);
 
 #[derive(Debug)]
 enum Fetch {
@@ -59,7 +60,7 @@ impl Fetches {
     /// Passes the new requests to `start`, and drops the entries that the node has had the chance to take. It repeats its searches, so their
     /// entries stay until they are applied.
     pub(super) fn review(&mut self, applied: LogIndex, mut start: impl FnMut(EntriesRequest)) {
-        self.0.retain_mut(|(purpose, fetch)| match fetch {
+        let stays = |(purpose, fetch): &mut (Purpose, Fetch)| match fetch {
             Fetch::Wanted(request) => {
                 start(*request);
                 *fetch = Fetch::Running;
@@ -69,10 +70,8 @@ impl Fetches {
             Fetch::Arrived(entries) => {
                 *purpose == Purpose::Scan && entries.last_id().is_some_and(|it| it.index > applied)
             }
-        });
-        if self.0.is_empty() {
-            self.0 = Vec::new();
-        }
+        };
+        self.0.reduce(|all| all.retain_mut(stays));
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia_host::host_engine::REPEATED;
 use almadia_host::{PlacementError, WriteError};
 
-use super::{Replicas, Ticket, View};
+use super::{Recoveries, Replicas, Ticket, View};
 use crate::service::cluster::name;
 use crate::service::code::{Skew, Sort, Upgrade};
 use crate::service::history::{Before, Point};
@@ -263,14 +263,14 @@ pub(super) fn check_refusal(
 }
 
 /// As `Superseded` states, a snapshot of the catalog does not show why the new group of a split is gone.
-pub(super) fn check_doubt(view: View<'_, '_>, at: usize, parent: &str, is_recovered: bool) {
+pub(super) fn check_doubt(view: View<'_, '_>, at: usize, parent: &str, recoveries: &Recoveries) {
     let host = view.cluster.machines[at].running.as_ref();
     if host.is_none_or(|it| !it.engine.has_skipped_catalog_entries()) {
         check_refusal(
             view,
             ("split", parent),
             &PlacementError::Superseded,
-            is_recovered,
+            recoveries.has_happened(),
         );
     }
 }

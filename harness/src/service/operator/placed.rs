@@ -454,14 +454,14 @@ impl Operator {
         });
     }
 
-    pub(crate) fn split_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64) {
-        let (sort, child) = (
-            self.placed.known[&id].sort,
-            format!("{COPY} {}", console.next_number()),
-        );
-        let parent = self.announce(console, at, id, format_args!("a split into {child}"));
+    fn split_commands(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        (at, id): (usize, u64),
+        sort: Sort,
+    ) -> [(u64, Vec<u8>); 2] {
         let chosen = console.split_commands(&mut self.dice);
-        let [own, new] = [0, 1].map(|half| {
+        [0, 1].map(|half| {
             if let Some(chosen) = &chosen {
                 return console.numbered(&chosen[half], 0, None);
             }
@@ -471,7 +471,16 @@ impl Operator {
                 Some((command, text)) => console.numbered(&command, 0, Some(text)),
                 None => console.numbered(&console.plain_command(&mut self.dice), 0, None),
             }
-        });
+        })
+    }
+
+    pub(crate) fn split_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64) {
+        let (sort, child) = (
+            self.placed.known[&id].sort,
+            format!("{COPY} {}", console.next_number()),
+        );
+        let parent = self.announce(console, at, id, format_args!("a split into {child}"));
+        let [own, new] = self.split_commands(console, (at, id), sort);
         let Some(found) = find_placed(self, console, at, id) else {
             return;
         };

@@ -312,9 +312,13 @@ impl Groups {
             checks.divergence == Divergence::Stop,
         );
         if let Some((after, last)) = checks.diverged(members, true) {
-            group.diverged = Some((after + 1, last));
+            group.diverged = Some(Box::new((after + 1, last)));
             if stops {
-                let stored = group.diverged.filter(|_| !planted!(ServiceDivergedStarts));
+                let stored = group
+                    .diverged
+                    .as_deref()
+                    .copied()
+                    .filter(|_| !planted!(ServiceDivergedStarts));
                 write_diverged(storage.report(Written::Nothing), id, stored);
                 group.pause(Pause::Diverged);
             }

@@ -140,7 +140,8 @@ impl<F: Files> Group<F> {
 
     /// Records the voters whose whole host cannot lead, until the next tick.
     pub(super) fn note_unfit_hosts(&mut self, hosts: &Liveness) {
-        self.unfit_until.retain(|_, until| *until > self.now);
+        self.unfit_until
+            .reduce(|all| all.retain(|_, until| *until > self.now));
         for host in hosts.unable_to_lead() {
             let replica = self.replica_on(host);
             self.unfit_until.entry(replica).or_insert(self.now + 1);

@@ -1,6 +1,6 @@
 //! Which ticks a group needs.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
 use super::RunningGroup;
 use crate::membership::Liveness;
@@ -122,7 +122,7 @@ impl RunningGroup {
 
     pub(crate) fn free_buffers(&mut self) {
         self.raft.shrink_to_fit();
-        self.waiting.shrink_to_fit();
+        self.waiting.reduce(VecDeque::shrink_to_fit);
         self.applier.callers.shrink_to_fit();
     }
 
@@ -141,7 +141,7 @@ impl RunningGroup {
         let (checks, now) = (self.checks.as_ref(), self.raft.now());
         if !(self.is_checking && checks.is_some_and(|it| it.is_gathering(now))) {
             self.free_buffers();
-            self.readers = BTreeMap::new();
+            self.readers.clear();
         }
     }
 

@@ -57,7 +57,7 @@ impl RunningGroup {
         do_others_progress: bool,
     ) -> bool {
         let to = NodeId::new(transfer.replica);
-        let Some(retention) = to.and_then(|to| self.retentions.get_mut(&to)) else {
+        let Some(retention) = to.and_then(|to| self.retentions.get_if_used()?.get_mut(&to)) else {
             return false;
         };
         // A receiver that has restarted begins at zero again.
@@ -76,17 +76,19 @@ impl RunningGroup {
     /// Ends the retentions that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
     pub(crate) fn review_retentions(&mut self, kept_bytes: u64, max_log_bytes: u64) {
         let (node, now) = (self.raft.node(), self.raft.now());
-        self.retentions.retain(|&to, retention| {
-            let Some(stored) = node.progress(to).map(almadia::Progress::match_index) else {
-                return false;
-            };
-            if stored > retention.after {
-                (retention.after, retention.progressed) = (stored, now);
-            }
-            let is_affordable = kept_bytes <= retention.affordable_bytes(max_log_bytes);
-            !self.raft.has_caught_up(stored)
-                && now - retention.progressed < RETENTION_TICKS
-                && is_affordable
+        self.retentions.reduce(|all| {
+            all.retain(|&to, retention| {
+                let Some(stored) = node.progress(to).map(almadia::Progress::match_index) else {
+                    return false;
+                };
+                if stored > retention.after {
+                    (retention.after, retention.progressed) = (stored, now);
+                }
+                let is_affordable = kept_bytes <= retention.affordable_bytes(max_log_bytes);
+                !self.raft.has_caught_up(stored)
+                    && now - retention.progressed < RETENTION_TICKS
+                    && is_affordable
+            })
         });
         self.raft
             .retain_after(self.retentions.values().map(|it| it.after).min());
@@ -102,15 +104,20 @@ impl RunningGroup {
         settings: &Settings,
     ) -> bool {
         let node = self.raft.node();
-        let ends = self.retentions.iter_mut().filter_map(|(&to, retention)| {
-            let earlier = std::mem::replace(&mut retention.committed, node.commit_index());
-            let new = retention.committed.0 - earlier.0;
-            let first = node.progress(to)?.next_index().max(retention.after.next());
-            let is_paced = new > 0 && retention.is_cheap(kept_bytes, max_log_bytes);
-            let from = LogIndex(first.0 + new);
-            let end = node.storage().index_after(from, settings.gain_bytes())?;
-            is_paced.then_some((to, end))
-        });
+        let ends = self
+            .retentions
+            .get_if_used()
+            .into_iter()
+            .flatten()
+            .filter_map(|(&to, retention)| {
+                let earlier = std::mem::replace(&mut retention.committed, node.commit_index());
+                let new = retention.committed.0 - earlier.0;
+                let first = node.progress(to)?.next_index().max(retention.after.next());
+                let is_paced = new > 0 && retention.is_cheap(kept_bytes, max_log_bytes);
+                let from = LogIndex(first.0 + new);
+                let end = node.storage().index_after(from, settings.gain_bytes())?;
+                is_paced.then_some((to, end))
+            });
         let ends = ends.collect();
         self.raft.send_only_before(ends)
     }

@@ -1,7 +1,7 @@
 //! The pause of a replica, the commands that its leader adds by itself, and its calls of `verify`.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::mem;
+
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -245,7 +245,7 @@ impl RunningGroup {
 
     /// Answers the calls of `verify` that are complete.
     pub(crate) fn answer_verifications(&mut self) {
-        for call in mem::take(&mut self.verifying) {
+        for call in self.verifying.take() {
             match call.index.and_then(|it| self.verification(it)) {
                 Some(verification) => reply(call.caller, Ok(verification)),
                 None if call.caller.is_closed() => {}
@@ -302,8 +302,9 @@ impl RunningGroup {
             return;
         }
         let callers = &self.applier.callers;
-        self.waiting
-            .retain(|(command, caller)| !(caller.result.is_closed() && checks.has_key(command)));
+        self.waiting.reduce(|all| {
+            all.retain(|(command, caller)| !(caller.result.is_closed() && checks.has_key(command)))
+        });
         self.raft.drop_late_writes(|number, command| {
             checks.has_key(command) && callers.release_abandoned(number)
         });
@@ -322,12 +323,12 @@ impl RunningGroup {
         self.raft.give_up();
         self.applier.callers.fail(WriteError::HasPaused);
         self.retry_waiting();
-        let readers = std::mem::take(&mut self.readers).into_values();
+        let readers = self.readers.take().into_values();
         readers.for_each(|(reader, _)| reply(reader, Err(ReadError::PAUSED)));
         // A call with an index can still end: it reports the replicas that differ.
-        let calls = mem::take(&mut self.verifying).into_iter();
+        let calls = self.verifying.take().into_iter();
         let (waiting, compared) = calls.partition(|it| it.index.is_none());
-        self.verifying = compared;
+        *self.verifying = compared;
         Vec::into_iter(waiting).for_each(|it| reply(it.caller, Err(WriteError::Paused)));
     }
 
@@ -376,19 +377,21 @@ impl RunningGroup {
         if let Some(duty) = &mut self.duty {
             duty.number.take_if(|it| result(*it).is_some());
         }
-        self.verifying.retain_mut(|call| {
-            let Some((_, index)) = result(call.number) else {
-                return true;
-            };
-            call.index = index.as_deref().and_then(|mut it| it.try_get_u64_le().ok());
-            call.index.is_some()
+        self.verifying.reduce(|all| {
+            all.retain_mut(|call| {
+                let Some((_, index)) = result(call.number) else {
+                    return true;
+                };
+                call.index = index.as_deref().and_then(|mut it| it.try_get_u64_le().ok());
+                call.index.is_some()
+            })
         });
     }
 
     /// Returns the problem that has paused this replica, or the divergence that it only reports.
     pub(crate) fn worst_problem(&self) -> Option<Problem> {
         let group = self.id().0;
-        match (self.pause.as_deref(), self.diverged) {
+        match (self.pause.as_deref(), self.diverged.as_deref().copied()) {
             (Some(Pause::NeedsUpgrade(reason)), _) => Some(Problem::NeedsUpgrade {
                 group,
                 reason: reason.clone(),

@@ -11,7 +11,7 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::{Contents, Hashes, Items};
-use crate::small::grow_map;
+use crate::small::{Rare, grow_map};
 use crate::tuning::QUESTION_TICKS;
 
 /// The indexes after the first number, up to the second one.
@@ -112,7 +112,7 @@ pub(super) struct Stream {
     /// The content of each item, or nothing if the replicas cannot decode it.
     contents: Option<Box<Contents>>,
     /// The ticks at which items have arrived, and the last index at each.
-    arrivals: VecDeque<(u64, u64)>,
+    arrivals: Rare<VecDeque<(u64, u64)>>,
     span: Span,
     /// The sum before the first item.
     base: Hashes,
@@ -128,7 +128,7 @@ impl Stream {
         Self {
             items: VecDeque::new(),
             contents: None,
-            arrivals: VecDeque::new(),
+            arrivals: Rare::default(),
             span: (start, start),
             base: [0; 2],
             agreed: 0,
