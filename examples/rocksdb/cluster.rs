@@ -2,16 +2,14 @@
 
 use std::io;
 use std::net::TcpListener;
-use std::sync::Arc;
 
-use almadia_host::{Host, OnDisk, Placed, Placement, Policy, Replicated};
+use almadia_host::{Placement, Replicated};
 use rocksdb::Options;
 use tempfile::TempDir;
 
 use crate::Result;
-use crate::range::{Change, Engine, Range};
-
-pub type Handle = Placed<OnDisk<Range>>;
+use crate::routing::{Handle, PREFIX};
+use crate::teller;
 
 pub struct Cluster {
     /// The name of a host is its position.
@@ -31,18 +29,10 @@ impl Cluster {
         let (folder, mut hosts) = (tempfile::tempdir()?, Vec::new());
         for (name, listener) in listeners.into_iter().enumerate() {
             let directory = folder.path().join(name.to_string());
-            let opener = Engine::open(directory.clone(), options.clone())?;
-            let remover = Arc::clone(&opener);
-            let host = Host::builder(directory)
+            let host = teller::builder(&directory, options)?
                 .name(name.to_string())
                 .listener(listener)
-                .cluster(addresses.iter().map(ToString::to_string))
-                .apply_threads(8)
-                .kind_on_disk(
-                    "range",
-                    move |group| Range::open(Arc::clone(&opener), group.id).map(OnDisk),
-                    move |group| remover.remove(group.id),
-                );
+                .cluster(addresses.iter().map(ToString::to_string));
             hosts.push(host.open(())?);
         }
         let cluster = Self {
@@ -59,15 +49,9 @@ impl Cluster {
         self.hosts[0].placement()
     }
 
-    pub async fn create(&self, name: &str) -> Result<Handle> {
-        Ok(self
-            .placement()
-            .create("range", name, Policy::replicas(3))
-            .await?)
-    }
-
-    pub async fn handle(&self, host: usize, range: &str) -> Result<Handle> {
-        Ok(self.hosts[host].placement().group(range).await?)
+    /// Returns the range of a key on a host.
+    pub async fn handle(&self, host: usize, key: &str) -> Result<Handle> {
+        Ok(self.hosts[host].placement().range_of(PREFIX, key).await?)
     }
 }
 
@@ -82,15 +66,4 @@ pub async fn roles(range: &Handle) -> Result<[usize; 4]> {
         )
     });
     Ok(hosts)
-}
-
-/// Returns the new range, whose name is its first key.
-pub async fn split(range: &Handle, key: &str) -> Result<Handle> {
-    Ok(range
-        .split(
-            key,
-            Change::DropFrom(key.into()),
-            Change::DropBefore(key.into()),
-        )
-        .await?)
 }

@@ -1,135 +1,104 @@
-//! Key ranges in RocksDB, replicated by almadia-host. `docs/databases.md` explains this program.
+//! A bank whose accounts are key ranges in RocksDB, replicated by almadia-host. `docs/databases.md` explains this program.
+//!
+//! `bank`, `routing` and `teller` are the application. `range` and `snapshot` are its storage engine. The other modules run and test it.
 
+mod bank;
 mod cluster;
+mod faults;
 mod measure;
 mod range;
+mod routing;
+mod server;
 mod snapshot;
+mod teller;
+#[cfg(test)]
+mod tests;
+mod throughput;
 
-use std::sync::Arc;
+use std::process::ExitCode;
 
-use almadia_host::{Fence, WriteError};
-use tokio::sync::Mutex;
+use self::bank::{CASH, Transfer, balances, first_key};
+use self::cluster::{Cluster, roles};
+use self::routing::PREFIX;
 
-use self::cluster::{Cluster, Handle, roles, split};
-use self::range::{Change, Range};
+type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
-type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
-
-fn number(range: &Range, key: &str) -> Result<u64> {
-    range
-        .get(key)?
-        .map_or(Ok(0), |it| Ok(String::from_utf8(it)?.parse()?))
-}
-
-fn put(key: &str, number: u64) -> Change {
-    Change::Put(key.to_owned(), number.to_string().into())
-}
-
-/// Orders the transactions of one range on its leader. A real database has a lock for each key.
-struct Transactions {
-    range: Handle,
-    /// The fence of a write whose outcome is unknown.
-    lock: Mutex<Option<Fence>>,
-}
-
-impl Transactions {
-    /// Runs the transaction in a task, so that it ends even if its caller gives up.
-    async fn add(self: &Arc<Self>, key: &str, amount: u64) -> Result<u64> {
-        let (this, key) = (Arc::clone(self), key.to_owned());
-        tokio::spawn(async move { this.evaluate(&key, amount).await }).await?
-    }
-
-    async fn evaluate(&self, key: &str, amount: u64) -> Result<u64> {
-        let mut in_doubt = self.lock.lock().await;
-        let (old, fence) = self.range.read_fenced(|it| number(it, key)).await?;
-        let new = old? + amount;
-        if in_doubt.replace(fence) == Some(fence) {
-            return Err("an earlier write may still be applied. Move the leader first".into());
-        }
-        let written = self.range.write_fenced(fence, put(key, new)).await;
-        in_doubt.take_if(|_| !written.is_err_and(|it| it.may_be_applied()));
-        Ok(written.map(|_| new)?)
-    }
-}
+const USAGE: &str = "pass no argument for a demonstration in one process, or one of these:
+  serve FOLDER ADDRESS OTHER_ADDRESS...   runs one of at least three hosts, and reads commands from its input
+  faults ROUNDS                           kills and pauses three such processes, and counts the money
+  throughput                              compares transactions with fenced writes
+  measure                                 measures splits and moves";
 
 async fn show() -> Result {
     let cluster = Cluster::start(&rocksdb::Options::default()).await?;
-    let (placement, left) = (cluster.placement(), cluster.create("a").await?);
-    let [old, new, follower, spare] = roles(&left).await?;
-
-    let stalled = cluster.handle(old, "a").await?;
-    let (pears, fence) = stalled.read_fenced(|it| number(it, "pears")).await?;
-    println!(
-        "host {old} evaluates `pears += 1` in term {}, and stalls",
-        fence.term()
-    );
-
-    let mut events = cluster.hosts[new].leadership_events();
-    placement.request_leader("a", &new.to_string()).await?;
-    while let Some(event) = events.next().await {
-        if let Some(term) = event.term.filter(|_| event.group == left.id()) {
-            println!("host {new} leads the range in term {term}");
-            break;
-        }
-    }
-    let leader = Arc::new(Transactions {
-        range: cluster.handle(new, "a").await?,
-        lock: Mutex::new(None),
-    });
-    tokio::try_join!(
-        leader.add("pears", 60),
-        leader.add("pears", 40),
-        leader.add("apples", 7)
-    )?;
-    println!("host {new} adds 100 pears");
-
-    let late = stalled.write_fenced(fence, put("pears", pears? + 1)).await;
-    assert_eq!(late, Err(WriteError::Fenced));
-    println!("host {old} continues, and gets {late:?}");
-
-    let read = async |host, range, key| {
-        cluster
-            .handle(host, range)
-            .await?
-            .read_local(|it| number(it, key))
-            .await?
-    };
-    println!(
-        "host {follower} follows, and reads {} pears from its own replica",
-        read(follower, "a", "pears").await?
-    );
-
-    let right = split(&left, "m").await?;
-    let refusal = read(follower, "a", "pears")
+    let [leader, follower, _, spare] =
+        roles(&teller::first_range(&cluster.placement()).await?).await?;
+    let placement = cluster.hosts[spare].placement();
+    let pay = async |host: usize, from, to, amount| {
+        teller::transfer(
+            &cluster.hosts[host].placement(),
+            &Transfer::new("north", from, to, amount),
+        )
         .await
-        .expect_err("the key has left");
-    assert_eq!(read(follower, "a", "apples").await?, 7);
-    println!("the range splits at `m` without a copy: {refusal}");
+    };
 
-    split(&left, "t").await?;
-    assert!(
-        read(follower, "t", "apples").await.is_err(),
-        "a split outside the bounds takes no key"
+    assert_eq!(pay(spare, CASH, "savings", 100).await?, Ok(()));
+    println!("host {spare} has no replica, and deposits 100");
+
+    let (rent, food) = tokio::try_join!(
+        pay(spare, "savings", "rent", 60),
+        pay(follower, "savings", "food", 60)
+    )?;
+    assert_ne!(rent, food);
+    println!("two hosts spend 60 at the same time: {rent:?} and {food:?}");
+
+    let hint = cluster
+        .handle(follower, "")
+        .await?
+        .read_fenced(|_| ())
+        .await
+        .expect_err("it follows");
+    println!("host {follower} cannot plan a split: {hint}");
+    let key = first_key("north");
+    let new = teller::split(&cluster.handle(leader, &key).await?, &key).await?;
+    assert_eq!(pay(spare, "savings", "food", 10).await?, Ok(()));
+    println!(
+        "host {leader} splits off {:?} without a copy, and host {spare} finds it",
+        new.name()
     );
 
-    placement.delete("a").await?;
+    placement.delete(PREFIX).await?;
     placement
-        .move_replica("m", &follower.to_string(), &spare.to_string())
+        .move_replica(new.name(), &follower.to_string(), &spare.to_string())
         .await?;
-    assert_eq!(read(spare, "m", "pears").await?, 100);
-    assert!(right.verify().await?.is_confirmed());
-    println!("the new range outlives its parent, and moves to host {spare} with its 100 pears");
+    let accounts = cluster
+        .handle(spare, &key)
+        .await?
+        .read_local(|it| balances(it, "north"))
+        .await??
+        .expect("it has the branch");
+    assert_eq!(accounts["savings"], 30);
+    assert!(new.verify().await?.is_confirmed());
+    println!(
+        "the new range outlives its parent, and moves to host {spare}, which reads {accounts:?}"
+    );
     Ok(())
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result {
-    match &Vec::from_iter(std::env::args().skip(1))[..] {
+async fn main() -> ExitCode {
+    let arguments = Vec::from_iter(std::env::args().skip(1));
+    let result = match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
         [] => show().await,
-        [it] if it == "measure" => measure::run().await,
-        _ => Err(
-            "pass no argument for a demonstration, or `measure` for the costs of splits and moves"
-                .into(),
-        ),
-    }
+        ["serve", folder, ref addresses @ ..] if addresses.len() >= 3 => {
+            server::run(folder, addresses).await
+        }
+        ["faults", rounds] => rounds.parse().map_or(Err(USAGE.into()), faults::run),
+        ["throughput"] => throughput::run().await,
+        ["measure"] => measure::run().await,
+        _ => Err(USAGE.into()),
+    };
+    result
+        .inspect_err(|it| eprintln!("{it}"))
+        .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

@@ -7,8 +7,10 @@ use almadia_host::{Bytes, DiskStateMachine};
 use tokio::time::sleep;
 
 use crate::Result;
-use crate::cluster::{Cluster, Handle, roles, split};
+use crate::cluster::{Cluster, roles};
 use crate::range::Change;
+use crate::routing::{Handle, PREFIX};
+use crate::teller::{first_range, split};
 
 const VALUES_PER_MIB: u64 = 4;
 const SPLITS: u64 = 5;
@@ -40,7 +42,7 @@ async fn measure(
         while let Some(range) = range.filter(|_| !is_done.get()) {
             let start = Instant::now();
             range
-                .write(Change::Put("a".to_owned(), Bytes::new()))
+                .write(Change::Put(vec![("a".to_owned(), Bytes::new())]))
                 .await?;
             longest = longest.max(start.elapsed());
             sleep(Duration::from_millis(10)).await;
@@ -52,7 +54,7 @@ async fn measure(
         // The slowest host takes longer than the call.
         sleep(Duration::from_secs(2)).await;
         is_done.set(true);
-        Result::Ok(())
+        <Result>::Ok(())
     };
     tokio::try_join!(client, work)?;
     let after = counters()?;
@@ -74,11 +76,13 @@ pub async fn run() -> Result {
     for mib in [16, 1024] {
         let (cluster, count) = (Cluster::start(&options).await?, mib * VALUES_PER_MIB);
         let (range, value) = (
-            cluster.create("a").await?,
+            first_range(&cluster.placement()).await?,
             Bytes::from(vec![7; (1 << 20) / VALUES_PER_MIB as usize]),
         );
         for number in 1..=count {
-            range.write(Change::Put(key(number), value.clone())).await?;
+            range
+                .write(Change::Put(vec![(key(number), value.clone())]))
+                .await?;
             if number % (count / 4) == 0 {
                 eprintln!("loaded {} of {mib} MiB", number / VALUES_PER_MIB);
             }
@@ -95,7 +99,7 @@ pub async fn run() -> Result {
         let moving = async {
             cluster
                 .placement()
-                .move_replica("a", &follower.to_string(), &spare.to_string())
+                .move_replica(PREFIX, &follower.to_string(), &spare.to_string())
                 .await?;
             Ok(cluster
                 .handle(spare, "a")
@@ -110,7 +114,10 @@ pub async fn run() -> Result {
         // The parent keeps all its tables, so each split has the same amount of data.
         for round in 1..=SPLITS {
             measure("split", Some(&range), mib, async {
-                split(&range, &key(count >> round)).await.map(drop)
+                let [leader, ..] = roles(&range).await?;
+                split(&cluster.handle(leader, "a").await?, &key(count >> round))
+                    .await
+                    .map(drop)
             })
             .await?;
         }

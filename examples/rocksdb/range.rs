@@ -8,12 +8,13 @@
 use std::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Cursor, Read};
+use std::mem;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use almadia_host::{Bytes, Command, DiskStateMachine, Placeable};
+use almadia_host::{Bytes, Command, DiskStateMachine};
 use rocksdb::{DB, Options, WriteBatch};
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +29,7 @@ const END: &[u8] = b"e";
 /// The result of a transaction that the leader has evaluated, or one half of a split.
 #[derive(Serialize, Deserialize)]
 pub enum Change {
-    Put(String, Bytes),
+    Put(Vec<(String, Bytes)>),
     DropBefore(String),
     DropFrom(String),
 }
@@ -43,6 +44,13 @@ impl From<Change> for Bytes {
 
 fn record(key: &str) -> Vec<u8> {
     [DATA, key.as_bytes()].concat()
+}
+
+type Bounds = std::ops::Range<Vec<u8>>;
+
+/// Even a split at a wrong key must not let a range grow.
+fn clamp(key: &str, bounds: &Bounds) -> Vec<u8> {
+    record(key).clamp(bounds.start.clone(), bounds.end.clone())
 }
 
 /// Lets `?` accept the errors of all libraries.
@@ -70,6 +78,7 @@ impl Engine {
         // A crash can leave checkpoints behind.
         remove_folder(&folder.join("checkpoints"))?;
         fs::create_dir_all(folder.join("checkpoints"))?;
+        fs::create_dir_all(folder.join("ranges"))?;
         options.create_if_missing(true);
         Ok(Arc::new(Self {
             folder,
@@ -83,7 +92,8 @@ impl Engine {
     }
 
     pub fn remove(&self, id: u64) -> io::Result<()> {
-        remove_folder(&self.folder.join(format!("ranges/{id}")))
+        remove_folder(&self.folder.join(format!("ranges/{id}")))?;
+        File::open(self.folder.join("ranges"))?.sync_all()
     }
 }
 
@@ -121,18 +131,40 @@ impl Range {
         Ok(())
     }
 
-    fn bounds(&self) -> io::Result<std::ops::Range<Vec<u8>>> {
+    fn bounds(&self) -> io::Result<Bounds> {
         attempt(|| match self.db.get(BOUNDS)? {
             Some(bytes) => Ok(rmp_serde::from_slice(&bytes)?),
             None => Ok(DATA.to_vec()..END.to_vec()),
         })
     }
 
+    pub fn owns(&self, key: &str) -> io::Result<bool> {
+        Ok(self.bounds()?.contains(&record(key)))
+    }
+
     pub fn get(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
-        match self.bounds()?.contains(&record(key)) {
-            true => self.db.get(record(key)).map_err(io::Error::other),
-            false => Err(io::Error::other(format!("{key} belongs to another range"))),
-        }
+        self.db.get(record(key)).map_err(io::Error::other)
+    }
+
+    /// Returns the keys with this prefix, without the prefix.
+    pub fn keys_below(&self, prefix: &str) -> io::Result<Vec<String>> {
+        attempt(|| {
+            let (prefix, mut keys) = (record(prefix), Vec::new());
+            for pair in self.db.prefix_iterator(&prefix) {
+                let (key, _) = pair?;
+                let Some(rest) = key.strip_prefix(&*prefix) else {
+                    break;
+                };
+                keys.push(String::from_utf8(rest.into())?);
+            }
+            Ok(keys)
+        })
+    }
+
+    pub fn table_bytes(&self) -> Option<u64> {
+        self.db
+            .property_int_value("rocksdb.live-sst-files-size")
+            .ok()?
     }
 
     /// Links the tables into a new folder. Only the memtable is written for this.
@@ -146,41 +178,37 @@ impl Range {
 }
 
 impl DiskStateMachine for Range {
-    /// False for a key that belongs to another range.
-    type Output = bool;
+    type Output = ();
 
     fn apply(
         &mut self,
         commands: &[Command<'_>],
-        finish: impl FnOnce(Vec<bool>) -> Bytes,
+        finish: impl FnOnce(Vec<()>) -> Bytes,
     ) -> io::Result<()> {
         attempt(|| {
-            let (mut batch, mut bounds, mut results) =
-                (WriteBatch::default(), self.bounds()?, Vec::new());
+            let (mut batch, mut bounds) = (WriteBatch::default(), self.bounds()?);
             for command in commands {
-                let change = rmp_serde::from_slice(command.data)?;
-                let (Change::Put(key, _) | Change::DropBefore(key) | Change::DropFrom(key)) =
-                    &change;
-                let key = record(key);
-                let is_own = bounds.contains(&key);
-                results.push(is_own);
-                // A split cannot be refused. With a key outside the bounds, one range becomes empty.
-                let key = key.clamp(bounds.start.clone(), bounds.end.clone());
-                match change {
-                    Change::Put(_, value) if is_own => batch.put(key, value),
-                    Change::Put(..) => {}
-                    Change::DropBefore(_) => {
-                        batch.delete_range(&bounds.start, &key);
-                        bounds.start = key;
+                // The leader has checked the bounds, and no split can come between its check and the command.
+                let dropped = match rmp_serde::from_slice(command.data)? {
+                    Change::Put(pairs) => {
+                        pairs
+                            .iter()
+                            .for_each(|(key, value)| batch.put(record(key), value));
+                        continue;
                     }
-                    Change::DropFrom(_) => {
-                        batch.delete_range(&key, &bounds.end);
-                        bounds.end = key;
+                    Change::DropBefore(key) => {
+                        let key = clamp(&key, &bounds);
+                        mem::replace(&mut bounds.start, key.clone())..key
                     }
-                }
+                    Change::DropFrom(key) => {
+                        let key = clamp(&key, &bounds);
+                        key.clone()..mem::replace(&mut bounds.end, key)
+                    }
+                };
+                batch.delete_range(dropped.start, dropped.end);
                 batch.put(BOUNDS, rmp_serde::to_vec(&bounds)?);
             }
-            batch.put(POSITION, finish(results));
+            batch.put(POSITION, finish(vec![(); commands.len()]));
             // The log of the host has these commands until `flush` returns.
             Ok(self.db.write_without_wal(batch)?)
         })
@@ -241,20 +269,5 @@ impl DiskStateMachine for Range {
             Ok(db)
         })?;
         Ok(())
-    }
-}
-
-impl Placeable for Range {
-    type Question = String;
-    type Answer = Result<Option<Vec<u8>>, String>;
-
-    fn answer(&self, key: String) -> Self::Answer {
-        self.get(&key).map_err(|it| it.to_string())
-    }
-
-    fn size_bytes(&self) -> Option<u64> {
-        self.db
-            .property_int_value("rocksdb.live-sst-files-size")
-            .ok()?
     }
 }

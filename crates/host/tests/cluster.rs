@@ -16,6 +16,7 @@ mod promises;
 mod removal;
 mod services;
 mod tls;
+mod transactions;
 mod upgrades;
 
 use std::io::{self, Read};

@@ -1,5 +1,7 @@
 //! Random runs of whole services. `almadia-harness host` makes more of them. The scenarios are tests of `almadia-harness`.
 
+mod engines;
+
 use std::io::{self, Cursor, Read};
 use std::panic::catch_unwind;
 use std::sync::atomic::AtomicU64;
@@ -336,4 +338,17 @@ fn a_state_whose_clones_share_memory_is_found_in_the_first_run() {
 fn a_lane_drops_no_commands_that_have_a_budget() {
     let (totals, _) = check_world(4_000_563, &Selection::default());
     assert!(totals.writes > 0, "{totals:?}");
+}
+
+#[test]
+fn transactions_are_isolated_and_applied_once() {
+    let (selection, mut totals) = (
+        Selection::default().placement(true).with_database(),
+        Totals::default(),
+    );
+    (0..6).for_each(|seed| totals.add(check_world(seed, &selection).0));
+    assert!(
+        totals.transactions > 100 && totals.declined_transactions > 50,
+        "{totals}"
+    );
 }
