@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use almadia_host::{Bytes, Keys, Placeable, Transactional};
+use almadia_host::{Bytes, Keys, OnDisk, Placeable, Placed, Transactional};
 use serde::{Deserialize, Serialize};
 
 use crate::range::{Change, Range, attempt};
@@ -26,6 +26,7 @@ pub enum Refusal {
     TooLittleMoney,
 }
 
+pub type Handle = Placed<OnDisk<Range>>;
 pub type Balances = BTreeMap<String, i64>;
 
 /// Returns the prefix of all keys of a branch. No other branch begins with it.

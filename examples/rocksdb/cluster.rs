@@ -8,7 +8,8 @@ use rocksdb::Options;
 use tempfile::TempDir;
 
 use crate::Result;
-use crate::routing::{Handle, PREFIX};
+use crate::bank::Handle;
+use crate::routing::PREFIX;
 use crate::teller;
 
 pub struct Cluster {

@@ -7,9 +7,10 @@ use almadia_host::{Bytes, DiskStateMachine};
 use tokio::time::sleep;
 
 use crate::Result;
+use crate::bank::Handle;
 use crate::cluster::{Cluster, roles};
 use crate::range::Change;
-use crate::routing::{Handle, PREFIX};
+use crate::routing::PREFIX;
 use crate::teller::{first_range, split};
 
 const VALUES_PER_MIB: u64 = 4;

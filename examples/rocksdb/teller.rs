@@ -7,9 +7,9 @@ use almadia_host::{Host, HostBuilder, OnDisk, Placement, PlacementError, Policy}
 use rocksdb::Options;
 
 use crate::Result;
-use crate::bank::{Balances, Refusal, Transfer, first_key};
+use crate::bank::{Balances, Handle, Refusal, Transfer, first_key};
 use crate::range::{Change, Engine, Range};
-use crate::routing::{Handle, PREFIX, route};
+use crate::routing::{PREFIX, route};
 
 pub fn builder(folder: &Path, options: &Options) -> Result<HostBuilder> {
     let opener = Engine::open(folder.to_owned(), options.clone())?;

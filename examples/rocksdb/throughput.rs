@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 use almadia_host::Transactional;
 use tokio::task::JoinSet;
 
-use crate::bank::{CASH, Transfer};
+use crate::bank::{CASH, Handle, Transfer};
 use crate::cluster::{Cluster, roles};
-use crate::routing::Handle;
 use crate::{Result, teller};
 
 const CALLERS: usize = 64;

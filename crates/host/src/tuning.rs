@@ -337,6 +337,8 @@ pub(crate) const MAX_FORWARDED_BYTES: usize = 64 << 20;
 /// One job evaluates at most this number of transactions, and begins no further one after this time. Commands wait meanwhile.
 pub(crate) const MAX_EVALUATIONS: usize = 256;
 pub(crate) const EVALUATION_TIME: Duration = Duration::from_millis(10);
+/// A longer evaluation fails before its leader counts as hanging. Otherwise each next leader would try it again.
+pub(crate) const MAX_EVALUATION_TICKS: u64 = HANGING_TICKS - ELECTION_TICKS;
 
 /// After a read, a leader with leases stays awake for this number of ticks, so that further reads can use the lease.
 pub(crate) const LEASE_TICKS: u64 = 60;

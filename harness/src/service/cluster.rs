@@ -19,6 +19,7 @@ mod process;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -349,6 +350,11 @@ impl<'a> Cluster<'a> {
     pub(crate) fn finish(&mut self) -> Totals {
         (0..self.machines.len()).for_each(|at| self.end_process(at, false));
         self.totals.bytes = self.network.delivered_bytes;
+        let disks = self
+            .machines
+            .iter()
+            .map(|it| it.breakdown.fingerprint.load(Relaxed));
+        self.totals.fingerprint = (self.network.fingerprint + disks.sum::<u64>()) % (1 << 32);
         let facts = self.history.lock();
         (self.totals.timers, self.totals.links) = (facts.duties, facts.links);
         (self.totals.answers, self.totals.effects) = (facts.answers, facts.effects.len() as u64);

@@ -1,6 +1,7 @@
 //! The statistics of simulated runs.
 
 use std::fmt;
+use std::hash::BuildHasher;
 
 /// Defines [`Totals`]. Each field has its documentation, and the words that follow its number in a report. The sections after
 /// the semicolons concern only services, only placement, and only databases.
@@ -63,6 +64,8 @@ totals! {
     writes: "writes answered",
     /// The number of bytes that the connections have delivered.
     bytes: "bytes delivered",
+    /// The sum of the checksums of all bytes on connections and disks. A change that keeps the behavior keeps this number.
+    fingerprint: "as the fingerprint",
     /// The number of clusters that were started with a backup.
     restored: "restored clusters",
     /// The number of additions of members that were cancelled.
@@ -214,4 +217,9 @@ impl fmt::Display for Totals {
             .map(|(count, words)| format!("{count} {words}"));
         f.write_str(&counts.collect::<Vec<_>>().join(", "))
     }
+}
+
+/// A CRC-32 would not do, because it is the same for all records that end with their own one.
+pub(crate) fn fingerprint(bytes: &[u8]) -> u64 {
+    rustc_hash::FxBuildHasher.hash_one(bytes) >> 32
 }

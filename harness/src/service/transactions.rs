@@ -165,7 +165,9 @@ pub(crate) fn execute(
                     )
                 }
                 Ok(response) => Record::Declined(ticket, Some(response.read)),
-                Err(CallError::Evaluation(text)) if text.contains("simulated") => {
+                Err(CallError::Evaluation(text))
+                    if text.contains("simulated") || text.contains("takes longer") =>
+                {
                     Record::Declined(ticket, None)
                 }
                 Err(CallError::Write(error)) => Record::Wrote(ticket, Err(error), false),

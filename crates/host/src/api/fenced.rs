@@ -21,7 +21,6 @@ use crate::service::{Served, Service, decode_reply, encode_call};
 /// An ordinary write is repeated under the next leader, where it could overwrite a newer value. A fenced write is refused instead.
 /// Prefer [`Placed::execute`], which works on any host, and manages the fences and the locks for you.
 ///
-///
 /// A fence does not order the writes under one leader, with or without a fence. Lock your keys in this process from the read until the write
 /// has returned. If the write [may still be applied](WriteError::may_be_applied), or if you drop its future, write none of them until a read
 /// returns another fence. Compare whole fences, because a split can move a key to a group with a lower [term](Self::term).
@@ -258,6 +257,7 @@ impl<M: Machine + Placeable> Placed<M> {
             Ok(((), now)) if now == fence && !fence.period.is_frozen() => Ok(epoch),
             Err(error) if error.is_timed_out() => Err(PlacementError::TimedOut),
             Err(ReadError::STOPPED) => Err(PlacementError::Stopped),
+            Err(error) if !error.is_not_leader() => Err(PlacementError::Read(error)),
             Ok(_) | Err(_) => Err(PlacementError::Fenced),
         }
     }

@@ -5,6 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::placed::Placed;
+use super::timeout::within;
 use crate::error::{CallError, WriteError};
 use crate::machine::{Guard, Machine};
 use crate::placement::transactional::{Transactional, decode_response, encode_request};
@@ -12,11 +13,12 @@ use crate::placement::transactional::{Transactional, decode_response, encode_req
 impl<M: Machine + Transactional> Placed<M> {
     /// Runs a transaction on the leader, and returns its response when its command is applied. This works on any host.
     ///
-    /// Transactions are linearizable. Those with different [keys](Transactional::keys) run concurrently, and share round trips and fsyncs.
+    /// Transactions are linearizable. Those with different [keys](Transactional::keys) share their round trips and fsyncs.
     /// A transaction takes effect at most once, even if hosts fail, or the group moves or splits. If you drop the future, the transaction
     /// can still take effect, and the leader keeps its latches until then.
     ///
-    /// Each transaction writes a log entry, even without a command. Use [`query`](Self::query) for pure reads.
+    /// Each transaction writes a log entry, even without a command. Use [`query`](Self::query) for pure reads. Under overload, only a handle
+    /// [with a timeout](Self::with_timeout) lets the host drop the requests that would end too late.
     ///
     /// # Errors
     ///
@@ -38,8 +40,13 @@ impl<M: Machine + Transactional> Placed<M> {
                 Err(WriteError::Fenced) => {}
                 // This host may not have applied the end of the upgrade yet.
                 Err(WriteError::NeedsUpgrade) if !has_asked => {
-                    let read = Box::pin(self.client.in_time(self.client.read_first_group()));
-                    read.await.map_err(|_| WriteError::NeedsUpgrade)?;
+                    let read = async {
+                        self.client
+                            .read_first_group()
+                            .await
+                            .or(Err(WriteError::Stopped))
+                    };
+                    within(timeout, Box::pin(read), WriteError::TimedOut).await?;
                     has_asked = true;
                 }
                 result => return decode_response::<M>(&result?),

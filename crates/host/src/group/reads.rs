@@ -5,10 +5,11 @@
 //!
 //! This code accesses neither the Raft node nor the callers.
 
-use crate::small::Rare;
 use std::collections::BTreeMap;
 
 use almadia::LogIndex;
+
+use crate::small::Rare;
 
 /// Reads that cannot be answered yet.
 #[derive(Debug, Default)]

@@ -226,6 +226,10 @@ impl<M: Machine> Replica<M> {
         results.map(applied).collect()
     }
 
+    pub(super) fn has_result(&self, id: RequestId) -> bool {
+        self.state.requests.result(id).is_some()
+    }
+
     /// Returns the origins whose results make each transaction large.
     pub(super) fn large_origins(&self) -> Vec<u64> {
         if M::HAS_DISK {

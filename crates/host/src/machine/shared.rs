@@ -20,7 +20,7 @@ use super::items::Items;
 use super::losses::{Lacks, Record};
 use super::opening::Opening;
 use super::replica::{Applied, Replica, Task};
-use super::results::Origin;
+use super::results::{Origin, RequestId};
 use super::service::Steps;
 use super::{Agenda, Inspection, Machine, Rules};
 use crate::error::OpenError;
@@ -85,6 +85,7 @@ pub(crate) trait AnyReplica: Send + Sync {
     ) -> Result<Summary, ReplicaError>;
     /// Returns the writes of one run of a host whose results the state still contains.
     fn results_of(&self, origin: Origin) -> Vec<Applied>;
+    fn has_result(&self, id: RequestId) -> bool;
     /// Makes the state durable on the disk of the state machine, and returns its position. Returns `None` without such a disk.
     fn flush(&self) -> io::Result<Option<Snapshot>>;
     /// Returns false while the program lacks values that the stored data has.
@@ -444,6 +445,10 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     fn results_of(&self, origin: Origin) -> Vec<Applied> {
         let slot = self.slot.read();
         slot.get().map_or_else(Vec::new, |it| it.results_of(origin))
+    }
+
+    fn has_result(&self, id: RequestId) -> bool {
+        self.slot.read().get().is_some_and(|it| it.has_result(id))
     }
 
     fn flush(&self) -> io::Result<Option<Snapshot>> {

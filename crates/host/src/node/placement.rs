@@ -363,6 +363,7 @@ impl Engine {
                 .meter
                 .tick(may_report, catalog, &parts.reconciler, groups);
             parts.server.tick(groups, &mut parts.outbox);
+            parts.transactions.tick(groups);
             parts.retirements.tick(now);
             parts
                 .surveys

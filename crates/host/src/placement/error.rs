@@ -105,7 +105,7 @@ pub enum PlacementError {
     /// [`Placement::recover`](crate::Placement::recover) was interrupted for this reason. The group waits until you repeat the call.
     #[error(transparent)]
     Recovery(RecoveryError),
-    /// A [`Watch`](crate::Watch) of a group that is not placed cannot read its replica.
+    /// A [`Watch`](crate::Watch) of a group that is not placed, or a fenced split, cannot read its replica.
     #[error(transparent)]
     Read(ReadError),
     /// The name belongs to a group that a restore has not completed.
@@ -120,7 +120,7 @@ pub enum PlacementError {
     NoMajority,
     /// The [`Fence`](crate::Fence) of a split is outdated, or comes from another group or another host.
     #[error(
-        "not split: the group has had another split or another leader since the read. Read its bounds again on the leader"
+        "not split: the group has had another split or another leader since the read, or this host does not lead it. Read its bounds again on the leader"
     )]
     Fenced,
 }

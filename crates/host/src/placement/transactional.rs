@@ -19,6 +19,8 @@ use crate::service::{format, reading};
 const ALL_KEYS: u32 = u32::MAX;
 const FAILURE: u8 = 0;
 const SUCCESS: u8 = 1;
+/// The engine latches the keys, and all groups wait meanwhile.
+const MAX_KEYS: usize = 4096;
 const MAX_FAILURE_CHARS: usize = 4096;
 
 /// A placed state machine whose leader evaluates transactions, and replicates only their commands.
@@ -53,7 +55,9 @@ pub trait Transactional: Placeable {
     /// The argument of [`execute`](crate::Placed::execute).
     type Request: Serialize + DeserializeOwned;
     /// The result of [`execute`](crate::Placed::execute). Use it also for the refusals of your business rules.
-    type Response: Serialize + DeserializeOwned;
+    ///
+    /// A response that is not equal after its encoding fails the request before it has an effect.
+    type Response: Serialize + DeserializeOwned + PartialEq;
 
     /// Returns each key that a request reads or writes. If they depend on the state, return [`Keys::all`].
     ///
@@ -65,11 +69,11 @@ pub trait Transactional: Placeable {
     /// This need not be deterministic. It can run several times for one request, for example after a split or on a new leader, and only one
     /// run counts. So it must have no side effects. Make all checks here, including the bounds of a range: the result of `apply` is dropped.
     ///
-    /// It runs on a thread that applies commands, so keep it short, and do not wait for any group.
+    /// The commands and the other evaluations of the group wait meanwhile. So keep it short, and do not wait for any group.
     ///
     /// # Errors
     ///
-    /// An error or a panic ends only this request, with [`CallError::Evaluation`].
+    /// An error or a panic ends only this request, with [`CallError::Evaluation`]. So does a run of more than four election timeouts.
     fn evaluate(&self, request: Self::Request) -> io::Result<(Option<Bytes>, Self::Response)>;
 }
 
@@ -95,7 +99,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Latches these keys. Their order and duplicates make no difference.
+    /// Latches these keys. Their order and duplicates make no difference. More than 4,096 keys latch the whole group.
     pub fn of(keys: impl IntoIterator<Item: AsRef<[u8]>>) -> Self {
         Self::hashed(
             keys.into_iter()
@@ -104,7 +108,7 @@ impl Keys {
         )
     }
 
-    /// Latches the whole group, for example for a scan.
+    /// Latches the whole group. Use this if the keys depend on the state.
     #[must_use]
     pub const fn all() -> Self {
         Self { hashes: None }
@@ -114,7 +118,7 @@ impl Keys {
         hashes.sort_unstable();
         hashes.dedup();
         Self {
-            hashes: Some(hashes),
+            hashes: (hashes.len() <= MAX_KEYS).then_some(hashes),
         }
     }
 
@@ -173,6 +177,11 @@ pub(crate) fn evaluate<M: Transactional + 'static>(
     let machine: &M = machine.downcast_ref().expect("the kind has opened it");
     let ((command, value), mut response) = (machine.evaluate(request)?, vec![SUCCESS]);
     format::encode(&value, &mut response).map_err(io::Error::other)?;
+    if reading::reply::<M::Response>(&response[1..]).map_err(io::Error::other)? != value {
+        return Err(io::Error::other(
+            "its response changes when it is encoded and decoded. Avoid NaN, skipped fields, and untagged variants that look alike",
+        ));
+    }
     match response.len() + command.as_ref().map_or(0, Bytes::len) {
         0..=MAX_WRITE_BYTES => Ok(Some(Evaluation { command, response })),
         size => Err(io::Error::other(format!(
@@ -207,4 +216,44 @@ fn the_released_bytes_stay() {
         vec![SUCCESS],
     ];
     crate::testing::samples::pin_bytes("transaction", &samples);
+}
+
+#[cfg(test)]
+#[test]
+fn a_response_that_would_change_fails_its_request() {
+    #[derive(PartialEq, Serialize, serde::Deserialize)]
+    #[serde(untagged)]
+    enum Payment {
+        Made(u8),
+        Refused(u8),
+    }
+    impl Placeable for Payment {
+        type Question = ();
+        type Answer = ();
+        fn answer(&self, (): ()) {}
+    }
+    impl Transactional for Payment {
+        type Request = bool;
+        type Response = Self;
+        fn keys(_: &bool) -> Keys {
+            Keys::all()
+        }
+        fn evaluate(&self, is_made: bool) -> io::Result<(Option<Bytes>, Self)> {
+            Ok((
+                None,
+                if is_made {
+                    Self::Made(1)
+                } else {
+                    Self::Refused(1)
+                },
+            ))
+        }
+    }
+    for is_made in [true, false] {
+        let request = encode_request::<Payment>(&is_made).unwrap();
+        assert_eq!(
+            evaluate::<Payment>(&Payment::Made(0), &request, true).is_ok(),
+            is_made
+        );
+    }
 }

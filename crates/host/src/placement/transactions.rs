@@ -17,6 +17,7 @@ mod latches;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use almadia::LogIndex;
 use bytes::Bytes;
@@ -34,9 +35,21 @@ use crate::machine::{
     Applied, Applier, Period, RequestId, TransactionRequest, WRITE_BYTES, guarded, mark_applied,
 };
 use crate::transport::report_undecodable;
-use crate::tuning::{EVALUATION_TIME, MAX_EVALUATIONS, MAX_FORWARDED_BYTES};
+use crate::tuning::{EVALUATION_TIME, MAX_EVALUATION_TICKS, MAX_EVALUATIONS, MAX_FORWARDED_BYTES};
 
 const UNREGISTERED: &str = "its program must register the kind with `transactional_kind`";
+const TOO_SLOW: &str = "it takes longer than four election timeouts. Use smaller transactions";
+
+/// A job that has not reported yet.
+struct Running {
+    requests: Vec<RequestId>,
+    /// The number of the evaluations that it has begun.
+    begun: Arc<AtomicUsize>,
+    /// The ticks since the first one has begun.
+    ticks: u64,
+    /// The request that has failed because it has taken too long.
+    expired: Option<RequestId>,
+}
 
 struct Transaction {
     request: TransactionRequest,
@@ -52,7 +65,7 @@ struct Table {
     evaluate: Option<Evaluate>,
     open: BTreeMap<RequestId, Transaction>,
     latches: Latches<RequestId>,
-    has_job: bool,
+    job: Option<Running>,
     request_bytes: usize,
     entry_bytes: usize,
 }
@@ -119,7 +132,7 @@ impl Transactions {
             evaluate: kind.evaluate,
             open: BTreeMap::new(),
             latches: Latches::new(),
-            has_job: false,
+            job: None,
             request_bytes: 0,
             entry_bytes: 0,
         });
@@ -150,6 +163,20 @@ impl Transactions {
         Some(())
     }
 
+    pub(crate) fn tick(&mut self, groups: &mut Groups) {
+        for (&id, table) in &mut self.tables {
+            let Some(request) = table.expire() else {
+                continue;
+            };
+            if let Some(group) = groups
+                .touch(id)
+                .filter(|it| leading_period(it) == Some(table.period))
+            {
+                table.log(request, &Evaluation::failure(TOO_SLOW), group);
+            }
+        }
+    }
+
     pub(crate) fn done(
         &mut self,
         done: Evaluated,
@@ -160,10 +187,13 @@ impl Transactions {
         let table = self
             .table(done.group, groups)
             .filter(|it| it.period == done.period)?;
-        table.has_job = false;
+        let expired = table.job.take()?.expired;
         let (group, mut unlogged, mut again) =
             (groups.get_mut(done.group)?, Vec::new(), Vec::new());
         for (id, attempt) in done.attempts {
+            if Some(id) == expired {
+                continue;
+            }
             let transaction = table.open.get_mut(&id).expect("it has no entry yet");
             match attempt {
                 Attempt::Done(it) if it.command.is_none() && planted!(RefusalUnlogged) => {
@@ -175,14 +205,7 @@ impl Transactions {
                     });
                 }
                 Attempt::Done(it) => {
-                    let entry = transaction.request.to_entry(
-                        done.period,
-                        &it.response,
-                        it.command.as_deref(),
-                    );
-                    transaction.entry_bytes = Some(entry.len());
-                    table.entry_bytes += entry.len();
-                    group.log_transaction(id, entry);
+                    table.log(id, &it, group);
                     planted!(LatchReleasedEarly => table.latches.release(id));
                 }
                 Attempt::NeedsAllLatches => {
@@ -225,6 +248,28 @@ impl Table {
         Some(())
     }
 
+    fn log(&mut self, id: RequestId, evaluation: &Evaluation, group: &mut RunningGroup) {
+        let (transaction, Evaluation { command, response }) = (
+            self.open.get_mut(&id).expect("it has no entry yet"),
+            evaluation,
+        );
+        let entry = transaction
+            .request
+            .to_entry(self.period, response, command.as_deref());
+        transaction.entry_bytes = Some(entry.len());
+        self.entry_bytes += entry.len();
+        group.log_transaction(id, entry);
+    }
+
+    /// Returns the request whose time has ended with this tick.
+    fn expire(&mut self) -> Option<RequestId> {
+        let job = self.job.as_mut().filter(|it| it.expired.is_none())?;
+        let current = job.begun.load(Relaxed).checked_sub(1)?;
+        job.ticks += 1;
+        job.expired = (job.ticks >= MAX_EVALUATION_TICKS).then(|| job.requests[current]);
+        job.expired
+    }
+
     fn finish(&mut self, id: RequestId) {
         let Entry::Occupied(open) = self.open.entry(id) else {
             return;
@@ -238,7 +283,7 @@ impl Table {
 
     fn next_job(&mut self, group: &RunningGroup) -> Option<TypedJob<Evaluated>> {
         // Commands can be much larger than their requests, by which the callers are admitted.
-        (!self.has_job && self.entry_bytes < MAX_WRITE_BYTES).then_some(())?;
+        (self.job.is_none() && self.entry_bytes < MAX_WRITE_BYTES).then_some(())?;
         let granted = self
             .latches
             .granted
@@ -252,7 +297,13 @@ impl Table {
         );
         due.first()?;
         self.latches.granted.drain(..due.len());
-        self.has_job = true;
+        let begun = Arc::new(AtomicUsize::new(0));
+        self.job = Some(Running {
+            requests: due.iter().map(|it| it.id).collect(),
+            begun: Arc::clone(&begun),
+            ticks: 0,
+            expired: None,
+        });
         let evaluator = Evaluator {
             applier: Arc::clone(&group.applier),
             evaluate: self.evaluate,
@@ -265,7 +316,8 @@ impl Table {
             let (end, mut bytes) = ((worker.now)() + EVALUATION_TIME, 0);
             let mut attempts = Vec::from_iter(due.iter().map(|it| (it.id, Attempt::Skipped)));
             for (request, (_, attempt)) in due.iter().zip(&mut attempts) {
-                *attempt = evaluator.attempt(request.content());
+                begun.fetch_add(1, Relaxed);
+                *attempt = evaluator.attempt(request);
                 if let Attempt::Done(it) = attempt {
                     bytes += it.response.len() + it.command.as_ref().map_or(0, Bytes::len);
                 }
@@ -292,7 +344,11 @@ struct Evaluator {
 }
 
 impl Evaluator {
-    fn attempt(&self, request: &[u8]) -> Attempt {
+    fn attempt(&self, request: &TransactionRequest) -> Attempt {
+        if self.applier.replica.has_result(request.id) {
+            // The entry of a duplicate only makes the leader send the first result again.
+            return Attempt::Done(Evaluation::failure("it is a duplicate"));
+        }
         let Some(evaluate) = self.evaluate else {
             return Attempt::Done(Evaluation::failure(UNREGISTERED));
         };
@@ -300,7 +356,9 @@ impl Evaluator {
         self.applier
             .replica
             .inspect_in(self.period, &mut |machine| {
-                attempt = match guarded(|| evaluate(machine, request, self.has_all_latches)) {
+                attempt = match guarded(|| {
+                    evaluate(machine, request.content(), self.has_all_latches)
+                }) {
                     Ok(evaluation) => evaluation.map_or(Attempt::NeedsAllLatches, Attempt::Done),
                     Err(error) => Attempt::Done(Evaluation::failure(&error.to_string())),
                 }

@@ -117,7 +117,7 @@ impl Lane {
     pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
         // Repeated commands could otherwise displace the acknowledgements without which they are never committed.
         let reserve = match is_bulk(frame) {
-            // The budget limits commands, and their sender would retry them only after a long time.
+            // The budget limits commands, and their sender would retry them only after a long time. Routes ask for the room first.
             true if matches!(frame, Frame::Commands(..)) && self.expects_receipts() => {
                 MAX_FRAME_BYTES / 2
             }

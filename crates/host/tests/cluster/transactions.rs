@@ -12,6 +12,9 @@ use tempfile::TempDir;
 
 use super::{PATIENCE, alone};
 
+/// The evaluation of this request takes ten election timeouts.
+const SLOW: usize = 77;
+
 /// The size of the last command.
 struct Size(usize);
 
@@ -51,6 +54,9 @@ impl Transactional for Size {
 
     fn evaluate(&self, more: usize) -> io::Result<(Option<Bytes>, usize)> {
         assert!(more > 0, "nothing to add");
+        if more == SLOW {
+            std::thread::sleep(std::time::Duration::from_secs(5));
+        }
         Ok((Some(vec![0; self.0 + more].into()), self.0))
     }
 }
@@ -136,12 +142,34 @@ fn a_key_leads_to_the_last_range_that_begins_before_it() {
     );
 }
 
-#[test]
-fn a_follower_names_its_leader() {
+fn start_pair() -> ([Replicated<()>; 2], Vec<String>, [TempDir; 2]) {
     let ((sockets, addresses), directories) =
         (sockets(2), [(); 2].map(|()| TempDir::new().unwrap()));
     let hosts = [0, 1].map(|at| open(builder(directories[at].path(), &sockets[at], &addresses)));
     create(&hosts[0], "size", "a", 2);
+    (hosts, addresses, directories)
+}
+
+#[test]
+fn an_evaluation_that_takes_too_long_does_not_stop_each_next_leader() {
+    let (hosts, _, _directories) = start_pair();
+    let size = block_on(hosts[0].placement().group::<Size>("a")).unwrap();
+    let error = block_on(size.execute(SLOW)).unwrap_err();
+    assert!(error.to_string().contains("takes longer"), "{error}");
+    assert_eq!(block_on(size.execute(1)), Ok(0));
+}
+
+#[test]
+fn very_many_keys_latch_the_whole_group() {
+    assert_eq!(
+        [4096, 4097].map(|it| Keys::of((0..it).map(u32::to_le_bytes)) == Keys::all()),
+        [false, true]
+    );
+}
+
+#[test]
+fn a_follower_names_its_leader() {
+    let (hosts, addresses, _directories) = start_pair();
     let groups = hosts
         .each_ref()
         .map(|it| block_on(it.placement().group::<Size>("a")).unwrap());

@@ -238,6 +238,11 @@ pub(super) fn check_refusal(
             cluster.climate.upgrade != Upgrade::None || cluster.climate.lacks_features()
         }
         (PlacementError::UnknownKind(_), _) => cluster.climate.without_kinds.is_some(),
+        (PlacementError::Read(error), "split") => {
+            error.is_disk_full()
+                || cluster.climate.upgrade != Upgrade::None
+                || cluster.climate.is_compared
+        }
         (PlacementError::NotEnabled, _) => is_recovered,
         (PlacementError::Superseded, "split") => {
             is_doomed || is_recovered || !view.operator.placed.lost.is_empty()

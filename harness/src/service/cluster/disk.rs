@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::log::{File, Files};
 
 use crate::service::code::Breakdown;
+use crate::service::totals::fingerprint;
 use crate::storage::{SimDisk, SimFile};
 
 impl Files for SimDisk {
@@ -130,6 +131,7 @@ impl File for Unreliable<SimFile> {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.1.speed.write(bytes);
+        self.1.fingerprint.fetch_add(fingerprint(bytes), Relaxed);
         self.0.write_at(offset, bytes)
     }
 

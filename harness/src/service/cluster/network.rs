@@ -9,6 +9,7 @@ use almadia_host::host_engine::{ConnectionId, NetEvent};
 use bytes::{Bytes, BytesMut};
 
 use crate::Dice;
+use crate::service::totals::fingerprint;
 
 /// A time of the world in microseconds.
 pub(crate) type Time = u64;
@@ -109,6 +110,7 @@ pub(crate) struct Network {
     pub(crate) due: Vec<(Time, Direction)>,
     pub(crate) events: Vec<(ProcessId, NetEvent)>,
     pub(crate) delivered_bytes: u64,
+    pub(crate) fingerprint: u64,
     /// The number of writes to all streams.
     pub(crate) packets: u64,
 }
@@ -291,6 +293,7 @@ impl Network {
                 }
                 (Some(Item::Bytes(bytes, receipt)), Some((process, id)), _) => {
                     self.delivered_bytes += bytes.len() as u64;
+                    self.fingerprint += fingerprint(&bytes);
                     self.received_bytes[to] += bytes.len() as u64;
                     self.receive((process, id), bytes, dice);
                     self.events.extend(

@@ -90,6 +90,8 @@ pub(crate) struct Breakdown {
     /// The files that cannot be read until they are replaced.
     bad_files: Mutex<BTreeSet<String>>,
     pub(crate) read_bytes: AtomicU64,
+    /// The sum of the checksums of the writes to its disk.
+    pub(crate) fingerprint: AtomicU64,
     pub(crate) is_nearly_full: AtomicBool,
     /// The state machines claim large sizes.
     pub(crate) has_sizes: AtomicBool,

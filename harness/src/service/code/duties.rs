@@ -193,7 +193,11 @@ impl<'a> Duties<'a> {
 
     fn read(&self, reader: &mut dyn Read) -> Vec<u8> {
         let mut bytes = Vec::new();
-        self.call("Read::read", || reader.read_to_end(&mut bytes));
+        if let Err(error) = reader.read_to_end(&mut bytes) {
+            self.fail(&format!(
+                "the reader of a snapshot must work until its end: {error}"
+            ));
+        }
         bytes
     }
 

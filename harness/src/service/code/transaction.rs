@@ -25,7 +25,7 @@ pub(crate) struct Request {
     pub(crate) command: Bytes,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, PartialEq)]
 pub(crate) struct Response {
     pub(crate) read: Point,
     pub(crate) is_accepted: bool,
