@@ -84,6 +84,22 @@ pub(super) fn transactions_outlast_splits_and_leaders(world: &mut World<'_>) {
     );
 }
 
+/// The request would hang on each next leader too.
+pub(super) fn an_endless_evaluation_fails_its_request(world: &mut World<'_>) {
+    let (id, hosts) = begin_database(world);
+    let hangs = Defect::new(Hook::Answer, Mishap::Hangs, world.now() + 20 * SECOND);
+    hosts
+        .iter()
+        .for_each(|&at| world.cluster.machines[at].add_defect(hangs));
+    world.operate(|operator, console| {
+        transactions::execute(operator, console, (0, id), 1, FOREVER, &mut Dice::new(1))
+    });
+    world.wait_until("the request does not fail", 15 * SECOND, |it| {
+        !it.is_calling("write")
+    });
+    assert_eq!(world.totals().declined_transactions, 1);
+}
+
 pub(super) fn one_of_two_fenced_splits_is_refused(world: &mut World<'_>) {
     let (id, [leader, ..]) = begin_database(world);
     (0..2).for_each(|_| {

@@ -261,6 +261,7 @@ scenarios! {
     databases::a_stalled_transaction_is_refused: Placement, ALL;
     databases::a_split_outdates_a_fence: Placement, ALL;
     databases::transactions_outlast_splits_and_leaders: Placement, BOTH;
+    databases::an_endless_evaluation_fails_its_request: Placement, BOTH;
     databases::one_of_two_fenced_splits_is_refused: Placement, ALL;
     databases::a_new_leader_fences_writes_while_a_member_is_lost: Hosts(3), ALL;
     databases::followers_read_their_own_replicas: Placement, ALL;
