@@ -3,7 +3,7 @@
 //! The way of a request:
 //!
 //! 1. `listener` accepts its connection, within the `budget`. `connection` serves it over a `socket`, for the times that its `seat` allows.
-//! 2. `gate` checks its origin and its token with `access`, for the role that `routes` names. That table also becomes the `openapi` document.
+//! 2. `gate` checks its origin and its token with `access`, for the role that `routes` names. That table becomes the `router` and the `openapi` document.
 //!    For a group, it asks the function of the user (`tenants`).
 //! 3. `calls`, `watches` or `admin` receives the `body`. `format` decodes it, with the checks in `depth` and `unchanged`.
 //! 4. `services` finds the group, and hides its type. Questions wait for their `turns`.
@@ -29,6 +29,7 @@ mod monitoring;
 mod openapi;
 mod own;
 mod refusal;
+mod router;
 mod routes;
 mod seat;
 mod services;
@@ -255,7 +256,7 @@ impl<M: Machine> Api<M> {
             .own
             .into_iter()
             .map(|(routes, role)| own::guarded(routes, role, gate));
-        let router = complete(own.fold(routes::router(all, self.schemas, gate), Router::merge));
+        let router = complete(own.fold(router::router(all, self.schemas, gate), Router::merge));
         self.wrappers
             .into_iter()
             .fold(router, |router, wrap| wrap(router))
@@ -307,7 +308,7 @@ impl<M: Machine> Api<M> {
         let usual_delay = STOP_DELAY * u32::from(!address.ip().is_loopback());
         let access = (credentials.access.clone(), self.authorize.clone());
         let gate = Gate::new(access, limits, config.stop_delay.unwrap_or(usual_delay));
-        let router = self.assemble(&gate, |it| it.fallback(routes::unknown));
+        let router = self.assemble(&gate, |it| it.fallback(router::unknown));
         let Limits {
             connections,
             watches,

@@ -13,14 +13,14 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::access::Role;
 use super::body;
 use super::format::{Encoded, Format};
 use super::gate::Gate;
 use super::openapi::{Part, Schemas};
-use super::routes::{Outcome, Route, query};
+use super::routes::{Outcome, Route, query, until};
 use super::services::{Key, Services};
 use super::tenants::Operation;
 use super::watches::{EVENTS, Watches};
@@ -149,18 +149,6 @@ fn key_in(headers: &HeaderMap) -> Result<Option<Key>, Error> {
         (None, Some(_)) => Err(Error::invalid(format!("a repetition needs `{KEY}`"))),
         (None, None) => Ok(None),
     }
-}
-
-pub(super) async fn until<T>(
-    deadline: Instant,
-    work: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let late = |_| {
-        let text =
-            "the group has not answered in time. Try another host, or check `almadiactl health`";
-        Error::unavailable(text).maybe_applied(true)
-    };
-    timeout_at(deadline, work).await.map_err(late)?
 }
 
 impl Calls {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::extract::{FromRequestParts, Path};
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use tokio::sync::watch;
@@ -12,7 +13,6 @@ use super::access::{Access, Role, token_in};
 use super::budget::Memory;
 use super::config::Limits;
 use super::refusal::Refusal;
-use super::routes::group_name;
 use super::seat::Seat;
 use super::stopping::Stop;
 use super::tenants::{Attempt, Authorize, Operation};
@@ -112,4 +112,16 @@ impl Gate {
         };
         Err(Error::new(kind, text))
     }
+}
+
+/// Returns the name of the group in the path, or an empty text if the route has none.
+pub(super) async fn group_name(request: &mut Parts) -> Result<String, Error> {
+    #[derive(serde::Deserialize)]
+    struct Named {
+        #[serde(default)]
+        name: String,
+    }
+    let path = Path::<Named>::from_request_parts(request, &()).await;
+    path.map(|it| it.0.name)
+        .map_err(|it| Error::invalid(it.body_text()))
 }

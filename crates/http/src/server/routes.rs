@@ -4,13 +4,12 @@ use std::future::ready;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::{FromRequestParts, Path, Query, Request};
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use tokio::time::{Instant, timeout_at};
+
+use axum::extract::Query;
+use axum::http::Method;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, on};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
@@ -18,9 +17,7 @@ use serde_json::{Value, json};
 
 use super::access::Role;
 use super::failure::PROBLEM;
-use super::gate::Gate;
-use super::openapi::{Schemas, document};
-use super::{refusal, watches};
+use super::refusal;
 use crate::error::{Error, ErrorKind};
 use crate::protocol::JSON;
 
@@ -47,19 +44,32 @@ pub(super) type Guard = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: &'static str,
-    role: Role,
-    id: &'static str,
+    pub(super) role: Role,
+    pub(super) id: &'static str,
     /// The operation in the OpenAPI document.
     pub(super) operation: Value,
-    handler: Handler,
+    pub(super) handler: Handler,
 }
 
 impl Route {
-    /// `id` becomes the name of a method in generated clients.
+    /// `names` are the id and the summary. The id becomes the name of a method in generated clients.
     pub(super) fn new<F: Future<Output = Outcome> + Send + 'static>(
+        place: (Method, &'static str, Role),
+        names: (&'static str, &str),
+        handler: impl Fn(Parts, axum::body::Body) -> F + Send + Sync + 'static,
+    ) -> Self {
+        Self::with_handler(
+            place,
+            names,
+            Arc::new(move |request, body| handler(request, body).boxed()),
+        )
+    }
+
+    /// This is not generic, so all routes share its code.
+    fn with_handler(
         (method, path, role): (Method, &'static str, Role),
         (id, summary): (&'static str, &str),
-        handler: impl Fn(Parts, axum::body::Body) -> F + Send + Sync + 'static,
+        handler: Handler,
     ) -> Self {
         let failure = json!({ "schema": { "$ref": "#/components/schemas/Problem" } });
         let operation = json!({
@@ -75,7 +85,7 @@ impl Route {
             role,
             id,
             operation,
-            handler: Arc::new(move |request, body| handler(request, body).boxed()),
+            handler,
         };
         match path.contains("{name}") {
             true => route.parameter(("path", "name", true), "string", "The name of the group"),
@@ -125,7 +135,7 @@ impl Route {
     }
 
     /// A parameter such as `dry_run` must not be ignored. Tools add their own parameters to a GET.
-    fn check_parameters(&self, request: &Parts) -> Result<(), Error> {
+    pub(super) fn check_parameters(&self, request: &Parts) -> Result<(), Error> {
         if request.uri.query().is_none() || self.method == Method::GET {
             return Ok(());
         }
@@ -144,24 +154,6 @@ impl Route {
             None => Ok(()),
         }
     }
-
-    async fn serve(&self, gate: &Gate, request: Request) -> Response {
-        let (request, body) = request.into_parts();
-        let wants_events = self.id == "listen" && watches::is_event_source(&request);
-        let work = async {
-            let _call = gate.enter(self.role, &request)?;
-            self.check_parameters(&request)?;
-            (self.handler)(request, body).await
-        };
-        finish(match caught(work).await {
-            Ok(response) => response,
-            Err(error) if wants_events && error.kind() == ErrorKind::Unavailable => {
-                watches::respond(watches::problem(error).into())
-            }
-            Err(error) if changes_nothing(&self.method, self.id) => failed(error.unapplied()),
-            Err(error) => failed(error),
-        })
-    }
 }
 
 /// Turns a panic in the code of the user into an error. Otherwise the connection would break.
@@ -175,6 +167,18 @@ pub(super) async fn caught<T>(work: impl Future<Output = Result<T, Error>>) -> R
         })
 }
 
+pub(super) async fn until<T>(
+    deadline: Instant,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let late = |_| {
+        let text =
+            "the group has not answered in time. Try another host, or check `almadiactl health`";
+        Error::unavailable(text).maybe_applied(true)
+    };
+    timeout_at(deadline, work).await.map_err(late)?
+}
+
 pub(super) fn query<T: DeserializeOwned>(request: &Parts) -> Result<T, Error> {
     let given = Query::try_from_uri(&request.uri);
     given
@@ -182,58 +186,7 @@ pub(super) fn query<T: DeserializeOwned>(request: &Parts) -> Result<T, Error> {
         .map_err(|it| Error::invalid(it.body_text()))
 }
 
-/// Returns the name of the group in the path, or an empty text if the route has none.
-pub(super) async fn group_name(request: &mut Parts) -> Result<String, Error> {
-    #[derive(serde::Deserialize)]
-    struct Named {
-        #[serde(default)]
-        name: String,
-    }
-    let path = Path::<Named>::from_request_parts(request, &()).await;
-    path.map(|it| it.0.name)
-        .map_err(|it| Error::invalid(it.body_text()))
-}
-
 pub(super) fn failed(error: Error) -> Response {
     refusal::count(&error);
     error.into_response()
-}
-
-fn finish(mut response: Response) -> Response {
-    refusal::count_response(response.status());
-    let headers = response.headers_mut();
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
-}
-
-pub(super) fn router(mut routes: Vec<Route>, schemas: Schemas, gate: &Arc<Gate>) -> Router {
-    let text = bytes::Bytes::from(format!("{:#}\n", document(&routes, schemas)));
-    let describe = move |_, _| ready(Ok(([(CONTENT_TYPE, JSON)], text.clone()).into_response()));
-    routes.push(Route::new(
-        (Method::GET, "/openapi.json", Role::Any),
-        ("", ""),
-        describe,
-    ));
-    let mut router = Router::new();
-    for route in routes {
-        let filter = MethodFilter::try_from(route.method.clone());
-        let filter = filter.expect("the table has only usual methods");
-        let (path, own) = (route.path, Arc::new((route, Arc::clone(gate))));
-        router = router.route(
-            path,
-            on(filter, move |request| async move {
-                own.0.serve(&own.1, request).await
-            }),
-        );
-    }
-    let text = "this route has no such method. `/openapi.json` lists all";
-    router.method_not_allowed_fallback(async move || {
-        finish(failed(Error::new(ErrorKind::WrongMethod, text)))
-    })
-}
-
-pub(super) async fn unknown() -> Response {
-    let text = "there is no such route. `/openapi.json` lists all";
-    finish(failed(Error::new(ErrorKind::NotFound, text)))
 }

@@ -19,11 +19,10 @@ use serde::Deserialize;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use super::calls::until;
 use super::format::{Encoded, Format};
 use super::gate::Gate;
 use super::refusal::Refusal;
-use super::routes::{Outcome, caught, query};
+use super::routes::{Outcome, caught, query, until};
 use super::services::{Answers, Group, Services};
 use super::stopping::Phase;
 use super::tenants::{Attempt, Operation};

@@ -291,7 +291,8 @@ impl<'a> Duties<'a> {
         );
 
         let late = self.read(&mut self.snapshot(&sender));
-        self.call("flush", || receiver.machine.flush());
+        self.remove(receiver);
+        let mut receiver = self.flush_and_crash(self.replica(1, EARLY));
         self.restore(&mut receiver, &late, LATE);
         self.expect_either(self.crash(receiver), "after a crash, `restore` must have left the old state or the new one, each with its position");
         self.remove(sender);

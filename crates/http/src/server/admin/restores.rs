@@ -18,7 +18,8 @@ use super::groups::policy;
 use super::{Admin, Replied, Reply, logged};
 use crate::error::{Error, ErrorKind};
 use crate::server::access::Role;
-use crate::server::routes::{Outcome, Route, group_name, query};
+use crate::server::gate::group_name;
+use crate::server::routes::{Outcome, Route, query};
 use crate::server::services::check_name;
 
 pub(super) fn routes(admin: &Arc<Admin>) -> Vec<Route> {

@@ -1,0 +1,77 @@
+//! Turns the table of the routes into a router, which passes each request through the gate.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderValue, Method};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, on};
+
+use super::access::Role;
+use super::gate::Gate;
+use super::openapi::{Schemas, document};
+use super::routes::{Route, caught, changes_nothing, failed};
+use super::{refusal, watches};
+use crate::error::{Error, ErrorKind};
+use crate::protocol::JSON;
+
+async fn serve(route: &Route, gate: &Gate, request: Request) -> Response {
+    let (request, body) = request.into_parts();
+    let wants_events = route.id == "listen" && watches::is_event_source(&request);
+    let work = async {
+        let _call = gate.enter(route.role, &request)?;
+        route.check_parameters(&request)?;
+        (route.handler)(request, body).await
+    };
+    finish(match caught(work).await {
+        Ok(response) => response,
+        Err(error) if wants_events && error.kind() == ErrorKind::Unavailable => {
+            watches::respond(watches::problem(error).into())
+        }
+        Err(error) if changes_nothing(&route.method, route.id) => failed(error.unapplied()),
+        Err(error) => failed(error),
+    })
+}
+
+fn finish(mut response: Response) -> Response {
+    refusal::count_response(response.status());
+    let headers = response.headers_mut();
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+pub(super) fn router(mut routes: Vec<Route>, schemas: Schemas, gate: &Arc<Gate>) -> Router {
+    let text = bytes::Bytes::from(format!("{:#}\n", document(&routes, schemas)));
+    let describe = move |_, _| ready(Ok(([(CONTENT_TYPE, JSON)], text.clone()).into_response()));
+    routes.push(Route::new(
+        (Method::GET, "/openapi.json", Role::Any),
+        ("", ""),
+        describe,
+    ));
+    let mut router = Router::new();
+    for route in routes {
+        let filter = MethodFilter::try_from(route.method.clone());
+        let filter = filter.expect("the table has only usual methods");
+        let (path, own) = (route.path, Arc::new((route, Arc::clone(gate))));
+        router = router.route(
+            path,
+            on(filter, move |request| async move {
+                let (route, gate) = &*own;
+                serve(route, gate, request).await
+            }),
+        );
+    }
+    let text = "this route has no such method. `/openapi.json` lists all";
+    router.method_not_allowed_fallback(async move || {
+        finish(failed(Error::new(ErrorKind::WrongMethod, text)))
+    })
+}
+
+pub(super) async fn unknown() -> Response {
+    let text = "there is no such route. `/openapi.json` lists all";
+    finish(failed(Error::new(ErrorKind::NotFound, text)))
+}
