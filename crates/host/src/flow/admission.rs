@@ -142,16 +142,21 @@ struct Pool<K> {
     /// The lowest latency since the last write that had no queue in front of it.
     fastest: Duration,
     /// The time at which the newest write with a result was sent.
-    answered: Instant,
+    answered: Option<Instant>,
 }
 
 impl<K> Pool<K> {
+    /// Returns whether a clearly later write has got its result.
+    fn has_overtaken(&self, batch: &Batch, target: Duration) -> bool {
+        self.answered > Some(batch.sent + target)
+    }
+
     fn observe(&mut self, batch: &Batch, target: Duration, now: Instant) {
         let (bytes, took) = (batch.bytes, now.saturating_duration_since(batch.sent));
         if took < self.fastest || batch.in_pool == bytes || self.gate.window.is_smallest() {
             self.fastest = took;
         }
-        self.answered = self.answered.max(batch.sent);
+        self.answered = self.answered.max(Some(batch.sent));
         self.gate.observe(
             Sample {
                 bytes,
@@ -202,7 +207,7 @@ impl Rules {
             flows: 0,
             line: VecDeque::new(),
             fastest: Duration::MAX,
-            answered: now,
+            answered: None,
         })
     }
 
@@ -324,7 +329,7 @@ impl<W: Write> Flow<W> {
                 pool.observe(batch, target, now);
             }
             self.is_stalled =
-                !has_results && (self.is_stalled || pool.answered > batch.sent + target);
+                !has_results && (self.is_stalled || pool.has_overtaken(batch, target));
             self.batches.pop_front();
         }
         self.update(pool);
@@ -337,7 +342,7 @@ impl<W: Write> Flow<W> {
             .front()
             .filter(|_| now > self.gate.progressed + 3 * target)
         {
-            self.is_stalled |= pool.answered > oldest.sent + target;
+            self.is_stalled |= pool.has_overtaken(oldest, target);
             (self.overdue, self.gate.progressed) = (self.gate.in_flight, now);
         }
     }

@@ -137,3 +137,38 @@ fn groups_whose_callers_give_up_leave_the_pool() {
             .all(|it| it.gate.in_flight == 0)
     );
 }
+
+#[test]
+fn groups_that_lose_their_leaders_in_an_outage_stay_in_a_pool() {
+    struct Leaderless;
+
+    impl Outlet<u8, Command> for Leaderless {
+        fn goes_first(&self, _: u8) -> bool {
+            false
+        }
+
+        fn state(&self, _: u8) -> Option<GroupState> {
+            Some(GroupState {
+                leader: None,
+                oldest: 0,
+            })
+        }
+
+        fn send(&mut self, _: u8, _: Command) -> u64 {
+            unreachable!("no write waits")
+        }
+    }
+
+    let Host {
+        mut admission, now, ..
+    } = Host::full();
+    for seconds in [1, 4] {
+        admission.tick(
+            Duration::ZERO,
+            &mut Leaderless,
+            now + Duration::from_secs(seconds),
+        );
+    }
+    let stalled = admission.flows.values().map(|it| it.is_stalled);
+    assert_eq!(Vec::from_iter(stalled), [false; 4]);
+}

@@ -25,7 +25,9 @@ impl RunningGroup {
             && earlier < self.ticked_with
             && earlier <= node.commit_index()
             && self.raft.can_skip_ticks()
-            && self.is_untroubled();
+            && self.is_untroubled()
+            // Otherwise the reminders would be so rare that the leader forgets the backlog.
+            && !self.has_long_backlog();
         self.steady_until = match is_steady {
             true if self.is_leader() => self.ticked + LEADER_PERIOD,
             true => self.ticked + FOLLOWER_PERIOD,
