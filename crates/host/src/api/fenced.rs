@@ -208,7 +208,7 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// # Errors
     ///
-    /// [`PlacementError::Fenced`] after another split, or if the leader changes before this split has begun. Also the errors of `split`.
+    /// [`PlacementError::Fenced`] after another split. A change of the leader can have the same result. Also the errors of `split`.
     pub async fn split_fenced(
         &self,
         fence: Fence,

@@ -40,13 +40,9 @@ impl<M: Machine + Transactional> Placed<M> {
                 Err(WriteError::Fenced) => {}
                 // This host may not have applied the end of the upgrade yet.
                 Err(WriteError::NeedsUpgrade) if !has_asked => {
-                    let read = async {
-                        self.client
-                            .read_first_group()
-                            .await
-                            .or(Err(WriteError::Stopped))
-                    };
-                    within(timeout, Box::pin(read), WriteError::TimedOut).await?;
+                    let refusal = WriteError::NeedsUpgrade;
+                    let read = async { self.client.read_first_group().await.or(Err(refusal)) };
+                    within(timeout, Box::pin(read), refusal).await?;
                     has_asked = true;
                 }
                 result => return decode_response::<M>(&result?),

@@ -182,6 +182,8 @@ pub(crate) fn is_transaction_request(command: &[u8]) -> bool {
 #[derive(Clone)]
 pub(crate) struct TransactionRequest {
     pub(crate) id: RequestId,
+    /// The callers of the requests of this origin with lower numbers have their results, or have given up.
+    pub(crate) oldest: u64,
     command: Bytes,
 }
 
@@ -190,7 +192,12 @@ impl TransactionRequest {
         let id = id_of(&command)?;
         let unfinished = (&command[HEADER_BYTES - 4..]).get_u32_le();
         // Otherwise no replica could decode the entry.
-        (id.number >= unfinished.into()).then_some(Self { id, command })
+        let oldest = id.number.checked_sub(unfinished.into())?;
+        Some(Self {
+            id,
+            oldest,
+            command,
+        })
     }
 
     pub(crate) fn content(&self) -> &[u8] {

@@ -62,7 +62,10 @@ impl LocalRead {
                     .and_then(RunningGroup::other_leader)
                     .map(NodeId::get)
                     .or_else(|| router.leader(id));
-                let other = leader.map(host_of).filter(|&it| it != host);
+                let recorded = record
+                    .map(|it| it.leader)
+                    .filter(|&it| catalog.view.is_running(it));
+                let other = leader.map(host_of).or(recorded).filter(|&it| it != host);
                 Err(ReadError::not_leader(other.and_then(|it| {
                     catalog.catalog().members().get(&it).cloned()
                 })))

@@ -73,7 +73,8 @@ pub trait Transactional: Placeable {
     ///
     /// # Errors
     ///
-    /// An error or a panic ends only this request, with [`CallError::Evaluation`]. So does a run of more than four election timeouts.
+    /// An error or a panic ends only this request, with [`CallError::Evaluation`]. So does a run of more than four election timeouts. The
+    /// host cannot interrupt it, so the group waits until it returns, or until another host leads.
     fn evaluate(&self, request: Self::Request) -> io::Result<(Option<Bytes>, Self::Response)>;
 }
 

@@ -32,7 +32,8 @@ use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{
-    Applied, Applier, Period, RequestId, TransactionRequest, WRITE_BYTES, guarded, mark_applied,
+    Applied, Applier, Origin, Period, RequestId, TransactionRequest, WRITE_BYTES, guarded,
+    mark_applied,
 };
 use crate::transport::report_undecodable;
 use crate::tuning::{EVALUATION_TIME, MAX_EVALUATION_TICKS, MAX_EVALUATIONS, MAX_FORWARDED_BYTES};
@@ -65,6 +66,8 @@ struct Table {
     evaluate: Option<Evaluate>,
     open: BTreeMap<RequestId, Transaction>,
     latches: Latches<RequestId>,
+    /// No caller waits for the requests with lower numbers.
+    oldest: BTreeMap<Origin, u64>,
     job: Option<Running>,
     request_bytes: usize,
     entry_bytes: usize,
@@ -132,6 +135,7 @@ impl Transactions {
             evaluate: kind.evaluate,
             open: BTreeMap::new(),
             latches: Latches::new(),
+            oldest: BTreeMap::new(),
             job: None,
             request_bytes: 0,
             entry_bytes: 0,
@@ -197,8 +201,7 @@ impl Transactions {
             let transaction = table.open.get_mut(&id).expect("it has no entry yet");
             match attempt {
                 Attempt::Done(it) if it.command.is_none() && planted!(RefusalUnlogged) => {
-                    transaction.entry_bytes = Some(0);
-                    table.finish(id);
+                    table.remove(id);
                     unlogged.push(Applied {
                         id,
                         result: Some(mark_applied(&it.response)),
@@ -233,6 +236,8 @@ impl Table {
     fn add(&mut self, request: Bytes, after: LogIndex) -> Option<()> {
         let request = TransactionRequest::decode(request)?;
         let keys = Keys::take_from(&mut request.content())?;
+        let oldest = self.oldest.entry(request.id.origin).or_default();
+        *oldest = request.oldest.max(*oldest);
         if let (Entry::Vacant(new), true) = (
             self.open.entry(request.id),
             self.request_bytes < MAX_FORWARDED_BYTES,
@@ -271,17 +276,38 @@ impl Table {
     }
 
     fn finish(&mut self, id: RequestId) {
-        let Entry::Occupied(open) = self.open.entry(id) else {
-            return;
-        };
-        if let Some(bytes) = open.get().entry_bytes {
-            self.entry_bytes -= bytes;
-            self.request_bytes -= WRITE_BYTES + open.remove().request.content().len();
-            self.latches.release(id);
+        if self
+            .open
+            .get(&id)
+            .is_some_and(|it| it.entry_bytes.is_some())
+        {
+            self.remove(id);
+        }
+    }
+
+    fn remove(&mut self, id: RequestId) {
+        let transaction = self.open.remove(&id).expect("it has its latches");
+        self.entry_bytes -= transaction.entry_bytes.unwrap_or(0);
+        self.request_bytes -= WRITE_BYTES + transaction.request.content().len();
+        self.latches.release(id);
+    }
+
+    /// Drops the next requests while their callers have given up. Their hosts have admitted others instead, so a queue for one key
+    /// could otherwise grow until every call times out.
+    fn drop_abandoned(&mut self) {
+        while let Some(&id) = self
+            .latches
+            .granted
+            .front()
+            .filter(|it| it.number < self.oldest[&it.origin])
+        {
+            self.latches.granted.pop_front();
+            self.remove(id);
         }
     }
 
     fn next_job(&mut self, group: &RunningGroup) -> Option<TypedJob<Evaluated>> {
+        self.drop_abandoned();
         // Commands can be much larger than their requests, by which the callers are admitted.
         (self.job.is_none() && self.entry_bytes < MAX_WRITE_BYTES).then_some(())?;
         let granted = self

@@ -1,6 +1,8 @@
 //! The limits and the errors of transactions, and the lookup of ranges. The simulator tests their guarantees.
 
 use std::io::{self, Read};
+use std::thread::{scope, sleep};
+use std::time::Duration;
 
 use almadia_host::{
     Bytes, CallError, Command, HostBuilder, Keys, MAX_WRITE_BYTES, Placeable, Placed,
@@ -14,6 +16,8 @@ use super::{PATIENCE, alone};
 
 /// The evaluation of this request takes ten election timeouts.
 const SLOW: usize = 77;
+/// The evaluation of this request takes 200 ms.
+const HEAVY: usize = 1000;
 
 /// The size of the last command.
 struct Size(usize);
@@ -54,8 +58,10 @@ impl Transactional for Size {
 
     fn evaluate(&self, more: usize) -> io::Result<(Option<Bytes>, usize)> {
         assert!(more > 0, "nothing to add");
-        if more == SLOW {
-            std::thread::sleep(std::time::Duration::from_secs(5));
+        match more {
+            SLOW => sleep(Duration::from_secs(5)),
+            HEAVY => sleep(Duration::from_millis(200)),
+            _ => {}
         }
         Ok((Some(vec![0; self.0 + more].into()), self.0))
     }
@@ -157,6 +163,24 @@ fn an_evaluation_that_takes_too_long_does_not_stop_each_next_leader() {
     let error = block_on(size.execute(SLOW)).unwrap_err();
     assert!(error.to_string().contains("takes longer"), "{error}");
     assert_eq!(block_on(size.execute(1)), Ok(0));
+}
+
+#[test]
+fn requests_for_a_hot_key_are_dropped_when_their_callers_have_given_up() {
+    const CALLERS: usize = 80;
+    let directory = TempDir::new().unwrap();
+    let size = create(&open(alone(&directory)), "size", "a", 1);
+    assert_eq!(block_on(size.execute(1)), Ok(0));
+    let hasty = size.with_timeout(Duration::from_millis(500));
+    scope(|scope| {
+        for _ in 0..CALLERS {
+            scope.spawn(|| block_on(hasty.execute(HEAVY)));
+        }
+    });
+    // The host notices within an election timeout that its callers have left.
+    sleep(Duration::from_secs(2));
+    let applied = block_on(size.execute(1)).unwrap() / HEAVY;
+    assert!((1..CALLERS / 2).contains(&applied), "{applied}");
 }
 
 #[test]
