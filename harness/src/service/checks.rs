@@ -94,7 +94,7 @@ pub(crate) enum Record {
     BackupFailed(BackupError),
     /// The backup from this call has become a placed group.
     Copied(Ticket, u64),
-    Splitting(Split),
+    Splitting(usize, Split),
     /// A split has returned: the parent and the child, and the number of the command of the parent.
     Split([u64; 2], u64),
     Verified(u64, Verification),
@@ -103,8 +103,8 @@ pub(crate) enum Record {
     Compared(ChecksumReport),
     /// A call of this kind has failed for the placed group with this name.
     Refused(&'static str, String, PlacementError),
-    /// A machine does not know the outcome of its split of this group.
-    SplitInDoubt(usize, String),
+    /// A machine does not know the outcome of its split. The number is that of the command for the parent, which has this name.
+    SplitInDoubt(usize, u64, String),
     /// A transaction or a split has returned that it has no effect, perhaps with the state that it has read.
     Declined(Ticket, Option<Point>),
     /// The name of a placed group has led to another id.
@@ -210,9 +210,9 @@ impl Checks {
             Record::BackedUp(ticket, point) => calls.read(view, ticket, point),
             Record::UnreadableBackup(error) => panic!("a host cannot read a backup: {error}"),
             Record::Copied(ticket, group) => calls.copied(view, ticket, group),
-            Record::Splitting(split) => {
+            Record::Splitting(at, split) => {
                 self.moments.begin(split.numbers[1]);
-                calls.split_begins(view, split)
+                calls.split_begins(view, at, split)
             }
             Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
             Record::Verified(group, result) => hosts.verified(view, group, result, totals),
@@ -222,7 +222,7 @@ impl Checks {
                 totals.splits_aborted += u64::from(error == PlacementError::SplitAborted);
                 calls::check_refusal(view, (what, &group), &error, recoveries.has_happened());
             }
-            Record::SplitInDoubt(at, group) => calls::check_doubt(view, at, &group, recoveries),
+            Record::SplitInDoubt(at, id, it) => calls.check_doubt(view, at, id, &it, recoveries),
             Record::Declined(ticket, read) => calls.declined(view, ticket, read),
             Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
             Record::Closed(at, group) => hosts::check_closed(view, at, group),

@@ -417,6 +417,7 @@ impl Operator {
         } else if matches!(problem, Problem::RestoreUnfinished { .. }) {
             self.abandon_copy(console, at);
         } else if matches!(problem, Problem::UpgradeEnded { .. })
+            && self.has_begun_recovery
             && self.rollout.goal() == Some(true)
         {
             // A recovery has left only members that had already restarted without the setting.

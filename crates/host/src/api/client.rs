@@ -218,9 +218,8 @@ impl Client {
             else {
                 continue;
             };
-            let is_durable =
-                |it: &Record| it.is_restored() && it.voters.len() > it.about.policy.replicas / 2;
-            if self.wait_for(id, is_durable).await? {
+            let is_complete = |it: &Record| it.is_restored() && it.is_durable();
+            if self.wait_for(id, is_complete).await? {
                 return Ok(id);
             }
             let deleted = PlacementError::NoSuchGroup(about.name);

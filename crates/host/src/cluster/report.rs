@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use metrics::gauge;
+use metrics::{Label, gauge};
 
 use super::health::Neighbors;
 use crate::group::GroupsView;
@@ -22,10 +22,17 @@ pub(crate) struct Reporter {
     logged: Vec<Problem>,
     /// The number of the problems of each kind that has ever occurred. A gauge cannot be removed.
     kinds: BTreeMap<String, u32>,
+    /// The names of the peers whose gauges were last set.
+    peers: Vec<Label>,
 }
 
 /// A name must not begin a line of the log, or control a terminal.
 fn one_line(problem: &Problem) -> String {
+    let mut problem = problem.clone();
+    if let Problem::NeedsUpgrade { reason, .. } = &mut problem {
+        // The details can quote keys and values of the state, so only the status shows them.
+        reason.truncate(reason.find(": ").unwrap_or(reason.len()));
+    }
     problem.to_string().replace(char::is_control, " ")
 }
 
@@ -43,6 +50,7 @@ impl Reporter {
             published,
             logged: Vec::new(),
             kinds: BTreeMap::new(),
+            peers: Vec::new(),
         }
     }
 
@@ -133,6 +141,20 @@ impl Reporter {
         }
     }
 
+    /// Clears the gauges of former members.
+    pub(crate) fn keep_peers(&mut self, peers: Vec<Label>) {
+        let old = mem::replace(&mut self.peers, peers);
+        for peer in old.into_iter().filter(|it| !self.peers.contains(it)) {
+            for name in [
+                "almadia_peer_reachable",
+                "almadia_peer_clock_offset_seconds",
+                "almadia_peer_queue_bytes",
+            ] {
+                gauge!(name, vec![peer.clone()]).set(f64::NAN);
+            }
+        }
+    }
+
     /// Publishes a status, and records its metrics.
     pub(crate) fn publish(&mut self, status: HostStatus, journal: &Journal) {
         if status.problems != self.logged {
@@ -144,4 +166,15 @@ impl Reporter {
         gauge!("almadia_problems").set(status.problems.len() as f64);
         *self.published.host.lock() = status;
     }
+}
+
+#[cfg(test)]
+#[test]
+fn the_log_quotes_no_key_of_a_state() {
+    let line = one_line(&Problem::NeedsUpgrade {
+        group: 2,
+        reason: "the snapshot: unknown field or value `blocked` at `users.alice`".to_owned(),
+        group_name: None,
+    });
+    assert!(line.ends_with("cannot use the snapshot"), "{line}");
 }

@@ -102,10 +102,10 @@ impl Engine {
         self.placement.catalog.describe(&self.groups)
     }
 
-    /// Returns whether the catalog has caught up from a snapshot since the start.
+    /// Returns how often the catalog has caught up from a snapshot since the start.
     #[must_use]
-    pub const fn has_skipped_catalog_entries(&self) -> bool {
-        self.placement.catalog.has_skipped
+    pub const fn catalog_snapshots(&self) -> u64 {
+        self.placement.catalog.snapshots
     }
 
     /// Returns the size of the records in a snapshot of the catalog, in bytes.

@@ -104,7 +104,7 @@ impl Engine {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, placement) = (&mut self.transport, &mut self.placement);
         if let GroupDone::Machine(key, MachineReport::Applied(writes, _, is_restored)) = &done {
-            placement.catalog.has_skipped |= *is_restored && key.group == CATALOG;
+            placement.catalog.snapshots += u64::from(*is_restored && key.group == CATALOG);
             send_results(key.group, writes, groups, &mut placement.outbox);
             placement.transactions.applied(key.group, writes);
             placement.meter.changed(key.group, writes.len(), groups);

@@ -43,7 +43,7 @@ impl Engine {
 
     /// The labels are the names of the members, so a replaced host continues its series.
     fn record_peers(&mut self) {
-        let (groups, me) = (&self.groups, self.storage.me());
+        let (groups, me, mut peers) = (&self.groups, self.storage.me(), Vec::new());
         for id in groups.member_ids().into_iter().filter(|it| it.get() != me) {
             let Some(name) = groups.first().and_then(|it| it.name(id)) else {
                 continue;
@@ -55,7 +55,9 @@ impl Engine {
             if let Some(seconds) = groups.clocks.offset_seconds(id, groups.moment()) {
                 gauge!("almadia_peer_clock_offset_seconds", labels.iter()).set(seconds);
             }
+            peers.extend(labels);
         }
+        self.reporter.keep_peers(peers);
     }
 
     fn problems(&self) -> Vec<Problem> {

@@ -78,8 +78,8 @@ pub(crate) struct CatalogCopy {
     pub(crate) changed: Vec<GroupId>,
     /// Whether the orders of splits wait for a backup.
     pub(crate) delays_splits: bool,
-    /// Whether the running replica has skipped commands with a snapshot. It then misses the splits that were given up.
-    pub(crate) has_skipped: bool,
+    /// The number of the snapshots with which the running replica has skipped commands. It misses the splits that these have given up.
+    pub(crate) snapshots: u64,
 }
 
 impl CatalogCopy {
@@ -107,7 +107,7 @@ impl CatalogCopy {
             watchers: Vec::new(),
             changed: Vec::new(),
             delays_splits: false,
-            has_skipped: false,
+            snapshots: 0,
         }
     }
 

@@ -215,7 +215,7 @@ impl Record {
     }
 
     /// Returns whether a majority of the replicas that the policy wants has the data.
-    pub(super) fn is_durable(&self) -> bool {
+    pub(crate) fn is_durable(&self) -> bool {
         self.moving.is_none() && self.voters.len() > self.about.policy.replicas / 2
     }
 

@@ -19,6 +19,8 @@ pub(crate) struct Calls {
     /// The numbers of the writes that may be shed.
     pub(super) hasty: BTreeSet<u64>,
     pub(crate) splits: Vec<Split>,
+    /// The snapshots of the catalog that a host had restored when its split began, by the number of the first command.
+    snapshots_before: BTreeMap<u64, Option<u64>>,
     /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
     pub(crate) endangered: Vec<Ticket>,
@@ -45,9 +47,30 @@ impl Calls {
             .insert(ticket.number, (!is_former).then_some(before));
     }
 
-    pub(super) fn split_begins(&mut self, view: View<'_, '_>, split: Split) {
+    pub(super) fn split_begins(&mut self, view: View<'_, '_>, at: usize, split: Split) {
         view.cluster.history.lock().splitting.extend(split.numbers);
+        self.snapshots_before
+            .insert(split.numbers[0], catalog_snapshots(view, at));
         self.splits.push(split);
+    }
+
+    /// As `Superseded` states, a snapshot of the catalog during a split does not show why the new group is gone.
+    pub(super) fn check_doubt(
+        &self,
+        view: View<'_, '_>,
+        at: usize,
+        number: u64,
+        parent: &str,
+        recoveries: &Recoveries,
+    ) {
+        if catalog_snapshots(view, at) == self.snapshots_before[&number] {
+            check_refusal(
+                view,
+                ("split", parent),
+                &PlacementError::Superseded,
+                recoveries.has_happened(),
+            );
+        }
     }
 
     pub(super) fn had_data(&self, ticket: Ticket) -> bool {
@@ -267,17 +290,9 @@ pub(super) fn check_refusal(
     );
 }
 
-/// As `Superseded` states, a snapshot of the catalog does not show why the new group of a split is gone.
-pub(super) fn check_doubt(view: View<'_, '_>, at: usize, parent: &str, recoveries: &Recoveries) {
+fn catalog_snapshots(view: View<'_, '_>, at: usize) -> Option<u64> {
     let host = view.cluster.machines[at].running.as_ref();
-    if host.is_none_or(|it| !it.engine.has_skipped_catalog_entries()) {
-        check_refusal(
-            view,
-            ("split", parent),
-            &PlacementError::Superseded,
-            recoveries.has_happened(),
-        );
-    }
+    host.map(|it| it.engine.catalog_snapshots())
 }
 
 pub(super) fn check_deletion(result: Result<(), WriteError>) {

@@ -484,11 +484,14 @@ impl Operator {
         let Some(found) = find_placed(self, console, at, id) else {
             return;
         };
-        console.record(Record::Splitting(Split {
-            parent: id,
-            name: child.clone(),
-            numbers: [own.0, new.0],
-        }));
+        console.record(Record::Splitting(
+            at,
+            Split {
+                parent: id,
+                name: child.clone(),
+                numbers: [own.0, new.0],
+            },
+        ));
         let history = console
             .settings()
             .is_database
@@ -523,7 +526,7 @@ impl Operator {
             if matches!(result, Err(PlacementError::Superseded)) {
                 return Signal::then(move |operator, console| {
                     operator.placed.expire_report(console.now());
-                    console.record(Record::SplitInDoubt(at, parent));
+                    console.record(Record::SplitInDoubt(at, own.0, parent));
                 });
             }
             on_success(

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::mem;
 
 use almadia::{Membership, NodeId};
@@ -93,6 +94,12 @@ fn log_changes(
     if status.state != *state && id == FIRST_GROUP && *state == State::Running {
         tracing::info!("this host takes part in its cluster now");
     } else if status.state != *state && (id == FIRST_GROUP || status.term > 0) {
+        // The reason for a pause can quote the state. Its problem is logged without these details.
+        let state: &dyn Display = if matches!(state, State::Paused(_)) {
+            &"paused"
+        } else {
+            state
+        };
         journal.record_with(
             LogLine::info("the state of this host has changed").group(id),
             state,
