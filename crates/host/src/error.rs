@@ -171,7 +171,7 @@ pub enum OpenError {
     BlankAddresses,
     /// [`compatible_with`](crate::HostBuilder::compatible_with) names no release to which a cluster can keep the way back.
     #[error(
-        "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"c0cd8d3b\". To keep the way back to an earlier release, do not upgrade the last member"
+        "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"c0cd8d3b\". To allow a downgrade to an earlier release, do not upgrade the last member"
     )]
     UnknownRelease(String),
 }
