@@ -42,6 +42,7 @@ impl Subject {
             "kind".to_owned(),
             move |_| Ok(Probe(Arc::clone(&alive))),
             Arc::new(remove),
+            None,
         );
         let mut catalog = CatalogCopy::new(&parts.storage, Arc::clone(&parts.published));
         catalog.enable(&mut parts.storage);
