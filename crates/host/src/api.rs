@@ -151,13 +151,7 @@ impl Host {
 
     /// Returns whether callers have no other groups than the placed ones.
     fn has_only_placed_groups(&self) -> bool {
-        !self.has_first_state
-            && self
-                .published
-                .groups
-                .lock()
-                .iter()
-                .all(|&it| it == CATALOG.0)
+        !self.has_first_state && self.published.groups.lock().iter().all(|&it| it == CATALOG)
     }
 }
 

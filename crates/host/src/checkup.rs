@@ -19,7 +19,6 @@ pub(crate) mod serving;
 pub(crate) mod stopping;
 mod voters;
 
-use almadia::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::Sender;
 
@@ -31,6 +30,7 @@ pub(crate) use self::voters::VoterKeeper;
 use crate::cluster::roll_calls::Ticket;
 use crate::error::WriteError;
 use crate::log::GroupId;
+use crate::membership::HostId;
 use crate::placement::machine::encode;
 use crate::status::Verification;
 use crate::transport::{Frame, Transport};
@@ -39,7 +39,7 @@ use crate::transport::{Frame, Transport};
 pub(crate) enum Message {
     Probe(cuts::Probe),
     /// The sender cannot reach these running hosts.
-    Cuts(Vec<u64>),
+    Cuts(Vec<HostId>),
     Zone(String),
     /// The name of the receiver, which is not wanted, and the members that do not answer.
     Vacancies(String, Vec<String>),
@@ -52,11 +52,11 @@ pub(crate) enum Message {
     /// The answer of a host whose catalog has this higher index.
     CatalogAhead(u64),
     /// Only small packets pass between the sender and this host. Earlier releases ignore this message.
-    Blocked(u64),
+    Blocked(HostId),
 }
 
 /// Messages with their receivers.
-pub(crate) type Outbox = Vec<(NodeId, Message)>;
+pub(crate) type Outbox = Vec<(HostId, Message)>;
 
 /// A call of a handle.
 pub(crate) enum CheckupRequest {
@@ -78,10 +78,10 @@ pub(crate) struct Checkup {
 }
 
 /// Lets all members test their paths to both ends of a blocked one. The faulty host would otherwise stay half connected.
-pub(crate) fn announce_blocked(peer: NodeId, members: Vec<NodeId>, transport: &mut Transport) {
+pub(crate) fn announce_blocked(peer: HostId, members: Vec<HostId>, transport: &mut Transport) {
     for member in members {
         transport.test_path(member);
-        send(vec![(member, Message::Blocked(peer.get()))], transport);
+        send(vec![(member, Message::Blocked(peer))], transport);
     }
 }
 

@@ -14,9 +14,8 @@ pub mod engine {
     /// The bootstrap of a new cluster by hosts that start with empty directories.
     pub mod formation {
         pub use crate::cluster::bootstrap::agreement::{Formation, Next, Waiting};
-        pub use crate::membership::identity::{
-            ClusterId, Greeting, Identity, Member, Plan, ReplicaId,
-        };
+        pub use crate::membership::identity::{ClusterId, Greeting, Identity, Member, Plan};
+        pub use crate::membership::ids::HostId as ReplicaId;
     }
 
     /// One Raft group on one host.

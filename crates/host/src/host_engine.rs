@@ -29,5 +29,6 @@ pub use crate::transport::net::{ConnectionId, NetEffect, NetEvent};
 /// The decisions of a bootstrap.
 pub mod formation {
     pub use crate::cluster::bootstrap::agreement::{Formation, Next, Waiting};
-    pub use crate::membership::identity::{ClusterId, Greeting, Identity, Member, Plan, ReplicaId};
+    pub use crate::membership::identity::{ClusterId, Greeting, Identity, Member, Plan};
+    pub use crate::membership::ids::HostId as ReplicaId;
 }

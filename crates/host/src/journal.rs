@@ -15,7 +15,7 @@ use almadia::NodeId;
 use tracing::Level;
 
 use crate::log::GroupId;
-use crate::membership::{CATALOG, FIRST_GROUP, host_of};
+use crate::membership::{CATALOG, FIRST_GROUP, HostId, ReplicaId};
 
 const PERIOD: Duration = Duration::from_secs(10);
 const LINES_PER_PERIOD: u64 = 3;
@@ -27,8 +27,8 @@ pub(crate) struct LogLine {
     level: Level,
     reason: Option<&'static str>,
     group: Option<GroupId>,
-    /// A host, or one of its replicas.
-    peer: Option<u64>,
+    /// A replica. A host is stored as its replica in the first group.
+    peer: Option<ReplicaId>,
 }
 
 impl LogLine {
@@ -67,7 +67,14 @@ impl LogLine {
 
     pub(crate) fn peer(self, id: impl Into<Option<NodeId>>) -> Self {
         Self {
-            peer: id.into().map(NodeId::get),
+            peer: id.into().map(ReplicaId::of),
+            ..self
+        }
+    }
+
+    pub(crate) fn host(self, id: impl Into<Option<HostId>>) -> Self {
+        Self {
+            peer: id.into().map(HostId::member),
             ..self
         }
     }
@@ -83,7 +90,7 @@ impl LogLine {
     fn topic(self) -> Self {
         Self {
             group: self.group.filter(|&it| it == FIRST_GROUP || it == CATALOG),
-            peer: self.peer.map(host_of),
+            peer: self.peer.map(|it| it.host().member()),
             ..self
         }
     }
@@ -189,8 +196,8 @@ impl Journal {
     pub(crate) fn flush(
         &self,
         now: Option<Instant>,
-        group_name: &dyn Fn(u64) -> Option<String>,
-        host_name: &dyn Fn(u64) -> Option<String>,
+        group_name: &dyn Fn(GroupId) -> Option<String>,
+        host_name: &dyn Fn(HostId) -> Option<String>,
     ) {
         for Pending {
             line,
@@ -202,11 +209,11 @@ impl Journal {
             let name = line.group.and_then(|id| match id {
                 FIRST_GROUP => Some("the first group".to_owned()),
                 CATALOG => Some("the catalog".to_owned()),
-                _ => group_name(id.0),
+                _ => group_name(id),
             });
             let peer = line.peer.map(|id| {
-                host_name(id)
-                    .or_else(|| host_name(host_of(id)))
+                host_name(id.member_host())
+                    .or_else(|| host_name(id.host()))
                     .unwrap_or_else(|| id.to_string())
             });
             let group = line.group.map(|it| it.0);

@@ -67,8 +67,16 @@ pub(crate) use self::cleaning::Cleaning;
 pub(crate) use self::end::NAME as END_FILE;
 
 /// The id of a group. The log contains separate entries for each group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
+#[serde(transparent)]
 pub struct GroupId(pub u64);
+
+impl GroupId {
+    /// Stands for no group in the formats. It is below the ids of all groups.
+    pub(crate) const NONE: Self = Self(0);
+}
 
 impl fmt::Display for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,6 +1,6 @@
 //! Which hosts and replicas belong to a cluster and to its groups. All other parts use these types, and they use no other part.
 //!
-//! * `identity`, `key` and `placed` define the ids of clusters, hosts, groups and replicas.
+//! * `ids`, `identity`, `key` and `placed` define the ids of clusters, hosts, groups and replicas.
 //! * `members` and `roles` are the wanted members. `placed` contains the target of a placed group.
 //! * `steps` leads a group to either of them. A group on all hosts is a group whose goal is "all members".
 //! * `liveness`, `features` and `starts` are what a host knows about the other hosts.
@@ -9,6 +9,7 @@
 pub(crate) mod features;
 mod fence;
 pub(crate) mod identity;
+pub(crate) mod ids;
 mod key;
 pub(crate) mod liveness;
 pub(crate) mod members;
@@ -20,13 +21,13 @@ pub(crate) mod steps;
 
 pub(crate) use self::features::Features;
 pub(crate) use self::fence::{Fence, Standing};
-pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan, ReplicaId};
+pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan};
+pub(crate) use self::ids::{HostId, ROUTE, ReplicaId, known_host};
 pub(crate) use self::key::{CallTarget, FIRST_GROUP, ReplicaKey};
 pub(crate) use self::liveness::{ALIVE_TICKS, Cuts, Liveness};
 pub(crate) use self::members::{Members, NamesChange};
 pub(crate) use self::placed::{
-    CATALOG, Directed, Directive, RESERVED, ROUTE, Split, SplitStage, Target, host_node, host_of,
-    incarnation_of, is_route, known_host, replica_id,
+    CATALOG, Directed, Directive, RESERVED, Split, SplitStage, Target, placed_group,
 };
 pub(crate) use self::reset::{Census, Reset, era_of, next_era};
 pub(crate) use self::roles::{ClusterChange, Exchange, NO_ROLES, RoleChange, Roles, Wanted};

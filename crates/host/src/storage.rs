@@ -49,7 +49,7 @@ use crate::flow::DiskPace;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::journal::{Journal, LogLine};
 use crate::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
-use crate::membership::{CATALOG, FIRST_GROUP, Features, ReplicaId, ReplicaKey, Starts};
+use crate::membership::{CATALOG, FIRST_GROUP, Features, HostId, ReplicaKey, Starts};
 use crate::settings::Settings;
 use crate::snapshots::Snapshots;
 use crate::status::problem::Problem;
@@ -218,8 +218,8 @@ impl Storage {
     }
 
     /// Returns the id of this directory.
-    pub(crate) const fn me(&self) -> u64 {
-        self.about.identity.replica.0
+    pub(crate) const fn me(&self) -> HostId {
+        self.about.identity.replica
     }
 
     pub(crate) fn cluster(&self) -> u64 {
@@ -302,11 +302,7 @@ impl Storage {
         }
     }
 
-    pub(crate) fn store_others(
-        &mut self,
-        starts: &Starts,
-        features: &BTreeMap<ReplicaId, Features>,
-    ) {
+    pub(crate) fn store_others(&mut self, starts: &Starts, features: &BTreeMap<HostId, Features>) {
         // Otherwise each restart of another host would add to the writes that wait for a sick disk.
         if self.is_hanging() || self.write_failure.is_some() {
             self.others.is_due = true;

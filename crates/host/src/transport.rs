@@ -63,8 +63,8 @@ use crate::jobs::TypedJob;
 use crate::journal::Journal;
 use crate::log::GroupId;
 use crate::membership::{
-    ClusterId, FIRST_GROUP, Features, Fence, Greeting, Identity, Member, Members, ReplicaId,
-    ReplicaKey, Start, Starts, known_host,
+    ClusterId, FIRST_GROUP, Features, Fence, Greeting, HostId, Identity, Member, Members,
+    ReplicaId, ReplicaKey, Start, Starts, known_host,
 };
 use crate::settings::Settings;
 use crate::status::SnapshotTransfer;
@@ -86,21 +86,21 @@ pub(crate) use self::wire::{
 
 /// Something that the engine has to process.
 pub(crate) enum Report {
-    Frame(NodeId, Frame),
+    Frame(HostId, Frame),
     /// The host at this address has answered with its greeting.
     Greeted(String, Box<Greeting>),
     /// This replica is running, and asks to be a member of the cluster.
-    Candidate(ReplicaId, Member),
+    Candidate(HostId, Member),
     /// [`Transport::starts`] or [`Transport::features`] have changed, and must be stored.
     OthersChanged,
     /// The directory of this host is an old copy, or a recovery has excluded it.
     Outdated,
-    /// Entries or commands for this replica were lost.
-    Unreachable(NodeId),
-    /// Entries and commands reach this replica again.
-    Reachable(NodeId),
-    /// Only small packets reach this replica, so this host treats it as silent.
-    Blocked(NodeId),
+    /// Entries or commands for this host were lost.
+    Unreachable(HostId),
+    /// Entries and commands reach this host again.
+    Reachable(HostId),
+    /// Only small packets reach that host, so this one treats it as silent.
+    Blocked(HostId),
     SnapshotSent(Transferred),
     /// A stream no longer uses the state machine of this group.
     StreamDropped(GroupId),
@@ -134,9 +134,9 @@ fn job(work: impl FnOnce() -> Option<Done> + Send + 'static) -> Job {
 /// The part that serves a link.
 enum Role {
     Greeting(String),
-    Lane(NodeId, Kind),
-    Sending(NodeId),
-    Asking(NodeId, Exchange),
+    Lane(HostId, Kind),
+    Sending(HostId),
+    Asking(HostId, Exchange),
     Asked(Exchange),
     Inbound(Inbound),
     Receiving,
@@ -170,7 +170,7 @@ pub(crate) struct Transport {
     /// The last start of each other host. From it, this host notices if a host starts with an old copy of its directory.
     pub(crate) starts: Starts,
     /// The features that each other host has announced last.
-    pub(crate) features: BTreeMap<ReplicaId, Features>,
+    pub(crate) features: BTreeMap<HostId, Features>,
     own_features: Features,
     terms: AllTerms,
     fence: Option<Fence>,
@@ -182,12 +182,12 @@ pub(crate) struct Transport {
     callers: Option<BTreeSet<String>>,
     /// The hosts of other clusters that have called this one: their addresses, their clusters and the times.
     strangers: BTreeMap<String, (ClusterId, Duration)>,
-    path_tests: BTreeMap<NodeId, PathTest>,
+    path_tests: BTreeMap<HostId, PathTest>,
     connections: Connections,
     roles: BTreeMap<Link, Role>,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<HostId, Peer>,
     /// The peers whose lanes have new frames.
-    written: Vec<NodeId>,
+    written: Vec<HostId>,
     /// The links on which marks wait for their receipts.
     marked: Vec<Link>,
     /// The exact time, unless this transport runs without an engine.
@@ -198,7 +198,7 @@ pub(crate) struct Transport {
     /// The failed transfers that were not reported yet, and the time for their report.
     failed: VecDeque<(Duration, Transferred)>,
     /// The last error of the transfers with each replica, and its time.
-    transfer_errors: BTreeMap<(GroupId, NodeId), (String, Duration)>,
+    transfer_errors: BTreeMap<(GroupId, ReplicaId), (String, Duration)>,
     /// The time of the next check of the TLS files. `None` without TLS, and during a check.
     next_reload: Option<Duration>,
     reports: VecDeque<Report>,
@@ -260,7 +260,7 @@ impl Transport {
     pub(crate) fn learn(&mut self, members: &Members) {
         let me = self.identity().replica;
         for (id, member) in members.known.iter().filter(|&(&id, _)| id != me) {
-            if let Some(id) = NodeId::new(id.0) {
+            if let Some(id) = id.non_zero() {
                 let peer = self.peers.entry(id).or_default();
                 peer.address.get_or_insert_with(|| member.address.clone());
                 peer.announced.get_or_insert_with(|| member.address.clone());
@@ -268,43 +268,52 @@ impl Transport {
         }
     }
 
-    /// Returns the address at which a replica was reached last, if that is known.
-    pub(crate) fn address(&self, of: NodeId) -> Option<&String> {
-        match of.get() == self.identity().replica.0 {
+    /// Returns the address at which a host was reached last, if that is known.
+    pub(crate) fn address(&self, of: HostId) -> Option<&String> {
+        match of == self.identity().replica {
             true => self.address.as_ref(),
             false => self.peers.get(&of)?.address.as_ref(),
         }
     }
 
-    /// Returns the known addresses of the other replicas.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, &String)> {
+    /// Returns the known addresses of the other hosts.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (HostId, &String)> {
         let peers = self.peers.iter();
         peers.filter_map(|(&id, it)| Some((id, it.address.as_ref()?)))
     }
 
-    /// Returns whether this host and all these replicas have announced a feature.
-    pub(crate) fn all_have(&self, replicas: &[NodeId], feature: Features) -> bool {
-        let has = |id: ReplicaId| {
+    /// Returns whether this host and all these hosts have announced a feature.
+    pub(crate) fn all_have(&self, hosts: &[HostId], feature: Features) -> bool {
+        let has = |id: HostId| {
             id == self.identity().replica
                 || self.features.get(&id).is_some_and(|it| it.has(feature))
         };
-        self.own_features.has(feature) && replicas.iter().all(|id| has(ReplicaId(id.get())))
+        self.own_features.has(feature) && hosts.iter().copied().all(has)
     }
 
     /// Returns whether another host has announced its features without this one.
-    pub(crate) fn is_known_to_lack(&self, host: NodeId, feature: Features) -> bool {
-        let features = self.features.get(&ReplicaId(host.get()));
-        host.get() != self.identity().replica.0 && features.is_some_and(|it| !it.has(feature))
+    pub(crate) fn is_known_to_lack(&self, host: HostId, feature: Features) -> bool {
+        let features = self.features.get(&host);
+        host != self.identity().replica && features.is_some_and(|it| !it.has(feature))
     }
 
-    fn host_of(&self, replica: NodeId) -> NodeId {
+    pub(crate) fn host_of(&self, replica: NodeId) -> HostId {
+        self.known(ReplicaId::of(replica))
+    }
+
+    fn known(&self, replica: ReplicaId) -> HostId {
         known_host(replica, |it| self.peers.contains_key(it))
     }
 
-    /// Queues a frame for a replica. Leaves out what the replica does not know.
-    pub(crate) fn send(&mut self, to: NodeId, mut frame: Frame) {
-        let to = self.host_of(to);
-        if to.get() == self.identity().replica.0 {
+    /// Queues a frame for the host of a replica.
+    pub(crate) fn send_to_replica(&mut self, to: NodeId, frame: Frame) {
+        self.send(self.host_of(to), frame);
+    }
+
+    /// Queues a frame for a host. Leaves out what the host does not know.
+    pub(crate) fn send(&mut self, to: HostId, mut frame: Frame) {
+        let to = self.known(to.member());
+        if to == self.identity().replica {
             // A new replica can still know an earlier incarnation on its own host as a member.
             return;
         }
@@ -347,31 +356,34 @@ impl Transport {
         }
     }
 
-    /// Returns the size of the commands that can be sent to a replica now. The loss of one would make this host repeat all.
-    pub(crate) fn room(&mut self, to: NodeId) -> u64 {
-        let peer = self.peers.entry(self.host_of(to)).or_default();
+    /// Returns the size of the commands that can be sent to a host now. The loss of one would make this host repeat all.
+    pub(crate) fn room(&mut self, to: HostId) -> u64 {
+        let peer = self.peers.entry(self.known(to.member())).or_default();
         // The other half is for their encoding.
         peer.lanes[Kind::Data as usize].room(&self.connections) / 2
     }
 
-    fn lane(&mut self, to: NodeId, kind: Kind) -> &mut Lane {
+    fn lane(&mut self, to: HostId, kind: Kind) -> &mut Lane {
         &mut self.peers.entry(to).or_default().lanes[kind as usize]
     }
 
-    /// Returns the content of [`Frame::Epoch`] for a replica.
-    pub(crate) fn epoch(&self, to: NodeId) -> u64 {
-        let losses = self.peers.get(&self.host_of(to)).map_or(0, |it| it.losses);
+    /// Returns the content of [`Frame::Epoch`] for a host.
+    pub(crate) fn epoch(&self, to: HostId) -> u64 {
+        let losses = self
+            .peers
+            .get(&self.known(to.member()))
+            .map_or(0, |it| it.losses);
         u64::from(self.start.count) << 32 | u64::from(losses)
     }
 
-    fn lose(&mut self, to: NodeId, kind: Kind) {
+    fn lose(&mut self, to: HostId, kind: Kind) {
         self.peers.entry(to).or_default().has_lost = true;
         if !std::mem::replace(&mut self.lane(to, kind).is_lost, true) && kind == Kind::Data {
             self.reports.push_back(Report::Unreachable(to));
         }
     }
 
-    fn regain(&mut self, to: NodeId, kind: Kind) {
+    fn regain(&mut self, to: HostId, kind: Kind) {
         if !self.is_blocked(to)
             && std::mem::take(&mut self.lane(to, kind).is_lost)
             && kind == Kind::Data
@@ -382,7 +394,7 @@ impl Transport {
 
     /// Sends an `InstallSnapshot` message together with the snapshot file. A [`Report::SnapshotSent`] follows. The receiver gets
     /// `last_child` in its [`Announcement`].
-    pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message, last_child: u64) {
+    pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message, last_child: GroupId) {
         self.offer(Offer {
             key,
             message,
@@ -403,7 +415,7 @@ impl Transport {
         self.offer(Offer {
             key,
             message,
-            last_child: 0,
+            last_child: GroupId::NONE,
             stream: Some(id),
         });
         is_new
@@ -509,7 +521,7 @@ impl Transport {
     fn collect_outcomes(&mut self) {
         let now = self.connections.now;
         while let Some(outcome) = self.sending.outcomes.pop() {
-            let name = (outcome.key.group, outcome.to);
+            let name = (outcome.key.group, ReplicaId::of(outcome.to));
             if let Err(error) = &outcome.result {
                 self.transfer_errors.insert(name, (error.to_string(), now));
                 self.failed.push_back((now + TRANSFER_BACKOFF, outcome));
@@ -521,13 +533,13 @@ impl Transport {
         while let Some((group, from, result)) = self.receiving.outcomes.pop() {
             match result {
                 Ok(message) => {
-                    self.transfer_errors.remove(&(group, from));
+                    self.transfer_errors.remove(&(group, from.member()));
                     self.reports
                         .push_back(Report::Frame(from, Frame::Message(group, message)));
                 }
                 Err(error) => {
                     let failure = (error.to_string(), now);
-                    self.transfer_errors.insert((group, from), failure);
+                    self.transfer_errors.insert((group, from.member()), failure);
                     self.reports.push_back(Report::SnapshotRefused(group));
                 }
             }
@@ -642,7 +654,7 @@ impl Transport {
         let errors = self.transfer_errors.iter();
         let transfers = errors.map(|((group, replica), (error, _))| Problem::Transfer {
             group: group.0,
-            replica: self.host_of(*replica).get(),
+            replica: self.known(*replica).0,
             error: error.clone(),
             group_name: None,
             member: None,

@@ -12,6 +12,7 @@ use crate::backup::archive::Archive;
 use crate::backup::format::{BackupSummary, MAGIC, read_name};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
+use crate::log::GroupId;
 use crate::machine::{Backup, Machine, Replica, guarded, marked, while_opening};
 use crate::service::{Served, Service};
 use crate::status::notice::LostValue;
@@ -128,7 +129,7 @@ impl BackupFile {
     ///
     /// If the backup has no such group, if the file cannot be read, or if `out` fails.
     pub fn copy_to(&self, only: Option<u64>, mut out: impl Write) -> Result<(), BackupError> {
-        self.archive.copy(only, &mut out)
+        self.archive.copy(only.map(GroupId), &mut out)
     }
 
     /// Returns the content for the simulator. This is not part of the API.
@@ -165,7 +166,7 @@ impl BackupFile {
             .iter()
             .any(|it| it.id == id && it.is_inert);
         Ok(backup::write(
-            &mut marked(self.archive.content(id)?, is_inert)?,
+            &mut marked(self.archive.content(GroupId(id))?, is_inert)?,
             path,
         )?)
     }
@@ -177,7 +178,7 @@ impl BackupFile {
     ///
     /// If the backup has no such group, if the file cannot be read, or if the state machine refuses the data.
     pub fn load<M: Machine>(&self, id: u64, machine: M) -> Result<M, BackupError> {
-        let (content, mut replica) = (self.archive.content(id)?, Replica::new(machine));
+        let (content, mut replica) = (self.archive.content(GroupId(id))?, Replica::new(machine));
         while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
         Ok(replica.into_machine())
     }

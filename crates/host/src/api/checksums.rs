@@ -40,9 +40,14 @@ impl Admin {
     ) -> Result<BTreeMap<String, Result<u32, String>>, UnreadyGroup> {
         let mut group_name = None;
         let call = async {
-            let name = self
-                .0
-                .watch(move |it| Some(it.view.catalog.get(group).map(|it| it.about.name.clone())));
+            let name = self.0.watch(move |it| {
+                Some(
+                    it.view
+                        .catalog
+                        .get(GroupId(group))
+                        .map(|it| it.about.name.clone()),
+                )
+            });
             group_name = name.await.map_err(|it| it.to_string())?;
             self.compare_if_possible(match &group_name {
                 Some(name) => Compared::Placed(GroupId(group), name),

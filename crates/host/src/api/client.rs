@@ -109,7 +109,11 @@ impl Client {
     }
 
     /// Waits until the record of a group meets a condition. Returns false if the group is deleted first.
-    pub(super) async fn wait_for(&self, id: u64, condition: fn(&Record) -> bool) -> Outcome<bool> {
+    pub(super) async fn wait_for(
+        &self,
+        id: GroupId,
+        condition: fn(&Record) -> bool,
+    ) -> Outcome<bool> {
         self.watch(move |it| match it.view.catalog.get(id) {
             Some(record) => condition(record).then_some(true),
             None => Some(false),
@@ -169,11 +173,16 @@ impl Client {
     }
 
     /// Returns the id of the group that the order has created or changed.
-    pub(super) async fn order(&self, order: Order) -> Outcome<u64> {
+    pub(super) async fn order(&self, order: Order) -> Outcome<GroupId> {
+        self.order_result(order).await.map(GroupId)
+    }
+
+    /// Returns the result of the command of the catalog, which is a count for some orders.
+    pub(super) async fn order_result(&self, order: Order) -> Outcome<u64> {
         loop {
             let request = |caller| PlacementRequest::Order(order.clone(), caller);
-            if let Some(id) = self.attempt(request).await? {
-                return Ok(id);
+            if let Some(result) = self.attempt(request).await? {
+                return Ok(result);
             }
         }
     }
@@ -207,7 +216,7 @@ impl Client {
         &self,
         about: Description,
         backup: impl Fn() -> Backup,
-    ) -> Outcome<u64> {
+    ) -> Outcome<GroupId> {
         loop {
             let ((failure, mut reason), backup, about_group) =
                 (oneshot::channel(), backup(), about.clone());
@@ -219,8 +228,8 @@ impl Client {
                 continue;
             };
             let is_complete = |it: &Record| it.is_restored() && it.is_durable();
-            if self.wait_for(id, is_complete).await? {
-                return Ok(id);
+            if self.wait_for(GroupId(id), is_complete).await? {
+                return Ok(GroupId(id));
             }
             let deleted = PlacementError::NoSuchGroup(about.name);
             return Err(reason.try_recv().map_or(deleted, PlacementError::Backup));

@@ -158,8 +158,8 @@ impl Lister for Client {
             .ok()?;
         for id in listed
             .into_iter()
-            .filter(|&it| !has_placement || it != CATALOG.0)
-            .chain([FIRST_GROUP.0])
+            .filter(|&it| !has_placement || it != CATALOG)
+            .chain([FIRST_GROUP])
         {
             listing.groups.entry(id).or_default();
         }

@@ -109,7 +109,7 @@ impl<M: Machine> Replicated<M> {
     /// Returns a runner for the effects of this group.
     pub fn effects(&self) -> EffectRunner<M> {
         let source = Source {
-            id: self.target.map_or(FIRST_GROUP, |it| it.group).0,
+            id: self.target.map_or(FIRST_GROUP, |it| it.group),
             name: None,
             replica: Arc::clone(&self.replica) as _,
             status: Arc::clone(&self.status),
@@ -152,11 +152,11 @@ impl<S: Effects> EffectRunner<Served<S>> {
 }
 
 enum Event {
-    Changed(BTreeMap<u64, Source>),
+    Changed(BTreeMap<GroupId, Source>),
     /// With the window of the list.
     Listed(Source, BTreeSet<EffectId>, usize),
     /// With a source, the attempt has not found its effect.
-    Ended(u64, EffectId, Option<Source>),
+    Ended(GroupId, EffectId, Option<Source>),
     Ticked,
 }
 
@@ -176,7 +176,9 @@ async fn read_if_leading<M: Machine, R>(source: &Source, read: impl FnOnce(&M) -
     let result = replica.read_async(|it| guarded(|| Ok(read(it)))).await?;
     let group = source.id;
     result
-        .inspect_err(|error| tracing::error!(group, %error, "the effects cannot be listed"))
+        .inspect_err(
+            |error| tracing::error!(group = group.0, %error, "the effects cannot be listed"),
+        )
         .ok()
 }
 
@@ -258,7 +260,7 @@ impl<M: Machine> EffectRunner<M> {
         let (mut lists, mut attempts) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut schedule = Schedule::<Source>::new(self.limits);
         // The groups whose effects are being listed. Those with a source have changed again meanwhile.
-        let mut listing = BTreeMap::<u64, Option<Source>>::new();
+        let mut listing = BTreeMap::<GroupId, Option<Source>>::new();
         loop {
             let (ticked, now) = (self.client.host.published.ticked.notified(), self.now());
             while let Some((source, id, number)) = schedule.begin(now) {
@@ -335,7 +337,7 @@ impl<M: Machine> EffectRunner<M> {
                         .journal
                         .admits(LogLine::warn("further effects have failed"))
                 {
-                    tracing::warn!(group, name, %id, attempt, error, "an effect has failed, and will be tried again");
+                    tracing::warn!(group = group.0, name, %id, attempt, error, "an effect has failed, and will be tried again");
                 }
             }
         }
@@ -357,7 +359,7 @@ impl<M: Machine> EffectRunner<M> {
             attempt,
         };
         let writes = match &self.groups {
-            Groups::OfKind(_) => &WritePath::placed(GroupId(source.id)),
+            Groups::OfKind(_) => &WritePath::placed(source.id),
             Groups::One(_, writes) => writes,
         };
         let applied = async {

@@ -10,6 +10,7 @@ use super::placed::Placed;
 use super::replicated::Replicated;
 use super::stopwatch::measure_read;
 use crate::error::{CallError, ReadError, WriteError};
+use crate::log::GroupId;
 use crate::machine::{Guard, Machine, Period, Replica};
 use crate::membership::FIRST_GROUP;
 use crate::node::event::Request;
@@ -47,7 +48,7 @@ use crate::service::{Served, Service, decode_reply, encode_call};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Fence {
     cluster: Option<u64>,
-    group: u64,
+    group: GroupId,
     period: Period,
 }
 
@@ -58,7 +59,7 @@ impl Fence {
         self.period.term
     }
 
-    fn new(host: &Host, group: u64, period: Period) -> Self {
+    fn new(host: &Host, group: GroupId, period: Period) -> Self {
         let cluster = host.published.hosts.lock().cluster;
         Self {
             cluster,
@@ -68,7 +69,7 @@ impl Fence {
     }
 
     /// The replicas cannot check the cluster and the group, because a restore applies the same entries in other ones.
-    fn period_in(self, host: &Host, group: u64) -> Result<Period, WriteError> {
+    fn period_in(self, host: &Host, group: GroupId) -> Result<Period, WriteError> {
         let is_own = self == Self::new(host, group, self.period);
         is_own.then_some(self.period).ok_or(WriteError::Fenced)
     }
@@ -83,8 +84,8 @@ impl<M: Machine> Replicated<M> {
         events
     }
 
-    fn group_id(&self) -> u64 {
-        self.target.map_or(FIRST_GROUP, |it| it.group).0
+    fn group_id(&self) -> GroupId {
+        self.target.map_or(FIRST_GROUP, |it| it.group)
     }
 
     /// Like [`read`](Self::read), but only on the leader. Also returns the [`Fence`] for writes that depend on the result.
@@ -124,9 +125,9 @@ impl<M: Machine> Replicated<M> {
             false => {
                 let leader = status.leader.id();
                 drop(status);
-                Err(ReadError::not_leader(
-                    leader.and_then(|it| self.host.published.hosts.lock().name(it)),
-                ))
+                Err(ReadError::not_leader(leader.and_then(|it| {
+                    self.host.published.hosts.lock().name(it.member_host())
+                })))
             }
         }
     }
@@ -176,7 +177,7 @@ impl<M: Machine + Placeable> Placed<M> {
         let (result, period) = self
             .read_replica(true, |it| (read(it.machine()), it.period()))
             .await?;
-        Ok((result, Fence::new(&self.client.host, self.id(), period)))
+        Ok((result, Fence::new(&self.client.host, self.id, period)))
     }
 
     /// Like [`Replicated::write_fenced`].
@@ -199,7 +200,7 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     async fn write_behind(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
-        let period = fence.period_in(&self.client.host, self.id())?;
+        let period = fence.period_in(&self.client.host, self.id)?;
         self.write_bytes(command, Some(Guard::Fence(period))).await
     }
 
@@ -234,7 +235,7 @@ impl<M: Machine + Placeable> Placed<M> {
                     .attempt(|it| PlacementRequest::Order(order, it))
                     .await?
                 {
-                    return self.await_split(id, name).await;
+                    return self.await_split(GroupId(id), name).await;
                 }
             }
         };
@@ -245,7 +246,7 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// The log of a group at rest has all its splits, so the second read sees them. Each later split raises the epoch.
     async fn epoch_behind(&self, fence: Fence) -> Result<u64, PlacementError> {
-        let id = self.id();
+        let id = self.id;
         let epoch = self.client.watch(move |it| match it.view.catalog.get(id) {
             Some(record) => record.is_at_rest().then_some(Some(record.epoch)),
             None => Some(None),

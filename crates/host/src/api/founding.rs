@@ -10,7 +10,7 @@ use super::replicated::Replicated;
 use crate::cluster::{find_cluster, start};
 use crate::error::OpenError;
 use crate::machine::Machine;
-use crate::membership::{ClusterId, Member, Plan, ReplicaId};
+use crate::membership::{ClusterId, HostId, Member, Plan};
 
 /// A member of the new cluster that [`HostBuilder::found`] starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,13 +51,13 @@ impl HostBuilder {
     ) -> Result<Replicated<M>, OpenError> {
         let members = members.iter().map(|it| {
             let (name, address) = (it.name.clone(), it.address.clone());
-            (ReplicaId(it.replica), Member { name, address })
+            (HostId(it.replica), Member { name, address })
         });
         let plan = Plan {
             cluster: ClusterId(cluster),
             members: members.collect(),
         };
-        let first = (plan, ReplicaId(replica), machine);
+        let first = (plan, HostId(replica), machine);
         self.start(|settings, files, _| start::found(settings, files, first))
     }
 

@@ -75,9 +75,10 @@ impl<M: Machine> Replicated<M> {
     #[must_use]
     pub fn groups(&self) -> Vec<u64> {
         let published = &self.host.published;
-        let is_catalog = |id| id == CATALOG.0 && published.has_placement();
+        let is_catalog = |id| id == CATALOG && published.has_placement();
         let groups = published.groups.lock();
-        Vec::from_iter(groups.iter().copied().filter(|&id| !is_catalog(id)))
+        let listed = groups.iter().filter(|&&id| !is_catalog(id));
+        Vec::from_iter(listed.map(|id| id.0))
     }
 
     /// Opens a new group with the data of a [backup](Self::backup). This is possible only while this host is the only member of

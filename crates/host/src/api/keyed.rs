@@ -10,6 +10,7 @@ use super::Host;
 use super::timeout::within;
 use crate::error::CallError;
 use crate::error::WriteError;
+use crate::log::GroupId;
 use crate::node::event::Request;
 use crate::service::REFUSED;
 use crate::service::{Key, Service, decode_reply, encode_call};
@@ -31,7 +32,7 @@ impl Host {
     /// Sends a call with `write`, and returns its reply. `earlier` is the time of the first attempt, unless this is that one.
     pub(super) async fn call_with_key<S: Service, F: Future<Output = Result<Bytes, WriteError>>>(
         &self,
-        (group, timeout): (u64, Option<Duration>),
+        (group, timeout): (GroupId, Option<Duration>),
         (command, key, earlier): (S::Command, Key, Option<Instant>),
         write: impl Fn(Bytes) -> F,
     ) -> Result<S::Reply, CallError> {
@@ -52,12 +53,12 @@ impl Host {
             }
             // Each repetition follows a result, and is admitted like a new write. They end when the keys of the time `first` are gone.
             loop {
-                let bounded = self.bounds.lock().add_to(&call, group, first);
+                let bounded = self.bounds.lock().add_to(&call, group.0, first);
                 let result = write(bounded).await?;
                 if !self
                     .bounds
                     .lock()
-                    .needs_repetition(&result, group, [first, Instant::now()])
+                    .needs_repetition(&result, group.0, [first, Instant::now()])
                 {
                     return Ok(result);
                 }

@@ -16,7 +16,7 @@ use crate::placement::{LocalRead, Placeable};
 /// Calls `read` unless the state may not be shown yet. With a term, the state has to be from this term.
 pub(super) fn try_read<M: Machine, R>(
     replica: &Replica<M>,
-    (group, term): (u64, Option<u64>),
+    (group, term): (GroupId, Option<u64>),
     read: &mut Option<impl FnOnce(&Replica<M>) -> R>,
 ) -> Option<R> {
     // A split can return before its new group has applied its command.
@@ -54,7 +54,7 @@ impl<M: Machine + Placeable> Placed<M> {
             loop {
                 let (ticked, (reader, confirmed)) =
                     (host.published.ticked.notified(), oneshot::channel());
-                let group = GroupId(self.id());
+                let group = self.id;
                 let request = |finder| {
                     Box::new(LocalRead {
                         group,
@@ -70,7 +70,7 @@ impl<M: Machine + Placeable> Placed<M> {
                 if let Some((replica, term)) = found.filter(|_| confirmed.is_some()) {
                     let replica = replica.into_any().downcast::<SharedReplica<M>>();
                     let replica = replica.map_err(|_| ReadError::NO_REPLICA)?;
-                    let result = replica.read_whole(|it| try_read(it, (group.0, term), &mut read));
+                    let result = replica.read_whole(|it| try_read(it, (group, term), &mut read));
                     if let Some(result) = result.await.flatten() {
                         return Ok(result);
                     }

@@ -63,12 +63,12 @@ impl<M> fmt::Debug for Placed<M> {
 }
 
 impl<M: Machine + Placeable> Placed<M> {
-    pub(super) fn new(client: &Client, id: u64, name: &str) -> Self {
+    pub(super) fn new(client: &Client, id: GroupId, name: &str) -> Self {
         Self {
             client: client.clone(),
-            id: GroupId(id),
+            id: id,
             name: name.into(),
-            writes: WritePath::placed(GroupId(id)),
+            writes: WritePath::placed(id),
             last_leader: AtomicU64::new(0),
             machine: PhantomData,
         }
@@ -158,7 +158,7 @@ impl<M: Machine + Placeable> Placed<M> {
     ) -> impl Future<Output = Result<O, WriteError>> {
         self.writes
             .write((&self.client.host, timeout), (command, guard), true, |it| {
-                self.last_leader.store(it.leader, Relaxed)
+                self.last_leader.store(it.leader.0, Relaxed)
             })
     }
 
@@ -302,11 +302,11 @@ impl<M: Machine + Placeable> Placed<M> {
             commands,
             epoch,
         };
-        Order::Group(self.name().to_owned(), Some(self.id.0), order)
+        Order::Group(self.name().to_owned(), Some(self.id), order)
     }
 
     /// Returns the new group of a split when this group has applied its command.
-    pub(super) async fn await_split(&self, id: u64, name: &str) -> Outcome<Self> {
+    pub(super) async fn await_split(&self, id: GroupId, name: &str) -> Outcome<Self> {
         let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
             Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
             Some(child) => child.parent().is_none().then_some(Ok(())),
@@ -454,7 +454,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
         let Client { host, timeout } = &self.client;
-        host.call_with_key::<S, _>((self.id.0, *timeout), (command, key, earlier), |it| {
+        host.call_with_key::<S, _>((self.id, *timeout), (command, key, earlier), |it| {
             self.write_bytes(it, None)
         })
         .await
@@ -500,7 +500,7 @@ impl<'a, M: Machine + Placeable> Fetch<'a, M> {
             Some(
                 it.view
                     .catalog
-                    .get(id)
+                    .get(GroupId(id))
                     .is_some_and(|it| it.about.is_inert()),
             )
         });

@@ -16,7 +16,7 @@ use super::replicated::Replicated;
 use super::timeout::within;
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Machine};
-use crate::membership::{CATALOG, host_of};
+use crate::membership::{CATALOG, ReplicaId};
 use crate::placement::{
     Description, GroupInfo, GroupOrder, Order, Origin, Placeable, PlacementError, PlacementReport,
     PlacementRequest, Policy, Record,
@@ -229,7 +229,7 @@ impl Placement {
         Ok(Placed::new(&self.0, id, &record.about.name))
     }
 
-    async fn find_range(&self, prefix: &str, key: &str) -> Outcome<(u64, Arc<Record>)> {
+    async fn find_range(&self, prefix: &str, key: &str) -> Outcome<(GroupId, Arc<Record>)> {
         let (key, prefix_bytes) = ([prefix, key].concat(), prefix.len());
         let found = self.0.watch(move |it| {
             // The first range has the prefix as its name. An error must not show the key.
@@ -255,7 +255,7 @@ impl Placement {
 
     /// Returns the id and the kind of a group.
     /// Its future is large, and would make each task larger that may need it.
-    async fn look_up(&self, name: &str) -> Outcome<(u64, String)> {
+    async fn look_up(&self, name: &str) -> Outcome<(GroupId, String)> {
         let find = async {
             if !self.0.try_read().await? && self.find(name).await.is_err() {
                 self.0.read().await?;
@@ -265,7 +265,7 @@ impl Placement {
         self.0.in_time(find).await
     }
 
-    async fn find(&self, name: &str) -> Outcome<(u64, String)> {
+    async fn find(&self, name: &str) -> Outcome<(GroupId, String)> {
         let name = name.to_owned();
         let found = self.0.watch(move |it| {
             let found = it.view.find_serving(&name);
@@ -327,8 +327,12 @@ impl Placement {
             let found = self.0.watch(move |it| {
                 let catalog = &it.view.catalog;
                 let placed = catalog.named(&own).filter(|it| !it.1.is_adopting);
-                let placed =
-                    placed.map(|(id, it)| (id, it.replicas.iter().copied().map(host_of).collect()));
+                let placed = placed.map(|(id, it)| {
+                    (
+                        id,
+                        it.replicas.iter().copied().map(ReplicaId::host).collect(),
+                    )
+                });
                 Some((placed, catalog.members().keys().copied().collect()))
             });
             let (placed, all) = found.await?;
@@ -338,7 +342,7 @@ impl Placement {
                 .await?;
             let hosts = placed.filter(|it| it.0 == id).map_or(all, |it| it.1);
             self.0
-                .ask(|it| PlacementRequest::Retire(GroupId(id), hosts, it))
+                .ask(|it| PlacementRequest::Retire(id, hosts, it))
                 .await
         };
         self.0.in_time(delete).await
@@ -371,9 +375,10 @@ impl Placement {
         let call = async {
             let id = self.0.order(order).await?;
             let is_moved = self.0.watch(move |outlook| {
-                let is_on = |replica, name: &String| outlook.view.name(host_of(replica)) == *name;
-                let has = |replicas: &[u64], name| replicas.iter().any(|&it| is_on(it, name));
-                let is_moved = |replicas: &[u64]| !has(replicas, &from) && has(replicas, &to);
+                let is_on =
+                    |replica: ReplicaId, name: &String| outlook.view.name(replica.host()) == *name;
+                let has = |replicas: &[ReplicaId], name| replicas.iter().any(|&it| is_on(it, name));
+                let is_moved = |replicas: &[ReplicaId]| !has(replicas, &from) && has(replicas, &to);
                 match outlook.view.catalog.get(id) {
                     Some(record) if record.moving.is_some() && is_moved(record.target()) => None,
                     record => Some(record.is_some_and(|it| is_moved(&it.voters))),
@@ -517,8 +522,8 @@ impl Placement {
                 confirmed.map_err(|_| error("is closed, or is placed already"))?;
                 let request = |caller| PlacementRequest::Adopt(about.clone(), key.group, caller);
                 if let Some(id) = self.0.attempt(request).await? {
-                    return match self.0.wait_for(id, |it| !it.is_adopting).await? {
-                        true => Ok(Placed::new(&self.0, id, name)),
+                    return match self.0.wait_for(GroupId(id), |it| !it.is_adopting).await? {
+                        true => Ok(Placed::new(&self.0, GroupId(id), name)),
                         false => Err(PlacementError::NoSuchGroup(name.to_owned())),
                     };
                 }

@@ -13,6 +13,7 @@ use crate::cluster::start;
 use crate::error::OpenError;
 use crate::error::recovery::RecoveryError;
 use crate::machine::Machine;
+use crate::membership::HostId;
 use crate::node::event::Request;
 use crate::placement::{Amendment, Order, PlacementError};
 use crate::recovery::offline::{self, RecoveredGroup};
@@ -135,7 +136,7 @@ impl Admin {
 }
 
 impl Hosts for Client {
-    fn me(&self) -> u64 {
+    fn me(&self) -> HostId {
         self.host.published.hosts.lock().replica
     }
 

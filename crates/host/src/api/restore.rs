@@ -21,6 +21,7 @@ use super::timeout::within;
 use crate::backup::format::GroupBackup;
 use crate::backup::saving::BackupProgress;
 use crate::error::backup::BackupError;
+use crate::log::GroupId;
 use crate::placement::{
     Change, Description, Kinds, NONE_UNFINISHED, Occupant, Order, Origin, PlacementError,
     PlacementRequest, Policy, Purpose, Reservation, RestoreStep,
@@ -131,7 +132,7 @@ impl Admin {
             {
                 return Ok(0);
             }
-            self.0.order(Order::Decided(Change::Abandon)).await
+            self.0.order_result(Order::Decided(Change::Abandon)).await
         };
         self.0.in_time(abandon).await.map(|it| it as usize)
     }
@@ -284,7 +285,7 @@ impl<'a> Job<'a> {
         policy.replicas = self.replicas.unwrap_or(policy.replicas);
         let origin = Origin {
             backup: self.backup.summary().id,
-            group: saved.id,
+            group: GroupId(saved.id),
             is_inert: self.is_inert || saved.is_inert,
         };
         Some(Description {
@@ -504,7 +505,7 @@ impl<'a> Job<'a> {
                 running.push(async move {
                     (
                         saved.size_bytes,
-                        self.restore_group(client, saved.id, about).await,
+                        self.restore_group(client, GroupId(saved.id), about).await,
                     )
                 });
             }
@@ -523,7 +524,7 @@ impl<'a> Job<'a> {
     async fn restore_group(
         &self,
         client: &Client,
-        saved: u64,
+        saved: GroupId,
         about: Description,
     ) -> Result<(), BackupError> {
         let me = client.me();
@@ -549,7 +550,7 @@ impl<'a> Job<'a> {
                     }
                     let (backup, failure);
                     (backup, (failure, reason)) =
-                        (self.backup.archive.backup(saved)?, oneshot::channel());
+                        (self.backup.archive.backup(saved.0)?, oneshot::channel());
                     let order = Box::new(|host, ticket| Order::RestoreSaved(about, host, ticket));
                     client
                         .attempt(|it| PlacementRequest::Restore(order, backup, failure, it))

@@ -153,7 +153,7 @@ impl<S: Service> ServiceHandle<S> {
         key: Key,
         earlier: Option<Instant>,
     ) -> Result<S::Reply, CallError> {
-        let group = self.target.map_or(FIRST_GROUP, |it| it.group).0;
+        let group = self.target.map_or(FIRST_GROUP, |it| it.group);
         self.host
             .call_with_key::<S, _>((group, self.timeout), (command, key, earlier), |it| {
                 self.write_bytes(it, true)

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::format::{BackupSummary, Item, Parts, Writer, read_item, scan};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
+use crate::log::GroupId;
 use crate::machine::{Backup, ReplicaBackup};
 use crate::storage::pieces::Joined;
 
@@ -23,7 +24,7 @@ type Open = dyn Fn() -> io::Result<Box<dyn Source>> + Send + Sync;
 pub struct Archive {
     open: Arc<Open>,
     pub(crate) summary: BackupSummary,
-    groups: BTreeMap<u64, Parts>,
+    groups: BTreeMap<GroupId, Parts>,
 }
 
 impl Archive {
@@ -44,16 +45,16 @@ impl Archive {
         })
     }
 
-    pub(super) fn parts(&self, id: u64) -> Result<&Parts, BackupError> {
+    pub(super) fn parts(&self, id: GroupId) -> Result<&Parts, BackupError> {
         let is_saved = self
             .summary
             .groups
-            .binary_search_by_key(&id, |it| it.id)
+            .binary_search_by_key(&id, |it| GroupId(it.id))
             .is_ok();
         self.groups
             .get(&id)
             .filter(|_| is_saved)
-            .ok_or(BackupError::NoSuchGroup(id))
+            .ok_or(BackupError::NoSuchGroup(id.0))
     }
 
     /// Returns the data in the frames at these offsets. The file is opened at the first read.
@@ -80,7 +81,7 @@ impl Archive {
     }
 
     /// Returns the content of a backup of one group.
-    pub(crate) fn content(&self, id: u64) -> Result<impl Read + Send + use<>, BackupError> {
+    pub(crate) fn content(&self, id: GroupId) -> Result<impl Read + Send + use<>, BackupError> {
         let parts = self.parts(id)?;
         let entries = self
             .pieces(parts.entries.clone())
@@ -90,16 +91,20 @@ impl Archive {
     }
 
     /// Writes the backup again. With an id, it has only that group.
-    pub(crate) fn copy(&self, only: Option<u64>, out: &mut dyn Write) -> Result<(), BackupError> {
+    pub(crate) fn copy(
+        &self,
+        only: Option<GroupId>,
+        out: &mut dyn Write,
+    ) -> Result<(), BackupError> {
         let (mut source, mut summary) = ((self.open)()?, self.summary.clone());
         if let Some(id) = only {
             self.parts(id)?;
-            summary.groups.retain(|it| it.id == id);
+            summary.groups.retain(|it| it.id == id.0);
             summary.missing = vec!["all other groups".to_owned()];
         }
         let mut out = Writer::begin(out)?;
         for group in &summary.groups {
-            let parts = self.parts(group.id)?;
+            let parts = self.parts(GroupId(group.id))?;
             for &offset in [&parts.begin]
                 .into_iter()
                 .chain(&parts.state)
@@ -118,7 +123,7 @@ impl Archive {
     ///
     /// If the backup has no such group.
     pub fn backup(&self, id: u64) -> Result<Backup, BackupError> {
-        let content = self.content(id)?;
+        let content = self.content(GroupId(id))?;
         Ok(Box::new(|| {
             Ok::<Box<dyn Read>, OpenError>(Box::new(content))
         }))

@@ -8,17 +8,22 @@
 use std::collections::BTreeMap;
 
 use super::format::Position;
+use crate::log::GroupId;
+use crate::membership::{HostId, ReplicaId};
 use crate::recovery::{Lead, Positions};
 
 /// The leader of a group, and its last committed entry.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Source {
-    pub(super) host: u64,
+    pub(super) host: HostId,
     pub(super) commit: Position,
 }
 
 /// Returns the groups whose leaders have all committed entries. With `is_cut`, they must also have appended no write meanwhile.
-pub(super) fn sources(hosts: &BTreeMap<u64, Positions>, is_cut: bool) -> BTreeMap<u64, Source> {
+pub(super) fn sources(
+    hosts: &BTreeMap<HostId, Positions>,
+    is_cut: bool,
+) -> BTreeMap<GroupId, Source> {
     let all = || {
         hosts
             .iter()
@@ -33,13 +38,14 @@ pub(super) fn sources(hosts: &BTreeMap<u64, Positions>, is_cut: bool) -> BTreeMa
             voters,
             is_steady,
         } = replica.lead.as_ref()?;
-        let agrees = |&&voter: &&u64| {
+        let agrees = |&&voter: &&ReplicaId| {
             terms
                 .get(&(replica.group, voter))
                 .is_some_and(|&it| it <= replica.term)
         };
-        let has_majority =
-            |all: &Vec<u64>| all.is_empty() || all.iter().filter(agrees).count() > all.len() / 2;
+        let has_majority = |all: &Vec<ReplicaId>| {
+            all.is_empty() || all.iter().filter(agrees).count() > all.len() / 2
+        };
         let is_valid =
             voters.iter().all(has_majority) && (*is_steady || !is_cut || planted!(CutUnsteady));
         is_valid.then_some((

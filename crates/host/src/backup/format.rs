@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::calendar_time;
 use crate::error::backup::BackupError;
+use crate::log::GroupId;
 use crate::placement::Policy;
 use crate::service::format::decode_own;
 use crate::transport::MAX_FRAME_BYTES;
@@ -35,11 +36,11 @@ pub(super) type Position = (u64, u64);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Item {
     /// The data of a group begins at this position. It replaces all earlier data of the group.
-    Begin(u64, Position),
+    Begin(GroupId, Position),
     /// The next piece of the state of a group. It has the format of a snapshot.
-    State(u64, Bytes),
+    State(GroupId, Bytes),
     /// The entries of a group after the first position up to the second one, as a message of Raft.
-    Entries(u64, [Position; 2], Bytes),
+    Entries(GroupId, [Position; 2], Bytes),
     End(BackupSummary),
 }
 
@@ -164,7 +165,7 @@ pub(super) struct Parts {
 /// Reads and checks a whole backup.
 pub(super) fn scan(
     from: &mut dyn Read,
-) -> Result<(BackupSummary, BTreeMap<u64, Parts>), BackupError> {
+) -> Result<(BackupSummary, BTreeMap<GroupId, Parts>), BackupError> {
     let mut magic = Vec::new();
     from.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
     if magic != MAGIC {
@@ -174,7 +175,7 @@ pub(super) fn scan(
         };
         return Err(BackupError::Damaged(fault.to_owned()));
     }
-    let (mut groups, mut offset) = (BTreeMap::<u64, Parts>::new(), MAGIC.len() as u64);
+    let (mut groups, mut offset) = (BTreeMap::<GroupId, Parts>::new(), MAGIC.len() as u64);
     for expected in 0.. {
         let (number, item, size) = read_item(from, offset)?;
         match item {
@@ -203,7 +204,7 @@ pub(super) fn scan(
             }
             Item::End(summary) => {
                 let is_there = |it: &GroupBackup| {
-                    groups.get(&it.id).is_some_and(|parts| {
+                    groups.get(&GroupId(it.id)).is_some_and(|parts| {
                         (parts.last.1, parts.size_bytes) == (it.last_entry, it.size_bytes)
                     })
                 };

@@ -6,7 +6,7 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use almadia::{ConfState, Entry, HardState, LogId, NodeId, Payload, Snapshot};
+use almadia::{ConfState, Entry, HardState, LogId, Payload, Snapshot};
 use bytes::Bytes;
 
 use super::archive::Archive;
@@ -17,7 +17,7 @@ use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId};
 use crate::machine::state::State;
 use crate::machine::{LogCommand, Machine, Owner, ReplicaBackup, reset_in, while_opening};
-use crate::membership::{FIRST_GROUP, Members, Plan, Reset};
+use crate::membership::{FIRST_GROUP, HostId, Members, Plan, Reset};
 use crate::settings::Settings;
 use crate::storage::group::write;
 use crate::storage::{HostDirectory, write_first_voters};
@@ -40,7 +40,7 @@ pub(crate) fn prepare<M: Machine>(
     let plan = start::plan_new_cluster(settings, &mut directory, network)?;
     let mut replica = start::first_replica(machine, plan.cluster, &[]);
     // A partial backup can lack the first group.
-    if let Ok(content) = archive.content(FIRST_GROUP.0) {
+    if let Ok(content) = archive.content(FIRST_GROUP) {
         while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
     }
     if replica
@@ -55,7 +55,7 @@ pub(crate) fn prepare<M: Machine>(
         .summary
         .groups
         .iter()
-        .filter(|it| it.id > FIRST_GROUP.0 && it.name.is_none())
+        .filter(|it| GroupId(it.id) > FIRST_GROUP && it.name.is_none())
     {
         write_group(archive, GroupId(group.id), &plan, &mut directory)?;
         replica.list_group(GroupId(group.id));
@@ -66,12 +66,12 @@ pub(crate) fn prepare<M: Machine>(
 }
 
 /// Removes what an entry says about the members of the old cluster.
-fn without_members(entry: &Entry, me: u64) -> Entry {
+fn without_members(entry: &Entry, me: HostId) -> Entry {
     let data = match &entry.payload {
         Payload::Change(_) => Bytes::new(),
         // The entries after it have the term of the recovery, so it has to stay.
         Payload::Data(data) if reset_in(data).is_some() => LogCommand::reset(&Reset {
-            voter: me,
+            voter: me.member(),
             ..Reset::default()
         }),
         Payload::Data(_) => return entry.clone(),
@@ -88,8 +88,8 @@ fn write_group(
     plan: &Plan,
     directory: &mut HostDirectory,
 ) -> Result<(), BackupError> {
-    let (me, parts) = (directory.about.identity.replica.0, archive.parts(id.0)?);
-    let (voters, mut batch) = (ConfState::of_voters(NodeId::new(me)), Batch::default());
+    let (me, parts) = (directory.about.identity.replica, archive.parts(id)?);
+    let (voters, mut batch) = (ConfState::of_voters(me.member_node()), Batch::default());
     let hard_state = |last: LogId| HardState {
         current_term: last.term,
         voted_for: None,
@@ -97,7 +97,7 @@ fn write_group(
     };
     // An interrupted attempt may have left data.
     batch.remove(id);
-    write_first_voters(&mut batch, id, &me.to_le_bytes());
+    write_first_voters(&mut batch, id, &me.0.to_le_bytes());
     let (mut content, mut state) = (archive.state(parts), State::default());
     if parts.state_bytes > 0 {
         state.read(&mut content).map_err(OpenError::State)?;
@@ -105,7 +105,7 @@ fn write_group(
     if state.last_applied != LogId::ZERO {
         state.owner = Some(Owner {
             cluster: plan.cluster.0,
-            group: id.0,
+            group: id,
         });
         (state.members, state.directed) = (Arc::new(Members::of_group(&voters)), None);
         let last = state.last_applied;

@@ -10,6 +10,8 @@ use bytes::Bytes;
 use super::cut::{Source, sources};
 use super::format::{BackupSummary, GroupBackup, Item, Position, UNRESTORED, Writer};
 use crate::error::backup::BackupError;
+use crate::log::GroupId;
+use crate::membership::HostId;
 use crate::placement::Description;
 use crate::recovery::{
     Copied, Failure, Hosts, Pausing, Positions, Question, Reply, Request, Wanted, is_last_piece,
@@ -38,11 +40,11 @@ pub(crate) struct Listing {
     pub(crate) is_current: bool,
     pub(crate) has_placement: bool,
     /// Only a placed group has a description.
-    pub(crate) groups: BTreeMap<u64, Option<Description>>,
+    pub(crate) groups: BTreeMap<GroupId, Option<Description>>,
     /// The names of the groups that a restore has yet to complete.
     pub(crate) restoring: Vec<String>,
     /// The groups that take part in a split, each with the group whose leader continues it.
-    pub(crate) splitting: BTreeMap<u64, u64>,
+    pub(crate) splitting: BTreeMap<GroupId, GroupId>,
     pub(crate) unix_millis: u64,
 }
 
@@ -59,7 +61,7 @@ struct Saved {
     size_bytes: u64,
 }
 
-type Sources = BTreeMap<u64, Source>;
+type Sources = BTreeMap<GroupId, Source>;
 type Result<T> = std::result::Result<T, BackupError>;
 
 struct Saving<'a, H, W> {
@@ -67,18 +69,18 @@ struct Saving<'a, H, W> {
     out: Writer<W>,
     progress: &'a mut dyn FnMut(BackupProgress),
     /// The answers to the last request for positions. That of this host has the members.
-    positions: BTreeMap<u64, Positions>,
+    positions: BTreeMap<HostId, Positions>,
     id: u64,
-    saved: BTreeMap<u64, Saved>,
+    saved: BTreeMap<GroupId, Saved>,
     /// The number of attempts in a row that have brought no state of a group.
-    failures: BTreeMap<u64, usize>,
+    failures: BTreeMap<GroupId, usize>,
     groups: usize,
     /// The size of the stream at which the saved groups next get their new entries.
     next_catch_up: u64,
     delays_splits: bool,
 }
 
-fn title(id: u64, about: Option<&Description>) -> String {
+fn title(id: GroupId, about: Option<&Description>) -> String {
     about.map_or_else(|| format!("group {id}"), |it| format!("{:?}", it.name))
 }
 
@@ -110,7 +112,7 @@ pub(crate) async fn save(
 
 impl Listing {
     /// Returns whether a group takes part in a split that will end by itself.
-    fn is_splitting(&self, id: u64, sources: &Sources) -> bool {
+    fn is_splitting(&self, id: GroupId, sources: &Sources) -> bool {
         let leading = self.splitting.get(&id);
         self.is_current && leading.is_some_and(|it| sources.contains_key(it))
     }
@@ -200,7 +202,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     /// Asks the hosts to let new splits wait, or to continue with them. The cut notices a split of a host that does not follow.
     async fn delay_splits(&mut self, waits: bool) {
         self.delays_splits = waits;
-        let question = |&to: &u64| Question {
+        let question = |&to: &HostId| Question {
             to,
             member: None,
             request: Request::Positions(Pausing::Splits(self.id, waits)),
@@ -215,7 +217,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         Ok(listing)
     }
 
-    async fn ask(&mut self, to: u64, request: Request) -> Option<Reply> {
+    async fn ask(&mut self, to: HostId, request: Request) -> Option<Reply> {
         self.hosts
             .ask(vec![Question {
                 to,
@@ -228,8 +230,8 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     /// Replaces the positions with those of the hosts that answer.
-    async fn collect(&mut self, hosts: Vec<u64>, pausing: Pausing) -> Result<()> {
-        let question = |&to: &u64| Question {
+    async fn collect(&mut self, hosts: Vec<HostId>, pausing: Pausing) -> Result<()> {
+        let question = |&to: &HostId| Question {
             to,
             member: None,
             request: Request::Positions(pausing),
@@ -308,7 +310,11 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     /// Asks a host for the first groups in a queue, and removes those that its answer covers.
-    async fn request(&mut self, host: u64, queue: &mut VecDeque<Wanted>) -> Vec<(Wanted, Copied)> {
+    async fn request(
+        &mut self,
+        host: HostId,
+        queue: &mut VecDeque<Wanted>,
+    ) -> Vec<(Wanted, Copied)> {
         let wanted = Vec::from_iter(queue.iter().take(BACKUP_BATCH).copied());
         match self.ask(host, Request::Copies(self.id, wanted)).await {
             Some(Reply::Copies(copies)) if !copies.is_empty() => queue
@@ -322,13 +328,13 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         }
     }
 
-    fn is_unreadable(&self, group: u64) -> bool {
+    fn is_unreadable(&self, group: GroupId) -> bool {
         self.failures.get(&group) >= Some(&MAX_COPIES) && !self.saved.contains_key(&group)
     }
 
     /// Returns the hosts that run a replica of each group whose copy has failed.
-    fn holders(&self) -> BTreeMap<u64, Vec<u64>> {
-        let mut holders: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+    fn holders(&self) -> BTreeMap<GroupId, Vec<HostId>> {
+        let mut holders: BTreeMap<GroupId, Vec<HostId>> = BTreeMap::new();
         for (&host, positions) in &self.positions {
             let groups = positions.replicas.iter().map(|it| it.group);
             for group in groups.filter(|it| self.failures.contains_key(it)) {
@@ -340,7 +346,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
 
     /// Copies the state of each group that has none in the stream. It comes from the leader. After a failure, the replicas take turns.
     async fn copy(&mut self, listing: &Listing, sources: &Sources) -> Result<()> {
-        let (holders, mut queues) = (self.holders(), BTreeMap::<u64, VecDeque<Wanted>>::new());
+        let (holders, mut queues) = (self.holders(), BTreeMap::<HostId, VecDeque<Wanted>>::new());
         for (&group, source) in sources
             .iter()
             .filter(|it| listing.groups.contains_key(it.0) && !self.saved.contains_key(it.0))
@@ -371,7 +377,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         Ok(())
     }
 
-    async fn copy_pieces(&mut self, host: u64, group: u64, mut piece: Bytes) -> Result<()> {
+    async fn copy_pieces(&mut self, host: HostId, group: GroupId, mut piece: Bytes) -> Result<()> {
         for number in 1.. {
             let is_last = is_last_piece(&piece);
             self.write(&Item::State(group, piece))?;
@@ -410,7 +416,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
 
     /// Adds entries to the saved groups, up to the positions in `sources`. Forgets a group whose entries no longer exist.
     async fn catch_up(&mut self, sources: &Sources) -> Result<()> {
-        let mut queues: BTreeMap<u64, VecDeque<Wanted>> = BTreeMap::new();
+        let mut queues: BTreeMap<HostId, VecDeque<Wanted>> = BTreeMap::new();
         for (&group, source) in sources {
             // A recovery can replace entries. The host then refuses the position.
             if let Some(saved) = self.saved.get(&group).filter(|it| it.last < source.commit) {
@@ -462,7 +468,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
             super::cut::sources(&self.positions, true),
             super::cut::sources(&self.positions, false),
         );
-        let running: BTreeSet<u64> = self
+        let running: BTreeSet<GroupId> = self
             .positions
             .values()
             .flat_map(|it| &it.replicas)
@@ -481,11 +487,11 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         after.restoring.sort();
         after.restoring.dedup();
         after.is_current &= before.is_current;
-        let is_barred = |id: &u64| after.splitting.contains_key(id) || self.is_unreadable(*id);
+        let is_barred = |id: &GroupId| after.splitting.contains_key(id) || self.is_unreadable(*id);
         cut.retain(|id, _| after.groups.contains_key(id) && !is_barred(id));
         let missing = after.lacking(&cut);
         let is_stuck =
-            |id: &u64| cut.contains_key(id) || !leaders.contains_key(id) || is_barred(id);
+            |id: &GroupId| cut.contains_key(id) || !leaders.contains_key(id) || is_barred(id);
         let is_enough = missing.is_empty() || skips && after.groups.keys().all(is_stuck);
         if !is_enough {
             return Ok(None);
@@ -493,7 +499,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         for &group in Vec::from_iter(cut.keys().filter(|it| !self.saved.contains_key(it))) {
             self.write(&Item::Begin(group, (0, 0)))?;
         }
-        let is_there = |saved: &BTreeMap<u64, Saved>| {
+        let is_there = |saved: &BTreeMap<GroupId, Saved>| {
             cut.iter()
                 .all(|(id, it)| saved.get(id).is_some_and(|saved| saved.last == it.commit))
         };
@@ -512,10 +518,10 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     fn summary(&mut self, listing: &Listing, cut: &Sources, missing: Vec<String>) -> BackupSummary {
-        let group = |(&id, source): (&u64, &Source)| {
+        let group = |(&id, source): (&GroupId, &Source)| {
             let about = listing.groups[&id].as_ref();
             GroupBackup {
-                id,
+                id: id.0,
                 name: about.map(|it| it.name.clone()),
                 kind: about.map(|it| it.kind.clone()),
                 policy: about.map(|it| it.policy.clone()),

@@ -5,17 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use almadia::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{Message, Outbox};
-use crate::membership::{Cuts, Liveness};
+use crate::membership::{Cuts, HostId, Liveness};
 use crate::tuning::{CUT_TICKS, ELECTION_TICKS, PROBE_TICKS};
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Probe {
-    from: u64,
-    to: u64,
+    from: HostId,
+    to: HostId,
     is_answer: bool,
 }
 
@@ -23,25 +22,25 @@ pub(crate) struct Probe {
 struct Proof {
     first: u64,
     last: u64,
-    via: NodeId,
+    via: HostId,
 }
 
 #[derive(Default)]
 pub(crate) struct CutDetector {
-    proofs: BTreeMap<NodeId, Proof>,
+    proofs: BTreeMap<HostId, Proof>,
     /// What the other hosts have announced, and at which tick.
-    announced: BTreeMap<NodeId, (Vec<u64>, u64)>,
+    announced: BTreeMap<HostId, (Vec<HostId>, u64)>,
 }
 
 impl CutDetector {
     pub(crate) fn probed(
         &mut self,
-        (via, probe): (NodeId, Probe),
-        me: u64,
+        (via, probe): (HostId, Probe),
+        me: HostId,
         hosts: &Liveness,
         now: u64,
-    ) -> Option<(NodeId, Message)> {
-        let (from, to) = (NodeId::new(probe.from)?, NodeId::new(probe.to)?);
+    ) -> Option<(HostId, Message)> {
+        let (from, to) = (probe.from.non_zero()?, probe.to.non_zero()?);
         if probe.to != me {
             return (via == from && !hosts.is_lost(to)).then_some((to, Message::Probe(probe)));
         }
@@ -56,15 +55,15 @@ impl CutDetector {
         (!probe.is_answer).then_some((via, Message::Probe(answer)))
     }
 
-    pub(crate) fn note_announcement(&mut self, from: NodeId, others: Vec<u64>, now: u64) {
+    pub(crate) fn note_announcement(&mut self, from: HostId, others: Vec<HostId>, now: u64) {
         self.announced.insert(from, (others, now));
     }
 
     /// Passes the known cuts to `hosts`. Call this every [`PROBE_TICKS`].
     pub(crate) fn tick(
         &mut self,
-        me: u64,
-        others: &[NodeId],
+        me: HostId,
+        others: &[HostId],
         hosts: &mut Liveness,
         now: u64,
     ) -> Outbox {
@@ -73,13 +72,13 @@ impl CutDetector {
         let running = Vec::from_iter(others.iter().copied().filter(|&it| !hosts.is_lost(it)));
         // Some of the running hosts may be cut off from the silent one too.
         let next = (now / PROBE_TICKS).checked_rem(running.len() as u64);
-        let probe = |&to: &NodeId| {
+        let probe = |&to: &HostId| {
             let known = self.proofs.get(&to);
             let known = known.filter(|it| now - it.last <= PROBE_TICKS);
             let via = known.map(|it| it.via).or(Some(running[next? as usize]))?;
             let probe = Probe {
                 from: me,
-                to: to.get(),
+                to: to,
                 is_answer: false,
             };
             Some((via, Message::Probe(probe)))
@@ -90,12 +89,12 @@ impl CutDetector {
         // After a restart, a probe can arrive before the direct connection is there.
         let lasting = self.proofs.iter();
         let lasting = lasting.filter(|it| it.1.last - it.1.first >= ELECTION_TICKS);
-        let detours: BTreeMap<NodeId, NodeId> = lasting.map(|(&to, it)| (to, it.via)).collect();
-        let own = Vec::from_iter(detours.keys().map(|it| it.get()));
+        let detours: BTreeMap<HostId, HostId> = lasting.map(|(&to, it)| (to, it.via)).collect();
+        let own = Vec::from_iter(detours.keys().copied());
         if !own.is_empty() {
             outbox.extend(running.iter().map(|&it| (it, Message::Cuts(own.clone()))));
         }
-        let all = self.announced.iter().map(|(host, it)| (host.get(), &it.0));
+        let all = self.announced.iter().map(|(&host, it)| (host, &it.0));
         let pairs = all
             .chain([(me, &own)])
             .flat_map(|(host, others)| others.iter().map(move |&it| (host, it)));

@@ -1,10 +1,8 @@
 //! The advice for a new host that no call has added. It has no log, so only the members know whom it may have to replace.
 
-use almadia::NodeId;
-
 use super::Message;
 use crate::group::GroupsView;
-use crate::membership::{Liveness, Member};
+use crate::membership::{HostId, Liveness, Member};
 use crate::transport::Transport;
 
 /// Returns the answer to the request of a new replica, if its name is not wanted and members are silent.
@@ -18,14 +16,14 @@ pub(crate) fn advice(
     let first = groups
         .first()
         .filter(|_| !wanted.members.wanted.contains(name))?;
-    let is_silent = |&id: &NodeId| id != first.replica() && !hosts.is_alive(id);
+    let is_silent = |&id: &HostId| id != first.member_host() && !hosts.is_alive(id);
     let mut silent = Vec::from_iter(groups.member_ids().into_iter().filter(is_silent));
     // A host without a configured name is named after its first address. It can have changed this address since.
-    let was_there = |&id: &NodeId| transport.address(id) == Some(&candidate.address);
+    let was_there = |&id: &HostId| transport.address(id) == Some(&candidate.address);
     if silent.iter().any(was_there) {
         silent.retain(was_there);
     }
-    let names = silent.into_iter().filter_map(|it| first.name(it));
+    let names = silent.into_iter().filter_map(|it| first.host_name(it));
     let names = Vec::from_iter(names.filter(|it| wanted.stays(it)));
     (!names.is_empty()).then(|| Message::Vacancies(name.clone(), names))
 }

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use almadia::{LogIndex, NodeId};
+use almadia::LogIndex;
 
 use super::{Message, Outbox};
 use crate::group::GroupsView;
-use crate::membership::{CATALOG, Features, Liveness};
+use crate::membership::{CATALOG, Features, HostId, Liveness};
 use crate::placement::CatalogCopy;
 use crate::transport::Transport;
 use crate::tuning::{ELECTION_TICKS, SURVEY_TICKS};
@@ -24,7 +24,7 @@ struct Lead {
 
 #[derive(Default)]
 pub(crate) struct CatalogLag {
-    leads: BTreeMap<NodeId, Lead>,
+    leads: BTreeMap<HostId, Lead>,
     /// The tick since which this host has asked all others.
     asks_since: Option<u64>,
     /// A committed entry that the replica has not applied, and the tick since which it knows this. Older releases tell no more.
@@ -32,7 +32,7 @@ pub(crate) struct CatalogLag {
 }
 
 impl CatalogLag {
-    pub(crate) fn note_lead(&mut self, from: NodeId, index: u64, now: u64) {
+    pub(crate) fn note_lead(&mut self, from: HostId, index: u64, now: u64) {
         let lead = self.leads.entry(from).or_insert(Lead {
             index,
             since: now,

@@ -12,7 +12,7 @@ use crate::error::ReadError;
 use crate::group::{Groups, GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Delivery;
-use crate::membership::{CATALOG, FIRST_GROUP, Features};
+use crate::membership::{CATALOG, FIRST_GROUP, Features, HostId};
 use crate::placement::{CatalogCopy, Reconciler, Record};
 use crate::status::problem::Label;
 use crate::status::{State, Verification};
@@ -180,7 +180,8 @@ pub(crate) fn may_compare_checksums(
         .filter(|it| it.leader().is_some())
         .ok_or("this host knows no leader")?;
     let mut members = first.members().members().into_iter();
-    match members.find(|&it| transport.is_known_to_lack(it, Features::CHECKSUMS)) {
+    match members.find(|&it| transport.is_known_to_lack(HostId::of_member(it), Features::CHECKSUMS))
+    {
         Some(old) => Err(format!(
             "the member {} runs an older release. Finish the upgrade first",
             first.name(old).unwrap_or_default()
@@ -205,13 +206,13 @@ impl Inspector<'_> {
         match self.catalog.record(id) {
             Some(record) => self.has_voter(record),
             None if id == CATALOG && self.catalog.is_enabled() => true,
-            None => id == FIRST_GROUP || self.life_cycle.listed().contains(&id.0),
+            None => id == FIRST_GROUP || self.life_cycle.listed().contains(&id),
         }
     }
 
     fn further_groups(&self) -> Vec<GroupId> {
         let on_all_hosts = self.life_cycle.further_groups(usize::MAX).into_iter();
-        let placed = self.catalog.catalog().groups().map(|it| GroupId(it.0));
+        let placed = self.catalog.catalog().groups().map(|it| it.0);
         on_all_hosts.chain(placed).collect()
     }
 

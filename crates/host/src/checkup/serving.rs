@@ -3,7 +3,6 @@
 //! A probe *looks* at the host in each tick, and now and then calls some groups. One answer is enough, so it begins with the *witness*: the
 //! group that has answered the last probe. A probe of a working host so wakes one group, however many there are.
 
-use almadia::NodeId;
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver};
 
@@ -13,7 +12,7 @@ use crate::error::ReadError;
 use crate::group::{Groups, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Delivery;
-use crate::membership::{CATALOG, FIRST_GROUP, Liveness, host_of};
+use crate::membership::{CATALOG, FIRST_GROUP, HostId, Liveness, ReplicaId};
 use crate::placement::{Question, Record, Router};
 use crate::status::State;
 use crate::tuning::MAX_SAMPLED;
@@ -50,7 +49,7 @@ pub(crate) struct Look {
 pub(crate) struct Sampler {
     pub(crate) witness: Option<GroupId>,
     /// The last sampled group on all hosts, and the last placed one.
-    cursors: [u64; 2],
+    cursors: [Option<GroupId>; 2],
     /// The last group that has answered a write of this host, or has applied one beside an overloaded state machine, and the tick.
     pub(crate) last_write: Option<(GroupId, u64)>,
 }
@@ -75,13 +74,16 @@ pub(crate) fn unready(id: GroupId, reason: impl Into<String>) -> UnreadyGroup {
 }
 
 /// Returns the next ids after the cursor, in a circle.
-fn next_after<I: Iterator<Item = u64>>(cursor: &mut u64, ids: impl Fn() -> I) -> Vec<u64> {
+fn next_after<I: Iterator<Item = GroupId>>(
+    cursor: &mut Option<GroupId>,
+    ids: impl Fn() -> I,
+) -> Vec<GroupId> {
     let (later, earlier) = (
-        ids().filter(|it| it > cursor),
-        ids().take_while(|it| it <= cursor),
+        ids().filter(|&it| Some(it) > *cursor),
+        ids().take_while(|&it| Some(it) <= *cursor),
     );
     let next = Vec::from_iter(later.chain(earlier).take(MAX_SAMPLED));
-    *cursor = next.last().copied().unwrap_or(0);
+    *cursor = next.last().copied();
     next
 }
 
@@ -165,7 +167,7 @@ impl Prober<'_> {
             return None;
         }
         let (id, _) = self.placed().find(|it| self.parts.has_voter(it.1))?;
-        let mut found = self.explain(GroupId(id))?;
+        let mut found = self.explain(id)?;
         found.reason += ". No other placed replica is open on this host";
         Some(found)
     }
@@ -182,7 +184,7 @@ impl Prober<'_> {
     }
 
     /// Returns the placed groups that have their first state.
-    fn placed(&self) -> impl Iterator<Item = (u64, &Record)> {
+    fn placed(&self) -> impl Iterator<Item = (GroupId, &Record)> {
         self.parts
             .catalog
             .catalog()
@@ -190,23 +192,23 @@ impl Prober<'_> {
             .filter(|it| it.1.seed.is_none() && !self.parts.catalog.catalog().is_unfinished(it.1))
     }
 
-    fn hears_majority(&self, hosts: impl ExactSizeIterator<Item = u64>) -> bool {
+    fn hears_majority(&self, hosts: impl ExactSizeIterator<Item = HostId>) -> bool {
         let (count, me) = (hosts.len(), self.parts.storage.me());
         let is_heard =
-            |&it: &u64| it == me || NodeId::new(it).is_some_and(|it| self.hosts.is_alive(it));
+            |&it: &HostId| it == me || it.non_zero().is_some_and(|it| self.hosts.is_alive(it));
         2 * hosts.filter(is_heard).count() > count
     }
 
     fn is_within_reach(&self, record: &Record) -> bool {
         [&record.voters[..], record.target()]
             .into_iter()
-            .any(|it| self.hears_majority(it.iter().copied().map(host_of)))
+            .any(|it| self.hears_majority(it.iter().copied().map(ReplicaId::host)))
     }
 
     /// A host cannot distinguish a partition from the failure of the others. So on the smaller side, the share of the groups decides.
     fn is_cut_off(&self) -> bool {
         let reached = || self.placed().filter(|it| self.is_within_reach(it.1));
-        !self.hears_majority(self.groups.member_ids().into_iter().map(NodeId::get))
+        !self.hears_majority(self.groups.member_ids().into_iter())
             && 2 * reached().count() < self.placed().count()
     }
 
@@ -230,17 +232,17 @@ impl Prober<'_> {
             && (id != FIRST_GROUP || self.does_first_count())
     }
 
-    fn further(&self, [on_all, placed]: &mut [u64; 2]) -> Vec<GroupId> {
-        let may_answer = |&id: &u64| self.may_answer(GroupId(id));
+    fn further(&self, [on_all, placed]: &mut [Option<GroupId>; 2]) -> Vec<GroupId> {
+        let may_answer = |&id: &GroupId| self.may_answer(id);
         let mut listed = self.parts.life_cycle.listed().clone();
-        listed.insert(FIRST_GROUP.0);
+        listed.insert(FIRST_GROUP);
         let on_all = next_after(on_all, || listed.iter().copied().filter(may_answer));
         let placed = next_after(placed, || {
             self.placed()
                 .filter(|it| self.is_within_reach(it.1))
                 .map(|it| it.0)
         });
-        on_all.into_iter().chain(placed).map(GroupId).collect()
+        on_all.into_iter().chain(placed).collect()
     }
 
     fn call(&mut self, id: GroupId) -> Option<Trial> {

@@ -15,7 +15,8 @@ use crate::cluster::roll_calls::{RollCalls, Ticket};
 use crate::error::WriteError;
 use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::reply;
-use crate::membership::{Cuts, Liveness, host_of};
+use crate::log::GroupId;
+use crate::membership::{Cuts, HostId, Liveness, ReplicaId};
 use crate::placement::Catalog;
 use crate::status::problem::Label;
 use crate::transport::in_parts;
@@ -80,8 +81,8 @@ impl fmt::Display for StopCheck {
 /// What a host reports about one of its replicas.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Standing {
-    group: u64,
-    replica: u64,
+    group: GroupId,
+    replica: ReplicaId,
     works: bool,
     lead: Option<Box<Lead>>,
 }
@@ -90,16 +91,16 @@ pub(crate) struct Standing {
 struct Lead {
     term: u64,
     /// The voters, and the former voters during a joint change.
-    voters: [Vec<u64>; 2],
-    caught_up: Vec<u64>,
+    voters: [Vec<ReplicaId>; 2],
+    caught_up: Vec<ReplicaId>,
 }
 
 /// The answers to a roll call, and the names for their ids.
 #[derive(Default)]
 pub(crate) struct Roll {
-    answers: BTreeMap<u64, Vec<Standing>>,
+    answers: BTreeMap<HostId, Vec<Standing>>,
     /// The name of each host.
-    members: BTreeMap<u64, String>,
+    members: BTreeMap<HostId, String>,
     catalog: Catalog,
     cuts: Cuts,
 }
@@ -111,18 +112,19 @@ pub(crate) struct StopChecks(RollCalls<(), Vec<Standing>, (Roll, Caller)>);
 
 fn standing(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Standing {
     let members = group.members();
-    let has_caught_up =
-        |&id: &NodeId| id == group.replica() || !hosts.is_lost(id) && group.has_caught_up(id);
+    let has_caught_up = |&id: &NodeId| {
+        id == group.replica() || !hosts.is_replica_lost(id) && group.has_caught_up(id)
+    };
     let lead = || Lead {
         term: group.term().0,
         voters: group.voter_sets(),
         caught_up: Vec::from_iter(
-            (members.voters().into_iter().filter(has_caught_up)).map(NodeId::get),
+            (members.voters().into_iter().filter(has_caught_up)).map(ReplicaId::of),
         ),
     };
     Standing {
-        group: group.id().0,
-        replica: group.replica().get(),
+        group: group.id(),
+        replica: group.replica_id(),
         works: is_fit
             && group.makes_progress()
             && !group.is_machine_slow()
@@ -139,7 +141,7 @@ fn standings(groups: &GroupsView, (hosts, is_fit): (&Liveness, bool)) -> Vec<Sta
 
 /// Answers the roll call of another host.
 pub(crate) fn answer(
-    (to, ticket): (NodeId, Ticket),
+    (to, ticket): (HostId, Ticket),
     groups: &GroupsView,
     hosts: (&Liveness, bool),
 ) -> Outbox {
@@ -160,21 +162,24 @@ impl StopChecks {
     pub(crate) fn begin(
         &mut self,
         caller: Caller,
-        (me, start): (u64, u32),
+        (me, start): (HostId, u32),
         (groups, catalog): (&GroupsView, Catalog),
         hosts: (&Liveness, bool),
     ) -> Outbox {
         let (known, members) = (&groups.wanted().members.known, groups.member_ids());
         let roll = Roll {
             answers: [(me, standings(groups, hosts))].into(),
-            members: known.iter().map(|it| (it.0.0, it.1.name.clone())).collect(),
+            members: known
+                .iter()
+                .map(|(&host, it)| (host, it.name.clone()))
+                .collect(),
             catalog,
             cuts: hosts.0.cuts().clone(),
         };
-        let others = members.into_iter().filter(|it| it.get() != me);
+        let others = members.into_iter().filter(|&it| it != me);
         let asked = others.filter(|&it| !hosts.0.is_lost(it));
         self.0
-            .begin(start, asked.map(|it| (it.get(), ())), (roll, caller));
+            .begin(start, asked.map(|host| (host, ())), (roll, caller));
         self.follow_up()
     }
 
@@ -199,7 +204,7 @@ impl StopChecks {
         }
         let questions = std::iter::from_fn(|| self.0.next_question());
         questions
-            .filter_map(|(to, ticket, ())| Some((NodeId::new(to)?, Message::Call(ticket))))
+            .filter_map(|(to, ticket, ())| Some((to.non_zero()?, Message::Call(ticket))))
             .collect()
     }
 }
@@ -208,19 +213,21 @@ impl StopChecks {
 #[derive(Default)]
 struct Attendance<'a> {
     lead: Option<&'a Lead>,
-    working: Vec<u64>,
+    working: Vec<ReplicaId>,
     /// Whether a host that is to stop has a running replica.
     is_concerned: bool,
 }
 
 impl Roll {
-    fn name(&self, replica: u64) -> Option<&String> {
+    fn name(&self, replica: ReplicaId) -> Option<&String> {
         let members = &self.members;
-        members.get(&replica).or(members.get(&host_of(replica)))
+        members
+            .get(&replica.member_host())
+            .or(members.get(&replica.host()))
     }
 
-    fn names<'a>(&self, replicas: impl Iterator<Item = &'a u64>) -> Vec<String> {
-        let names: BTreeSet<_> = replicas.filter_map(|&it| self.name(it)).collect();
+    fn names(&self, replicas: impl Iterator<Item = ReplicaId>) -> Vec<String> {
+        let names: BTreeSet<_> = replicas.filter_map(|it| self.name(it)).collect();
         names.into_iter().cloned().collect()
     }
 
@@ -230,12 +237,12 @@ impl Roll {
         if !stopping.iter().all(is_known) {
             return Err(WriteError::NoSuchMember);
         }
-        let stops = |replica: u64| self.name(replica).is_some_and(|it| stopping.contains(it));
+        let stops = |replica: ReplicaId| self.name(replica).is_some_and(|it| stopping.contains(it));
         let placed = self
             .catalog
             .groups()
             .map(|it| (it.0, Attendance::default()));
-        let mut groups: BTreeMap<u64, Attendance<'_>> = placed.collect();
+        let mut groups: BTreeMap<GroupId, Attendance<'_>> = placed.collect();
         for it in self.answers.values().flatten() {
             let group = groups.entry(it.group).or_default();
             let leads = group.lead.into_iter().chain(it.lead.as_deref());
@@ -246,17 +253,18 @@ impl Roll {
                 .extend((it.works && !stops(it.replica)).then_some(it.replica));
         }
         // A silent host may still run, and vote in a part of the cluster that this host does not reach.
-        let answering = self.names(self.answers.keys());
+        let answering = self.names(self.answers.keys().map(|it| it.member()));
         let silent = Vec::from_iter(stopping.iter().filter(|it| !answering.contains(it)));
-        let is_silent = |&replica: &u64| self.name(replica).is_some_and(|it| silent.contains(&it));
-        let at_risk = |(group, it): (u64, Attendance<'_>)| {
+        let is_silent =
+            |&replica: &ReplicaId| self.name(replica).is_some_and(|it| silent.contains(&it));
+        let at_risk = |(group, it): (GroupId, Attendance<'_>)| {
             let record = self.catalog.get(group);
             let voters = || it.lead.iter().flat_map(|it| it.voters.iter().flatten());
-            let remains = |id: &&u64| {
+            let remains = |id: &&ReplicaId| {
                 it.working.contains(id) && it.lead.is_some_and(|it| it.caught_up.contains(id))
             };
-            let lacks_majority = |half: &Vec<u64>| {
-                let remaining = || half.iter().filter(remains).copied();
+            let lacks_majority = |half: &Vec<ReplicaId>| {
+                let remaining = || half.iter().filter(remains).map(|it| it.host());
                 let reached = |it| remaining().count() - self.cuts.misses(it, remaining());
                 !half.is_empty() && remaining().all(|it| reached(it) <= half.len() / 2)
             };
@@ -268,10 +276,10 @@ impl Roll {
                 (None, None) => it.is_concerned || !silent.is_empty(),
             };
             is_at_risk.then(|| GroupAtRisk {
-                group,
+                group: group.0,
                 group_name: record.map(|it| it.about.name.clone()),
-                voters: self.names(voters()),
-                remaining: self.names(voters().filter(remains)),
+                voters: self.names(voters().copied()),
+                remaining: self.names(voters().filter(remains).copied()),
             })
         };
         let groups = groups.into_iter().filter_map(at_risk).collect();

@@ -5,11 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use almadia::NodeId;
-
 use super::{Message, Outbox};
 use crate::group::{Groups, GroupsView};
-use crate::membership::{ClusterChange, Exchange, FIRST_GROUP, Liveness};
+use crate::membership::{ClusterChange, Exchange, FIRST_GROUP, HostId, Liveness};
 use crate::status::problem::Problem;
 use crate::tuning::{ELECTION_TICKS, VOTERS_CALM_TICKS};
 
@@ -27,7 +25,7 @@ struct Seat {
 
 #[derive(Default)]
 pub(crate) struct VoterKeeper {
-    zones: BTreeMap<NodeId, String>,
+    zones: BTreeMap<HostId, String>,
     /// The tick since which each member has not worked.
     troubled: BTreeMap<String, u64>,
     /// The last ticks at which the members were changing, and at which this host did not lead the first group.
@@ -77,24 +75,24 @@ fn shortage(seats: &[Seat], wanted: Option<usize>) -> Option<Problem> {
 }
 
 impl VoterKeeper {
-    pub(crate) fn note_zone(&mut self, host: NodeId, zone: String) {
+    pub(crate) fn note_zone(&mut self, host: HostId, zone: String) {
         self.zones.insert(host, zone);
     }
 
     /// `is_fit` says whether this host works.
     fn seats(&mut self, groups: &GroupsView, hosts: &Liveness, is_fit: bool) -> Option<Vec<Seat>> {
         let (first, wanted, now) = (groups.first()?, groups.wanted(), groups.now());
-        let (me, members) = (first.replica(), groups.member_ids());
+        let (me, members) = (first.member_host(), groups.member_ids());
         self.zones.retain(|it, _| members.contains(it));
         self.zones.insert(me, groups.settings.zone_key());
         self.troubled.retain(|it, _| wanted.stays(it));
-        let works = |&id: &NodeId| match id == me {
+        let works = |&id: &HostId| match id == me {
             true => is_fit,
             false => hosts.is_alive(id) && hosts.unable_to_lead().all(|it| it != id),
         };
         let running = members.into_iter().filter(works);
         let running: BTreeMap<_, _> = running
-            .filter_map(|it| Some((first.name(it)?, it)))
+            .filter_map(|it| Some((first.host_name(it)?, it)))
             .collect();
         let has_joined = |name: &&String| wanted.members.known.values().any(|it| it.name == **name);
         let seat = |name: &String| {
@@ -141,7 +139,10 @@ impl VoterKeeper {
         let wanted = roles.voters?;
         if let Some(leader) = first.other_leader() {
             self.followed_at = now;
-            outbox.push((leader, Message::Zone(groups.settings.zone_key())));
+            outbox.push((
+                HostId::of_member(leader),
+                Message::Zone(groups.settings.zone_key()),
+            ));
         }
         // A new leader first has to learn the zones.
         (now - self.followed_at > 2 * ELECTION_TICKS).then_some(())?;

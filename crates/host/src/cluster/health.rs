@@ -4,10 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
-use almadia::NodeId;
-
 use crate::group::{Groups, GroupsView};
-use crate::membership::{ALIVE_TICKS, FIRST_GROUP, Identity, Liveness};
+use crate::membership::{ALIVE_TICKS, FIRST_GROUP, HostId, Identity, Liveness};
 use crate::settings::Settings;
 use crate::status::problem::Problem;
 use crate::status::published::Contact;
@@ -20,22 +18,22 @@ use crate::tuning::{
 
 pub(crate) struct Neighbors {
     settings: Arc<Settings>,
-    me: u64,
+    me: HostId,
     pub(crate) hosts: Liveness,
     /// Whether this host cannot follow the catalog, and so opens no placed replica.
     pub(crate) lacks_catalog: bool,
     /// The last epoch of each other host.
-    epochs: BTreeMap<NodeId, u64>,
+    epochs: BTreeMap<HostId, u64>,
     /// The tick since which each member is heard, but has sent no keepalive.
-    unvouched: BTreeMap<NodeId, u64>,
+    unvouched: BTreeMap<HostId, u64>,
     /// The other members that were lost at the last tick.
-    lost: BTreeSet<NodeId>,
+    lost: BTreeSet<HostId>,
     /// The listed addresses at which a host of another cluster has answered, with that cluster and the tick.
     strangers: BTreeMap<String, (u64, u64)>,
 }
 
 impl Neighbors {
-    pub(crate) fn new(settings: Arc<Settings>, me: u64) -> Self {
+    pub(crate) fn new(settings: Arc<Settings>, me: HostId) -> Self {
         Self {
             settings,
             me,
@@ -48,28 +46,28 @@ impl Neighbors {
         }
     }
 
-    pub(crate) fn is_reachable(&self, id: NodeId) -> bool {
-        id.get() == self.me || self.hosts.was_heard(id, REACHABLE_TICKS)
+    pub(crate) fn is_reachable(&self, id: HostId) -> bool {
+        id == self.me || self.hosts.was_host_heard(id, REACHABLE_TICKS)
     }
 
     /// Records a keepalive. Returns whether its sender can lead groups again.
-    pub(crate) fn note_life(&mut self, from: NodeId, life: Life) -> bool {
+    pub(crate) fn note_life(&mut self, from: HostId, life: Life) -> bool {
         let was_unable = self.hosts.unable_to_lead().any(|it| it == from);
         self.unvouched.remove(&from);
-        self.hosts.set_full(from, life.is_disk_full);
+        self.hosts.set_host_full(from, life.is_disk_full);
         self.hosts.set_unfit(from, life.is_unfit);
         let has_caught_up = self.hosts.set_behind(from, life.is_behind);
         (was_unable || has_caught_up) && !life.is_disk_full && !life.is_unfit
     }
 
     /// Returns whether the host has restarted or has lost frames since its last epoch.
-    pub(crate) fn note_epoch(&mut self, host: NodeId, epoch: u64) -> bool {
+    pub(crate) fn note_epoch(&mut self, host: HostId, epoch: u64) -> bool {
         self.epochs.insert(host, epoch) != Some(epoch)
     }
 
     /// Returns those of these hosts that have fallen silent or have come back since the last call.
-    pub(crate) fn changes(&mut self, watched: &[NodeId]) -> Vec<NodeId> {
-        let is_lost = |it: &NodeId| it.get() != self.me && self.hosts.is_lost(*it);
+    pub(crate) fn changes(&mut self, watched: &[HostId]) -> Vec<HostId> {
+        let is_lost = |&it: &HostId| it != self.me && self.hosts.is_lost(it);
         let lost = watched.iter().copied().filter(is_lost).collect();
         let earlier = mem::replace(&mut self.lost, lost);
         self.lost.symmetric_difference(&earlier).copied().collect()
@@ -146,7 +144,7 @@ impl Neighbors {
             is_behind: groups.is_behind(),
         };
         let members = groups.member_ids().into_iter();
-        for other in members.filter(|it| it.get() != self.me) {
+        for other in members.filter(|&it| it != self.me) {
             if let Some(time) = storage.pace.announcement() {
                 transport.send(other, Frame::SyncTime(time.as_micros() as u64));
             }
@@ -160,7 +158,7 @@ impl Neighbors {
     fn expect_keepalives(&mut self, groups: &GroupsView) {
         let (earlier, now) = (mem::take(&mut self.unvouched), groups.now());
         for other in groups.member_ids() {
-            if other.get() != self.me && self.hosts.was_heard(other, ELECTION_TICKS) {
+            if other != self.me && self.hosts.was_host_heard(other, ELECTION_TICKS) {
                 let since = earlier.get(&other).copied().unwrap_or(now);
                 self.unvouched.insert(other, since);
                 if now - since > REACHABLE_TICKS {
@@ -175,7 +173,7 @@ impl Neighbors {
             .retain(|_, (_, since)| groups.now() - *since <= STRANGER_TICKS);
         let members = groups.member_ids();
         for listed in self.settings.others() {
-            let is_there = |&id: &NodeId| transport.address(id) == Some(listed);
+            let is_there = |&id: &HostId| transport.address(id) == Some(listed);
             if !members.iter().any(is_there) {
                 transport.call(listed.clone());
             }
@@ -183,10 +181,10 @@ impl Neighbors {
     }
 
     /// Updates what the statuses of all groups show about the other hosts.
-    pub(crate) fn describe(&self, contacts: &mut BTreeMap<u64, Contact>, transport: &Transport) {
+    pub(crate) fn describe(&self, contacts: &mut BTreeMap<HostId, Contact>, transport: &Transport) {
         let others = transport.addresses().map(|it| it.0);
-        for id in others.chain(NodeId::new(self.me)) {
-            let (contact, address) = (contacts.entry(id.get()).or_default(), transport.address(id));
+        for id in others.chain(self.me.non_zero()) {
+            let (contact, address) = (contacts.entry(id).or_default(), transport.address(id));
             address.inspect(|&it| contact.address.clone_from(it));
             contact.is_reachable = self.is_reachable(id);
             contact.is_sick =
@@ -215,7 +213,10 @@ impl Neighbors {
         let members = groups.member_ids().into_iter();
         let silent = members.filter(|&id| !self.is_reachable(id));
         let is_heard = |id| self.is_reachable(id) || self.hosts.is_alive(id);
-        let isolated = first.filter(|it| !it.members().has_quorum(is_heard));
+        let isolated = first.filter(|it| {
+            !it.members()
+                .has_quorum(|id| is_heard(HostId::of_member(id)))
+        });
         let isolated = isolated.filter(|_| groups.wanted().roles().has_placement);
         let others = strangers.chain(isolated.map(|_| Problem::Isolated));
         others.chain(silent.filter_map(move |id| {
@@ -223,7 +224,7 @@ impl Neighbors {
             // A host with a wrong certificate does not have to be started.
             let name = first
                 .filter(|_| transport.problem(&address).is_none())?
-                .name(id)?;
+                .host_name(id)?;
             Some(Problem::Unreachable { name, address })
         }))
     }

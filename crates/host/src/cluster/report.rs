@@ -76,7 +76,7 @@ impl Reporter {
         let State::Waiting(mut reason) = self.published.first.lock().state.clone() else {
             return None;
         };
-        if first.is_some_and(|it| transport.address(it.replica()).is_none()) {
+        if first.is_some_and(|it| transport.address(it.member_host()).is_none()) {
             "it does not know the address at which the members can reach it. Set `advertise`, or add this address to its list of the cluster"
                 .clone_into(&mut reason);
         }

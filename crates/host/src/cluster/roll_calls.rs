@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::membership::HostId;
 use crate::tuning::{ELECTION_TICKS, SURVEY_TICKS};
 
 /// Identifies a request of a host: the number of its start, and its own number.
@@ -13,7 +14,7 @@ pub(crate) type Ticket = (u32, u64);
 /// What has arrived for one question.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Response<P> {
-    pub(crate) host: u64,
+    pub(crate) host: HostId,
     pub(crate) parts: Vec<P>,
     pub(crate) is_complete: bool,
 }
@@ -39,7 +40,7 @@ pub(crate) struct RollCalls<Q, P, C> {
     count: u64,
     running: BTreeMap<u64, RollCall<Q, P, C>>,
     attempts: BTreeMap<Ticket, Attempt<P>>,
-    unsent: VecDeque<(u64, Ticket, Q)>,
+    unsent: VecDeque<(HostId, Ticket, Q)>,
     ended: VecDeque<(C, Vec<Response<P>>)>,
 }
 
@@ -60,7 +61,7 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
     pub(crate) fn begin(
         &mut self,
         start: u32,
-        questions: impl IntoIterator<Item = (u64, Q)>,
+        questions: impl IntoIterator<Item = (HostId, Q)>,
         caller: C,
     ) {
         let silence = |host| Response {
@@ -159,7 +160,7 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
     }
 
     /// Returns a question that the owner has to send, with its host and its ticket.
-    pub(crate) fn next_question(&mut self) -> Option<(u64, Ticket, Q)> {
+    pub(crate) fn next_question(&mut self) -> Option<(HostId, Ticket, Q)> {
         self.unsent.pop_front()
     }
 

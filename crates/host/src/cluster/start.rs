@@ -12,7 +12,7 @@ use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupLog};
 use crate::machine::{Backup, Machine, Owner, Replica, begin_with_state, replace_log};
-use crate::membership::{ClusterId, FIRST_GROUP, Greeting, Identity, Member, Plan, ReplicaId};
+use crate::membership::{ClusterId, FIRST_GROUP, Greeting, HostId, Identity, Member, Plan};
 use crate::settings::Settings;
 use crate::storage::{HostDirectory, RestoreStage, entries_from};
 
@@ -85,7 +85,7 @@ pub(crate) fn begin_cluster<M: Machine>(
 pub(crate) fn found<M: Machine>(
     settings: &Settings,
     files: AnyFiles,
-    (plan, me, machine): (Plan, ReplicaId, M),
+    (plan, me, machine): (Plan, HostId, M),
 ) -> Result<(HostDirectory, M), OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
     if directory.about.identity.plan.is_some() {
@@ -137,7 +137,7 @@ pub(crate) fn first_replica<M: Machine>(
 }
 
 const fn first_owner(ClusterId(cluster): ClusterId) -> Owner {
-    let group = FIRST_GROUP.0;
+    let group = FIRST_GROUP;
     Owner { cluster, group }
 }
 

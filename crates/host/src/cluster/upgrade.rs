@@ -5,10 +5,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use almadia::{NodeId, Term};
+use almadia::Term;
 
 use crate::group::{Groups, GroupsView};
-use crate::membership::{FIRST_GROUP, Features, Liveness};
+use crate::membership::{FIRST_GROUP, Features, HostId, Liveness};
 use crate::settings::Settings;
 use crate::status::problem::Problem;
 use crate::status::published::Published;
@@ -21,12 +21,12 @@ pub(crate) fn awaited(
     hosts: &Liveness,
     storage: &Storage,
     transport: &Transport,
-) -> Vec<NodeId> {
+) -> Vec<HostId> {
     if storage.about.formats.has(Features::FORMATS) {
         return Vec::new();
     }
     // A silent member may be going back.
-    let runs = |it: NodeId| it.get() == storage.me() || hosts.is_alive(it);
+    let runs = |it: HostId| it == storage.me() || hosts.is_alive(it);
     let mut members = groups.member_ids();
     members.retain(|&it| !runs(it) || !transport.allows(it, Features::FORMATS));
     members
@@ -69,7 +69,7 @@ pub(crate) fn follow(
         storage.store_about(Written::Nothing);
     }
     let (known, members) = (groups.wanted().members.known.keys(), groups.member_ids());
-    let removed = known.filter(|id| members.iter().all(|it| it.get() != id.0));
+    let removed = known.filter(|id| !members.contains(id));
     transport.require(formats, removed.copied().collect());
     published
         .has_bounds

@@ -9,10 +9,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use almadia::NodeId;
-
 use super::window::{Sample, Window};
 use crate::error::WriteError;
+use crate::membership::HostId;
 use crate::small::grow_queue;
 
 /// While a pool has fewer flows with writes in flight, each further flow can send a write. Writes can be larger than the window.
@@ -48,7 +47,7 @@ pub(crate) trait Write {
 #[derive(Clone, Copy)]
 pub(crate) struct GroupState {
     /// The host of the leader.
-    pub(crate) leader: Option<NodeId>,
+    pub(crate) leader: Option<HostId>,
     /// All writes with lower numbers have ended.
     pub(crate) oldest: u64,
 }
@@ -115,7 +114,7 @@ struct Batch {
 
 struct Flow<W> {
     gate: Gate,
-    leader: Option<NodeId>,
+    leader: Option<HostId>,
     batches: VecDeque<Batch>,
     /// The writes that were not sent, with the times of their arrival.
     waiting: VecDeque<(Instant, W)>,
@@ -198,7 +197,7 @@ impl Rules {
     fn pool<'a, K>(
         &self,
         pools: &'a mut Pools<K>,
-        leader: Option<NodeId>,
+        leader: Option<HostId>,
         now: Instant,
     ) -> &'a mut Pool<K> {
         let gate = || Gate::new(Window::new(8 * self.unit_bytes, self.unit_bytes), now);
@@ -229,7 +228,7 @@ impl Rules {
     }
 }
 
-type Pools<K> = BTreeMap<Option<NodeId>, Pool<K>>;
+type Pools<K> = BTreeMap<Option<HostId>, Pool<K>>;
 
 impl<W: Write> Flow<W> {
     fn set_pooled<K>(&mut self, bytes: u64, pool: &mut Pool<K>) {
@@ -250,7 +249,7 @@ impl<W: Write> Flow<W> {
     }
 
     /// Moves this flow to the pool of its leader.
-    fn follow<K>(&mut self, leader: Option<NodeId>, pools: &mut Pools<K>) {
+    fn follow<K>(&mut self, leader: Option<HostId>, pools: &mut Pools<K>) {
         if leader != self.leader {
             pools
                 .get_mut(&self.leader)
@@ -450,7 +449,7 @@ impl<W: Write> Flow<W> {
 /// A group whose writes have waited for long, or were shed.
 pub(crate) struct Delay<K> {
     pub(crate) key: K,
-    pub(crate) leader: Option<NodeId>,
+    pub(crate) leader: Option<HostId>,
     pub(crate) waiting_writes: usize,
     pub(crate) shed_writes: u32,
 }
@@ -520,7 +519,7 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
     }
 
     fn give_turns(
-        (leader, pool): (Option<NodeId>, &mut Pool<K>),
+        (leader, pool): (Option<HostId>, &mut Pool<K>),
         flows: &mut BTreeMap<K, Box<Flow<W>>>,
         outlet: &mut impl Outlet<K, W>,
         (rules, now): (&Rules, Instant),
@@ -546,7 +545,7 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
         base_latency: Duration,
         outlet: &mut impl Outlet<K, W>,
         now: Instant,
-    ) -> Vec<NodeId> {
+    ) -> Vec<HostId> {
         self.rules.base_latency = base_latency;
         let (rules, mut busy) = (&self.rules, Vec::new());
         let is_recent =

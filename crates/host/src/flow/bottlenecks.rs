@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use almadia::NodeId;
 use metrics::gauge;
 
+use crate::membership::HostId;
 use crate::status::problem::{Bottleneck, Problem};
 use crate::tuning::ELECTION_TICKS;
 
@@ -15,7 +15,7 @@ const FULL_SCORE: u64 = 2 * ELECTION_TICKS;
 pub(crate) struct Resource {
     pub(crate) bottleneck: Bottleneck,
     /// `None` for this host.
-    pub(crate) host: Option<NodeId>,
+    pub(crate) host: Option<HostId>,
 }
 
 #[derive(Default)]
@@ -55,7 +55,7 @@ impl Bottlenecks {
 
     pub(crate) fn problems(
         &self,
-        name: impl Fn(NodeId) -> String,
+        name: impl Fn(HostId) -> String,
     ) -> impl Iterator<Item = Problem> {
         self.reported()
             .map(move |Resource { bottleneck, host }| Problem::Overloaded {

@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use almadia::NodeId;
-
 use super::window::{Sample, Window};
+use crate::membership::HostId;
 use crate::tuning::{ELECTION_TICKS, HANGING_TICKS, REACHABLE_TICKS};
 
 const SMALL_BYTES: u64 = 64 << 10;
@@ -86,13 +85,13 @@ impl DiskPace {
 #[derive(Default)]
 pub(crate) struct PeerDisks {
     /// The announced sync times, with the ticks of their arrival.
-    times: BTreeMap<NodeId, (Duration, u64)>,
+    times: BTreeMap<HostId, (Duration, u64)>,
     /// The tick since which each disk is clearly faster than the own one.
-    faster_since: BTreeMap<NodeId, u64>,
+    faster_since: BTreeMap<HostId, u64>,
 }
 
 impl PeerDisks {
-    pub(crate) fn note(&mut self, host: NodeId, sync_time: Duration, now: u64) {
+    pub(crate) fn note(&mut self, host: HostId, sync_time: Duration, now: u64) {
         self.times.insert(host, (sync_time, now));
     }
 
@@ -108,9 +107,9 @@ impl PeerDisks {
     pub(crate) fn faster(
         &mut self,
         own: Duration,
-        hosts: impl FnOnce() -> Vec<NodeId>,
+        hosts: impl FnOnce() -> Vec<HostId>,
         now: u64,
-    ) -> Vec<NodeId> {
+    ) -> Vec<HostId> {
         self.times
             .retain(|_, (_, arrival)| now - *arrival < REACHABLE_TICKS);
         let mut hosts = if own > MARGIN { hosts() } else { Vec::new() };
@@ -123,7 +122,7 @@ impl PeerDisks {
     }
 
     /// Returns the hosts that must not get their leaders back. The lower limit keeps a leadership from going back and forth.
-    pub(crate) fn slower(&self, own: Duration) -> Vec<NodeId> {
+    pub(crate) fn slower(&self, own: Duration) -> Vec<HostId> {
         let slower = self
             .times
             .iter()

@@ -174,7 +174,7 @@ impl Compaction {
         let replica = Arc::clone(&group.applier.replica);
         let capture = Box::new(move || {
             let (snapshot, content) = replica.copy()?;
-            let last_child = replica.split().map_or(0, Split::last_child);
+            let last_child = replica.split().map_or(GroupId::NONE, Split::last_child);
             Ok((
                 StreamHead {
                     snapshot,

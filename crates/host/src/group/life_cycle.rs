@@ -111,7 +111,7 @@ impl LifeCycle {
     ) -> Self {
         let logged = storage.logged_groups().into_iter();
         let stored = logged.filter(|&it| it > FIRST_GROUP && !planted!(GroupsUnlisted));
-        published.groups.lock().extend(stored.map(|it| it.0));
+        published.groups.lock().extend(stored);
         Self {
             settings,
             published,
@@ -137,14 +137,14 @@ impl LifeCycle {
     }
 
     /// Returns the groups on all hosts that are in the directory or in the list of the cluster: with the catalog, but without the first one.
-    pub(crate) fn listed(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+    pub(crate) fn listed(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
         self.published.groups.lock()
     }
 
     /// Returns at most `limit` groups of that list that the application has created.
     pub(crate) fn further_groups(&self, limit: usize) -> Vec<GroupId> {
         let listed = self.listed();
-        let ids = listed.iter().copied().map(GroupId);
+        let ids = listed.iter().copied();
         ids.filter(|&it| !self.belongs_to_catalog(it))
             .take(limit)
             .collect()
@@ -153,7 +153,7 @@ impl LifeCycle {
     /// Adds a group to that list. Old entries of the first group, and other hosts, can still name a group that is placed by now.
     fn list(&self, id: GroupId) {
         if !self.placed.contains(&id) {
-            self.listed().insert(id.0);
+            self.listed().insert(id);
         }
     }
 
@@ -206,7 +206,7 @@ impl LifeCycle {
 
     /// Returns the groups on all hosts that exist or are being opened, as far as this host knows.
     pub(crate) fn known_groups(&self) -> Vec<GroupId> {
-        let mut ids: BTreeSet<GroupId> = self.listed().iter().copied().map(GroupId).collect();
+        let mut ids: BTreeSet<GroupId> = self.listed().iter().copied().collect();
         ids.extend(
             self.attempts
                 .ids()
@@ -221,14 +221,14 @@ impl LifeCycle {
 
     /// Returns whether only the catalog may open, close and delete this group.
     pub(crate) fn belongs_to_catalog(&self, id: GroupId) -> bool {
-        let is_reserved = self.has_placement() && RESERVED.contains(&id.0);
+        let is_reserved = self.has_placement() && RESERVED.contains(&id);
         is_reserved || self.placed.contains(&id) || self.is_adopted(id)
     }
 
     /// Records whether this host has a placed replica of a group.
     pub(crate) fn set_placed(&mut self, id: GroupId, is_placed: bool) {
-        self.listed().remove(&id.0);
-        match is_placed && !RESERVED.contains(&id.0) {
+        self.listed().remove(&id);
+        match is_placed && !RESERVED.contains(&id) {
             true => self.placed.insert(id),
             false => self.placed.remove(&id),
         };
@@ -238,18 +238,18 @@ impl LifeCycle {
     pub(crate) fn learn(&mut self, news: GroupNews) {
         for id in news.forgotten {
             self.listed().remove(&id);
-            self.earlier.remove(&GroupId(id));
+            self.earlier.remove(&id);
         }
         for (id, is_earlier) in news.created {
             // A recovery takes back an adoption that the catalog has lost.
-            self.adopted.remove(&GroupId(id));
-            self.list(GroupId(id));
-            self.earlier.extend(is_earlier.then_some(GroupId(id)));
+            self.adopted.remove(&id);
+            self.list(id);
+            self.earlier.extend(is_earlier.then_some(id));
         }
-        for id in news.deleted.into_iter().map(GroupId) {
+        for id in news.deleted {
             self.learn_deleted(id);
         }
-        for id in news.adopted.into_iter().map(GroupId) {
+        for id in news.adopted {
             self.earlier.remove(&id);
             self.adopted.insert(id);
         }
@@ -355,7 +355,7 @@ impl LifeCycle {
             }
             if self.removals.contains(id) {
                 // The user may now remove the data of the state machine.
-                self.listed().remove(&id.0);
+                self.listed().remove(&id);
                 storage.report(Written::Removal(id)).remove(id);
             }
             self.open_deferred(id, groups, storage);

@@ -37,7 +37,7 @@ impl Opener {
         let campaigns = placed.map(|it| it.campaigns);
         let is_inert = placed.is_some_and(|it| it.is_inert);
         if let Some(placed) = placed {
-            (opening.origin.replica, opening.voters) = (placed.replica, placed.founders.clone());
+            (opening.origin.replica, opening.voters) = (placed.replica.0, placed.founders.clone());
         }
         let is_derived = matches!(opening.beginning, Beginning::Derived(_));
         let is_catalog = matches!(opening.beginning, Beginning::Catalog);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use almadia::{ConfState, LogIndex, NodeId};
 use litemap::LiteMap;
 
-use crate::membership::{Member, ReplicaId};
+use crate::membership::{HostId, Member};
 use crate::small::Rare;
 use crate::tuning::DECLINE_TICKS;
 use crate::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
@@ -18,7 +18,7 @@ pub(crate) struct Peers {
     /// The tick at which the last message from each member arrived. For a member that has sent nothing yet, the tick at which the
     /// leader began to wait for it.
     heard: LiteMap<NodeId, u64>,
-    candidates: Rare<BTreeMap<ReplicaId, (Member, u64)>>,
+    candidates: Rare<BTreeMap<HostId, (Member, u64)>>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
     /// Whether the leader has slept for longer than these ticks. Its commit index has not changed meanwhile.
@@ -49,8 +49,8 @@ impl Peers {
             .is_some_and(|it| now - it < 2 * DECLINE_TICKS)
     }
 
-    pub(crate) fn candidate(&mut self, replica: ReplicaId, member: Member, now: u64) {
-        self.candidates.insert(replica, (member, now));
+    pub(crate) fn candidate(&mut self, host: HostId, member: Member, now: u64) {
+        self.candidates.insert(host, (member, now));
     }
 
     /// Records the commit index at the tick `now`, and updates the list of members. Only the leader calls this.
@@ -108,7 +108,7 @@ impl Peers {
     }
 
     /// Returns the replicas that have recently asked to become members.
-    pub(crate) fn candidates(&mut self, now: u64) -> BTreeMap<ReplicaId, Member> {
+    pub(crate) fn candidates(&mut self, now: u64) -> BTreeMap<HostId, Member> {
         self.candidates
             .reduce(|all| all.retain(|_, (_, asked)| now - *asked <= CANDIDATE_TICKS));
         let recent = self.candidates.iter();

@@ -25,7 +25,7 @@ use crate::flow::Backlog;
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
-use crate::membership::{CATALOG, Cuts, ReplicaKey};
+use crate::membership::{CATALOG, Cuts, HostId, ReplicaKey};
 use crate::service::Checks;
 use crate::situations::situation;
 use crate::small::Rare;
@@ -211,14 +211,12 @@ impl RunningGroup {
     /// Returns the group for which this one is frozen.
     pub(crate) fn child(&self) -> Option<GroupId> {
         let frozen = self.raft.frozen();
-        frozen
-            .map(|it| GroupId(it.child))
-            .filter(|&it| it != self.id())
+        frozen.map(|it| it.child).filter(|&it| it != self.id())
     }
 
     /// Returns whether this is the new group of a split that its parent may still give up.
     pub(crate) fn is_unborn(&self) -> bool {
-        self.split().is_some_and(|it| it.is_frozen_for(self.id().0))
+        self.split().is_some_and(|it| it.is_frozen_for(self.id()))
     }
 
     /// Returns whether the status has the current term and leader.
@@ -323,7 +321,7 @@ impl RunningGroup {
                 Some(_) if caller.is_closed() => {}
                 Some(replica) => {
                     // Across a cut, this host would never learn of its success, and the new leader would hand over again and again.
-                    if cuts.misses(self.replica().get(), [replica.get()]) == 0 {
+                    if cuts.misses(self.replica_id().host(), [HostId::of_node(replica)]) == 0 {
                         self.raft.transfer_leader(replica);
                     }
                     self.transfers.push((name, caller, since));

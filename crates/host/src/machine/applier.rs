@@ -24,6 +24,7 @@ use super::streaming::Pace;
 use super::{Flaw, Inspection, Leave};
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
+use crate::log::GroupId;
 use crate::membership::ReplicaKey;
 use crate::snapshots::Snapshots;
 use crate::status::problem::Operation;
@@ -162,8 +163,8 @@ impl Applier {
     }
 
     /// Allows the command with which a parent drops the data of this child. Returns whether that is new. A job has to follow then.
-    pub(crate) fn release_child(&self, child: u64) -> bool {
-        self.released_child.fetch_max(child, Ordering::Release) < child
+    pub(crate) fn release_child(&self, child: GroupId) -> bool {
+        self.released_child.fetch_max(child.0, Ordering::Release) < child.0
     }
 
     /// Makes the command that [waits](Self::awaits_child) write a backup into the directory first.
@@ -192,15 +193,15 @@ impl Applier {
             Some(Payload::Data(data)) => child_in(data),
             Some(Payload::Change(_)) | None => None,
         };
-        let is_parent = |&child: &u64| {
-            child != self.key.group.0
+        let is_parent = |&child: &GroupId| {
+            child != self.key.group
                 && self
                     .replica
                     .split()
                     .is_some_and(|it| it.is_frozen_for(child))
         };
         child.filter(is_parent).is_some_and(|child| {
-            self.awaited_child.store(child, Ordering::Relaxed);
+            self.awaited_child.store(child.0, Ordering::Relaxed);
             self.awaits_child() && !planted!(PlacedUncopiedChild)
         })
     }

@@ -16,6 +16,7 @@ use super::results::{MAX_UNFINISHED, Origin};
 use crate::error::{ReadError, WriteError};
 use crate::flow::Patience;
 use crate::jobs::reply;
+use crate::membership::HostId;
 use crate::small::grow_queue;
 
 /// The memory that the host counts for an unfinished write in addition to its command, in bytes. So the number of unfinished
@@ -41,7 +42,7 @@ impl Caller {
         reply(self.result, Ok(delivery));
     }
 
-    pub(crate) fn deliver_from((caller, leader): (Self, u64), delivery: Delivery) {
+    pub(crate) fn deliver_from((caller, leader): (Self, HostId), delivery: Delivery) {
         caller.deliver(Delivery { leader, ..delivery });
     }
 }
@@ -159,7 +160,7 @@ impl Callers {
 #[derive(Default)]
 pub(crate) struct Delivery {
     /// The host of the leader that has answered a routed write, or 0.
-    pub(crate) leader: u64,
+    pub(crate) leader: HostId,
     result: Option<Bytes>,
     /// Sends the results that [`answer`] has not taken yet.
     others: Option<Arc<dyn Fn() + Send + Sync>>,
@@ -182,7 +183,7 @@ pub(crate) fn answer<C: Send + 'static>(taken: Vec<(C, Option<Bytes>)>, deliver:
         deliver(
             caller,
             Delivery {
-                leader: 0,
+                leader: HostId::NONE,
                 result,
                 others,
             },

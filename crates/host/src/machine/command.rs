@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::fence::{Guard, Period, mark_applied};
 use super::results::{Origin, RequestId};
 use crate::log::GroupId;
-use crate::membership::{ClusterChange, Directive, Features, NamesChange, Reset, is_route};
+use crate::membership::{ClusterChange, Directive, Features, NamesChange, ReplicaId, Reset};
 
 /// The kind of a command that the state machine applies.
 const WRITE: u8 = 1;
@@ -148,7 +148,7 @@ fn id_of(command: &[u8]) -> Option<RequestId> {
 
 pub(crate) fn is_routed(command: &[u8]) -> bool {
     let replica = command.get(1..9);
-    replica.is_some_and(|mut it| is_route(it.get_u64_le()))
+    replica.is_some_and(|mut it| ReplicaId(it.get_u64_le()).is_route())
 }
 
 pub(crate) fn is_thaw(command: &[u8]) -> bool {
@@ -156,9 +156,9 @@ pub(crate) fn is_thaw(command: &[u8]) -> bool {
 }
 
 /// Returns the id of the new group, if a command completes a split.
-pub(crate) fn child_in(command: &[u8]) -> Option<u64> {
+pub(crate) fn child_in(command: &[u8]) -> Option<GroupId> {
     let decoded = is_thaw(command).then(|| Decoded::of(command))??;
-    Some(decoded.id.number)
+    Some(GroupId(decoded.id.number))
 }
 
 /// Returns the content of a command, if it is a reset.
@@ -321,8 +321,8 @@ impl LogCommand {
         Self::without_origin(WRITE, number, data)
     }
 
-    pub(crate) fn thaw(child: u64, command: &[u8]) -> Bytes {
-        Self::without_origin(THAW, child, command)
+    pub(crate) fn thaw(child: GroupId, command: &[u8]) -> Bytes {
+        Self::without_origin(THAW, child.0, command)
     }
 
     fn without_origin(kind: u8, number: u64, content: &[u8]) -> Bytes {

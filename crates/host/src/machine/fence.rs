@@ -35,7 +35,7 @@ impl Period {
     pub(super) const BYTES: usize = 16;
 
     pub(crate) fn new(term: Term, split: Option<Split>) -> Self {
-        let number = |it: Split| it.child << 1 | u64::from(it.stage != SplitStage::Frozen);
+        let number = |it: Split| it.child.0 << 1 | u64::from(it.stage != SplitStage::Frozen);
         Self {
             term: term.0,
             split: split.map_or(0, number),

@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{AnyFiles, File, Files};
+use crate::log::GroupId;
+use crate::membership::ReplicaId;
 use crate::snapshots::INCOMPLETE;
 
 const NAME: &str = "groups";
@@ -24,12 +26,12 @@ pub(crate) struct Mark {
 }
 
 /// The id of a group, and what has last happened to it.
-pub(crate) type Record = (u64, Fate);
+pub(crate) type Record = (GroupId, Fate);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Fate {
     /// Contains the first voters.
-    Created(Vec<u64>),
+    Created(Vec<ReplicaId>),
     Deleted,
     Adopted,
 }

@@ -8,16 +8,18 @@ use almadia::NodeId;
 
 use super::group_file::{self, Fate, GroupFile, Mark};
 use crate::files::Files;
+use crate::log::GroupId;
+use crate::membership::ReplicaId;
 
 /// The changes in the list of groups. After a snapshot, it repeats the earlier ones.
 #[derive(Default, PartialEq)]
 pub(crate) struct GroupNews {
     /// Each new group, and whether it was created before this replica has joined.
-    pub(crate) created: Vec<(u64, bool)>,
-    pub(crate) deleted: Vec<u64>,
-    pub(crate) adopted: Vec<u64>,
+    pub(crate) created: Vec<(GroupId, bool)>,
+    pub(crate) deleted: Vec<GroupId>,
+    pub(crate) adopted: Vec<GroupId>,
     /// The groups of which a recovery has found no data.
-    pub(crate) forgotten: Vec<u64>,
+    pub(crate) forgotten: Vec<GroupId>,
 }
 
 /// The list is empty in all groups except one, and then takes no memory.
@@ -28,19 +30,19 @@ pub(crate) struct GroupList(Option<Box<Content>>);
 struct Content {
     ids: Ids,
     /// The groups that have changed since the last [`GroupNews`].
-    unreported: Vec<u64>,
+    unreported: Vec<GroupId>,
     /// The part of the list that is in its file, and the groups that have changed since.
-    filed: Option<(Mark, Vec<u64>)>,
+    filed: Option<(Mark, Vec<GroupId>)>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
     /// The first voters of each existing group.
-    pub(crate) created: BTreeMap<u64, Arc<[NodeId]>>,
+    pub(crate) created: BTreeMap<GroupId, Arc<[NodeId]>>,
     /// These ids cannot be used again, because a host that was away may still have the old data.
-    pub(crate) deleted: BTreeSet<u64>,
+    pub(crate) deleted: BTreeSet<GroupId>,
     /// These groups have become placed groups.
-    pub(crate) adopted: BTreeSet<u64>,
+    pub(crate) adopted: BTreeSet<GroupId>,
 }
 
 pub(crate) static NO_IDS: Ids = Ids {
@@ -50,9 +52,11 @@ pub(crate) static NO_IDS: Ids = Ids {
 };
 
 impl Ids {
-    fn fate(&self, id: u64) -> Option<Fate> {
+    fn fate(&self, id: GroupId) -> Option<Fate> {
         match self.created.get(&id) {
-            Some(voters) => Some(Fate::Created(voters.iter().map(|it| it.get()).collect())),
+            Some(voters) => Some(Fate::Created(
+                voters.iter().copied().map(ReplicaId::of).collect(),
+            )),
             None if self.deleted.contains(&id) => Some(Fate::Deleted),
             None => self.adopted.contains(&id).then_some(Fate::Adopted),
         }
@@ -69,13 +73,13 @@ impl GroupList {
         ids.created.len() + ids.deleted.len() + ids.adopted.len()
     }
 
-    pub(crate) fn set(&mut self, id: u64, fate: Fate) {
+    pub(crate) fn set(&mut self, id: GroupId, fate: Fate) {
         let content = self.0.get_or_insert_default();
         let ids = &mut content.ids;
         ids.created.remove(&id);
         match fate {
             Fate::Created(voters) => {
-                let voters: Arc<[_]> = voters.into_iter().filter_map(NodeId::new).collect();
+                let voters: Arc<[_]> = voters.into_iter().filter_map(ReplicaId::node).collect();
                 // Most groups have the voters of their neighbor.
                 let neighbor = ids.created.range(..id).next_back().map(|it| it.1);
                 let same = neighbor.filter(|it| **it == voters).cloned();
@@ -89,7 +93,7 @@ impl GroupList {
     }
 
     /// Removes a group that is not deleted, as if it had never existed. The file cannot describe this.
-    pub(crate) fn forget(&mut self, id: u64) {
+    pub(crate) fn forget(&mut self, id: GroupId) {
         let content = self.0.get_or_insert_default();
         content.ids.created.remove(&id);
         content.ids.adopted.remove(&id);
@@ -107,14 +111,14 @@ impl GroupList {
     }
 
     /// Returns the existing groups for a change outside of the log. The file no longer describes them afterwards.
-    pub(crate) fn rewrite(&mut self) -> &mut BTreeMap<u64, Arc<[NodeId]>> {
+    pub(crate) fn rewrite(&mut self) -> &mut BTreeMap<GroupId, Arc<[NodeId]>> {
         let content = self.0.get_or_insert_default();
         content.filed = None;
         &mut content.ids.created
     }
 
     /// Returns the changes since the last call. `replica` is the id of this replica.
-    pub(super) fn take_news(&mut self, replica: u64) -> GroupNews {
+    pub(super) fn take_news(&mut self, replica: ReplicaId) -> GroupNews {
         let mut news = GroupNews::default();
         let changed = self.0.as_mut().map(|it| std::mem::take(&mut it.unreported));
         for id in changed.into_iter().flatten() {

@@ -20,7 +20,7 @@ use crate::error::OpenError;
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupLog};
-use crate::membership::{FIRST_GROUP, Members};
+use crate::membership::{FIRST_GROUP, Members, ReplicaId};
 use crate::settings::Divergence;
 use crate::snapshots::Snapshots;
 use crate::storage::{
@@ -48,7 +48,7 @@ pub(crate) enum Beginning {
 pub(crate) type Create = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
 pub(crate) struct PlacedBeginning {
-    pub(crate) replica: u64,
+    pub(crate) replica: ReplicaId,
     pub(crate) founders: ConfState,
     pub(crate) create: Create,
     /// The first state: a backup, or a copy of the parent.
@@ -228,7 +228,7 @@ impl Opening {
             return Ok(machine);
         };
         let mut replica = self.replica(machine);
-        let child = placed.is_child.then_some(self.log.id().0);
+        let child = placed.is_child.then_some(self.log.id());
         let batch = replica
             .begin_with_copy(self.watched(copy()?), self.voters.clone(), child)
             .and_then(|()| begin_with_state(&mut replica, &self.log, &self.snapshots));

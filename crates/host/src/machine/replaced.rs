@@ -13,12 +13,12 @@ use super::replica::Replica;
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
 use crate::log::GroupLog;
-use crate::membership::Members;
+use crate::membership::{Members, ReplicaId};
 use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::{GroupStorage, entries_from, is_temporary};
 
 pub(crate) struct Replaced {
-    pub(crate) replica: u64,
+    pub(crate) replica: ReplicaId,
     pub(crate) log: GroupLog<AnyFiles>,
     pub(crate) snapshots: Arc<Snapshots<AnyFiles>>,
     /// The last entry that the recovered group is known to have.
@@ -85,7 +85,7 @@ impl Replaced {
         let (group, end) = (log.id(), log.last_index());
         let name = format!(
             "replaced-{:016x}-{:016x}-{:016x}",
-            group.0, self.replica, end.0
+            group.0, self.replica.0, end.0
         );
         let remains = format!("damaged-{name}.entries");
         // A crash can have interrupted the removal that follows.

@@ -26,7 +26,7 @@ use super::state::{Owner, State};
 use super::{Command, Machine, Output, Stamp};
 use crate::error::replica::{ReplicaError, is_unknown};
 use crate::log::{Files, GroupId};
-use crate::membership::{ClusterChange, Members, SplitStage};
+use crate::membership::{ClusterChange, Members, ReplicaId, SplitStage};
 use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::GroupStorage;
 
@@ -135,7 +135,10 @@ impl<M: Machine> Replica<M> {
         let is_cluster = cluster == own.cluster || self.former_clusters.contains(&cluster);
         match is_cluster && group == own.group || planted!(OtherOwner) {
             true => Ok(()),
-            false => Err(ReplicaError::OtherOwner { cluster, group }),
+            false => Err(ReplicaError::OtherOwner {
+                cluster,
+                group: group.0,
+            }),
         }
     }
 
@@ -208,6 +211,10 @@ impl<M: Machine> Replica<M> {
 
     /// Returns the ids of the other groups that the cluster has created.
     pub fn groups(&self) -> impl Iterator<Item = u64> {
+        self.group_ids().map(|it| it.0)
+    }
+
+    pub(crate) fn group_ids(&self) -> impl Iterator<Item = GroupId> {
         self.state.groups.ids().created.keys().copied()
     }
 
@@ -231,7 +238,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns the origins whose results make each transaction large.
-    pub(super) fn large_origins(&self) -> Vec<u64> {
+    pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
         if M::HAS_DISK {
             self.state.requests.large_origins()
         } else {
@@ -244,12 +251,12 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns the ids of the groups that the cluster has deleted.
-    pub(crate) fn deleted_groups(&self) -> &BTreeSet<u64> {
+    pub(crate) fn deleted_groups(&self) -> &BTreeSet<GroupId> {
         &self.state.groups.ids().deleted
     }
 
     /// Returns how the list of groups has changed since the last call. `replica` is the id of this replica.
-    pub(super) fn take_group_news(&mut self, replica: u64) -> GroupNews {
+    pub(super) fn take_group_news(&mut self, replica: ReplicaId) -> GroupNews {
         self.state.groups.take_news(replica)
     }
 
@@ -265,7 +272,7 @@ impl<M: Machine> Replica<M> {
 
     /// Removes the other groups for which `keep` returns false from the list of the cluster.
     pub fn retain_groups(&mut self, keep: impl Fn(u64) -> bool) {
-        self.state.groups.rewrite().retain(|&id, _| keep(id));
+        self.state.groups.rewrite().retain(|&id, _| keep(id.0));
     }
 
     /// Returns the current members of the Raft group, by their replica ids.
@@ -339,7 +346,7 @@ impl<M: Machine> Replica<M> {
                 let is_write = matches!(command.content, Content::Write | Content::FencedWrite(_));
                 let is_thaw = matches!(command.content, Content::Thaw);
                 if is_write && frozen.is_some() && !planted!(PlacedFrozenWrites)
-                    || is_thaw && frozen.is_none_or(|it| it.child != command.id.number)
+                    || is_thaw && frozen.is_none_or(|it| it.child != GroupId(command.id.number))
                 {
                     // The host of a write sends it again after the split.
                     self.state.last_applied = entry.id;

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use bytes::{Buf, BufMut, Bytes};
 use litemap::{Entry, LiteMap};
 
+use crate::membership::ReplicaId;
 use crate::small::{grow_map, grow_queue};
 use crate::tuning::KEPT_RESULT_BYTES;
 
@@ -29,6 +30,24 @@ pub struct Origin {
     pub replica: u64,
     /// The number of this run. It increases with each start of the host.
     pub start: u32,
+}
+
+impl Origin {
+    pub(crate) const fn of(replica: ReplicaId, start: u32) -> Self {
+        Self {
+            replica: replica.0,
+            start,
+        }
+    }
+
+    pub(crate) const fn replica_id(self) -> ReplicaId {
+        ReplicaId(self.replica)
+    }
+
+    /// Returns whether a host has routed the write to a placed group.
+    pub(crate) const fn is_route(self) -> bool {
+        self.replica_id().is_route()
+    }
 }
 
 /// The id of a write. It stays the same if the host has to send the write again.
@@ -172,7 +191,7 @@ impl Requests {
     }
 
     /// Returns the replicas and the routes whose results need much room.
-    pub(super) fn large_origins(&self) -> Vec<u64> {
+    pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
         let size = |slot: &Slot| match slot {
             Slot::Applied(result) => 8 + result.len(),
             Slot::Unknown | Slot::Pending => 8,
@@ -181,7 +200,7 @@ impl Requests {
             .origins
             .iter()
             .filter(|it| it.1.results.iter().map(size).sum::<usize>() > KEPT_RESULT_BYTES);
-        large.map(|it| *it.0).collect()
+        large.map(|it| ReplicaId(*it.0)).collect()
     }
 
     /// Returns the stored results of one run of a host.

@@ -28,7 +28,7 @@ use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
 use crate::log::GroupId;
 use crate::machine::lock::StateLock;
-use crate::membership::{Directed, Members, Roles, Split, is_route};
+use crate::membership::{Directed, Members, ReplicaId, Roles, Split};
 use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::GroupStorage;
 
@@ -45,7 +45,7 @@ pub(crate) struct Summary {
     pub(crate) roles: Option<Arc<Roles>>,
     pub(crate) directed: Option<Arc<Directed>>,
     /// See [`Replica::large_origins`].
-    pub(crate) large_origins: Vec<u64>,
+    pub(crate) large_origins: Vec<ReplicaId>,
     /// Only the first group has a list of groups.
     pub(crate) groups: Option<Box<GroupNews>>,
     /// The rules of a service that was just opened.
@@ -134,7 +134,7 @@ struct Slot<M> {
     /// The place and the message of a panic. Each job that finds the state afterwards reports it.
     panic: Option<Box<(String, String)>>,
     /// The id of this replica, as soon as it is opened.
-    id: u64,
+    id: ReplicaId,
     /// Only a service has one.
     history: Option<Box<History>>,
 }
@@ -306,7 +306,7 @@ impl<M: Machine> SharedReplica<M> {
                 replica: None,
                 is_intact: true,
                 panic: None,
-                id: 0,
+                id: ReplicaId::NONE,
                 history: None,
             }),
             is_sealed: AtomicBool::new(false),
@@ -367,7 +367,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         self.slot.change(|slot| {
             let machine = slot.replica.take().map(Replica::into_machine);
             let machine = machine.ok_or(OpenError::Stopped)?;
-            slot.id = opening.origin.replica;
+            slot.id = opening.origin.replica_id();
             let rules = machine.rules();
             let history = rules.as_ref().map(|it| opening.history(it));
             let (replica, storage) = while_opening(|| opening.open(machine, history.as_ref()))?;
@@ -388,7 +388,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         let report = |write: Applied| {
             steps.add();
             let is_own = write.id.origin == origin || planted!(OtherOrigin);
-            if is_own || is_route(write.id.origin.replica) {
+            if is_own || write.id.origin.is_route() {
                 writes.reserve_exact(writes.is_empty().into());
                 writes.push(write);
             }

@@ -21,8 +21,8 @@ use super::results::Requests;
 use crate::error::replica::ReplicaError;
 use crate::log::GroupId;
 use crate::membership::{
-    CATALOG, Census, ClusterChange, Directed, Member, Members, NamesChange, RESERVED, ReplicaId,
-    Reset, Roles, Split, host_of, is_route,
+    CATALOG, Census, ClusterChange, Directed, HostId, Member, Members, NamesChange, RESERVED,
+    ReplicaId, Reset, Roles, Split,
 };
 
 /// The bytes at the beginning of each snapshot. They identify the format, and are followed by its version.
@@ -37,7 +37,7 @@ const MAX_PART_BYTES: u64 = 1 << 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pub(crate) cluster: u64,
-    pub(crate) group: u64,
+    pub(crate) group: GroupId,
 }
 
 /// The data that the host replicates together with the state machine. It is the same on all hosts.
@@ -63,9 +63,9 @@ struct Extras {
     #[serde(default)]
     owner: Option<Owner>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    deleted: BTreeSet<u64>,
+    deleted: BTreeSet<GroupId>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    adopted: BTreeSet<u64>,
+    adopted: BTreeSet<GroupId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     roles: Option<Arc<Roles>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -79,7 +79,7 @@ struct Extras {
 impl State {
     fn belongs_to_catalog(&self, group: GroupId) -> bool {
         let has_placement = self.roles.as_ref().is_some_and(|it| it.has_placement);
-        has_placement && RESERVED.contains(&group.0) || self.groups.ids().adopted.contains(&group.0)
+        has_placement && RESERVED.contains(&group) || self.groups.ids().adopted.contains(&group)
     }
 
     pub(crate) fn change_names(&mut self, change: NamesChange, index: u64) -> bool {
@@ -127,7 +127,7 @@ impl State {
                 let ids = self.groups.ids();
                 let are_free = ids.created.range(RESERVED).next().is_none()
                     && ids.deleted.range(RESERVED).next().is_none();
-                if are_free && self.members.known.keys().all(|it| host_of(it.0) == it.0) {
+                if are_free && self.members.known.keys().all(|&it| it.masked() == it) {
                     self.create_group(CATALOG);
                     self.roles_mut().0.has_placement = true;
                 }
@@ -161,32 +161,33 @@ impl State {
             return Bytes::new();
         }
         let ids = self.groups.ids();
-        if !ids.deleted.contains(&group.0) && !ids.created.contains_key(&group.0) {
-            let voters = self.replicas.voters.iter().map(|it| it.get());
-            self.groups.set(group.0, Fate::Created(voters.collect()));
+        if !ids.deleted.contains(&group) && !ids.created.contains_key(&group) {
+            let voters = self.replicas.voters.iter().copied().map(ReplicaId::of);
+            self.groups.set(group, Fate::Created(voters.collect()));
         }
         self.first_voters(group).unwrap_or_default()
     }
 
     pub(crate) fn first_voters(&self, group: GroupId) -> Option<Bytes> {
-        let voters = self.groups.ids().created.get(&group.0)?.iter();
+        let voters = self.groups.ids().created.get(&group)?.iter();
         Some(voters.flat_map(|id| id.get().to_le_bytes()).collect())
     }
 
     /// Deletes a group. Returns false if the cluster never had this group.
     pub(crate) fn delete_group(&mut self, group: GroupId) -> bool {
-        if !self.belongs_to_catalog(group) && self.groups.ids().created.contains_key(&group.0) {
-            self.groups.set(group.0, Fate::Deleted);
+        if !self.belongs_to_catalog(group) && self.groups.ids().created.contains_key(&group) {
+            self.groups.set(group, Fate::Deleted);
         }
-        self.groups.ids().deleted.contains(&group.0)
+        self.groups.ids().deleted.contains(&group)
     }
 
     pub(crate) fn change(&mut self, change: &MembershipChange) {
         let replicas = Membership::try_from(&self.replicas);
         // An impossible change has no effect. The Raft node ignores it too.
         if let Ok(new) = replicas.and_then(|it| it.changed(change)) {
-            let is_member = |id| is_route(id) || NodeId::new(id).is_some_and(|id| new.contains(id));
-            self.requests.forget_former(is_member);
+            let is_member =
+                |id: ReplicaId| id.is_route() || id.node().is_some_and(|id| new.contains(id));
+            self.requests.forget_former(|id| is_member(ReplicaId(id)));
             if !planted!(SnapshotReplicas) {
                 self.replicas = new.to_conf_state();
             }
@@ -201,13 +202,13 @@ impl State {
             self.directed_mut().target = Some((target, index));
         }
         if let Some(census) = reset.cluster {
-            self.continue_on(ReplicaId(reset.voter), &census);
+            self.continue_on(reset.voter.member_host(), &census);
             self.keep_groups(&census);
         }
     }
 
     /// Names all remaining hosts, and lets the only voter keep its vote.
-    fn continue_on(&mut self, voter: ReplicaId, census: &Census) {
+    fn continue_on(&mut self, voter: HostId, census: &Census) {
         let members = Arc::make_mut(&mut self.members);
         for (&id, member) in &census.hosts {
             members.known.entry(id).or_insert_with(|| member.clone());
@@ -236,7 +237,7 @@ impl State {
         }
         for id in others.into_iter().filter(|it| !census.adopted.contains(it)) {
             self.groups.forget(id);
-            if id == CATALOG.0 && self.belongs_to_catalog(CATALOG) {
+            if id == CATALOG && self.belongs_to_catalog(CATALOG) {
                 self.create_group(CATALOG);
             }
         }
@@ -348,7 +349,7 @@ impl State {
 pub(crate) fn check_identity(from: &mut dyn Read, group: GroupId, last: LogId) -> io::Result<()> {
     let mut state = State::default();
     let read = state.read(from);
-    let is_other = state.last_applied != last || state.owner.is_some_and(|it| it.group != group.0);
+    let is_other = state.last_applied != last || state.owner.is_some_and(|it| it.group != group);
     match read {
         Ok(()) if is_other => Err(io::ErrorKind::InvalidData.into()),
         Err(ReplicaError::Io(error)) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
@@ -357,7 +358,7 @@ pub(crate) fn check_identity(from: &mut dyn Read, group: GroupId, last: LogId) -
     }
 }
 
-type Groups = BTreeMap<u64, Vec<u64>>;
+type Groups = BTreeMap<GroupId, Vec<ReplicaId>>;
 
 /// Reads the JSON values. The last two can be missing.
 fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::ids::HostId;
+
 /// The decision of one recovery about the hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fence {
@@ -14,15 +16,15 @@ pub(crate) struct Fence {
     pub(crate) id: u64,
     /// The ids of all fences that a remaining host had when this recovery began.
     pub(crate) earlier: BTreeSet<u64>,
-    pub(crate) remaining: BTreeSet<u64>,
+    pub(crate) remaining: BTreeSet<HostId>,
     /// The members that this recovery or an earlier one has declared lost.
-    pub(crate) lost: BTreeSet<u64>,
+    pub(crate) lost: BTreeSet<HostId>,
 }
 
 /// What a host tells about itself when it connects.
 #[derive(Clone, Copy)]
 pub(crate) struct Standing<'a> {
-    pub(crate) host: u64,
+    pub(crate) host: HostId,
     pub(crate) fence: Option<&'a Fence>,
     /// Whether no host has ever sent data to this directory.
     pub(crate) is_blank: bool,

@@ -2,20 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia::{ConfState, NodeId};
+use almadia::ConfState;
 use serde::{Deserialize, Serialize};
 
-/// The id of a replica, from 1 to 2^53. A replica is the data directory of a host. Usually, the id is a random number that is
-/// created together with the directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct ReplicaId(pub u64);
+use super::ids::HostId;
 
 /// The id of a cluster: a random number below 2^53.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u64);
 
 /// A member of a cluster, which is a host with a name. If the host loses its directory, it comes back with the same name and a
-/// new [`ReplicaId`].
+/// new [id](HostId).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Member {
     /// The configured name of the host. If no name is configured, the name is the address at which other hosts could reach this
@@ -31,14 +28,14 @@ pub struct Plan {
     /// The id of the new cluster.
     pub cluster: ClusterId,
     /// The first members, by the ids of their replicas.
-    pub members: BTreeMap<ReplicaId, Member>,
+    pub members: BTreeMap<HostId, Member>,
 }
 
 impl Plan {
     /// Returns the initial membership for the Raft groups of the cluster. All first members are voters.
     #[must_use]
     pub fn conf_state(&self) -> ConfState {
-        ConfState::of_voters(self.members.keys().filter_map(|id| NodeId::new(id.0)))
+        ConfState::of_voters(self.members.keys().filter_map(|id| id.member_node()))
     }
 
     pub(crate) fn is_majority(&self, replicas: usize) -> bool {
@@ -50,7 +47,7 @@ impl Plan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The id of the replica, which never changes.
-    pub replica: ReplicaId,
+    pub replica: HostId,
     /// The plan of the cluster that this replica forms or joins. `None` if the host does not know such a cluster yet. If the plan
     /// does not contain this replica, the replica asks the cluster to add it.
     pub plan: Option<Plan>,
@@ -62,7 +59,7 @@ pub struct Identity {
 impl Identity {
     /// Creates the identity of a new directory, which belongs to no cluster yet.
     #[must_use]
-    pub const fn new(replica: ReplicaId) -> Self {
+    pub const fn new(replica: HostId) -> Self {
         Self {
             replica,
             plan: None,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::NodeId;
 
-use super::placed::{host_of, known_host};
+use super::ids::{HostId, ReplicaId, known_host};
 use crate::tuning::{ELECTION_TICKS, GO_BETWEEN_TICKS, SILENCE_TICKS};
 
 /// The number of ticks between two keepalive messages of a host with several groups.
@@ -16,28 +16,28 @@ pub const ALIVE_TICKS: u32 = 2;
 #[derive(Clone, Debug, Default)]
 pub struct Liveness {
     now: u64,
-    heard: BTreeMap<NodeId, u64>,
+    heard: BTreeMap<HostId, u64>,
     /// The hosts whose disks are full.
-    full: BTreeSet<NodeId>,
+    full: BTreeSet<HostId>,
     /// The hosts that must not become leaders, because they are about to stop or their log does not work.
-    unfit: BTreeSet<NodeId>,
+    unfit: BTreeSet<HostId>,
     /// The hosts that still have to bring many replicas up to date.
-    behind: BTreeSet<NodeId>,
+    behind: BTreeSet<HostId>,
     /// The hosts whose disks are clearly faster, and clearly slower, than that of this one.
-    pub(crate) faster: Vec<NodeId>,
-    pub(crate) slower: Vec<NodeId>,
+    pub(crate) faster: Vec<HostId>,
+    pub(crate) slower: Vec<HostId>,
     cuts: Cuts,
     /// For each host that is cut off from this one, a host that reaches both.
-    detours: BTreeMap<NodeId, NodeId>,
+    detours: BTreeMap<HostId, HostId>,
 }
 
 /// The pairs of running hosts that cannot reach each other, in both orders.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Cuts(BTreeSet<(u64, u64)>);
+pub(crate) struct Cuts(BTreeSet<(HostId, HostId)>);
 
 impl Cuts {
-    pub(crate) fn new(pairs: impl IntoIterator<Item = (u64, u64)>) -> Self {
-        let hosts = pairs.into_iter().map(|it| (host_of(it.0), host_of(it.1)));
+    pub(crate) fn new(pairs: impl IntoIterator<Item = (HostId, HostId)>) -> Self {
+        let hosts = pairs.into_iter().map(|it| (it.0.masked(), it.1.masked()));
         Self(hosts.flat_map(|it| [it, (it.1, it.0)]).collect())
     }
 
@@ -46,14 +46,16 @@ impl Cuts {
     }
 
     /// Returns whether a host is at an end of any cut.
-    pub(crate) fn touches(&self, host: u64) -> bool {
-        let mut own = self.0.range((host, 0)..=(host, u64::MAX));
+    pub(crate) fn touches(&self, host: HostId) -> bool {
+        let mut own = self
+            .0
+            .range((host, HostId::NONE)..=(host, HostId(u64::MAX)));
         own.next().is_some()
     }
 
-    /// Returns the number of the `others` that a host cannot reach. The id of a replica stands for its host.
-    pub(crate) fn misses(&self, host: u64, others: impl IntoIterator<Item = u64>) -> usize {
-        let is_cut = |&it: &u64| self.0.contains(&(host_of(host), host_of(it)));
+    /// Returns the number of the `others` that a host cannot reach.
+    pub(crate) fn misses(&self, host: HostId, others: impl IntoIterator<Item = HostId>) -> usize {
+        let is_cut = |&it: &HostId| self.0.contains(&(host.masked(), it.masked()));
         others.into_iter().filter(is_cut).count()
     }
 }
@@ -61,6 +63,10 @@ impl Cuts {
 impl Liveness {
     /// Records that a message from this host has arrived.
     pub fn heard(&mut self, host: NodeId) {
+        self.note_heard(HostId::of_member(host));
+    }
+
+    pub(crate) fn note_heard(&mut self, host: HostId) {
         self.heard.insert(host, self.now);
     }
 
@@ -71,13 +77,17 @@ impl Liveness {
 
     /// Records whether the disk of a host is full.
     pub fn set_full(&mut self, host: NodeId, is_full: bool) {
+        self.set_host_full(HostId::of_member(host), is_full);
+    }
+
+    pub(crate) fn set_host_full(&mut self, host: HostId, is_full: bool) {
         match is_full {
             true => self.full.insert(host),
             false => self.full.remove(&host),
         };
     }
 
-    pub(crate) fn set_unfit(&mut self, host: NodeId, is_unfit: bool) {
+    pub(crate) fn set_unfit(&mut self, host: HostId, is_unfit: bool) {
         match is_unfit {
             true => self.unfit.insert(host),
             false => self.unfit.remove(&host),
@@ -85,7 +95,7 @@ impl Liveness {
     }
 
     /// Returns whether the host has just caught up.
-    pub(crate) fn set_behind(&mut self, host: NodeId, is_behind: bool) -> bool {
+    pub(crate) fn set_behind(&mut self, host: HostId, is_behind: bool) -> bool {
         self.behind.extend(is_behind.then_some(host));
         !is_behind && self.behind.remove(&host)
     }
@@ -95,7 +105,11 @@ impl Liveness {
     }
 
     pub(crate) fn is_slower(&self, replica: NodeId) -> bool {
-        self.slower.contains(&self.host_of(replica))
+        self.is_host_slower(self.host_of(replica))
+    }
+
+    pub(crate) fn is_host_slower(&self, host: HostId) -> bool {
+        self.slower.contains(&self.known(host.member()))
     }
 
     /// Forgets which hosts have reported a full disk, or that they must not lead.
@@ -106,12 +120,12 @@ impl Liveness {
     }
 
     /// Returns the hosts that have reported something that keeps them from working as leaders.
-    pub(crate) fn unable_to_lead(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn unable_to_lead(&self) -> impl Iterator<Item = HostId> {
         self.full.union(&self.unfit).copied()
     }
 
     /// Returns the hosts that are not [lost](Self::is_lost).
-    pub(crate) fn running(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn running(&self) -> impl Iterator<Item = HostId> {
         self.heard.keys().copied().filter(|&it| !self.is_lost(it))
     }
 
@@ -119,17 +133,17 @@ impl Liveness {
         &self.cuts
     }
 
-    pub(crate) fn set_cuts(&mut self, cuts: Cuts, detours: BTreeMap<NodeId, NodeId>) {
+    pub(crate) fn set_cuts(&mut self, cuts: Cuts, detours: BTreeMap<HostId, HostId>) {
         (self.cuts, self.detours) = (cuts, detours);
     }
 
     /// Returns whether a host is heard, directly or through another one.
-    pub(crate) fn is_alive(&self, host: NodeId) -> bool {
+    pub(crate) fn is_alive(&self, host: HostId) -> bool {
         !self.is_lost(host) || self.detours.contains_key(&host)
     }
 
     /// Returns a host that may still reach a lost one. The running hosts take turns, because some of them may be cut off from it too.
-    pub(crate) fn go_between(&self, host: NodeId) -> Option<NodeId> {
+    pub(crate) fn go_between(&self, host: HostId) -> Option<HostId> {
         if let Some(&known) = self.detours.get(&host) {
             return Some(known);
         }
@@ -139,23 +153,36 @@ impl Liveness {
     }
 
     /// Returns whether a host has been silent for an election timeout, so that its groups need other leaders.
-    pub(crate) fn is_lost(&self, host: NodeId) -> bool {
+    pub(crate) fn is_lost(&self, host: HostId) -> bool {
         self.silence(host) >= ELECTION_TICKS
     }
 
-    /// Returns the number of ticks since the last message of a host, or since the start.
-    pub(crate) fn silence(&self, host: NodeId) -> u64 {
-        self.now - self.heard.get(&self.host_of(host)).unwrap_or(&0)
+    /// Returns whether the host of a replica is [lost](Self::is_lost).
+    pub(crate) fn is_replica_lost(&self, replica: NodeId) -> bool {
+        self.is_lost(self.host_of(replica))
     }
 
-    fn host_of(&self, replica: NodeId) -> NodeId {
+    /// Returns the number of ticks since the last message of a host, or since the start.
+    pub(crate) fn silence(&self, host: HostId) -> u64 {
+        self.now - self.heard.get(&self.known(host.member())).unwrap_or(&0)
+    }
+
+    fn host_of(&self, replica: NodeId) -> HostId {
+        self.known(ReplicaId::of(replica))
+    }
+
+    fn known(&self, replica: ReplicaId) -> HostId {
         known_host(replica, |it| self.heard.contains_key(it))
     }
 
     /// Returns whether the disk of a host is full.
     #[must_use]
     pub fn is_full(&self, host: NodeId) -> bool {
-        self.full.contains(&self.host_of(host))
+        self.is_host_full(HostId::of_member(host))
+    }
+
+    pub(crate) fn is_host_full(&self, host: HostId) -> bool {
+        self.full.contains(&self.known(host.member()))
     }
 
     /// Returns whether a host may have failed, because no message from it has arrived for some time.
@@ -167,7 +194,11 @@ impl Liveness {
     /// Returns whether a message from this host has arrived within the last `ticks` ticks.
     #[must_use]
     pub fn was_heard(&self, host: NodeId, ticks: u64) -> bool {
-        let heard = self.heard.get(&self.host_of(host));
+        self.was_host_heard(HostId::of_member(host), ticks)
+    }
+
+    pub(crate) fn was_host_heard(&self, host: HostId, ticks: u64) -> bool {
+        let heard = self.heard.get(&self.known(host.member()));
         heard.is_some_and(|heard| self.now - heard < ticks)
     }
 }

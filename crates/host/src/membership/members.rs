@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::{ConfState, Membership, MembershipChange, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::identity::{Member, Plan, ReplicaId};
+use super::identity::{Member, Plan};
+use super::ids::HostId;
 use super::steps::Goal;
 
 /// The members that a group should have, and the names of its replicas. This data is the same on all replicas of the group.
@@ -24,7 +25,7 @@ pub struct Members {
     /// The names of the members that the group will have when all requested changes are complete.
     pub wanted: BTreeSet<String>,
     /// All replicas that have ever been members, with the name and the address of their host.
-    pub known: BTreeMap<ReplicaId, Member>,
+    pub known: BTreeMap<HostId, Member>,
 }
 
 /// A request to add a member, to remove a member, or to replace a member with another one.
@@ -58,7 +59,9 @@ impl Members {
         let known = first.voters.iter();
         Self {
             wanted: BTreeSet::new(),
-            known: known.map(|id| (ReplicaId(id.get()), nameless())).collect(),
+            known: known
+                .map(|&id| (HostId::of_member(id), nameless()))
+                .collect(),
         }
     }
 
@@ -89,7 +92,7 @@ impl Members {
 
     /// Adds the replicas that a committed membership change has added to the group, with their names and addresses.
     pub fn changed(&mut self, change: &MembershipChange) {
-        if let Ok(joined) = serde_json::from_slice::<BTreeMap<ReplicaId, Member>>(&change.context) {
+        if let Ok(joined) = serde_json::from_slice::<BTreeMap<HostId, Member>>(&change.context) {
             self.known.extend(joined);
         }
     }
@@ -120,7 +123,7 @@ impl Members {
         &self,
         learners: &BTreeSet<String>,
         now: &Membership,
-        candidates: &BTreeMap<ReplicaId, Member>,
+        candidates: &BTreeMap<HostId, Member>,
         is_silent: &dyn Fn(NodeId) -> bool,
     ) -> Option<Goal> {
         let named = |ids: &[NodeId]| -> Option<Vec<_>> {
@@ -134,7 +137,7 @@ impl Members {
         for name in &self.wanted {
             let [old, new] = [&voting, &following]
                 .map(|all| Vec::from_iter(all.iter().filter(|it| it.1 == name).map(|it| it.0)));
-            let outsider = |id: &ReplicaId| NodeId::new(id.0).filter(|&it| !now.contains(it));
+            let outsider = |id: &HostId| id.member_node().filter(|&it| !now.contains(it));
             let mut asking = candidates.iter().filter(|it| it.1.name == *name);
             let candidate = asking.find_map(|(id, member)| Some((outsider(id)?, member)));
             goal.names
@@ -166,6 +169,6 @@ impl Members {
     }
 
     fn name(&self, id: NodeId) -> Option<&String> {
-        self.known.get(&ReplicaId(id.get())).map(|it| &it.name)
+        self.known.get(&HostId::of_member(id)).map(|it| &it.name)
     }
 }

@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use almadia::{ConfState, MemberChange, Membership, MembershipChange, NodeId, Transition};
 use serde::{Deserialize, Serialize};
 
-use super::identity::{Member, ReplicaId};
+use super::identity::Member;
+use super::ids::{HostId, ReplicaId};
 use super::placed::Target;
+use crate::log::GroupId;
 
 const ERA: u64 = 1_000_000_000;
 
@@ -26,8 +28,8 @@ pub(crate) const fn next_era(term: u64) -> u64 {
 /// Replaces all members of a group. The recovery appends it to the log of the only new voter, as a committed entry.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Reset {
-    pub(crate) voter: u64,
-    pub(crate) learners: Vec<u64>,
+    pub(crate) voter: ReplicaId,
+    pub(crate) learners: Vec<ReplicaId>,
     /// The voters that a placed group has to get next.
     pub(crate) target: Option<Target>,
     /// Only the first group has this.
@@ -37,17 +39,17 @@ pub(crate) struct Reset {
 /// The hosts and the groups that a recovery has found. The first group can be older than they are.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Census {
-    pub(crate) hosts: BTreeMap<ReplicaId, Member>,
+    pub(crate) hosts: BTreeMap<HostId, Member>,
     /// The ids of the groups on all hosts, by their first voters. These are empty if no host has them.
-    pub(crate) groups: Vec<(Vec<u64>, Vec<u64>)>,
+    pub(crate) groups: Vec<(Vec<ReplicaId>, Vec<GroupId>)>,
     /// The groups that the catalog has adopted.
-    pub(crate) adopted: Vec<u64>,
+    pub(crate) adopted: Vec<GroupId>,
 }
 
 impl Reset {
     pub(crate) fn conf_state(&self) -> ConfState {
-        let learners = self.learners.iter().copied().filter_map(NodeId::new);
-        let mut state = ConfState::of_voters(NodeId::new(self.voter));
+        let learners = self.learners.iter().copied().filter_map(ReplicaId::node);
+        let mut state = ConfState::of_voters(self.voter.node());
         state.learners.extend(learners);
         state.learners.sort_unstable();
         state

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::features::Features;
 use super::members::{Members, NamesChange};
+use crate::log::GroupId;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Roles {
@@ -43,7 +44,7 @@ pub(crate) enum ClusterChange {
     /// Completes the removal with this index, because the member has no placed replicas.
     Release(String, u64),
     /// Leaves a group on all hosts to the catalog.
-    Adopt(u64),
+    Adopt(GroupId),
     KeepVoters(Option<usize>),
     Exchange(Exchange),
     EnableFencedWrites,

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::identity::ReplicaId;
+use super::ids::HostId;
 
 /// A host knows the number of the last log write of every other host. The numbers on its disk can be older than those in memory.
 /// When one of them is behind by at least this constant, the host stores all numbers again. For example, if the disk contains
@@ -32,7 +32,7 @@ pub struct Start {
 
 /// The last known start of each other replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Starts(BTreeMap<ReplicaId, Known>);
+pub struct Starts(BTreeMap<HostId, Known>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Known {
@@ -57,7 +57,7 @@ pub enum Verdict {
 
 impl Starts {
     /// Decides whether a replica can take part after this start. If so, records the start.
-    pub fn admit(&mut self, replica: ReplicaId, start: Start) -> Verdict {
+    pub fn admit(&mut self, replica: HostId, start: Start) -> Verdict {
         if let Some(known) = self.0.get(&replica) {
             if start == known.start {
                 return Verdict::Known;
@@ -76,8 +76,8 @@ impl Starts {
     }
 
     /// Returns the number of starts that a replica has reported, or 0.
-    pub(crate) fn count(&self, replica: ReplicaId) -> u32 {
-        self.0.get(&replica).map_or(0, |it| it.start.count)
+    pub(crate) fn count(&self, host: HostId) -> u32 {
+        self.0.get(&host).map_or(0, |it| it.start.count)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -87,13 +87,13 @@ impl Starts {
     /// Returns whether this is the latest known start of the replica. If not, the replica or another copy of its directory was
     /// started later.
     #[must_use]
-    pub fn is_last(&self, replica: ReplicaId, start: Start) -> bool {
+    pub fn is_last(&self, replica: HostId, start: Start) -> bool {
         let known = self.0.get(&replica);
         known.is_some_and(|known| known.start == start)
     }
 
     /// Records the number of the last durable write that a replica has reported.
-    pub fn reported(&mut self, replica: ReplicaId, last_write: u64) {
+    pub fn reported(&mut self, replica: HostId, last_write: u64) {
         if let Some(known) = self.0.get_mut(&replica) {
             known.last_write = last_write;
         }
@@ -123,7 +123,7 @@ impl Starts {
 mod tests {
     use super::*;
 
-    const REPLICA: ReplicaId = ReplicaId(7);
+    const REPLICA: HostId = HostId(7);
 
     const fn start(count: u32, random: u64, last_write: u64) -> Start {
         Start {

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use almadia::{MemberChange, Membership, MembershipChange, NodeId};
 
-use super::identity::{Member, ReplicaId};
+use super::identity::Member;
+use super::ids::{HostId, ReplicaId};
 
 /// The next step of a leader on the way to the wanted members.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub(crate) struct Goal {
     /// The replicas that only follow.
     pub(crate) learners: Vec<NodeId>,
     /// The replica that should lead afterwards, or 0.
-    pub(crate) leader: u64,
+    pub(crate) leader: ReplicaId,
     /// Whether a wanted member has no replica yet. A voter then leaves only in exchange for a new one.
     pub(crate) lacks_voter: bool,
     /// Whether an operator has named the leaving voters. A planner may take a running replica for lost, and a lost one for running.
@@ -126,7 +127,7 @@ impl Mover<'_> {
     fn transfer(&self, goal: &Goal) -> Option<Step> {
         let voters = self.members.incoming().iter().copied();
         let ready = voters.filter(|&it| goal.voters.contains(&it) && self.is_ready(it));
-        let best = ready.min_by_key(|&it| (!(self.can_lead)(it), it.get() != goal.leader));
+        let best = ready.min_by_key(|&it| (!(self.can_lead)(it), ReplicaId::of(it) != goal.leader));
         best.map(Step::Transfer)
     }
 }
@@ -145,7 +146,7 @@ pub(crate) fn naming(
     id: NodeId,
     member: &Member,
 ) -> Option<Step> {
-    let named = BTreeMap::from([(ReplicaId(id.get()), member)]);
+    let named = BTreeMap::from([(HostId::of_member(id), member)]);
     let mut change = MembershipChange::of([kind(id)]);
     change.context = serde_json::to_vec(&named).ok()?.into();
     Some(Step::Change(change))

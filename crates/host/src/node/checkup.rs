@@ -1,7 +1,5 @@
 //! The connections of the checkup to the other parts.
 
-use almadia::NodeId;
-
 use super::Engine;
 use super::event::Request;
 use crate::checkup::local::{Inspector, may_compare_checksums};
@@ -9,7 +7,7 @@ use crate::checkup::serving::Prober;
 use crate::checkup::{self, CheckupRequest, Message, Outbox, joining, stopping};
 use crate::error::WriteError;
 use crate::jobs::reply;
-use crate::membership::{Features, Member, ReplicaId};
+use crate::membership::{Features, HostId, Member};
 use crate::placement::machine::decode;
 use crate::transport::report_undecodable;
 use crate::tuning::PROBE_TICKS;
@@ -68,14 +66,14 @@ impl Engine {
         }
     }
 
-    pub(super) fn receive_checkup(&mut self, from: NodeId, content: &[u8]) {
+    pub(super) fn receive_checkup(&mut self, from: HostId, content: &[u8]) {
         let (groups, hosts, part) = (&self.groups, &self.neighbors.hosts, &mut self.checkup);
         let (me, now, mut outbox) = (self.storage.me(), groups.now(), Outbox::new());
         match decode(content) {
             Some(Message::Probe(it)) => outbox.extend(part.cuts.probed((from, it), me, hosts, now)),
             Some(Message::Cuts(others)) => part.cuts.note_announcement(from, others, now),
             Some(Message::Blocked(other)) => {
-                let ends = NodeId::new(other).into_iter().chain([from]);
+                let ends = other.non_zero().into_iter().chain([from]);
                 ends.for_each(|it| self.transport.test_path(it));
             }
             Some(Message::Zone(zone)) => part.voters.note_zone(from, zone),
@@ -99,9 +97,9 @@ impl Engine {
         checkup::send(outbox, &mut self.transport);
     }
 
-    pub(super) fn advise(&mut self, replica: ReplicaId, member: &Member) {
+    pub(super) fn advise(&mut self, host: HostId, member: &Member) {
         let advice = joining::advice(member, &self.groups, &self.neighbors.hosts, &self.transport);
-        let message = NodeId::new(replica.0).zip(advice);
+        let message = host.non_zero().zip(advice);
         checkup::send(Vec::from_iter(message), &mut self.transport);
     }
 
@@ -117,7 +115,7 @@ impl Engine {
             return;
         }
         let (mut others, earlier) = (groups.member_ids(), hosts.cuts().clone());
-        others.retain(|it| it.get() != me);
+        others.retain(|&it| it != me);
         let mut outbox = part.cuts.tick(me, &others, hosts, now);
         if *hosts.cuts() != earlier {
             groups.wake_leaders(|_| true);

@@ -14,7 +14,7 @@ use crate::jobs::reply;
 use crate::journal::LogLine;
 
 use crate::machine::{Caller, WRITE_BYTES};
-use crate::membership::{FIRST_GROUP, Features, host_node};
+use crate::membership::{FIRST_GROUP, Features, HostId};
 use crate::settings::Settings;
 use crate::status::problem::Bottleneck;
 use crate::tuning::ELECTION_TICKS;
@@ -75,9 +75,13 @@ impl Outlet<Destination, CallerWrite> for Destinations<'_> {
                 let group = groups
                     .get(to.group())
                     .filter(|it| target.is_none_or(|key| it.key() == key))?;
-                let leader = group
-                    .leader()
-                    .map(|it| if group.is_placed() { host_node(it) } else { it });
+                let leader = group.leader().map(|it| {
+                    if group.is_placed() {
+                        HostId::of_node(it)
+                    } else {
+                        HostId::of_member(it)
+                    }
+                });
                 Some(GroupState {
                     leader,
                     oldest: group.write_numbers()?.start,
@@ -174,7 +178,7 @@ impl Engine {
         let links = self.transport.full_resources(leaders.len() > 0);
         let leaders = leaders.map(|it| Resource {
             bottleneck: Bottleneck::Leader,
-            host: Some(it).filter(|it| it.get() != storage.me()),
+            host: Some(it).filter(|&it| it != storage.me()),
         });
         let disk =
             (storage.window_room() == 0 && storage.makes_progress()).then_some(Bottleneck::Disk);
@@ -202,7 +206,7 @@ impl Engine {
             };
 
             self.settings.journal.record_with(
-                line.group(it.key.group()).peer(it.leader).because(reason),
+                line.group(it.key.group()).host(it.leader).because(reason),
                 &format_args!("{} wait, {} were shed", it.waiting_writes, it.shed_writes),
             );
         }
@@ -222,7 +226,7 @@ impl Engine {
         };
         hosts.faster = disks.faster(own, announcing, self.groups.now());
         for host in std::mem::replace(&mut hosts.slower, disks.slower(own)) {
-            if !self.neighbors.hosts.is_slower(host) {
+            if !self.neighbors.hosts.is_host_slower(host) {
                 self.offer_leadership(host);
             }
         }

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use almadia::NodeId;
-
 use super::Engine;
 use crate::checkup::announce_blocked;
 use crate::cluster::admission;
+use crate::membership::HostId;
 use crate::status::State;
 use crate::storage::{Written, write_fence, write_outdated};
 use crate::transport::{Frame, Report, Sign};
@@ -67,8 +66,8 @@ impl Engine {
         }
     }
 
-    fn receive(&mut self, from: NodeId, frame: Frame) {
-        self.neighbors.hosts.heard(from);
+    fn receive(&mut self, from: HostId, frame: Frame) {
+        self.neighbors.hosts.note_heard(from);
         if let Frame::Epoch(epoch) | Frame::Sign(_, Sign::Sleep(epoch, _)) = frame {
             if self.neighbors.note_epoch(from, epoch) {
                 self.doubt(from);
@@ -80,9 +79,12 @@ impl Engine {
         match frame {
             // A removed host does not learn from the first group that it no longer needs this one.
             Frame::Message(id, message)
-                if life_cycle.is_deleted(id) && !groups.member_ids().contains(&message.from) =>
+                if life_cycle.is_deleted(id)
+                    && !groups
+                        .member_ids()
+                        .contains(&HostId::of_member(message.from)) =>
             {
-                transport.send(message.from, Frame::Removed(id))
+                transport.send_to_replica(message.from, Frame::Removed(id))
             }
             Frame::Message(_, message) if self.promise.forbids(&message) => {}
             Frame::Message(id, message) => {
@@ -136,7 +138,7 @@ impl Engine {
     }
 
     /// Stops relying on a host that has fallen silent, has come back, or may have missed frames.
-    pub(super) fn doubt(&mut self, host: NodeId) {
+    pub(super) fn doubt(&mut self, host: HostId) {
         self.placement.router.doubt(host);
         let is_lost = self.neighbors.hosts.is_lost(host);
         if !is_lost {

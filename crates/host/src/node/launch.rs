@@ -12,7 +12,7 @@ use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::AnyFiles;
 use crate::machine::{AnyReplica, Backup, Machine, SharedReplica};
-use crate::membership::{FIRST_GROUP, Plan, ReplicaId};
+use crate::membership::{FIRST_GROUP, HostId, Plan};
 use crate::settings::Settings;
 use crate::storage::HostDirectory;
 
@@ -72,7 +72,7 @@ pub fn restore_cluster<M: Machine>(
 pub fn found<M: Machine>(
     settings: Settings,
     files: AnyFiles,
-    first: (Plan, ReplicaId, M),
+    first: (Plan, HostId, M),
     now: Instant,
 ) -> Result<Started<M>, OpenError> {
     let (directory, machine) = start::found(&settings, files, first)?;

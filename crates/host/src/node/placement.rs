@@ -3,15 +3,13 @@
 use std::mem;
 use std::sync::Arc;
 
-use almadia::NodeId;
-
 use super::Engine;
 use super::event::Destination;
 use crate::cluster::OwnRequest;
 use crate::group::GroupsView;
 use crate::jobs::reply;
 use crate::log::GroupId;
-use crate::membership::{CATALOG, Features};
+use crate::membership::{CATALOG, Features, HostId};
 use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
 use crate::placement::{
@@ -81,13 +79,18 @@ impl Engine {
 
     /// Returns the running replica of a placed group, or those of all groups.
     pub fn placed_replicas(&self, of: Option<u64>) -> impl Iterator<Item = PlacedReplica> {
-        surveys::placed_replicas(of, &self.placement.reconciler, &self.groups, &self.storage)
+        surveys::placed_replicas(
+            of.map(GroupId),
+            &self.placement.reconciler,
+            &self.groups,
+            &self.storage,
+        )
     }
 
     /// Returns the placed replica of a group whose data the directory contains, even if it does not run.
     #[must_use]
     pub fn stored_replica(&self, group: u64) -> Option<u64> {
-        read_mark(&self.storage.log(GroupId(group))).map(|it| it.replica)
+        read_mark(&self.storage.log(GroupId(group))).map(|it| it.replica.0)
     }
 
     /// Returns the number of groups for which the log uses memory.
@@ -199,14 +202,14 @@ impl Engine {
         );
     }
 
-    pub(super) fn receive_relay(&mut self, from: NodeId, id: GroupId, content: &[u8]) {
+    pub(super) fn receive_relay(&mut self, from: HostId, id: GroupId, content: &[u8]) {
         match decode(content) {
-            Some(relay) => self.relayed(from.get(), id, relay),
+            Some(relay) => self.relayed(from, id, relay),
             None => report_undecodable("relay", Some(from)),
         }
     }
 
-    fn relayed(&mut self, from: u64, id: GroupId, relay: Relay) {
+    fn relayed(&mut self, from: HostId, id: GroupId, relay: Relay) {
         let (parts, groups, hosts) = (&mut self.placement, &mut self.groups, &self.neighbors.hosts);
         let (reconciler, surveys) = (&parts.reconciler, &mut parts.surveys);
         let (server, outbox) = (&mut parts.server, &mut parts.outbox);
@@ -252,11 +255,11 @@ impl Engine {
                 surveys.receive(ticket, Part::Stalled(replicas), outbox)
             }
             Relay::Via(origin, to, content) if to == self.storage.me() => match decode(&content) {
-                None | Some(Relay::Via(..)) => report_undecodable("relay", NodeId::new(origin)),
+                None | Some(Relay::Via(..)) => report_undecodable("relay", origin.non_zero()),
                 Some(relay) => self.relayed(origin, id, relay),
             },
             Relay::Via(origin, to, _) => {
-                if let Some(to) = NodeId::new(to).filter(|_| origin == from) {
+                if let Some(to) = to.non_zero().filter(|_| origin == from) {
                     self.transport.send(to, relay.to_frame(id));
                 }
             }
@@ -285,7 +288,7 @@ impl Engine {
         }
         while let Some((host, id, relay)) = placement.outbox.pop_front() {
             let me = self.storage.me();
-            let Some(to) = NodeId::new(host).filter(|_| host != me) else {
+            let Some(to) = host.non_zero().filter(|_| host != me) else {
                 placement.loopback.push((id, relay));
                 continue;
             };
@@ -350,9 +353,9 @@ impl Engine {
             parts
                 .reconciler
                 .tick(groups, storage, &self.transport.arriving());
-            let is_full = |host| match host == storage.me() {
+            let is_full = |host: HostId| match host == storage.me() {
                 true => storage.is_disk_full(),
-                false => NodeId::new(host).is_some_and(|it| hosts.is_full(it)),
+                false => host.non_zero().is_some_and(|it| hosts.is_host_full(it)),
             };
             parts.router.tick(catalog, is_full, &self.transport, now);
             // On a full disk, the catalog needs its reserve for the commands that free the space.
@@ -373,10 +376,10 @@ impl Engine {
     }
 
     /// Wakes the leaders of the groups that a host should lead, because it can do so again.
-    pub(super) fn offer_leadership(&mut self, host: NodeId) {
+    pub(super) fn offer_leadership(&mut self, host: HostId) {
         let catalog = &self.placement.catalog;
         if catalog.is_enabled() {
-            let is_own = |id| catalog.record(id).is_some_and(|it| it.leader == host.get());
+            let is_own = |id| catalog.record(id).is_some_and(|it| it.leader == host);
             self.groups.offer_leadership(host, is_own);
         }
     }

@@ -10,7 +10,6 @@ use super::event::Outcome;
 use crate::cluster::{OwnRequest, upgrade};
 use crate::group::{GroupDone, LifeEvent};
 use crate::jobs::reply;
-use crate::log::GroupId;
 use crate::machine::{MachineReport, Summary};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
 use crate::placement::{Relay, send_results};
@@ -121,7 +120,7 @@ impl Engine {
             let hosts = group.release_results(origins, transport).into_iter();
             placement
                 .outbox
-                .extend(hosts.map(|it| (it, id, Relay::Keeps(group.replica().get()))));
+                .extend(hosts.map(|it| (it, id, Relay::Keeps(group.replica_id()))));
         }
         if finished.has_split_changed {
             placement.reconciler.split_changed(id, groups);
@@ -168,7 +167,7 @@ impl Engine {
             self.publish_hosts();
         }
         if let Some(news) = summary.groups {
-            let adopted = news.adopted.iter().copied().map(GroupId);
+            let adopted = news.adopted.iter().copied();
             self.placement.reconciler.due.extend(adopted);
             self.life_cycle.learn(*news);
         }
@@ -216,7 +215,8 @@ impl Engine {
             LifeEvent::Ended(id, others) => {
                 self.transport.cancel_snapshots(id);
                 for to in others {
-                    self.transport.send(to, Frame::Sign(id, Sign::NotLeading));
+                    self.transport
+                        .send_to_replica(to, Frame::Sign(id, Sign::NotLeading));
                 }
                 parts.server.dismiss(id, groups, &mut parts.outbox);
                 parts.leaderships.review(id, &parts.catalog, groups);

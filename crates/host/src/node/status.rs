@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use almadia::NodeId;
 use metrics::{Label, gauge};
 
 use super::Engine;
 use crate::cluster::upgrade;
 use crate::group::RunningGroup;
 use crate::log::GroupId;
-use crate::membership::{Features, host_of};
+use crate::membership::{Features, HostId, ReplicaId};
 use crate::status::BusyGroup;
 use crate::status::notice::Notice;
 use crate::status::problem::{HostKey, Problem};
@@ -26,9 +25,9 @@ impl Engine {
         );
     }
 
-    fn group_name(&self, id: u64) -> Option<String> {
-        let record = self.placement.catalog.record(GroupId(id));
-        let mark = self.placement.reconciler.mark_of(GroupId(id));
+    fn group_name(&self, id: GroupId) -> Option<String> {
+        let record = self.placement.catalog.record(id);
+        let mark = self.placement.reconciler.mark_of(id);
         let name = record.map(|it| &it.about.name);
         name.or(mark.map(|it| &it.name)).cloned()
     }
@@ -44,8 +43,8 @@ impl Engine {
     /// The labels are the names of the members, so a replaced host continues its series.
     fn record_peers(&mut self) {
         let (groups, me, mut peers) = (&self.groups, self.storage.me(), Vec::new());
-        for id in groups.member_ids().into_iter().filter(|it| it.get() != me) {
-            let Some(name) = groups.first().and_then(|it| it.name(id)) else {
+        for id in groups.member_ids().into_iter().filter(|&it| it != me) {
+            let Some(name) = groups.first().and_then(|it| it.host_name(id)) else {
                 continue;
             };
             let labels = [Label::new("peer", Arc::<str>::from(name))];
@@ -82,7 +81,7 @@ impl Engine {
             .chain(self.flow.bottlenecks.problems(|id| {
                 self.groups
                     .first()
-                    .and_then(|it| it.name(id))
+                    .and_then(|it| it.host_name(id))
                     .unwrap_or_else(|| id.to_string())
             }))
             .collect();
@@ -92,7 +91,7 @@ impl Engine {
             HostKey::Address(address) => {
                 let mut ids = self.groups.member_ids().into_iter();
                 let id = ids.find(|&id| self.transport.address(id).is_some_and(|it| it == address));
-                hosts.name(id?.get()).filter(|it| it != address)
+                hosts.name(id?).filter(|it| it != address)
             }
         };
         all.iter_mut()
@@ -103,8 +102,8 @@ impl Engine {
     fn notices_about_members(&self) -> impl Iterator<Item = Notice> {
         // After a start, the others need time to connect.
         let first = self.groups.first().filter(|it| it.is_current());
-        let names = |ids: Vec<NodeId>| {
-            let names = Vec::from_iter(ids.into_iter().filter_map(|it| first?.name(it)));
+        let names = |ids: Vec<HostId>| {
+            let names = Vec::from_iter(ids.into_iter().filter_map(|it| first?.host_name(it)));
             (!names.is_empty()).then_some(names)
         };
         let awaited = upgrade::awaited(
@@ -132,7 +131,7 @@ impl Engine {
         if catalog.is_enabled() {
             transfers
                 .iter_mut()
-                .for_each(|it| it.replica = host_of(it.replica));
+                .for_each(|it| it.replica = ReplicaId(it.replica).host().0);
         }
         let (writes, reads) = self.placement.router.waiting_callers();
         groups.record_metrics(writes + self.flow.admission.waiting_writes(), reads);
@@ -159,7 +158,7 @@ impl Engine {
             has_ended_upgrade: storage.about.formats.has(Features::FORMATS),
             kind_versions: catalog.versions.clone(),
             busiest_groups: Vec::from_iter(groups.busiest().iter().map(|it| BusyGroup {
-                name: self.group_name(it.group),
+                name: self.group_name(GroupId(it.group)),
                 ..*it
             })),
             log_bytes: storage.size_bytes(),

@@ -19,7 +19,7 @@ fn announce(mark: &Mark, group: &RunningGroup, (kind, inbox): &(String, Weak<Inb
     let is_due = mark.kind == *kind && group.is_leader() && !group.is_unborn() && !group.is_inert();
     if let Some(inbox) = inbox.upgrade().filter(|_| is_due) {
         inbox.add(Source {
-            id: group.id().0,
+            id: group.id(),
             name: Some(mark.name.as_str().into()),
             replica: Arc::clone(&group.applier.replica),
             status: Arc::clone(&group.status),

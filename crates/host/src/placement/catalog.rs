@@ -13,18 +13,20 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::amendment::{Amendment, Orphan};
 pub(crate) use self::reservations::{Purpose, Reservation};
+
 use super::record::{Description, Record, Seed, hosts_of};
 use super::trailing::serialize_trailing;
 use super::weight::Weight;
 use super::{MoveReason, Policy};
-use crate::membership::{RESERVED, host_of};
+use crate::log::GroupId;
+use crate::membership::{HostId, RESERVED, ReplicaId, placed_group};
 
 /// A copy of the members in the first group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Roster {
     /// The id of the cluster, and the applied index of its first group.
     pub(crate) version: (u64, u64),
-    pub(crate) names: BTreeMap<u64, String>,
+    pub(crate) names: BTreeMap<HostId, String>,
     pub(crate) draining: BTreeMap<String, u64>,
 }
 
@@ -35,7 +37,7 @@ impl Roster {
     }
 
     /// Returns whether a host is a member that is not being removed.
-    pub(crate) fn stays(&self, host: u64) -> bool {
+    pub(crate) fn stays(&self, host: HostId) -> bool {
         let name = self.names.get(&host);
         name.is_some_and(|it| !self.draining.contains_key(it))
     }
@@ -92,7 +94,7 @@ pub(crate) struct Head {
     pub(super) created: u64,
     pub(crate) is_paused: bool,
     pub(super) roster: Arc<Roster>,
-    pub(super) profiles: Arc<BTreeMap<u64, Profile>>,
+    pub(super) profiles: Arc<BTreeMap<HostId, Profile>>,
     /// The kinds whose version has risen.
     #[serde(default)]
     versions: Arc<BTreeMap<String, u32>>,
@@ -113,7 +115,10 @@ impl Head {
     }
 
     /// Returns the members that may have a kind, with their programs. A member that has not reported yet has none.
-    pub(super) fn programs_of(&self, kind: &str) -> impl Iterator<Item = (u64, Option<Program>)> {
+    pub(super) fn programs_of(
+        &self,
+        kind: &str,
+    ) -> impl Iterator<Item = (HostId, Option<Program>)> {
         self.roster
             .names
             .keys()
@@ -124,7 +129,7 @@ impl Head {
     }
 
     /// Returns the members that hold a version, with this version.
-    pub(super) fn holds(&self) -> impl Iterator<Item = (u64, u32)> {
+    pub(super) fn holds(&self) -> impl Iterator<Item = (HostId, u32)> {
         let profiles = self.profiles.iter();
         profiles.filter_map(|(&host, it)| Some((host, it.programs.get(HELD)?.version)))
     }
@@ -162,17 +167,38 @@ pub(crate) struct Load {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Loads(BTreeMap<u64, Load>);
+pub(crate) struct Loads(BTreeMap<HostId, Load>);
 
 impl Loads {
-    pub(crate) fn of(&self, host: u64) -> Load {
+    pub(crate) fn of(&self, host: HostId) -> Load {
         self.0.get(&host).copied().unwrap_or_default()
     }
 
-    /// Adds a group with these replicas or hosts, or subtracts it.
-    pub(crate) fn count(&mut self, target: &[u64], leader: u64, weight: Weight, sign: isize) {
-        for &replica in target {
-            let load = self.0.entry(host_of(replica)).or_default();
+    /// Adds a group with these replicas, or subtracts it.
+    pub(crate) fn count(
+        &mut self,
+        target: &[ReplicaId],
+        leader: HostId,
+        weight: Weight,
+        sign: isize,
+    ) {
+        self.count_on(target.iter().map(|it| it.host()), leader, weight, sign);
+    }
+
+    /// Like [`count`](Self::count), for a group that has no replicas on these hosts yet. The first one leads.
+    pub(super) fn count_hosts(&mut self, hosts: &[HostId], weight: Weight, sign: isize) {
+        self.count_on(hosts.iter().map(|it| it.masked()), hosts[0], weight, sign);
+    }
+
+    fn count_on(
+        &mut self,
+        hosts: impl Iterator<Item = HostId>,
+        leader: HostId,
+        weight: Weight,
+        sign: isize,
+    ) {
+        for host in hosts {
+            let load = self.0.entry(host).or_default();
             load.replicas += sign;
             load.bytes += sign as i64 * weight.bytes as i64;
         }
@@ -186,43 +212,60 @@ impl Loads {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Change {
     Roster(Roster),
-    Register(u64, Profile),
+    Register(HostId, Profile),
     Pause(bool),
     /// Creates a group. With the ticket of a backup, it begins only on the first host.
-    Create(Description, Vec<u64>, Option<u64>),
-    /// Takes over a group on all hosts: its id, its first voters, its current voters, and its target.
-    Adopt(Description, u64, [Vec<u64>; 3]),
+    Create(Description, Vec<HostId>, Option<u64>),
+    /// Takes over a group on all hosts, with its target.
+    Adopt(Description, GroupId, Adoption),
     /// Changes a group, unless an epoch is given and the group has another one.
-    Group(u64, Option<u64>, GroupChange),
+    Group(GroupId, Option<u64>, GroupChange),
     Amend(Amendment),
     /// Creates a group for these hosts. It begins on the further host, which has the backup with this ticket.
-    Restore(Description, Vec<u64>, u64, u64),
+    Restore(Description, Vec<HostId>, HostId, u64),
     /// Reserves names for the groups of a backup.
     Reserve(Vec<(String, Reservation)>),
     /// Gives up all unfinished restores.
     Abandon,
-    /// The ids of groups, with their sizes and their loads.
-    Weigh(Vec<(u64, u64, u32)>),
+    Weigh(Vec<GroupWeight>),
     /// Turns balancing on or off.
     Balance(bool),
 }
 
+/// The replicas of a group on all hosts that becomes a placed group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Adoption {
+    /// The voters at the beginning of its log.
+    pub(crate) founders: Vec<ReplicaId>,
+    pub(crate) voters: Vec<HostId>,
+    pub(crate) target: Vec<HostId>,
+}
+
+/// The size and the load that the leader of a group has measured.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct GroupWeight {
+    pub(crate) group: GroupId,
+    pub(crate) bytes: u64,
+    /// The calls in a second.
+    pub(crate) calls: u32,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupChange {
-    Retarget(Vec<u64>, MoveReason),
+    Retarget(Vec<HostId>, MoveReason),
     /// This replica has reached the target with this epoch.
-    Confirm(u64, u64),
-    Lead(u64),
+    Confirm(ReplicaId, u64),
+    Lead(HostId),
     Policy(Policy),
     /// Whether this replica is broken.
-    Broken(u64, bool),
+    Broken(ReplicaId, bool),
     Split(String, [Bytes; 2]),
     /// The log of the parent has completed (true) or aborted the split with this child.
-    SplitEnded(u64, bool),
+    SplitEnded(GroupId, bool),
     /// The group no longer needs its seed.
     Began,
     /// The group continues with only the data of this replica. Only earlier releases write this.
-    Recover(u64),
+    Recover(ReplicaId),
     Delete,
     /// The recovery with this term has ended before the adoption of the group.
     Recovered(u64),
@@ -231,21 +274,21 @@ pub(crate) enum GroupChange {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalog {
     pub(super) head: Head,
-    pub(crate) records: BTreeMap<u64, Arc<Record>>,
-    pub(crate) names: BTreeMap<String, u64>,
+    pub(crate) records: BTreeMap<GroupId, Arc<Record>>,
+    pub(crate) names: BTreeMap<String, GroupId>,
     pub(super) loads: Loads,
-    pub(crate) moving: BTreeSet<u64>,
+    pub(crate) moving: BTreeSet<GroupId>,
     /// The groups whose records have changed since this list was last taken.
-    pub(crate) changed: Vec<u64>,
+    pub(crate) changed: Vec<GroupId>,
     pub(crate) reserved: BTreeMap<String, Reservation>,
     /// Like `changed`, for the reservations.
     pub(super) changed_names: Vec<String>,
     /// The children of the last splits that their parents have given up. Only the copy of the engine has them, and no snapshot.
-    pub(crate) aborted: BTreeSet<u64>,
+    pub(crate) aborted: BTreeSet<GroupId>,
 }
 
 impl Catalog {
-    pub(crate) fn get(&self, id: u64) -> Option<&Arc<Record>> {
+    pub(crate) fn get(&self, id: GroupId) -> Option<&Arc<Record>> {
         self.records.get(&id).filter(|it| !it.is_deleted())
     }
 
@@ -255,8 +298,8 @@ impl Catalog {
     }
 
     /// Returns whether a group with this id was created, even if it is deleted now.
-    pub(crate) const fn has_issued(&self, id: u64) -> bool {
-        id <= RESERVED.start + self.head.created
+    pub(crate) fn has_issued(&self, id: GroupId) -> bool {
+        id <= placed_group(self.head.created)
     }
 
     /// Returns whether the cluster never had a placed group.
@@ -270,13 +313,18 @@ impl Catalog {
     }
 
     /// Returns the name of each member.
-    pub(crate) fn members(&self) -> &BTreeMap<u64, String> {
+    pub(crate) fn members(&self) -> &BTreeMap<HostId, String> {
         &self.head.roster.names
     }
 
     /// Returns the description of each group that is not being restored.
     /// Also returns the groups that take part in a split, each with the group whose leader continues it.
-    pub(crate) fn listing(&self) -> (BTreeMap<u64, Option<Description>>, BTreeMap<u64, u64>) {
+    pub(crate) fn listing(
+        &self,
+    ) -> (
+        BTreeMap<GroupId, Option<Description>>,
+        BTreeMap<GroupId, GroupId>,
+    ) {
         let splitting = self
             .groups()
             .filter(|it| it.1.has_unfinished_split())
@@ -302,7 +350,7 @@ impl Catalog {
     }
 
     /// Returns a catalog with the same hosts, and only one group.
-    pub(crate) fn with_only(&self, id: u64) -> Self {
+    pub(crate) fn with_only(&self, id: GroupId) -> Self {
         let mut catalog = Self {
             head: self.head.clone(),
             ..Self::default()
@@ -311,12 +359,12 @@ impl Catalog {
         catalog
     }
 
-    pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, &Record)> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &Record)> {
         let records = self.records.iter().map(|(&id, it)| (id, &**it));
         records.filter(|it| !it.1.is_deleted())
     }
 
-    pub(crate) fn set(&mut self, id: u64, record: Option<Arc<Record>>) {
+    pub(crate) fn set(&mut self, id: GroupId, record: Option<Arc<Record>>) {
         if let Some(old) = self.records.remove(&id).filter(|it| !it.is_deleted()) {
             // In a snapshot, another group can have taken the name first.
             if self.names.get(&old.about.name) == Some(&id) {
@@ -338,14 +386,14 @@ impl Catalog {
         self.loads
             .count(record.target(), record.leader, record.weight, sign);
         for &replica in &record.replicas {
-            self.loads.0.entry(host_of(replica)).or_default().stored += sign;
+            self.loads.0.entry(replica.host()).or_default().stored += sign;
         }
     }
 
     /// Returns the id of the group that a command has created or changed, or 0. Returns `None` if the command is no longer valid.
     pub(crate) fn apply(&mut self, change: Change) -> Option<u64> {
         let head = &mut self.head;
-        let stays = |&host: &u64| head.roster.stays(host);
+        let stays = |&host: &HostId| head.roster.stays(host);
         match change {
             Change::Roster(roster) => {
                 head.roster.is_before(roster.version).then_some(())?;
@@ -367,7 +415,9 @@ impl Catalog {
             Change::Weigh(weights) => self.weigh(weights),
             Change::Create(about, hosts, None) => {
                 hosts.iter().all(stays).then_some(())?;
-                return self.add(None, Record::new(about, &hosts, false)?);
+                return self
+                    .add(None, Record::new(about, &hosts, false)?)
+                    .map(|id| id.0);
             }
             Change::Create(about, hosts, Some(ticket)) => {
                 let founder = *hosts.first()?;
@@ -380,28 +430,44 @@ impl Catalog {
                 record.retarget(&hosts, MoveReason::Operator)?;
                 return self
                     .add(None, record)
-                    .inspect(|&id| self.begin_restored(id));
+                    .inspect(|&id| self.begin_restored(id))
+                    .map(|id| id.0);
             }
-            Change::Adopt(about, id, [founders, voters, target]) => {
+            Change::Adopt(
+                about,
+                id,
+                Adoption {
+                    founders,
+                    voters,
+                    target,
+                },
+            ) => {
                 voters.iter().chain(&target).all(stays).then_some(())?;
                 let mut record = Record::new(about, &voters, true)?;
                 record.founders = founders;
                 record.retarget(&target, MoveReason::Operator)?;
-                return self.add(Some(id), record);
+                return self.add(Some(id), record).map(|id| id.0);
             }
             Change::Group(id, epoch, change) => {
                 let record = self.get(id).filter(|it| {
                     epoch.is_none_or(|epoch| epoch == it.epoch || planted!(PlacedOldPlan))
                 })?;
-                return self.change_group(id, Record::clone(record), change);
+                return self
+                    .change_group(id, Record::clone(record), change)
+                    .map(|id| id.0);
             }
         }
         Some(0)
     }
 
-    fn weigh(&mut self, weights: Vec<(u64, u64, u32)>) {
+    fn weigh(&mut self, weights: Vec<GroupWeight>) {
         self.head.balancing.get_or_insert(true);
-        for (id, bytes, calls) in weights {
+        for GroupWeight {
+            group: id,
+            bytes,
+            calls,
+        } in weights
+        {
             if let Some(mut record) = self.get(id).map(|it| Record::clone(it)) {
                 record.weight = record.weight.with(bytes, calls);
                 self.set(id, Some(Arc::new(record)));
@@ -409,8 +475,8 @@ impl Catalog {
         }
     }
 
-    fn add(&mut self, id: Option<u64>, record: Record) -> Option<u64> {
-        let next = Some(RESERVED.start + self.head.created + 1).filter(|it| RESERVED.contains(it));
+    fn add(&mut self, id: Option<GroupId>, record: Record) -> Option<GroupId> {
+        let next = Some(placed_group(self.head.created + 1)).filter(|it| RESERVED.contains(it));
         let id = id.or(next)?;
         if !self.may_take_name(&record.about) || self.records.contains_key(&id) {
             return None;
@@ -421,13 +487,19 @@ impl Catalog {
         Some(id)
     }
 
-    fn change_group(&mut self, id: u64, mut record: Record, change: GroupChange) -> Option<u64> {
+    fn change_group(
+        &mut self,
+        id: GroupId,
+        mut record: Record,
+        change: GroupChange,
+    ) -> Option<GroupId> {
         let (mut result, leader) = (id, record.leader);
         record.epoch += 1;
         match change {
             GroupChange::Retarget(hosts, reason) => {
-                let is_allowed =
-                    |&host: &u64| self.head.roster.stays(host) || record.replica_on(host).is_some();
+                let is_allowed = |&host: &HostId| {
+                    self.head.roster.stays(host) || record.replica_on(host).is_some()
+                };
                 let is_paused = self.head.is_paused && reason != MoveReason::Operator
                     || !self.head.is_balancing() && reason.is_balancing();
                 (hosts.iter().all(is_allowed) && !record.is_splitting() && !is_paused)
@@ -467,7 +539,7 @@ impl Catalog {
             GroupChange::Began => record.seed = record.parent().is_none().then_some(None)?,
             GroupChange::Recover(replica) => {
                 (record.recovered_from, record.is_adopting) = (Some(replica), false);
-                record.found_on(&[host_of(replica)])?;
+                record.found_on(&[replica.host()])?;
             }
             GroupChange::Recovered(term) => record.note_recovery(term)?,
             GroupChange::Delete => {

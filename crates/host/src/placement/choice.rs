@@ -5,12 +5,13 @@ use std::cmp::Reverse;
 use super::Policy;
 use super::view::ClusterView;
 use super::weight::Weight;
+use crate::membership::HostId;
 
 /// Returns a number that orders equally good hosts differently for each group. Otherwise the same hosts would always share groups, and the
 /// replicas of a lost host would all come from two others.
-const fn shuffle(group: u64, host: u64) -> u64 {
+const fn shuffle(group: u64, host: HostId) -> u64 {
     let mixed =
-        (group.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ host).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        (group.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ host.0).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     (mixed ^ mixed >> 31).wrapping_mul(0x94D0_49BB_1331_11EB)
 }
 
@@ -23,15 +24,15 @@ pub(super) struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    fn is_for_leader(&self, host: u64) -> bool {
+    fn is_for_leader(&self, host: HostId) -> bool {
         let zone = self.policy.leader_zone.as_ref();
         zone.is_none_or(|it| self.view.is_in_zone(host, it))
     }
 
     /// Returns how badly a host fits to the other ones: the number of them in its zone, and whether the zone of the leader stays empty.
-    pub(super) fn misfit(&self, host: u64, hosts: &[u64]) -> (usize, bool) {
+    pub(super) fn misfit(&self, host: HostId, hosts: &[HostId]) -> (usize, bool) {
         let zone = self.view.zone(host);
-        let is_neighbor = |&&it: &&u64| it != host && self.view.is_in_zone(it, zone);
+        let is_neighbor = |&&it: &&HostId| it != host && self.view.is_in_zone(it, zone);
         let mut all = hosts.iter().chain([&host]);
         let lacks_leader = !all.any(|&it| self.is_for_leader(it));
         (hosts.iter().filter(is_neighbor).count(), lacks_leader)
@@ -40,10 +41,10 @@ impl Choice<'_> {
     /// Returns the best further host. `cost` decides between those that fit equally well.
     pub(super) fn best<C: Ord>(
         &self,
-        hosts: &[u64],
-        candidates: &[u64],
-        cost: impl Fn(u64) -> C,
-    ) -> Option<u64> {
+        hosts: &[HostId],
+        candidates: &[HostId],
+        cost: impl Fn(HostId) -> C,
+    ) -> Option<HostId> {
         let others = candidates.iter().copied().filter(|it| !hosts.contains(it));
         others.min_by_key(|&it| {
             let (is_unwell, misfit) = (!self.view.is_well(it), self.misfit(it, hosts));
@@ -55,9 +56,9 @@ impl Choice<'_> {
     /// Adds or removes hosts until their number is that of the policy, as far as there are candidates.
     pub(super) fn resize<C: Ord>(
         &self,
-        hosts: &mut Vec<u64>,
-        candidates: &[u64],
-        cost: impl Fn(u64) -> C,
+        hosts: &mut Vec<HostId>,
+        candidates: &[HostId],
+        cost: impl Fn(HostId) -> C,
     ) {
         while hosts.len() < self.policy.replicas {
             let Some(next) = self.best(hosts, candidates, &cost) else {
@@ -82,11 +83,16 @@ impl Choice<'_> {
 
     /// Returns the hosts of a new group, with its leader first. Nothing repairs a group that never starts. So a majority has to be on
     /// hosts that open its kind, even if the zones suffer.
-    pub(super) fn founders(&self, kind: &str, first: Option<u64>, candidates: &[u64]) -> Vec<u64> {
+    pub(super) fn founders(
+        &self,
+        kind: &str,
+        first: Option<HostId>,
+        candidates: &[HostId],
+    ) -> Vec<HostId> {
         let view = self.view;
         let is_doubtful = |it| view.is_avoided(it, kind);
         let cost = |it| (is_doubtful(it), view.burden(it, 0));
-        let works = |&&it: &&u64| view.is_well(it) && !is_doubtful(it);
+        let works = |&&it: &&HostId| view.is_well(it) && !is_doubtful(it);
         let working = Vec::from_iter(candidates.iter().filter(works).copied());
         let mut hosts = Vec::from_iter(first);
         while hosts.iter().filter(works).count() <= self.policy.replicas / 2
@@ -106,13 +112,13 @@ impl Choice<'_> {
     }
 
     /// Returns how badly a host can lead: the number of the others that it cannot reach, and whether it is in the wrong zone.
-    pub(super) fn leader_misfit(&self, host: u64, hosts: &[u64]) -> (usize, bool) {
+    pub(super) fn leader_misfit(&self, host: HostId, hosts: &[HostId]) -> (usize, bool) {
         let misses = self.view.health.cuts.misses(host, hosts.iter().copied());
         (misses, !self.is_for_leader(host))
     }
 
     /// Puts the best leader first. The `current` one stays unless another one is clearly better.
-    pub(super) fn put_leader_first(&self, hosts: &mut [u64], current: Option<u64>) {
+    pub(super) fn put_leader_first(&self, hosts: &mut [HostId], current: Option<HostId>) {
         let all = hosts.to_vec();
         let ignores_numbers = self.weight.was_busy || !self.view.catalog.head.is_balancing();
         hosts.sort_by_key(|&it| {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use almadia::NodeId;
 use metrics::{counter, gauge};
 
 use super::catalog::{Change, GroupChange, Profile, Roster};
@@ -18,9 +17,7 @@ use super::weight::room;
 use crate::group::GroupsView;
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::GroupId;
-use crate::membership::{
-    CATALOG, ClusterChange, FIRST_GROUP, Features, Liveness, ReplicaId, host_of,
-};
+use crate::membership::{CATALOG, ClusterChange, FIRST_GROUP, Features, HostId, Liveness};
 use crate::settings::Settings;
 use crate::status::problem::Problem;
 use crate::storage::Storage;
@@ -57,21 +54,22 @@ pub(crate) struct Coordinator {
     /// What they follow from while no group moves: the index of the catalog, the health of the hosts, and whether this one is isolated.
     recorded: Option<(u64, Health, bool)>,
     /// The members that worked when the problems were recorded. Empty if a changed group has become the first one that lacks a replica.
-    working: Vec<u64>,
+    working: Vec<HostId>,
     pub(crate) jobs: Jobs<CoordinatorDone>,
 }
 
 fn health(roster: &Roster, hosts: &Liveness, groups: &GroupsView, storage: &Storage) -> Health {
     let silent_for = |ticks| {
-        let is_silent = |it| {
-            NodeId::new(it).is_some_and(|it| !hosts.is_alive(it) && hosts.silence(it) >= ticks)
+        let is_silent = |it: HostId| {
+            it.non_zero()
+                .is_some_and(|it| !hosts.is_alive(it) && hosts.silence(it) >= ticks)
         };
         let members = roster.names.keys().copied();
         members
             .filter(|&it| it != storage.me() && is_silent(it))
             .collect()
     };
-    let mut unfit: BTreeSet<u64> = hosts.unable_to_lead().map(NodeId::get).collect();
+    let mut unfit: BTreeSet<HostId> = hosts.unable_to_lead().collect();
     unfit.extend((!groups.is_host_fit(storage)).then_some(storage.me()));
     unfit.retain(|it| roster.names.contains_key(it));
     Health {
@@ -92,9 +90,9 @@ fn new_roster(view: &ClusterView, groups: &GroupsView, storage: &Storage) -> Opt
     let (version, wanted) = ((storage.cluster(), first.applied.0), groups.wanted());
     let known = Some(&view.catalog.head.roster).filter(|it| it.is_before(version))?;
     let members = groups.member_ids().into_iter();
-    let named = members.filter_map(|id| Some((id.get(), first.name(id)?)));
-    let mut names: BTreeMap<u64, String> = named
-        .filter(|(id, name)| wanted.members.wanted.contains(name) && host_of(*id) == *id)
+    let named = members.filter_map(|id| Some((id, first.host_name(id)?)));
+    let mut names: BTreeMap<HostId, String> = named
+        .filter(|(id, name)| wanted.members.wanted.contains(name) && id.masked() == *id)
         .collect();
     // The first group can drop the successor of a lost directory, and add it again. Its placed replicas work meanwhile.
     let Health { silent, lost, .. } = &view.health;
@@ -137,7 +135,7 @@ impl Coordinator {
         let mut health = health(&view.catalog.head.roster, hosts, groups, storage);
         let members = view.catalog.members().keys();
         let starts = members
-            .map(|&it| (it, transport.starts.count(ReplicaId(it))))
+            .map(|&it| (it, transport.starts.count(it)))
             .collect();
         self.observations.note_starts(&starts, &mut health, now);
         view.health = self
@@ -168,12 +166,12 @@ impl Coordinator {
         {
             self.working = view.working_hosts().copied().collect();
             let me = storage.me();
-            let is_heard = |id: NodeId| id.get() == me || hosts.is_alive(id);
+            let is_heard = |id| id == me || hosts.is_alive(id);
             let voters = groups.first().map(|it| it.members());
             self.record_placement(
                 view,
                 groups,
-                voters.is_some_and(|it| !it.has_quorum(is_heard)),
+                voters.is_some_and(|it| !it.has_quorum(|id| is_heard(HostId::of_member(id)))),
             );
         }
         if !leads {
@@ -191,7 +189,7 @@ impl Coordinator {
 
     pub(crate) fn record_changed(&mut self, id: GroupId, catalog: &CatalogCopy, now: u64) {
         if let Some(record) = catalog.record(id).filter(|_| catalog.is_usable()) {
-            self.observations.record_changed(id.0, record, now);
+            self.observations.record_changed(id, record, now);
             if self.problems.is_empty() && catalog.view.missing(record, &[]) > 0 {
                 self.working.clear();
             }
@@ -203,7 +201,7 @@ impl Coordinator {
         catalog: &mut CatalogCopy,
         (reconciler, [may_report, may_warn, may_weigh]): (&Reconciler, [bool; 3]),
         zone: &str,
-        me: u64,
+        me: HostId,
     ) {
         let (head, Some(is_nearly_full)) = (&catalog.view.catalog.head, self.is_nearly_full) else {
             return;
@@ -296,8 +294,7 @@ impl Coordinator {
             return;
         }
         self.recorded = input;
-        let own =
-            |id, record: &Record| record.moving.as_ref().and_then(|_| groups.get(GroupId(id)));
+        let own = |id, record: &Record| record.moving.as_ref().and_then(|_| groups.get(id));
         let stranded = view
             .catalog
             .groups()
@@ -310,7 +307,7 @@ impl Coordinator {
             })
             .filter(|it| !is_isolated && view.is_stranded(it.1, own(it.0, it.1)));
         let stranded = stranded.map(|(group, it)| Problem::MajorityLost {
-            group,
+            group: group.0,
             name: it.about.name.clone(),
             have_all_failed: it.voters.len() > 1
                 && it.voters.iter().all(|id| it.broken.contains(id)),

@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
-use almadia::NodeId;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
-use super::catalog::{Catalog, Change, GroupChange, Head};
+use super::catalog::{Adoption, Catalog, Change, GroupChange, Head};
 use super::error::PlacementError;
 use super::machine::{CatalogMachine, Updates, decode_result, encode};
 use super::orders::Order;
@@ -31,7 +30,7 @@ use crate::jobs::reply;
 use crate::journal::Journal;
 use crate::log::GroupId;
 use crate::machine::{Beginning, SharedReplica};
-use crate::membership::{CATALOG, Members, NamesChange};
+use crate::membership::{CATALOG, HostId, Members, NamesChange, ReplicaId};
 use crate::status::problem::Problem;
 use crate::status::published::Published;
 use crate::storage::{Storage, Written, read_acted, write_acted};
@@ -138,12 +137,12 @@ impl CatalogCopy {
         self.is_usable() && !self.is_lost && !self.is_outdated
     }
 
-    pub(crate) fn has_replicas_on(&self, host: u64) -> bool {
+    pub(crate) fn has_replicas_on(&self, host: HostId) -> bool {
         self.view.catalog.loads.of(host).stored > 0
     }
 
     /// Returns the running members that have replicas.
-    pub(crate) fn storing_hosts(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn storing_hosts(&self) -> impl Iterator<Item = HostId> {
         self.roster()
             .filter(|&it| self.view.is_running(it) && self.has_replicas_on(it))
     }
@@ -158,7 +157,7 @@ impl CatalogCopy {
         Some(format!("{replica}, {:?}", self.view.health))
     }
 
-    pub(crate) fn roster(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn roster(&self) -> impl Iterator<Item = HostId> {
         self.view.catalog.members().keys().copied()
     }
 
@@ -168,7 +167,7 @@ impl CatalogCopy {
     }
 
     pub(crate) fn record(&self, id: GroupId) -> Option<&Record> {
-        self.view.catalog.get(id.0).map(Arc::as_ref)
+        self.view.catalog.get(id).map(Arc::as_ref)
     }
 
     pub(crate) fn enable(&mut self, storage: &mut Storage) {
@@ -251,8 +250,7 @@ impl CatalogCopy {
         }
         updates.apply_to(&mut self.view.catalog);
         self.view.catalog.changed_names.clear();
-        self.changed
-            .extend(self.view.catalog.changed.drain(..).map(GroupId));
+        self.changed.extend(self.view.catalog.changed.drain(..));
         for (number, result) in results {
             if let Some(proposal) = self.proposals.finish(number) {
                 let result = result.as_deref().map(decode_result);
@@ -265,11 +263,11 @@ impl CatalogCopy {
     fn count_planned(&mut self, change: &Change, sign: isize) {
         if let Change::Create(_, hosts, _)
         | Change::Restore(_, hosts, ..)
-        | Change::Adopt(_, _, [.., hosts]) = change
+        | Change::Adopt(_, _, Adoption { target: hosts, .. }) = change
         {
             self.view
                 .planned
-                .count(hosts, hosts[0], Weight::default(), sign);
+                .count_hosts(hosts, Weight::default(), sign);
         }
     }
 
@@ -301,7 +299,7 @@ impl CatalogCopy {
     }
 
     pub(super) fn propose_for(&mut self, id: GroupId, change: GroupChange) {
-        self.propose(Author::Replica(id), vec![Change::Group(id.0, None, change)]);
+        self.propose(Author::Replica(id), vec![Change::Group(id, None, change)]);
     }
 
     pub(crate) fn order(&mut self, order: Order, caller: Orderer) {
@@ -315,9 +313,14 @@ impl CatalogCopy {
     }
 
     pub(crate) fn adopt(&mut self, about: Description, group: &RunningGroup, caller: Orderer) {
-        let lists = [group.founders(), group.members().voters()];
-        let lists = lists.map(|it| it.into_iter().map(NodeId::get).collect());
-        self.order(Order::Adopt(about, group.id().0, lists), caller);
+        let founders = group.founders().into_iter().map(ReplicaId::of).collect();
+        let voters = group
+            .members()
+            .voters()
+            .into_iter()
+            .map(HostId::of_member)
+            .collect();
+        self.order(Order::Adopt(about, group.id(), founders, voters), caller);
     }
 
     /// Passes the waiting commands to the catalog. Ends them if this host no longer takes part in it.
@@ -401,7 +404,7 @@ impl PlacedGroups for CatalogCopy {
     fn replicas_of(&self, name: &str, members: &Members) -> usize {
         let catalog = &self.view.catalog;
         let hosts = members.known.iter().filter(|it| it.1.name == name);
-        let stored: isize = hosts.map(|(id, _)| catalog.loads.of(id.0).stored).sum();
+        let stored: isize = hosts.map(|(&id, _)| catalog.loads.of(id).stored).sum();
         let moving = catalog.moving.iter();
         let adoptions = moving.filter(|id| catalog.records[id].is_adopting);
         planted!(PlacedUndrained => return adoptions.count());

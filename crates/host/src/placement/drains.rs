@@ -4,7 +4,7 @@ use super::copy::CatalogCopy;
 use super::view::ClusterView;
 use crate::cluster::PlacedGroups;
 use crate::group::{GroupsView, RunningGroup};
-use crate::membership::{ClusterChange, FIRST_GROUP, Wanted, host_of};
+use crate::membership::{ClusterChange, FIRST_GROUP, Wanted};
 use crate::tuning::{ELECTION_TICKS, NEEDED_PERIODS};
 
 #[derive(Default)]
@@ -53,7 +53,7 @@ fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
         let hosts = record
             .voters
             .iter()
-            .filter(|&&it| view.is_member(host_of(it)));
+            .filter(|&&it| view.is_member(it.host()));
         record.about.policy.replicas > remaining
             && record.moving.is_none()
             && hosts.count() > remaining

@@ -7,28 +7,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::Catalog;
 use super::record::Record;
-use crate::membership::{Cuts, host_of};
+use crate::log::GroupId;
+use crate::membership::{Cuts, HostId, ReplicaId};
 use crate::tuning::{ELECTION_TICKS, MAX_RESTARTS, MAX_SETBACKS, STEADY_TICKS};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Health {
     /// The members that have been silent for an election timeout, and for the time after which they are repaired.
-    pub(crate) silent: BTreeSet<u64>,
-    pub(crate) lost: BTreeSet<u64>,
+    pub(crate) silent: BTreeSet<HostId>,
+    pub(crate) lost: BTreeSet<HostId>,
     /// The members that store nothing, do not follow the catalog, keep restarting, or are about to stop.
-    pub(crate) unfit: BTreeSet<u64>,
+    pub(crate) unfit: BTreeSet<HostId>,
     pub(crate) cuts: Cuts,
     /// The unfit members that have been so for an election timeout, and for the time after which they are repaired.
-    pub(super) sick: BTreeSet<u64>,
-    pub(super) given_up: BTreeSet<u64>,
+    pub(super) sick: BTreeSet<HostId>,
+    pub(super) given_up: BTreeSet<HostId>,
     /// The groups whose moves have already taken the time after which replicas are repaired.
-    pub(super) overdue: BTreeSet<u64>,
+    pub(super) overdue: BTreeSet<GroupId>,
     /// The hosts on which a replica has failed recently. They receive replicas only if no other host can.
-    pub(super) avoided: BTreeSet<u64>,
+    pub(super) avoided: BTreeSet<HostId>,
     /// The groups that have failed repeatedly on one of these hosts, each with that host.
-    pub(super) barred: BTreeSet<(u64, u64)>,
+    pub(super) barred: BTreeSet<(GroupId, HostId)>,
     /// The groups in which a replica was just reported. If the program is at fault, the reports of the others follow.
-    pub(super) suspect: BTreeSet<u64>,
+    pub(super) suspect: BTreeSet<GroupId>,
 }
 
 impl Health {
@@ -43,7 +44,7 @@ impl Health {
 #[derive(Default)]
 struct Setback {
     /// The last replica that has failed, and the tick at which this host has learned of it.
-    replica: u64,
+    replica: ReplicaId,
     tick: u64,
     count: u32,
 }
@@ -59,25 +60,37 @@ struct Restarts {
 /// What a host has to remember to judge the [`Health`].
 #[derive(Default)]
 pub(super) struct Observations {
-    restarts: BTreeMap<u64, Restarts>,
-    unfit_since: BTreeMap<u64, u64>,
-    moving_since: BTreeMap<u64, u64>,
+    restarts: BTreeMap<HostId, Restarts>,
+    unfit_since: BTreeMap<HostId, u64>,
+    moving_since: BTreeMap<GroupId, u64>,
     /// By the group and the host.
-    setbacks: BTreeMap<(u64, u64), Setback>,
+    setbacks: BTreeMap<(GroupId, HostId), Setback>,
 }
 
 /// Keeps the tick since which each key has been among the `current` ones.
-fn follow(since: &mut BTreeMap<u64, u64>, current: &BTreeSet<u64>, now: u64) {
+fn follow<K: Ord + Copy>(since: &mut BTreeMap<K, u64>, current: &BTreeSet<K>, now: u64) {
     since.retain(|key, _| current.contains(key));
     for &key in current {
         since.entry(key).or_insert(now);
     }
 }
 
+/// Returns the keys that have been there for at least this number of ticks.
+fn lasting<K: Ord + Copy>(since: &BTreeMap<K, u64>, ticks: u64, now: u64) -> BTreeSet<K> {
+    let mut keys = BTreeSet::new();
+    keys.extend(
+        since
+            .iter()
+            .filter(|it| now - it.1 >= ticks)
+            .map(|it| *it.0),
+    );
+    keys
+}
+
 impl Observations {
-    pub(super) fn record_changed(&mut self, id: u64, record: &Record, now: u64) {
+    pub(super) fn record_changed(&mut self, id: GroupId, record: &Record, now: u64) {
         for &replica in &record.broken {
-            let last = self.setbacks.entry((id, host_of(replica))).or_default();
+            let last = self.setbacks.entry((id, replica.host())).or_default();
             if last.replica != replica {
                 (last.replica, last.tick) = (replica, now);
                 last.count = (last.count + 1).min(MAX_SETBACKS);
@@ -88,7 +101,7 @@ impl Observations {
     /// Adds the hosts that keep restarting to the unfit ones, because they are never silent for long. `starts` has a number for each member.
     pub(super) fn note_starts(
         &mut self,
-        starts: &BTreeMap<u64, u32>,
+        starts: &BTreeMap<HostId, u32>,
         health: &mut Health,
         now: u64,
     ) {
@@ -121,13 +134,10 @@ impl Observations {
     ) -> Health {
         follow(&mut self.unfit_since, &health.unfit, now);
         follow(&mut self.moving_since, &catalog.moving, now);
-        let lasting = |since: &BTreeMap<u64, u64>, ticks| {
-            let all = since.iter().filter(|it| now - it.1 >= ticks);
-            all.map(|it| *it.0).collect()
-        };
-        health.sick = lasting(&self.unfit_since, ELECTION_TICKS);
-        health.given_up = lasting(&self.unfit_since, repair_ticks);
-        health.overdue = lasting(&self.moving_since, repair_ticks);
+
+        health.sick = lasting(&self.unfit_since, ELECTION_TICKS, now);
+        health.given_up = lasting(&self.unfit_since, repair_ticks, now);
+        health.overdue = lasting(&self.moving_since, repair_ticks, now);
         self.setbacks.retain(|&(group, host), it| {
             let pause = repair_ticks.saturating_mul(1 << it.count);
             health

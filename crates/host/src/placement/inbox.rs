@@ -7,13 +7,14 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::log::GroupId;
 use crate::machine::AnyReplica;
 use crate::status::published::GroupStatus;
 
 /// A replica on this host whose state may have pending effects.
 #[derive(Clone)]
 pub(crate) struct Source {
-    pub(crate) id: u64,
+    pub(crate) id: GroupId,
     /// Only a placed group has a name.
     pub(crate) name: Option<Arc<str>>,
     pub(crate) replica: Arc<dyn AnyReplica>,
@@ -23,7 +24,7 @@ pub(crate) struct Source {
 /// The replicas that have changed since a runner has last looked.
 #[derive(Default)]
 pub(crate) struct Inbox {
-    sources: Mutex<BTreeMap<u64, Source>>,
+    sources: Mutex<BTreeMap<GroupId, Source>>,
     filled: Notify,
 }
 
@@ -33,7 +34,7 @@ impl Inbox {
         self.filled.notify_one();
     }
 
-    pub(crate) async fn take(&self) -> BTreeMap<u64, Source> {
+    pub(crate) async fn take(&self) -> BTreeMap<GroupId, Source> {
         self.filled.notified().await;
         mem::take(&mut self.sources.lock())
     }

@@ -39,8 +39,8 @@ pub struct LeadershipEvents {
 #[derive(Debug, Default)]
 struct Lists {
     /// The last returned event of each group that the program takes for led.
-    known: BTreeMap<u64, LeadershipEvent>,
-    due: BTreeMap<u64, LeadershipEvent>,
+    known: BTreeMap<GroupId, LeadershipEvent>,
+    due: BTreeMap<GroupId, LeadershipEvent>,
 }
 
 /// The engine's end of [`LeadershipEvents`].
@@ -54,7 +54,7 @@ pub(crate) struct Leaderships(Vec<Listener>);
 
 impl Lists {
     /// Records how this host leads a group now. Returns whether an event is due.
-    fn set(&mut self, group: u64, led: Option<LeadershipEvent>) -> bool {
+    fn set(&mut self, group: GroupId, led: Option<LeadershipEvent>) -> bool {
         let known = self.known.get(&group);
         if known == led.as_ref() {
             self.due.remove(&group);
@@ -125,7 +125,7 @@ fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) -> Option
 
 impl Listener {
     fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) {
-        if self.lists.lock().set(id.0, leadership(id, catalog, groups)) {
+        if self.lists.lock().set(id, leadership(id, catalog, groups)) {
             // One waiting signal is enough.
             _ = self.signals.try_send(());
         }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use almadia::NodeId;
 use tokio::sync::oneshot::Sender;
 
 use super::copy::CatalogCopy;
@@ -13,7 +12,7 @@ use crate::group::{Groups, RunningGroup};
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Delivery, Reader};
-use crate::membership::host_of;
+use crate::membership::{HostId, ReplicaId};
 
 /// The replica, and the term in which it leads if it has to. `None` if the caller has to ask again.
 type Found = Option<(Arc<dyn AnyReplica>, Option<u64>)>;
@@ -29,18 +28,18 @@ pub(crate) struct LocalRead {
 impl LocalRead {
     pub(crate) fn begin(
         self,
-        host: u64,
+        host: HostId,
         catalog: &CatalogCopy,
         reconciler: &Reconciler,
         router: &Router,
         groups: &mut Groups,
     ) {
         let (id, record) = (self.group, catalog.record(self.group));
-        let votes_here = record.is_some_and(|it| it.voters.iter().any(|&it| host_of(it) == host));
+        let votes_here = record.is_some_and(|it| it.voters.iter().any(|&it| it.host() == host));
         let serves = |it: &&RunningGroup| {
             let (own, members) = (it.replica(), it.members());
             // A recovery can have replaced this replica. A new one may need a long transfer before it votes.
-            record.is_some_and(|it| it.replicas.contains(&own.get()))
+            record.is_some_and(|it| it.replicas.contains(&ReplicaId::of(own)))
                 && (votes_here || members.is_voter(own))
                 && (it.is_leader() || !self.must_lead)
         };
@@ -60,12 +59,15 @@ impl LocalRead {
                 let leader = groups
                     .get(id)
                     .and_then(RunningGroup::other_leader)
-                    .map(NodeId::get)
+                    .map(ReplicaId::of)
                     .or_else(|| router.leader(id));
                 let recorded = record
                     .map(|it| it.leader)
                     .filter(|&it| catalog.view.is_running(it));
-                let other = leader.map(host_of).or(recorded).filter(|&it| it != host);
+                let other = leader
+                    .map(ReplicaId::host)
+                    .or(recorded)
+                    .filter(|&it| it != host);
                 Err(ReadError::not_leader(other.and_then(|it| {
                     catalog.catalog().members().get(&it).cloned()
                 })))

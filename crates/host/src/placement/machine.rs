@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Change, GroupChange, Head, Reservation};
 use super::record::Record;
+use crate::log::GroupId;
 use crate::machine::{Command, StateMachine};
 use crate::service::format::decode_own;
 use crate::small::SMALL_BYTES;
@@ -42,16 +43,16 @@ pub(super) fn decode_result(mut result: &[u8]) -> Option<u64> {
 #[derive(Default)]
 pub(crate) struct Updates {
     head: Option<Head>,
-    pub(super) records: BTreeMap<u64, Option<Arc<Record>>>,
+    pub(super) records: BTreeMap<GroupId, Option<Arc<Record>>>,
     reserved: BTreeMap<String, Option<Reservation>>,
-    aborted: Vec<u64>,
+    aborted: Vec<GroupId>,
 }
 
 /// The content of a snapshot. Without reservations, it has the format of earlier releases.
 #[derive(Deserialize)]
 struct Stored(
     Head,
-    BTreeMap<u64, Arc<Record>>,
+    BTreeMap<GroupId, Arc<Record>>,
     #[serde(default)] BTreeMap<String, Reservation>,
 );
 

@@ -7,7 +7,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::catalog::Change;
+use super::catalog::{Change, GroupWeight};
 use super::copy::{Author, CatalogCopy};
 use super::reconciler::Reconciler;
 use super::sizes::{Measured, Sizes};
@@ -107,7 +107,11 @@ impl Meter {
                 return true;
             };
             let new = trend.add(stored, it.size_bytes, calls as f64 / seconds);
-            weights.extend((new != stored).then_some((id.0, new.bytes, new.calls)));
+            weights.extend((new != stored).then_some(GroupWeight {
+                group: id,
+                bytes: new.bytes,
+                calls: new.calls,
+            }));
             new != stored || !trend.is_idle() || !it.is_measured || it.job.is_some()
         });
         let changes = weights
@@ -123,11 +127,11 @@ impl Meter {
         };
         let subjects = self.active.iter_mut().filter_map(|(&id, it)| {
             // No job is running, so an unfinished one hangs at some group.
-            ((!it.is_measured || it.job.is_some()) && self.sizes.can_measure(id.0)).then_some(())?;
+            ((!it.is_measured || it.job.is_some()) && self.sizes.can_measure(id)).then_some(())?;
             let group = groups.get(id).filter(|it| !it.is_machine_stuck())?;
             let kind = reconciler.kind_of(reconciler.mark_of(id)?)?;
             (it.is_measured, it.job) = (true, Some(number));
-            Some((id.0, kind, Arc::clone(&group.applier.replica)))
+            Some((id, kind, Arc::clone(&group.applier.replica)))
         });
         let subjects = Vec::from_iter(subjects);
         if !subjects.is_empty() {
@@ -142,7 +146,7 @@ impl Meter {
     pub(crate) fn done(&mut self, (number, sizes): Measured) {
         self.sizes.finish(number);
         for (id, it) in self.active.iter_mut().filter(|it| it.1.job == Some(number)) {
-            (it.job, it.size_bytes) = (None, sizes.get(&id.0).copied());
+            (it.job, it.size_bytes) = (None, sizes.get(&id).copied());
         }
     }
 }

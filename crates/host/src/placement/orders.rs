@@ -5,14 +5,15 @@ use std::ops::Bound::Included;
 
 use bytes::Bytes;
 
-use super::catalog::{Amendment, Change, GroupChange};
+use super::catalog::{Adoption, Amendment, Change, GroupChange};
 use super::choice::Choice;
 use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
 use super::record::{Description, Record, hosts_of};
 use super::view::ClusterView;
 use super::weight::Weight;
 use super::{MoveReason, Policy};
-use crate::membership::host_of;
+use crate::log::GroupId;
+use crate::membership::{HostId, ReplicaId};
 
 const UNUSABLE: &str =
     "cannot take the replica: it must be a running member that knows the kind and has free space";
@@ -21,18 +22,18 @@ const UNUSABLE: &str =
 pub(crate) enum Order {
     Create(Description),
     /// Creates a group on this host from the backup with this ticket.
-    Restore(Description, u64, u64),
+    Restore(Description, HostId, u64),
     /// Like `Restore`, for a reserved name. The group leaves this host unless it belongs there, and need not meet its policy.
-    RestoreSaved(Description, u64, u64),
-    /// Adopts the group with this id, these first voters, and these current voters.
-    Adopt(Description, u64, [Vec<u64>; 2]),
+    RestoreSaved(Description, HostId, u64),
+    /// Adopts a group with these first voters, whose current voters are on these hosts.
+    Adopt(Description, GroupId, Vec<ReplicaId>, Vec<HostId>),
     Pause(bool),
     Balance(bool),
     Amend(Amendment),
     /// A command that a restore has chosen.
     Decided(Change),
     /// Changes the group with this name. With an id, a later group with the same name does not count.
-    Group(String, Option<u64>, GroupOrder),
+    Group(String, Option<GroupId>, GroupOrder),
 }
 
 #[derive(Clone)]
@@ -52,7 +53,7 @@ pub(crate) enum GroupOrder {
 }
 
 impl ClusterView {
-    pub(crate) fn find(&self, name: &str) -> Result<(u64, &Record), PlacementError> {
+    pub(crate) fn find(&self, name: &str) -> Result<(GroupId, &Record), PlacementError> {
         if self.catalog.reserved.contains_key(name) {
             return Err(PlacementError::Restoring(name.to_owned()));
         }
@@ -75,7 +76,7 @@ impl ClusterView {
     }
 
     /// Like [`find`](Self::find), for a group that takes calls.
-    pub(crate) fn find_serving(&self, name: &str) -> Result<(u64, &Record), PlacementError> {
+    pub(crate) fn find_serving(&self, name: &str) -> Result<(GroupId, &Record), PlacementError> {
         Some(self.find(name)?)
             .filter(|(_, it)| !it.is_restoring())
             .ok_or_else(|| PlacementError::Restoring(name.to_owned()))
@@ -98,7 +99,7 @@ impl ClusterView {
                 .restoring_hosts(&about, None)?
                 .map(|it| Change::Restore(about, it, host, ticket)),
             Order::Decided(change) => Some(change),
-            Order::Adopt(about, id, [founders, voters]) => {
+            Order::Adopt(about, id, founders, voters) => {
                 if self.catalog.records.contains_key(&id) {
                     return Err(PlacementError::Group(id.to_string(), "is placed already"));
                 }
@@ -111,8 +112,17 @@ impl ClusterView {
                     let reason = "votes in the group, so it must register the kind first";
                     return Err(PlacementError::Member(self.name(host), reason));
                 }
-                self.first_hosts(&about, None, false)?
-                    .map(|it| Change::Adopt(about, id, [founders, voters, it]))
+                self.first_hosts(&about, None, false)?.map(|target| {
+                    Change::Adopt(
+                        about,
+                        id,
+                        Adoption {
+                            founders,
+                            voters,
+                            target,
+                        },
+                    )
+                })
             }
             Order::Amend(amendment) => Some(Change::Amend(amendment)),
             Order::Pause(is_paused) => Some(Change::Pause(is_paused)),
@@ -163,11 +173,11 @@ impl ClusterView {
     fn first_hosts(
         &self,
         about: &Description,
-        first: Option<u64>,
+        first: Option<HostId>,
         may_lack: bool,
-    ) -> Result<Option<Vec<u64>>, PlacementError> {
+    ) -> Result<Option<Vec<HostId>>, PlacementError> {
         self.check_name(&about.name)?;
-        let mut usable: Vec<u64> = self.usable(&about.kind).collect();
+        let mut usable: Vec<HostId> = self.usable(&about.kind).collect();
         let wanted = about.policy.replicas;
         if may_lack && (wanted / 2 + 1..wanted).contains(&usable.len()) {
             // The group begins like one whose host was lost afterwards.
@@ -190,9 +200,9 @@ impl ClusterView {
     pub(super) fn choose_hosts(
         &self,
         about: &Description,
-        first: Option<u64>,
-        usable: &[u64],
-    ) -> Vec<u64> {
+        first: Option<HostId>,
+        usable: &[HostId],
+    ) -> Vec<HostId> {
         let choice = Choice {
             view: self,
             policy: &about.policy,
@@ -251,7 +261,7 @@ impl ClusterView {
 
     /// A paused catalog refuses changes of leaders, so it gets a move without new replicas.
     fn move_leader(&self, record: &Record, to: String) -> Result<GroupChange, PlacementError> {
-        let is_wanted = |&it: &u64| self.name(host_of(it)) == to && self.works(record, it);
+        let is_wanted = |&it: &ReplicaId| self.name(it.host()) == to && self.works(record, it);
         let Some(at) = record.target().iter().position(is_wanted) else {
             let reason = "has no running replica of the group";
             return Err(PlacementError::Member(to, reason));

@@ -17,10 +17,11 @@ use super::catalog::{Change, GroupChange};
 use super::choice::Choice;
 use super::record::{Record, hosts_of};
 use super::view::ClusterView;
-use crate::membership::host_of;
+use crate::log::GroupId;
+use crate::membership::{HostId, ReplicaId};
 use crate::tuning::LEADERS_PER_MOVE;
 
-type Records = Vec<(u64, Arc<Record>)>;
+type Records = Vec<(GroupId, Arc<Record>)>;
 
 /// The measures that moves could clearly improve.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -54,12 +55,12 @@ struct Planner {
     changes: Vec<Change>,
     uneven: Imbalance,
     /// The bytes that moves are bringing to each host.
-    arriving: BTreeMap<u64, u64>,
+    arriving: BTreeMap<HostId, u64>,
     /// The number of moves in which each host takes part.
-    moves: BTreeMap<u64, usize>,
+    moves: BTreeMap<HostId, usize>,
     max_moves: usize,
     /// The hosts that can receive each kind now.
-    candidates: BTreeMap<String, Vec<u64>>,
+    candidates: BTreeMap<String, Vec<HostId>>,
 }
 
 /// Returns the next changes, and the imbalance before them.
@@ -136,7 +137,7 @@ impl Planner {
     fn decide(
         &mut self,
         records: &mut Records,
-        mut change: impl FnMut(&mut Self, u64, &Record) -> Option<GroupChange>,
+        mut change: impl FnMut(&mut Self, GroupId, &Record) -> Option<GroupChange>,
     ) {
         records.retain(|(id, record)| {
             let Some(change) = change(self, *id, record) else {
@@ -155,22 +156,22 @@ impl Planner {
         });
     }
 
-    fn choice<'a>(&'a self, salt: u64, record: &'a Record) -> Choice<'a> {
+    fn choice<'a>(&'a self, id: GroupId, record: &'a Record) -> Choice<'a> {
         Choice {
             view: &self.view,
             policy: &record.about.policy,
             weight: record.weight,
-            salt,
+            salt: id.0,
         }
     }
 
-    fn is_busy(&self, host: u64) -> bool {
+    fn is_busy(&self, host: HostId) -> bool {
         let moves = self.moves.get(&host);
         moves.is_some_and(|&it| it >= self.max_moves)
     }
 
     /// Returns the running hosts that gain or lose a replica.
-    fn involved(&self, record: &Record, target: &[u64]) -> Vec<u64> {
+    fn involved(&self, record: &Record, target: &[HostId]) -> Vec<HostId> {
         let voters = hosts_of(&record.voters);
         let all = voters.iter().chain(target).copied();
         all.filter(|it| voters.contains(it) != target.contains(it) && self.view.is_running(*it))
@@ -178,7 +179,7 @@ impl Planner {
     }
 
     /// A move that waits for a host must not keep other groups from being repaired.
-    fn count_move(&mut self, record: &Record, target: &[u64]) {
+    fn count_move(&mut self, record: &Record, target: &[HostId]) {
         if self.view.has_majority(record) && target.iter().all(|&it| self.view.is_running(it)) {
             for host in self.involved(record, target) {
                 *self.moves.entry(host).or_default() += 1;
@@ -189,8 +190,8 @@ impl Planner {
         }
     }
 
-    fn candidates(&self, id: u64, record: &Record) -> Vec<u64> {
-        let is_possible = |&host: &u64| match record.replica_on(host) {
+    fn candidates(&self, id: GroupId, record: &Record) -> Vec<HostId> {
+        let is_possible = |&host: &HostId| match record.replica_on(host) {
             Some(replica) => {
                 !record.broken.contains(&replica) && !self.is_cut_off(id, record, replica)
             }
@@ -201,7 +202,8 @@ impl Planner {
         };
         let mut hosts = self.candidates[&record.about.kind].clone();
         // A voter that was about to leave can stay, even on a nearly full disk.
-        let can_stay = |&it: &u64| self.view.is_well(it) && self.view.catalog.head.roster.stays(it);
+        let can_stay =
+            |&it: &HostId| self.view.is_well(it) && self.view.catalog.head.roster.stays(it);
         hosts.extend(hosts_of(&record.voters).into_iter().filter(can_stay));
         hosts.retain(is_possible);
         hosts
@@ -209,20 +211,21 @@ impl Planner {
 
     /// Returns whether a move does not end because of a cut at this replica: another host cannot reach a new replica, or none of the
     /// voters that remain of a shrinking group reaches all others.
-    fn is_cut_off(&self, id: u64, record: &Record, replica: u64) -> bool {
+    fn is_cut_off(&self, id: GroupId, record: &Record, replica: ReplicaId) -> bool {
         let (health, target) = (&self.view.health, record.target());
-        let misses = |from, to: &[u64]| health.cuts.misses(from, to.iter().copied()) > 0;
-        let cannot_lead = |it: &u64| record.voters.contains(it) && misses(*it, target);
+        let misses =
+            |from, to: &[ReplicaId]| health.cuts.misses(from, to.iter().map(|it| it.host())) > 0;
+        let cannot_lead = |it: &ReplicaId| record.voters.contains(it) && misses(it.host(), target);
         health.overdue.contains(&id)
             && match record.voters.contains(&replica) {
                 true => target.iter().all(cannot_lead) && misses(record.leader, &[replica]),
-                false => misses(replica, &record.replicas),
+                false => misses(replica.host(), &record.replicas),
             }
     }
 
     /// Returns why a replica has to leave the target.
-    fn fault(&self, id: u64, record: &Record, replica: u64) -> Option<MoveReason> {
-        let (view, host) = (&self.view, host_of(replica));
+    fn fault(&self, id: GroupId, record: &Record, replica: ReplicaId) -> Option<MoveReason> {
+        let (view, host) = (&self.view, replica.host());
         let lacks_space = !record.voters.contains(&replica)
             && view.profile(host).is_some_and(|it| it.is_nearly_full);
         if view.is_gone(record, replica)
@@ -235,9 +238,14 @@ impl Planner {
         (!view.catalog.head.roster.stays(host)).then_some(MoveReason::Drain)
     }
 
-    fn retarget(&mut self, id: u64, record: &Record, reason: MoveReason) -> Option<GroupChange> {
+    fn retarget(
+        &mut self,
+        id: GroupId,
+        record: &Record,
+        reason: MoveReason,
+    ) -> Option<GroupChange> {
         let (target, wanted) = (record.target(), record.about.policy.replicas);
-        let is_faulty = |&replica: &u64| self.fault(id, record, replica) == Some(reason);
+        let is_faulty = |&replica: &ReplicaId| self.fault(id, record, replica) == Some(reason);
         let mut hosts = match reason {
             MoveReason::Repair if target.len() < wanted => self.mend(id, record, reason)?,
             MoveReason::Repair | MoveReason::Drain if target.iter().any(is_faulty) => {
@@ -256,7 +264,7 @@ impl Planner {
             }
         };
         // A group that moves already has its place in the limits.
-        let is_busy = |&host: &u64| self.is_busy(host);
+        let is_busy = |&host: &HostId| self.is_busy(host);
         if record.moving.is_none() && self.involved(record, &hosts).iter().any(is_busy) {
             return None;
         }
@@ -268,8 +276,8 @@ impl Planner {
     }
 
     /// Ends a move that waits for a replica with a fault, while the planner is paused. The group gets no further replica.
-    fn end_move(&self, id: u64, record: &Record) -> Option<GroupChange> {
-        let is_faulty = |&it: &u64| self.fault(id, record, it) == Some(MoveReason::Repair);
+    fn end_move(&self, id: GroupId, record: &Record) -> Option<GroupChange> {
+        let is_faulty = |&it: &ReplicaId| self.fault(id, record, it) == Some(MoveReason::Repair);
         let moving = record.moving.as_ref()?;
         let mut awaited = moving
             .target
@@ -287,10 +295,10 @@ impl Planner {
     }
 
     /// Returns a voter that has to be repaired, if a majority has confirmed the move and it waits only for such voters.
-    fn absent_voter(&self, id: u64, record: &Record) -> Option<u64> {
+    fn absent_voter(&self, id: GroupId, record: &Record) -> Option<ReplicaId> {
         let (target, confirmed) = (record.target(), &record.moving.as_ref()?.confirmed);
         let awaited = Vec::from_iter(target.iter().copied().filter(|it| !confirmed.contains(it)));
-        let is_absent = |&it: &u64| self.fault(id, record, it) == Some(MoveReason::Repair);
+        let is_absent = |&it: &ReplicaId| self.fault(id, record, it) == Some(MoveReason::Repair);
         (2 * awaited.len() < target.len() && awaited.iter().all(is_absent))
             .then_some(*awaited.first()?)
     }
@@ -301,11 +309,11 @@ impl Planner {
             .replicas
             .iter()
             .filter(|it| !record.target().contains(it));
-        !record.is_adopting && !leaving.any(|&it| self.view.is_member(host_of(it)))
+        !record.is_adopting && !leaving.any(|&it| self.view.is_member(it.host()))
     }
 
     /// Confirms a move in the place of an absent voter. This is possible only if no replica leaves, because that voter could still need it.
-    fn complete(&self, id: u64, record: &Record) -> Option<GroupChange> {
+    fn complete(&self, id: GroupId, record: &Record) -> Option<GroupChange> {
         let epoch = record.moving.as_ref()?.target.epoch;
         let absent = self
             .absent_voter(id, record)
@@ -313,22 +321,23 @@ impl Planner {
         Some(GroupChange::Confirm(absent, epoch))
     }
 
-    fn count_change(&mut self, record: &Record, hosts: &[u64]) {
+    fn count_change(&mut self, record: &Record, hosts: &[HostId]) {
         self.view
             .planned
             .count(record.target(), record.leader, record.weight, -1);
-        self.view.planned.count(hosts, hosts[0], record.weight, 1);
+        self.view.planned.count_hosts(hosts, record.weight, 1);
     }
 
     /// Replaces the replicas with faults, and corrects their number.
-    fn mend(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
+    fn mend(&self, id: GroupId, record: &Record, reason: MoveReason) -> Option<Vec<HostId>> {
         let (view, target) = (&self.view, record.target());
         let is_suspect = view.health.suspect.contains(&id);
         if record.moving.is_none() && (is_suspect || !view.has_majority(record)) {
             return None;
         }
-        let is_sound = |&&replica: &&u64| self.fault(id, record, replica).is_none();
-        let (sound, mut faulty): (Vec<u64>, Vec<u64>) = target.iter().partition(is_sound);
+        let is_sound = |&&replica: &&ReplicaId| self.fault(id, record, replica).is_none();
+        let (sound, mut faulty): (Vec<ReplicaId>, Vec<ReplicaId>) =
+            target.iter().partition(is_sound);
         let mut hosts = hosts_of(&sound);
         // A repair does not wait for the emptiest host.
         let cost = |it| {
@@ -347,9 +356,9 @@ impl Planner {
         // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new incarnation on its host.
         let may_return = |it| {
             !record.broken.contains(&it)
-                && (view.catalog.head.roster.stays(host_of(it)) || !view.is_lost(host_of(it)))
+                && (view.catalog.head.roster.stays(it.host()) || !view.is_lost(it.host()))
         };
-        let is_leaving = |&&it: &&u64| !target.contains(&it) && !hosts.contains(&host_of(it));
+        let is_leaving = |&&it: &&ReplicaId| !target.contains(&it) && !hosts.contains(&it.host());
         // But the move would never end with a voter that cannot confirm it. Once the target is without faults, no such voter returns.
         let is_stuck = self.absent_voter(id, record).is_some() && !self.keeps_replicas(record);
         let needs_work = is_stuck || faulty.is_empty();
@@ -359,25 +368,25 @@ impl Planner {
         hosts.extend(hosts_of(&faulty));
         hosts.truncate(record.about.policy.replicas);
         let is_same =
-            hosts.len() == target.len() && target.iter().all(|&it| hosts.contains(&host_of(it)));
+            hosts.len() == target.len() && target.iter().all(|&it| hosts.contains(&it.host()));
         // The target becomes too small only if the rest is a running majority, or if the group keeps all its voters.
         let wanted = record.about.policy.replicas;
         let is_enough = hosts.len() >= wanted.min(target.len())
             || hosts.len() > wanted / 2 && hosts.iter().all(|&it| view.is_running(it))
-            || record.voters.iter().all(|&it| hosts.contains(&host_of(it)));
+            || record.voters.iter().all(|&it| hosts.contains(&it.host()));
         (!is_same && is_enough).then_some(hosts)
     }
 
-    fn is_healthy(&self, id: u64, record: &Record) -> bool {
+    fn is_healthy(&self, id: GroupId, record: &Record) -> bool {
         let works =
-            |&it: &u64| self.fault(id, record, it).is_none() && self.view.is_well(host_of(it));
+            |&it: &ReplicaId| self.fault(id, record, it).is_none() && self.view.is_well(it.host());
         record.is_at_rest()
             && record.voters.len() == record.about.policy.replicas
             && record.voters.iter().all(works)
     }
 
     /// Returns the further hosts to which a replica of a healthy group can move. Only the zones matter more than the room.
-    fn receivers(&self, id: u64, record: &Record, reason: MoveReason) -> Vec<u64> {
+    fn receivers(&self, id: GroupId, record: &Record, reason: MoveReason) -> Vec<HostId> {
         let (health, voters) = (&self.view.health, hosts_of(&record.voters));
         let mut hosts = self.candidates(id, record);
         hosts.retain(|it| {
@@ -391,7 +400,7 @@ impl Planner {
     }
 
     /// Exchanges one host of a healthy group, for the zones or for the numbers of replicas.
-    fn improve(&self, id: u64, record: &Record, reason: MoveReason) -> Option<Vec<u64>> {
+    fn improve(&self, id: GroupId, record: &Record, reason: MoveReason) -> Option<Vec<HostId>> {
         let (view, choice) = (&self.view, self.choice(id, record));
         let hosts = hosts_of(&record.voters);
         if !self.is_healthy(id, record) || reason == MoveReason::Balance && record.weight.bytes > 0
@@ -399,12 +408,12 @@ impl Planner {
             return None;
         }
         let is_for_zones = reason == MoveReason::Zones;
-        let fits = |&host: &u64| choice.misfit(host, &hosts) == (0, false);
+        let fits = |&host: &HostId| choice.misfit(host, &hosts) == (0, false);
         if is_for_zones && hosts.iter().all(fits) || hosts.iter().all(|&it| self.is_busy(it)) {
             return None;
         }
         let candidates = self.receivers(id, record, reason);
-        let exchange = |&old: &u64| {
+        let exchange = |&old: &HostId| {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);
             let cost = |it| (view.burden(it, record.weight.bytes), self.is_busy(it));
@@ -422,12 +431,12 @@ impl Planner {
         best.map(|it| it.1)
     }
 
-    fn lead(&mut self, id: u64, record: &Record) -> Option<GroupChange> {
+    fn lead(&mut self, id: GroupId, record: &Record) -> Option<GroupChange> {
         let mut hosts = hosts_of(record.target());
         self.choice(id, record)
             .put_leader_first(&mut hosts, Some(record.leader));
         let is_new =
-            |&it: &u64| it != record.leader && record.is_at_rest() && self.view.is_well(it);
+            |&it: &HostId| it != record.leader && record.is_at_rest() && self.view.is_well(it);
         let leader = hosts.first().copied().filter(is_new)?;
         self.count_change(record, &hosts);
         Some(GroupChange::Lead(leader))

@@ -42,7 +42,7 @@ use crate::group::{Groups, GroupsView, LifeCycle, LifeDone, RunningGroup};
 use crate::journal::LogLine;
 use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::Backup;
-use crate::membership::{CATALOG, ClusterChange, RESERVED};
+use crate::membership::{CATALOG, ClusterChange, RESERVED, ReplicaId};
 use crate::small::IdMap;
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
@@ -59,7 +59,7 @@ pub(crate) struct Local<'a> {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Mark {
-    pub(crate) replica: u64,
+    pub(crate) replica: ReplicaId,
     pub(crate) name: String,
     pub(crate) kind: String,
     /// A recovery can lose the record that says this. Other marks have the format of earlier releases.
@@ -88,7 +88,7 @@ impl Mark {
         GroupInfo {
             id: id.0,
             name: self.name.clone(),
-            replica: self.replica,
+            replica: self.replica.0,
         }
     }
 }
@@ -326,12 +326,12 @@ impl Reconciler {
 
     /// Returns whether the next tick has to review the group again.
     fn review_one(&mut self, id: GroupId, local: &mut Local<'_>) -> bool {
-        let record = local.catalog.view.catalog.records.get(&id.0).cloned();
+        let record = local.catalog.view.catalog.records.get(&id).cloned();
         let (record, now) = (record.as_deref(), local.groups.now());
         let assigned = record.and_then(|it| Some((it.replica_on(local.storage.me())?, it)));
         let Some(Incarnation { mark, stage, .. }) = self.incarnations.get(&id).map(Box::as_ref)
         else {
-            let adopted = record.filter(|_| !RESERVED.contains(&id.0));
+            let adopted = record.filter(|_| !RESERVED.contains(&id));
             let waits = adopted.and_then(|it| self.take_over(id, it, local));
             return waits.unwrap_or_else(|| {
                 assigned.is_some_and(|(replica, it)| self.mark(id, replica, it, local))
@@ -426,18 +426,24 @@ impl Reconciler {
         }
         if !local.life_cycle.is_adopted(id) {
             // Afterwards, no call can open the group again on a host that has destroyed its replica.
-            self.requests.push(ClusterChange::Adopt(id.0));
+            self.requests.push(ClusterChange::Adopt(id));
         } else if local.life_cycle.is_using(id, local.groups) {
             local.life_cycle.close_at_once(id, local.groups);
         } else {
-            local.life_cycle.listed().contains(&id.0).then_some(())?;
-            self.mark(id, local.storage.me(), record, local);
+            local.life_cycle.listed().contains(&id).then_some(())?;
+            self.mark(id, local.storage.me().member(), record, local);
         }
         Some(true)
     }
 
     /// Begins an incarnation. Returns whether this has to wait, because the remaining space is reserved for votes.
-    fn mark(&mut self, id: GroupId, replica: u64, record: &Record, local: &mut Local<'_>) -> bool {
+    fn mark(
+        &mut self,
+        id: GroupId,
+        replica: ReplicaId,
+        record: &Record,
+        local: &mut Local<'_>,
+    ) -> bool {
         if !local.storage.is_disk_full() {
             let (name, kind) = (record.about.name.clone(), record.about.kind.clone());
             let mark = Mark {
@@ -519,9 +525,9 @@ impl Reconciler {
     /// Asserts that only marked replicas run, and that no replica loses its data while it runs.
     pub(crate) fn check_invariants(&self, groups: &GroupsView) {
         for group in groups.all().filter(|it| it.is_placed()) {
-            let (id, replica) = (group.id(), group.replica().get());
+            let (id, replica) = (group.id(), group.replica_id());
             // An adopted group can apply a directive before its host has taken it over.
-            if !RESERVED.contains(&id.0) && !self.incarnations.contains_key(&id) {
+            if !RESERVED.contains(&id) && !self.incarnations.contains_key(&id) {
                 continue;
             }
             let is_open = self.incarnations.get(&id).is_some_and(|it| {

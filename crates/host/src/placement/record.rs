@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::trailing::serialize_trailing;
 use super::weight::Weight;
 use super::{MoveReason, Policy};
-use crate::membership::{ROUTE, Target, era_of, host_of, incarnation_of, next_era, replica_id};
+use crate::log::GroupId;
+use crate::membership::{HostId, ROUTE, ReplicaId, Target, era_of, next_era};
 use crate::storage::Hold;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -25,7 +26,7 @@ pub(crate) struct Description {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin {
     pub(crate) backup: u64,
-    pub(crate) group: u64,
+    pub(crate) group: GroupId,
     /// Whether the group never runs timers and effects.
     pub(crate) is_inert: bool,
 }
@@ -34,7 +35,7 @@ impl Origin {
     /// The origin of an inert group that names no backup.
     pub(crate) const INERT: Self = Self {
         backup: 0,
-        group: 0,
+        group: GroupId::NONE,
         is_inert: true,
     };
 }
@@ -61,22 +62,22 @@ pub(crate) struct Record {
     /// Rises with each change, so that a decision from an older record is refused.
     pub(crate) epoch: u64,
     /// The voters at the beginning of the log.
-    pub(crate) founders: Vec<u64>,
+    pub(crate) founders: Vec<ReplicaId>,
     /// The voters after the last complete move.
-    pub(crate) voters: Vec<u64>,
+    pub(crate) voters: Vec<ReplicaId>,
     /// All replicas that must exist, at most one on each host. Empty for an adopted group that was deleted.
-    pub(crate) replicas: Vec<u64>,
-    pub(super) broken: Vec<u64>,
+    pub(crate) replicas: Vec<ReplicaId>,
+    pub(super) broken: Vec<ReplicaId>,
     /// The host that should lead.
-    pub(crate) leader: u64,
+    pub(crate) leader: HostId,
     /// The last incarnation on each host.
-    incarnations: LiteMap<u64, u16>,
+    incarnations: LiteMap<HostId, u16>,
     pub(crate) moving: Option<Box<Move>>,
     pub(crate) seed: Option<Box<Seed>>,
     /// The group that is being split off.
-    pub(crate) child: Option<u64>,
+    pub(crate) child: Option<GroupId>,
     /// The former id of the only founder, which continues with the data of that replica.
-    pub(super) recovered_from: Option<u64>,
+    pub(super) recovered_from: Option<ReplicaId>,
     /// Whether the group was on all hosts before its current move. Any host may then have a voter with incarnation 0.
     pub(crate) is_adopting: bool,
     #[serde(default)]
@@ -106,7 +107,7 @@ pub(crate) struct Move {
     pub(crate) target: Target,
     pub(crate) reason: MoveReason,
     /// The voters that durably know that the target is reached.
-    pub(crate) confirmed: Vec<u64>,
+    pub(crate) confirmed: Vec<ReplicaId>,
 }
 
 /// The source of the first state of a group that has not begun yet.
@@ -115,18 +116,18 @@ pub(crate) enum Seed {
     /// The only founder has a backup under this ticket.
     Backup(u64),
     /// The parent until it has completed the split, and the commands for the parent and for the child.
-    Split(Option<u64>, [Bytes; 2]),
+    Split(Option<GroupId>, [Bytes; 2]),
     /// A split that cannot end, because its commands or its parent are lost. The child keeps all data of the parent.
     LostSplit,
 }
 
-pub(super) fn hosts_of(replicas: &[u64]) -> Vec<u64> {
-    replicas.iter().copied().map(host_of).collect()
+pub(super) fn hosts_of(replicas: &[ReplicaId]) -> Vec<HostId> {
+    replicas.iter().copied().map(ReplicaId::host).collect()
 }
 
 impl Record {
     /// Creates the record of a group whose first voters are on these hosts. The first one leads.
-    pub(super) fn new(about: Description, hosts: &[u64], is_adopting: bool) -> Option<Self> {
+    pub(super) fn new(about: Description, hosts: &[HostId], is_adopting: bool) -> Option<Self> {
         let mut record = Self {
             about,
             epoch: 0,
@@ -134,7 +135,7 @@ impl Record {
             voters: Vec::new(),
             replicas: Vec::new(),
             broken: Vec::new(),
-            leader: 0,
+            leader: HostId::NONE,
             incarnations: LiteMap::new(),
             moving: None,
             seed: None,
@@ -148,7 +149,7 @@ impl Record {
         Some(record)
     }
 
-    pub(super) fn found_on(&mut self, hosts: &[u64]) -> Option<()> {
+    pub(super) fn found_on(&mut self, hosts: &[HostId]) -> Option<()> {
         (self.replicas, self.broken, self.moving) = Default::default();
         self.voters = self.replicas_on(hosts)?;
         self.founders = self.voters.clone();
@@ -159,18 +160,18 @@ impl Record {
         self.replicas.is_empty()
     }
 
-    pub(crate) fn replica_on(&self, host: u64) -> Option<u64> {
+    pub(crate) fn replica_on(&self, host: HostId) -> Option<ReplicaId> {
         let mut replicas = self.replicas.iter().copied();
-        replicas.find(|&it| host_of(it) == host)
+        replicas.find(|&it| it.host() == host)
     }
 
     /// Returns the voters that the group has, or will have after its move.
-    pub(crate) fn target(&self) -> &[u64] {
+    pub(crate) fn target(&self) -> &[ReplicaId] {
         let moving = self.moving.as_ref();
         moving.map_or(&self.voters, |it| &it.target.voters)
     }
 
-    pub(crate) fn parent(&self) -> Option<u64> {
+    pub(crate) fn parent(&self) -> Option<GroupId> {
         match self.seed.as_deref()? {
             Seed::Split(parent, _) => *parent,
             Seed::Backup(_) | Seed::LostSplit => None,
@@ -184,7 +185,7 @@ impl Record {
     }
 
     /// Returns whether the replica on a host begins with the state that the group had at its creation.
-    pub(super) fn begins_on(&self, host: u64) -> bool {
+    pub(super) fn begins_on(&self, host: HostId) -> bool {
         let is_founder = |it| self.founders.contains(&it);
         self.recovery.is_none()
             && self.recovered_from.is_none()
@@ -231,17 +232,17 @@ impl Record {
     }
 
     /// Returns 0 if the group never had a replica on the host.
-    fn last_incarnation(&self, host: u64) -> u16 {
+    fn last_incarnation(&self, host: HostId) -> u16 {
         self.incarnations.get(&host).copied().unwrap_or(0)
     }
 
-    pub(super) fn next_incarnation(&self, host: u64) -> Option<u16> {
+    pub(super) fn next_incarnation(&self, host: HostId) -> Option<u16> {
         let next = self.last_incarnation(host) + 1;
         (next < ROUTE).then_some(if self.is_adopting { 0 } else { next })
     }
 
     /// Returns the replicas on these hosts, after creating the missing ones. The first host becomes the wanted leader.
-    fn replicas_on(&mut self, hosts: &[u64]) -> Option<Vec<u64>> {
+    fn replicas_on(&mut self, hosts: &[HostId]) -> Option<Vec<ReplicaId>> {
         self.leader = *hosts.first()?;
         for &host in hosts {
             if self.replica_on(host).is_none() {
@@ -249,13 +250,13 @@ impl Record {
                 if !planted!(PlacedOldId) {
                     self.incarnations.insert(host, incarnation);
                 }
-                self.replicas.push(replica_id(host, incarnation));
+                self.replicas.push(host.replica(incarnation));
             }
         }
         hosts.iter().map(|&it| self.replica_on(it)).collect()
     }
 
-    pub(super) fn retarget(&mut self, hosts: &[u64], reason: MoveReason) -> Option<()> {
+    pub(super) fn retarget(&mut self, hosts: &[HostId], reason: MoveReason) -> Option<()> {
         let target = Target {
             epoch: self.epoch,
             voters: self.replicas_on(hosts)?,
@@ -269,7 +270,7 @@ impl Record {
     }
 
     /// Completes the move when all its voters have confirmed it. A voter that does not know the new members would still need the old ones.
-    pub(super) fn confirm(&mut self, replica: u64, epoch: u64) -> Option<()> {
+    pub(super) fn confirm(&mut self, replica: ReplicaId, epoch: u64) -> Option<()> {
         let moving = self.moving.as_mut().filter(|it| it.target.epoch == epoch)?;
         let (target, confirmed) = (&moving.target, &mut moving.confirmed);
         confirmed.push(replica);
@@ -294,7 +295,7 @@ impl Record {
             it.is_short
         });
         let is_spare =
-            |it: &u64| is_short && !self.voters.contains(it) && !self.broken.contains(it);
+            |it: &ReplicaId| is_short && !self.voters.contains(it) && !self.broken.contains(it);
         self.replicas = self
             .voters
             .iter()
@@ -358,15 +359,15 @@ impl Record {
     }
 
     /// Returns whether a replica has left the group, so that its host may have begun to destroy it.
-    pub(crate) fn has_dropped(&self, replica: u64) -> bool {
-        let last = self.last_incarnation(host_of(replica));
-        !self.is_adopting && !self.replicas.contains(&replica) && incarnation_of(replica) <= last
+    pub(crate) fn has_dropped(&self, replica: ReplicaId) -> bool {
+        let last = self.last_incarnation(replica.host());
+        !self.is_adopting && !self.replicas.contains(&replica) && replica.incarnation() <= last
     }
 
     /// Returns the id for a replica that a recovery creates on a host.
-    pub(crate) fn next_replica_on(&self, host: u64) -> u64 {
+    pub(crate) fn next_replica_on(&self, host: HostId) -> ReplicaId {
         let next = (self.last_incarnation(host) + 1).min(ROUTE - 1);
-        self.replica_on(host).unwrap_or(replica_id(host, next))
+        self.replica_on(host).unwrap_or(host.replica(next))
     }
 
     pub(super) fn continue_as(&mut self, group: Continuation) -> Option<()> {
@@ -383,12 +384,12 @@ impl Record {
         let incarnations = self
             .replicas
             .iter()
-            .map(|&it| (host_of(it), incarnation_of(it)));
+            .map(|&it| (it.host(), it.incarnation()));
         for (host, used) in incarnations.chain(barred.into_iter().map(|it| (it, ROUTE - 1))) {
             let last = self.last_incarnation(host);
             self.incarnations.insert(host, last.max(used));
         }
-        (self.voters, self.leader, self.broken) = (vec![survivor], host_of(survivor), unreadable);
+        (self.voters, self.leader, self.broken) = (vec![survivor], survivor.host(), unreadable);
         (self.epoch, self.recovered_from, self.is_adopting) =
             (term.max(self.epoch + 1), None, false);
         // The founder would delete the group, because it no longer has the backup.
@@ -413,17 +414,17 @@ impl Record {
 /// The replicas of a group after its recovery.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Continuation {
-    pub(crate) id: u64,
+    pub(crate) id: GroupId,
     /// The term of the recovery. It is also the epoch of the target.
     pub(crate) term: u64,
     /// Only for a group that the catalog does not know.
     pub(crate) about: Option<Description>,
     /// The first replica is the only voter, and the others follow it.
-    pub(crate) target: Vec<u64>,
+    pub(crate) target: Vec<ReplicaId>,
     /// The replicas whose files are set aside.
-    pub(crate) unreadable: Vec<u64>,
+    pub(crate) unreadable: Vec<ReplicaId>,
     /// The hosts that keep the data of a state machine, and so can never get the group again.
-    pub(crate) barred: Vec<u64>,
+    pub(crate) barred: Vec<HostId>,
     /// Whether the group is being split off from one that has no copy.
     pub(crate) has_lost_parent: bool,
     /// The term and the index of the last entry that the recovery of one group has kept. `None` beside members of earlier releases.

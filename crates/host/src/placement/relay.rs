@@ -9,6 +9,7 @@ use super::machine::encode;
 use super::view::Sighting;
 pub(crate) use crate::cluster::roll_calls::Ticket;
 use crate::log::GroupId;
+use crate::membership::{HostId, ReplicaId};
 use crate::transport::Frame;
 
 pub(super) const CHECKS_PIECES: u8 = 2;
@@ -16,11 +17,11 @@ pub(super) const CHECKS_PIECES: u8 = 2;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Relay {
     /// Commands and questions for the replica with this id. Without any, this asks whether the replica leads.
-    Calls(u64, Vec<Bytes>, Vec<(Ticket, Question)>),
+    Calls(ReplicaId, Vec<Bytes>, Vec<(Ticket, Question)>),
     /// This replica leads.
-    Leads(u64),
+    Leads(ReplicaId),
     /// This replica does not lead, or has dropped the calls that it has received.
-    Dropped(u64),
+    Dropped(ReplicaId),
     /// The results of writes. `None` if a result is lost.
     Results(Vec<(Ticket, Option<Bytes>)>),
     Answer(Ticket, Result<Bytes, String>),
@@ -28,11 +29,11 @@ pub(crate) enum Relay {
     Survey(Ticket),
     Sightings(Ticket, Vec<Sighting>),
     /// Precedes `Sightings`, and lists groups with their replicas that make no progress. Earlier releases ignore it, like the next one.
-    Stalled(Ticket, Vec<(u64, u64)>),
+    Stalled(Ticket, Vec<(GroupId, ReplicaId)>),
     /// A message from the first host for the second one, which a third one passes on.
-    Via(u64, u64, Bytes),
+    Via(HostId, HostId, Bytes),
     /// This replica holds a question. Unless it sends `Dropped`, it will answer.
-    Held(u64, Ticket),
+    Held(ReplicaId, Ticket),
     /// The callers of these held questions have given up.
     Quit(Vec<Ticket>),
     /// Like `Survey` for the catalog, but only about this group.
@@ -41,7 +42,7 @@ pub(crate) enum Relay {
     Retire(Ticket, u64),
     Retired(Ticket),
     /// This replica leads, and keeps large results of the writes of the receiver.
-    Keeps(u64),
+    Keeps(ReplicaId),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -106,7 +107,7 @@ impl Question {
 }
 
 /// A message for a host, about a group.
-pub(crate) type Outgoing = (u64, GroupId, Relay);
+pub(crate) type Outgoing = (HostId, GroupId, Relay);
 
 pub(crate) type Outbox = VecDeque<Outgoing>;
 

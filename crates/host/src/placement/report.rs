@@ -10,7 +10,8 @@ use super::planner::{Scope, plan};
 use super::record::Record;
 use super::view::{ClusterView, Findings, Sighting};
 use super::{MoveReason, Policy};
-use crate::membership::host_of;
+use crate::log::GroupId;
+use crate::membership::{HostId, ReplicaId};
 
 /// The result of [`Placement::report`](crate::Placement::report). `Display` writes the hosts, and the groups that move or have a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -123,7 +124,8 @@ impl ClusterView {
             record.is_some_and(|record| record.replicas.contains(&it.replica))
         });
         sightings.sort_by_key(|it| it.term);
-        let leaders: BTreeMap<u64, &Sighting> = sightings.iter().map(|it| (it.group, it)).collect();
+        let leaders: BTreeMap<GroupId, &Sighting> =
+            sightings.iter().map(|it| (it.group, it)).collect();
         let describe = |(id, record)| {
             let stalled = stalled.get(&id).map_or(&[][..], Vec::as_slice);
             self.describe(id, record, leaders.get(&id).copied(), stalled)
@@ -134,15 +136,15 @@ impl ClusterView {
         let leading = |host| {
             leaders
                 .values()
-                .filter(|it| host_of(it.replica) == host)
+                .filter(|it| it.replica.host() == host)
                 .count()
         };
         let describe = |&host| self.describe_host(host, leading(host));
         let mut hosts: Vec<_> = head.roster.names.keys().map(describe).collect();
         hosts.sort_by(|first, second| first.name.cmp(&second.name));
-        let is_calm = |(id, it): (u64, &Record)| {
+        let is_calm = |(id, it): (GroupId, &Record)| {
             let is_led = leaders.get(&id).is_some_and(|leader| {
-                host_of(leader.replica) == it.leader
+                leader.replica.host() == it.leader
                     || !self.is_well(it.leader)
                     || head.is_paused && self.health.cuts.touches(it.leader)
             });
@@ -166,7 +168,7 @@ impl ClusterView {
         }
     }
 
-    fn describe_host(&self, host: u64, leaders: usize) -> HostReport {
+    fn describe_host(&self, host: HostId, leaders: usize) -> HostReport {
         HostReport {
             name: self.name(host),
             zone: self.zone(host).to_owned(),
@@ -183,33 +185,33 @@ impl ClusterView {
     }
 
     /// Returns the names of the hosts of those `replicas` that are not among the `others`.
-    fn names_without(&self, replicas: &[u64], others: &[u64]) -> Vec<String> {
+    fn names_without(&self, replicas: &[ReplicaId], others: &[ReplicaId]) -> Vec<String> {
         let replicas = replicas.iter().filter(|it| !others.contains(it));
-        let mut names = Vec::from_iter(replicas.map(|&it| self.name(host_of(it))));
+        let mut names = Vec::from_iter(replicas.map(|&it| self.name(it.host())));
         names.sort();
         names
     }
 
     fn describe(
         &self,
-        id: u64,
+        id: GroupId,
         record: &Record,
         leader: Option<&Sighting>,
-        stalled: &[u64],
+        stalled: &[ReplicaId],
     ) -> GroupReport {
-        let percent = |replica: &u64| {
+        let percent = |replica: &ReplicaId| {
             let learner = leader?.learners.iter().find(|it| it.0 == *replica);
             let as_voter = leader?.voters[0].contains(replica).then_some(100);
             learner.map(|it| it.1).or(as_voter)
         };
         let (voters, target) = (&record.voters, record.target());
         GroupReport {
-            id,
+            id: id.0,
             name: record.about.name.clone(),
             kind: record.about.kind.clone(),
             policy: record.about.policy.clone(),
             replicas: self.names_without(voters, &[]),
-            leader: leader.map(|it| self.name(host_of(it.replica))),
+            leader: leader.map(|it| self.name(it.replica.host())),
             missing: self.missing(record, stalled),
             size_bytes: leader.and_then(|it| it.size_bytes),
             calls_per_second: record.weight.calls.into(),

@@ -16,7 +16,7 @@ use super::view::{ClusterView, Findings};
 use super::{GroupInfo, PlacementError};
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Reader};
-use crate::membership::Wanted;
+use crate::membership::{HostId, Wanted};
 use crate::status::published::GroupStatus;
 
 /// Receives the id of the group that an order has created or changed. `None` if the order has to be given again.
@@ -53,12 +53,12 @@ pub(crate) enum PlacementRequest {
     Watch(Watcher),
     Order(Order, Orderer),
     /// Answer when these hosts no longer serve a deleted group.
-    Retire(GroupId, Vec<u64>, Sender<()>),
+    Retire(GroupId, Vec<HostId>, Sender<()>),
     /// Returns whether this is the backup of an inert group.
     IsInert(Backup, Sender<bool>),
     /// The function gets this host and the ticket of the backup. The first sender receives the reason if the backup cannot be restored.
     Restore(
-        Box<dyn FnOnce(u64, u64) -> Order + Send>,
+        Box<dyn FnOnce(HostId, u64) -> Order + Send>,
         Backup,
         Sender<String>,
         Orderer,

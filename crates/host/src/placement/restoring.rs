@@ -6,7 +6,8 @@ use super::catalog::{Change, GroupChange};
 use super::error::PlacementError;
 use super::record::{Description, Record};
 use super::view::ClusterView;
-use crate::membership::host_of;
+use crate::log::GroupId;
+use crate::membership::{HostId, ReplicaId};
 use crate::status::problem::Problem;
 use crate::tuning::MAX_NAMED;
 
@@ -119,7 +120,7 @@ impl ClusterView {
         }
     }
 
-    fn can_store(&self, host: u64) -> bool {
+    fn can_store(&self, host: HostId) -> bool {
         self.is_running(host) && !self.health.sick.contains(&host)
     }
 
@@ -127,11 +128,11 @@ impl ClusterView {
     pub(super) fn restoring_hosts(
         &self,
         about: &Description,
-        first: Option<u64>,
-    ) -> Result<Option<Vec<u64>>, PlacementError> {
+        first: Option<HostId>,
+    ) -> Result<Option<Vec<HostId>>, PlacementError> {
         let needed = self.needed_hosts(about)?;
         let mut working = Vec::from_iter(self.usable(&about.kind).filter(|&it| self.can_store(it)));
-        let can_open = |&it: &u64| !self.is_avoided(it, &about.kind);
+        let can_open = |&it: &HostId| !self.is_avoided(it, &about.kind);
         if working.iter().copied().filter(can_open).count() >= needed {
             working.retain(can_open);
         }
@@ -140,21 +141,20 @@ impl ClusterView {
         Ok(hosts)
     }
 
-    fn has_room(&self, host: u64) -> bool {
+    fn has_room(&self, host: HostId) -> bool {
         self.profile(host).is_some_and(|it| !it.is_nearly_full)
     }
 
     fn is_stuck(&self, record: &Record) -> bool {
-        let is_unable = |it: &u64| {
-            !self.can_store(host_of(*it))
-                || !record.voters.contains(it) && !self.has_room(host_of(*it))
+        let is_unable = |it: &ReplicaId| {
+            !self.can_store(it.host()) || !record.voters.contains(it) && !self.has_room(it.host())
         };
         let mut awaited = record.voters.iter().chain(record.target());
         record.is_restored() || !self.has_majority(record) || awaited.any(is_unable)
     }
 
     /// Returns the group that has the name and the origin of a description.
-    fn own_group(&self, about: &Description) -> Option<(u64, &Record)> {
+    fn own_group(&self, about: &Description) -> Option<(GroupId, &Record)> {
         self.catalog
             .named(&about.name)
             .filter(|it| it.1.about.origin == about.origin)
@@ -185,7 +185,7 @@ impl ClusterView {
     pub(crate) fn restore_step(
         &self,
         about: &Description,
-        me: u64,
+        me: HostId,
     ) -> Result<Option<RestoreStep>, PlacementError> {
         let reserved = self
             .catalog

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use almadia::NodeId;
 use tokio::sync::oneshot::Sender;
 
 use super::copy::CatalogCopy;
@@ -13,7 +12,7 @@ use super::relay::{Outbox, Relay, Ticket};
 use crate::cluster::roll_calls::RollCalls;
 use crate::jobs::reply;
 use crate::log::GroupId;
-use crate::membership::{Features, Liveness};
+use crate::membership::{Features, HostId, Liveness};
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::tuning::SURVEY_TICKS;
@@ -22,20 +21,20 @@ use crate::tuning::SURVEY_TICKS;
 pub(crate) struct Retirements {
     calls: RollCalls<(GroupId, u64), (), Sender<()>>,
     /// The questions for this host, by their indexes, their senders and their tickets. Each has its group and the tick of its arrival.
-    asked: BTreeMap<(u64, u64, Ticket), (GroupId, u64)>,
+    asked: BTreeMap<(u64, HostId, Ticket), (GroupId, u64)>,
 }
 
 impl Retirements {
     /// Answers the caller when these hosts no longer serve a deleted group, or have been silent for some time.
     pub(crate) fn begin(
         &mut self,
-        (id, mut hosts, caller): (GroupId, Vec<u64>, Sender<()>),
+        (id, mut hosts, caller): (GroupId, Vec<HostId>, Sender<()>),
         catalog: &CatalogCopy,
         liveness: &Liveness,
         storage: &Storage,
     ) {
         let may_answer = |it| liveness.is_alive(it) || liveness.silence(it) <= 2 * SURVEY_TICKS;
-        hosts.retain(|&it| it == storage.me() || NodeId::new(it).is_some_and(may_answer));
+        hosts.retain(|&it| it == storage.me() || it.non_zero().is_some_and(may_answer));
         planted!(DeletionUnawaited => hosts.clear());
         let questions = hosts
             .into_iter()
@@ -45,7 +44,7 @@ impl Retirements {
 
     pub(crate) fn asked(
         &mut self,
-        (from, ticket): (u64, Ticket),
+        (from, ticket): (HostId, Ticket),
         (id, index): (GroupId, u64),
         now: u64,
     ) {
@@ -70,7 +69,7 @@ impl Retirements {
     ) {
         while let Some((host, ticket, (id, index))) = self.calls.next_question() {
             // An earlier release gets the whole time instead.
-            if transport.all_have(NodeId::new(host).as_slice(), Features::BOUNDS) {
+            if transport.all_have(host.non_zero().as_slice(), Features::BOUNDS) {
                 outbox.push_back((host, id, Relay::Retire(ticket, index)));
             }
         }

@@ -4,7 +4,6 @@ mod route;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use almadia::NodeId;
 use bytes::Bytes;
 
 use self::route::Room;
@@ -18,7 +17,7 @@ use crate::flow::{GroupState, Priority, Sender};
 use crate::group::{GroupsView, Writes};
 use crate::log::GroupId;
 use crate::machine::{Caller, LogCommand, Origin, answer};
-use crate::membership::{ROUTE, host_of, replica_id};
+use crate::membership::{HostId, ROUTE, ReplicaId};
 use crate::small::IdMap;
 use crate::status::problem::Problem;
 use crate::transport::Transport;
@@ -37,10 +36,9 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    pub(crate) const fn new(me: u64, start: u32) -> Self {
-        let replica = replica_id(me, ROUTE);
+    pub(crate) const fn new(me: HostId, start: u32) -> Self {
         Self {
-            origin: Origin { replica, start },
+            origin: Origin::of(me.replica(ROUTE), start),
             routes: IdMap::new(),
             touched: BTreeSet::new(),
             active: VecDeque::new(),
@@ -61,7 +59,7 @@ impl Router {
     }
 
     /// Returns the replica that has last got the calls of this host.
-    pub(crate) fn leader(&self, id: GroupId) -> Option<u64> {
+    pub(crate) fn leader(&self, id: GroupId) -> Option<ReplicaId> {
         self.routes.get(&id)?.leader
     }
 
@@ -105,7 +103,7 @@ impl Router {
         let (leader, oldest) = match self.routes.get(&id) {
             Some(route) if route.has_failed => return None,
             Some(route) => (
-                route.leader.map_or(0, host_of),
+                route.leader.map_or(HostId::NONE, ReplicaId::host),
                 route.writes.numbers().start,
             ),
             None => (
@@ -114,7 +112,7 @@ impl Router {
             ),
         };
         Some(GroupState {
-            leader: NodeId::new(leader),
+            leader: leader.non_zero(),
             oldest,
         })
     }
@@ -132,7 +130,7 @@ impl Router {
     }
 
     /// Returns the message that lets a group drop the results that this host has received.
-    pub(crate) fn release_results(&self, id: GroupId, leader: u64) -> Relay {
+    pub(crate) fn release_results(&self, id: GroupId, leader: ReplicaId) -> Relay {
         let oldest = self
             .routes
             .get(&id)
@@ -168,7 +166,7 @@ impl Router {
     ) {
         let (message_bytes, now) = (groups.settings.max_message_bytes(), groups.now());
         let mut lanes = BTreeMap::new();
-        let me = host_of(self.origin.replica);
+        let me = self.origin.replica_id().host();
         while let Some(id) = self.touched.pop_first() {
             let Some(record) = catalog.record(id) else {
                 self.routes
@@ -178,9 +176,9 @@ impl Router {
                 continue;
             };
             if let Some(route) = self.routes.get_mut(&id) {
-                let send = |to, relay| outbox.push_back((host_of(to), id, relay));
-                let other = route.leader.map(host_of).filter(|&it| it != me);
-                let (other, sender) = (other.and_then(NodeId::new), Sender::Route(id));
+                let send = |to: ReplicaId, relay| outbox.push_back((to.host(), id, relay));
+                let other = route.leader.map(ReplicaId::host).filter(|&it| it != me);
+                let (other, sender) = (other.and_then(HostId::non_zero), Sender::Route(id));
                 let mut room = Room {
                     message_bytes,
                     lane_bytes: other.map_or(u64::MAX, |it| {
@@ -243,9 +241,9 @@ impl Router {
     }
 
     /// Looks for the leaders again that are on this host, because frames from it or to it may be lost.
-    pub(crate) fn doubt(&mut self, host: NodeId) {
+    pub(crate) fn doubt(&mut self, host: HostId) {
         for (&id, route) in self.routes.iter_mut() {
-            let doubted = route.leader.take_if(|it| host_of(*it) == host.get());
+            let doubted = route.leader.take_if(|it| it.host() == host);
             self.touched.extend(doubted.map(|_| id));
         }
     }
@@ -254,12 +252,12 @@ impl Router {
     pub(crate) fn tick(
         &mut self,
         catalog: &CatalogCopy,
-        is_full: impl Fn(u64) -> bool,
+        is_full: impl Fn(HostId) -> bool,
         transport: &Transport,
         now: u64,
     ) {
         let lacks_space = |it: &Record| {
-            let with_space = it.voters.iter().filter(|&&it| !is_full(host_of(it)));
+            let with_space = it.voters.iter().filter(|&&it| !is_full(it.host()));
             with_space.count() <= it.voters.len() / 2
         };
         // With a tick for each of very many routes, no time would be left for their calls.
@@ -270,9 +268,9 @@ impl Router {
             // A leader with a full disk drops commands without a sign.
             let leader = route
                 .leader
-                .map(host_of)
+                .map(ReplicaId::host)
                 .filter(|&it| !is_full(it))
-                .and_then(NodeId::new);
+                .and_then(HostId::non_zero);
             route.tick(now, leader.is_some_and(|it| transport.is_reliable(it)));
             if route.waited(now) > CALL_WAITING_TICKS && catalog.record(id).is_some_and(lacks_space)
             {
@@ -311,7 +309,8 @@ impl Router {
         waiting.filter_map(|(&id, _)| {
             let (record, view) = (catalog.record(id)?, &catalog.view);
             let voters = record.voters.iter();
-            let (working, absent): (Vec<u64>, _) = voters.partition(|&&it| view.works(record, it));
+            let (working, absent): (Vec<ReplicaId>, _) =
+                voters.partition(|&&it| view.works(record, it));
             if working.len() > absent.len() && record.has_unfinished_split() {
                 return Some(Problem::SlowSplit {
                     group: id.0,
@@ -319,7 +318,7 @@ impl Router {
                 });
             }
             let awaited = if absent.is_empty() { working } else { absent };
-            let names = awaited.into_iter().map(|it| view.name(host_of(it)));
+            let names = awaited.into_iter().map(|it| view.name(it.host()));
             let (group, members) = (id.0, names.collect());
             Some(Problem::CallsWait {
                 group,

@@ -30,7 +30,7 @@ use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{Applied, Delivery, is_transaction_request};
-use crate::membership::{host_of, is_route};
+use crate::membership::{HostId, ReplicaId};
 use crate::small::{IdMap, grow_map};
 use crate::transport::in_parts;
 use crate::tuning::{ELECTION_TICKS, GUEST_TICKS};
@@ -41,7 +41,7 @@ const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;
 /// Questions of a host that wait for a read.
 struct Waiting {
     read: Receiver<Result<Delivery, ReadError>>,
-    from: u64,
+    from: HostId,
     questions: Vec<(Ticket, Question)>,
     kind: Arc<Kind>,
 }
@@ -65,11 +65,11 @@ struct Fetch {
 /// The callers of one replica.
 #[derive(Default)]
 struct Guests {
-    replica: u64,
+    replica: ReplicaId,
     /// The term in which the hosts take this replica for the leader.
     term: Option<Term>,
     /// The hosts that have called, and the copies, each with the tick of its last use.
-    hosts: LiteMap<u64, u64>,
+    hosts: LiteMap<HostId, u64>,
     copies: BTreeMap<u64, (Arc<Mutex<Fetch>>, u64)>,
     waiting: Vec<Waiting>,
     watches: Option<Box<Watches>>,
@@ -79,9 +79,9 @@ struct Guests {
 pub(crate) struct Answered(GroupId, Finding, bool);
 
 enum Finding {
-    Reply(u64, Relay),
+    Reply(HostId, Relay),
     /// A replica that has led in this term has found the answer that the watcher has.
-    Unchanged((u64, Term), Asked, Watched),
+    Unchanged((ReplicaId, Term), Asked, Watched),
     Reviewed(Changes),
 }
 
@@ -116,7 +116,7 @@ impl Fetch {
 }
 
 /// Without an answer, the replica has ended.
-fn reply_of(replica: u64, ticket: Ticket, answer: Option<Result<Bytes, String>>) -> Relay {
+fn reply_of(replica: ReplicaId, ticket: Ticket, answer: Option<Result<Bytes, String>>) -> Relay {
     answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(ticket, it))
 }
 
@@ -142,14 +142,12 @@ pub(crate) fn send_results(
     outbox: &mut Outbox,
 ) {
     let runs = writes.chunk_by(|first, second| first.id.origin == second.id.origin);
-    for run in
-        runs.filter(|it| is_route(it[0].id.origin.replica) && leading_term(id, groups).is_some())
-    {
+    for run in runs.filter(|it| it[0].id.origin.is_route() && leading_term(id, groups).is_some()) {
         let results = run.iter().map(|Applied { id, result }| {
             let result = result.clone().filter(|it| it.len() <= MAX_RESULT_BYTES);
             ((id.origin.start, id.number), result)
         });
-        let to = host_of(run[0].id.origin.replica);
+        let to = run[0].id.origin.replica_id().host();
         let max_bytes = groups.settings.max_message_bytes();
         for part in in_parts(results, max_bytes, |it| it.1.as_ref().map_or(0, Bytes::len)) {
             outbox.push_back((to, id, Relay::Results(part)));
@@ -161,7 +159,7 @@ impl Server {
     /// Serves [`Relay::Calls`] of the host `from` for a replica of a group. Returns the requests of transactions, if it leads.
     pub(crate) fn serve(
         &mut self,
-        (from, id, replica): (u64, GroupId, u64),
+        (from, id, replica): (HostId, GroupId, ReplicaId),
         (mut commands, mut questions): (Vec<Bytes>, Vec<(Ticket, Question)>),
         reconciler: &Reconciler,
         groups: &mut Groups,
@@ -222,7 +220,7 @@ impl Server {
     }
 
     /// Drops the held questions whose callers have given up.
-    pub(crate) fn quit(&mut self, (from, id): (u64, GroupId), tickets: &[Ticket]) {
+    pub(crate) fn quit(&mut self, (from, id): (HostId, GroupId), tickets: &[Ticket]) {
         let mut watches = self.guests.get_mut(&id).and_then(|it| it.watches.as_mut());
         for &ticket in tickets {
             watches.iter_mut().for_each(|it| it.release((from, ticket)));

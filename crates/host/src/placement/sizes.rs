@@ -10,14 +10,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::kinds::Kind;
 use crate::jobs::TypedJob;
+use crate::log::GroupId;
 use crate::machine::AnyReplica;
 use crate::tuning::{MAX_HANGING_CALLS, MEASURE_TICKS};
 
 /// The number of a job, and the size of each group.
-pub(crate) type Measured = (u64, BTreeMap<u64, u64>);
+pub(crate) type Measured = (u64, BTreeMap<GroupId, u64>);
 
 /// The id of a group, its kind and its replica.
-pub(super) type Subject = (u64, Arc<Kind>, Arc<dyn AnyReplica>);
+pub(super) type Subject = (GroupId, Arc<Kind>, Arc<dyn AnyReplica>);
 
 struct Measurement<T> {
     number: u64,
@@ -25,7 +26,7 @@ struct Measurement<T> {
     /// The group that the job is measuring.
     current: Arc<AtomicU64>,
     /// The value at the last tick, and the tick since which it has stayed.
-    seen: (u64, u64),
+    seen: (GroupId, u64),
 }
 
 pub(super) struct Sizes<T> {
@@ -33,7 +34,7 @@ pub(super) struct Sizes<T> {
     running: Option<Measurement<T>>,
     count: u64,
     /// The group at which each abandoned job hangs, by the number of the job.
-    hanging: BTreeMap<u64, u64>,
+    hanging: BTreeMap<u64, GroupId>,
 }
 
 impl<T> Sizes<T> {
@@ -51,7 +52,7 @@ impl<T> Sizes<T> {
         self.running.is_none().then_some(self.count + 1)
     }
 
-    pub(super) fn can_measure(&self, id: u64) -> bool {
+    pub(super) fn can_measure(&self, id: GroupId) -> bool {
         self.hanging.len() < MAX_HANGING_CALLS && self.hanging.values().all(|&it| it != id)
     }
 
@@ -73,11 +74,11 @@ impl<T> Sizes<T> {
             number,
             surveys: mem::take(&mut self.waiting),
             current: Arc::clone(&current),
-            seen: (0, now),
+            seen: (GroupId::NONE, now),
         });
         Some(TypedJob::background(move || {
             let sizes = subjects.into_iter().filter_map(|(id, kind, replica)| {
-                current.store(id, Ordering::Relaxed);
+                current.store(id.0, Ordering::Relaxed);
                 Some((id, kind.size_bytes(&*replica)?))
             });
             Some(wrap((number, sizes.collect())))
@@ -97,7 +98,7 @@ impl<T> Sizes<T> {
         let Some(running) = &mut self.running else {
             return Vec::new();
         };
-        let current = running.current.load(Ordering::Relaxed);
+        let current = GroupId(running.current.load(Ordering::Relaxed));
         if current != running.seen.0 {
             running.seen = (current, now);
         }

@@ -7,15 +7,15 @@ use super::record::Record;
 use super::view::ClusterView;
 use crate::journal::{Journal, LogLine};
 use crate::log::GroupId;
-use crate::membership::host_of;
+use crate::membership::ReplicaId;
 
 /// The names of the hosts of some replicas.
-struct HostNames<'a>(&'a ClusterView, &'a [u64]);
+struct HostNames<'a>(&'a ClusterView, &'a [ReplicaId]);
 
 impl fmt::Display for HostNames<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(view, replicas) = self;
-        f.write_str(&Vec::from_iter(replicas.iter().map(|&it| view.name(host_of(it)))).join(", "))
+        f.write_str(&Vec::from_iter(replicas.iter().map(|&it| view.name(it.host()))).join(", "))
     }
 }
 
@@ -34,10 +34,9 @@ const fn explain(reason: MoveReason) -> &'static str {
 }
 
 /// Call this while `view` still has the old record.
-pub(super) fn log_change(id: u64, new: Option<&Record>, view: &ClusterView, journal: &Journal) {
-    let log = |line: LogLine, details: &dyn fmt::Display| {
-        journal.record_with(line.group(GroupId(id)), details)
-    };
+pub(super) fn log_change(id: GroupId, new: Option<&Record>, view: &ClusterView, journal: &Journal) {
+    let log =
+        |line: LogLine, details: &dyn fmt::Display| journal.record_with(line.group(id), details);
     let old = view.catalog.get(id).filter(|it| !it.is_deleted());
     let (old, new) = match (old, new.filter(|it| !it.is_deleted())) {
         (None, None) => return,

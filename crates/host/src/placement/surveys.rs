@@ -20,7 +20,7 @@ use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob, reply};
 use crate::log::{GroupId, GroupLog};
 use crate::machine::{Backup, is_inert};
-use crate::membership::{CATALOG, Liveness};
+use crate::membership::{CATALOG, HostId, Liveness, ReplicaId};
 use crate::status::State;
 use crate::status::published::GroupStatus;
 use crate::storage::{Reach, Storage};
@@ -29,16 +29,16 @@ use crate::transport::Transport;
 /// A part of the answer of a host.
 pub(crate) enum Part {
     /// Groups with their replicas that make no progress.
-    Stalled(Vec<(u64, u64)>),
+    Stalled(Vec<(GroupId, ReplicaId)>),
     /// The last part.
     Sightings(Vec<Sighting>),
 }
 
 /// The answer for a host, without the sizes.
-struct Answer(u64, Ticket, Vec<Sighting>);
+struct Answer(HostId, Ticket, Vec<Sighting>);
 
 impl Answer {
-    fn with(self, sizes: &BTreeMap<u64, u64>) -> Outgoing {
+    fn with(self, sizes: &BTreeMap<GroupId, u64>) -> Outgoing {
         let Self(host, ticket, mut sightings) = self;
         for sighting in &mut sightings {
             sighting.size_bytes = sizes.get(&sighting.group).copied();
@@ -86,12 +86,12 @@ fn sighting(group: &RunningGroup, (hosts, transport, catalog): Others<'_>) -> Si
             Some(it) => percent_of(it.done_bytes, it.size_bytes, estimate),
             None => percent_of(stored, group.last_entry().index.0, 0),
         };
-        (name.1, percent)
+        (ReplicaId::of(learner), percent)
     };
-    let is_there = |leader| group.is_leader() || !hosts.is_lost(leader);
+    let is_there = |leader| group.is_leader() || !hosts.is_replica_lost(leader);
     Sighting {
-        group: group.id().0,
-        replica: group.replica().get(),
+        group: group.id(),
+        replica: group.replica_id(),
         term: group.term().0,
         has_leader: group.leader().is_some_and(is_there),
         voters: group.voter_sets(),
@@ -120,7 +120,7 @@ impl Surveys {
     ) {
         let record = catalog.record(of).filter(|_| is_known);
         let of = record.map_or(CATALOG, |_| of);
-        let is_asked = |&host: &u64| {
+        let is_asked = |&host: &HostId| {
             catalog.view.is_running(host) && record.is_none_or(|it| it.replica_on(host).is_some())
         };
         let members = catalog.view.catalog.head.roster.names.keys().copied();
@@ -180,7 +180,7 @@ impl Surveys {
     /// Informs the host `from` about the replica of a group if it leads, and else about nothing.
     pub(crate) fn describe(
         &mut self,
-        (from, ticket, id): (u64, Ticket, GroupId),
+        (from, ticket, id): (HostId, Ticket, GroupId),
         reconciler: &Reconciler,
         groups: &GroupsView,
         others: Others<'_>,
@@ -197,7 +197,7 @@ impl Surveys {
         let replica = Arc::clone(&group.applier.replica);
         self.jobs
             .push(TypedJob::new(Queue::Apply(id.0), move |worker| {
-                let size = kind.size_bytes(&*replica).map(|it| (id.0, it));
+                let size = kind.size_bytes(&*replica).map(|it| (id, it));
                 (worker.report)(SurveyDone::Answered(
                     answer.with(&size.into_iter().collect()),
                 ));
@@ -207,7 +207,7 @@ impl Surveys {
     /// Answers the survey of the host `from` about the group whose log this is. For the catalog, describes all leaders.
     pub(crate) fn answer(
         &mut self,
-        (from, ticket, log): (u64, Ticket, GroupLog<AnyFiles>),
+        (from, ticket, log): (HostId, Ticket, GroupLog<AnyFiles>),
         reconciler: &Reconciler,
         groups: &GroupsView,
         others: Others<'_>,
@@ -240,7 +240,7 @@ impl Surveys {
         let leaders = running.filter(|it| it.1.is_leader() && !it.1.is_machine_stuck());
         let subjects = leaders.filter_map(|(mark, group)| {
             let replica = Arc::clone(&group.applier.replica);
-            Some((group.id().0, reconciler.kind_of(mark)?, replica))
+            Some((group.id(), reconciler.kind_of(mark)?, replica))
         });
         self.jobs.extend(
             self.sizes
@@ -281,7 +281,7 @@ impl Surveys {
     ) {
         let view = match of {
             CATALOG => catalog.view.for_job(),
-            _ => catalog.view.with_only(of.0),
+            _ => catalog.view.with_only(of),
         };
         self.jobs.push(TypedJob::background(move || {
             reply(caller, view.report(findings, is_current));
@@ -307,16 +307,16 @@ pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &GroupsView) -> Ve
 
 /// Describes the running replica of a placed group for the simulator, or those of all groups.
 pub(crate) fn placed_replicas<'a>(
-    of: Option<u64>,
+    of: Option<GroupId>,
     reconciler: &'a Reconciler,
     groups: &'a GroupsView,
     storage: &'a Storage,
 ) -> impl Iterator<Item = PlacedReplica> {
-    let running = reconciler.running(of.map_or(CATALOG, GroupId), groups);
+    let running = reconciler.running(of.unwrap_or(CATALOG), groups);
     running.map(|(mark, group)| PlacedReplica {
         group: group.id().0,
-        replica: mark.replica,
-        host: storage.me(),
+        replica: mark.replica.0,
+        host: storage.me().0,
         is_leader: group.is_leader(),
         members: group.members().to_conf_state(),
         handed: group.handed.0,

@@ -8,7 +8,8 @@ use super::catalog::{Catalog, Loads, Profile};
 use super::health::Health;
 use super::record::Record;
 use crate::group::RunningGroup;
-use crate::membership::host_of;
+use crate::log::GroupId;
+use crate::membership::{HostId, ReplicaId};
 use crate::settings::zone_key;
 use crate::situations::situation;
 use crate::storage::Reach;
@@ -30,7 +31,7 @@ impl ClusterView {
         }
     }
 
-    pub(super) fn with_only(&self, group: u64) -> Self {
+    pub(super) fn with_only(&self, group: GroupId) -> Self {
         Self {
             catalog: self.catalog.with_only(group),
             health: self.health.clone(),
@@ -38,28 +39,28 @@ impl ClusterView {
         }
     }
 
-    pub(crate) fn is_running(&self, host: u64) -> bool {
+    pub(crate) fn is_running(&self, host: HostId) -> bool {
         self.is_member(host) && !self.health.silent.contains(&host)
     }
 
-    pub(super) fn working_hosts(&self) -> impl Iterator<Item = &u64> {
+    pub(super) fn working_hosts(&self) -> impl Iterator<Item = &HostId> {
         let members = self.catalog.head.roster.names.keys();
         members.filter(|&it| self.is_running(*it) && !self.health.sick.contains(it))
     }
 
-    pub(super) fn is_member(&self, host: u64) -> bool {
+    pub(super) fn is_member(&self, host: HostId) -> bool {
         self.catalog.head.roster.names.contains_key(&host)
     }
 
-    pub(super) fn is_lost(&self, host: u64) -> bool {
+    pub(super) fn is_lost(&self, host: HostId) -> bool {
         !self.is_member(host) || self.health.lost.contains(&host)
     }
 
-    pub(super) fn is_well(&self, host: u64) -> bool {
+    pub(super) fn is_well(&self, host: HostId) -> bool {
         self.is_running(host) && !self.health.unfit.contains(&host)
     }
 
-    pub(super) fn profile(&self, host: u64) -> Option<&Profile> {
+    pub(super) fn profile(&self, host: HostId) -> Option<&Profile> {
         self.catalog.head.profiles.get(&host)
     }
 
@@ -70,24 +71,24 @@ impl ClusterView {
             .is_some_and(|it| it.version >= self.catalog.head.version_of(kind))
     }
 
-    pub(super) fn lacks_kind(&self, host: u64, kind: &str) -> bool {
+    pub(super) fn lacks_kind(&self, host: HostId, kind: &str) -> bool {
         self.profile(host)
             .is_some_and(|it| !self.has_kind(it, kind))
     }
 
     /// Returns whether a new replica of a kind may well fail on a host.
-    pub(super) fn is_avoided(&self, host: u64, kind: &str) -> bool {
+    pub(super) fn is_avoided(&self, host: HostId, kind: &str) -> bool {
         self.health.avoided.contains(&host)
             || self
                 .profile(host)
                 .is_some_and(|it| it.failing.contains(kind))
     }
 
-    pub(super) fn zone(&self, host: u64) -> &str {
+    pub(super) fn zone(&self, host: HostId) -> &str {
         self.profile(host).map_or("", |it| &it.zone)
     }
 
-    pub(super) fn is_in_zone(&self, host: u64, zone: &str) -> bool {
+    pub(super) fn is_in_zone(&self, host: HostId, zone: &str) -> bool {
         let own = self.zone(host);
         own == zone || zone_key(own).eq(zone_key(zone))
     }
@@ -97,40 +98,40 @@ impl ClusterView {
         hosts.any(|&it| self.is_in_zone(it, zone))
     }
 
-    pub(super) fn replicas(&self, host: u64) -> isize {
+    pub(super) fn replicas(&self, host: HostId) -> isize {
         self.catalog.loads.of(host).replicas + self.planned.of(host).replicas
     }
 
-    pub(super) fn leaders(&self, host: u64) -> isize {
+    pub(super) fn leaders(&self, host: HostId) -> isize {
         self.catalog.loads.of(host).leaders + self.planned.of(host).leaders
     }
 
-    pub(super) fn bytes(&self, host: u64) -> i64 {
+    pub(super) fn bytes(&self, host: HostId) -> i64 {
         self.catalog.loads.of(host).bytes + self.planned.of(host).bytes
     }
 
-    pub(super) fn calls(&self, host: u64) -> i64 {
+    pub(super) fn calls(&self, host: HostId) -> i64 {
         self.catalog.loads.of(host).calls + self.planned.of(host).calls
     }
 
-    pub(super) fn has_room_for(&self, host: u64, bytes: u64) -> bool {
+    pub(super) fn has_room_for(&self, host: HostId, bytes: u64) -> bool {
         let room = self.profile(host).and_then(|it| it.room_bytes);
         room.is_none_or(|it| it > bytes)
     }
 
     /// Returns whether a host gives replicas away. It reports its room only when all members know such moves.
-    pub(super) fn needs_space(&self, host: u64) -> bool {
+    pub(super) fn needs_space(&self, host: HostId) -> bool {
         self.profile(host)
             .is_some_and(|it| it.is_nearly_full && it.room_bytes.is_some())
     }
 
     /// Orders the hosts for a replica of this size. The best one has the lowest value.
-    pub(super) fn burden(&self, host: u64, bytes: u64) -> (bool, Option<i64>, isize) {
+    pub(super) fn burden(&self, host: HostId, bytes: u64) -> (bool, Option<i64>, isize) {
         let stored = (bytes > 0).then(|| self.bytes(host));
         (!self.has_room_for(host, bytes), stored, self.replicas(host))
     }
 
-    pub(crate) fn name(&self, host: u64) -> String {
+    pub(crate) fn name(&self, host: HostId) -> String {
         let name = self.catalog.head.roster.names.get(&host).cloned();
         name.unwrap_or_else(|| format!("former host {host}"))
     }
@@ -138,27 +139,27 @@ impl ClusterView {
     /// Returns whether all running members have reported their zones and their kinds.
     pub(crate) fn has_profiles(&self) -> bool {
         let names = &self.catalog.head.roster.names;
-        let is_known = |&host: &u64| !self.is_well(host) || self.profile(host).is_some();
+        let is_known = |&host: &HostId| !self.is_well(host) || self.profile(host).is_some();
         !names.is_empty() && names.keys().all(is_known)
     }
 
     /// Returns whether a replica can take part in a move. The disk of a host keeps room for this even if it is full.
-    fn can_vote(&self, record: &Record, replica: u64) -> bool {
-        self.is_running(host_of(replica)) && !record.broken.contains(&replica)
+    fn can_vote(&self, record: &Record, replica: ReplicaId) -> bool {
+        self.is_running(replica.host()) && !record.broken.contains(&replica)
     }
 
-    pub(super) fn works(&self, record: &Record, replica: u64) -> bool {
-        self.can_vote(record, replica) && !self.health.sick.contains(&host_of(replica))
+    pub(super) fn works(&self, record: &Record, replica: ReplicaId) -> bool {
+        self.can_vote(record, replica) && !self.health.sick.contains(&replica.host())
     }
 
     /// Returns whether a replica has not worked for the time after which it is repaired.
-    pub(super) fn is_gone(&self, record: &Record, replica: u64) -> bool {
-        self.is_lost(host_of(replica)) || record.broken.contains(&replica)
+    pub(super) fn is_gone(&self, record: &Record, replica: ReplicaId) -> bool {
+        self.is_lost(replica.host()) || record.broken.contains(&replica)
     }
 
     /// Returns the number of working voters that a group lacks for its policy. The catalog does not know yet that the `stalled` ones fail.
-    pub(crate) fn missing(&self, record: &Record, stalled: &[u64]) -> usize {
-        let works = |&&it: &&u64| self.works(record, it) && !stalled.contains(&it);
+    pub(crate) fn missing(&self, record: &Record, stalled: &[ReplicaId]) -> usize {
+        let works = |&&it: &&ReplicaId| self.works(record, it) && !stalled.contains(&it);
         let (wanted, voters) = (record.about.policy.replicas, record.voters.len());
         // Surplus voters raise the majority. The group still has to bear as many failures as its policy promises.
         let needed = wanted.max(voters / 2 + 1 + wanted.saturating_sub(1) / 2);
@@ -182,12 +183,13 @@ impl ClusterView {
     fn outvoted(
         record: &Record,
         group: Option<&RunningGroup>,
-        counts: impl Fn(u64) -> bool,
-    ) -> Option<u64> {
+        counts: impl Fn(ReplicaId) -> bool,
+    ) -> Option<ReplicaId> {
         let group = record.moving.as_ref().and(group)?;
         let (own, members) = (group.replica(), group.members());
         let is_waiting = group.leader().is_none() && members.is_voter(own);
-        (is_waiting && !members.has_quorum(|it| counts(it.get()))).then_some(own.get())
+        (is_waiting && !members.has_quorum(|it| counts(ReplicaId::of(it))))
+            .then_some(ReplicaId::of(own))
     }
 
     /// Returns the replica on this host, if it waits for voters that a move has added and that do not work.
@@ -195,7 +197,7 @@ impl ClusterView {
         &self,
         record: &Record,
         group: Option<&RunningGroup>,
-    ) -> Option<u64> {
+    ) -> Option<ReplicaId> {
         Self::outvoted(record, group, |it| self.works(record, it))
     }
 
@@ -203,14 +205,14 @@ impl ClusterView {
     pub(crate) fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
         let names = &self.catalog.head.roster.names;
         self.catalog.groups().any(|(_, record)| {
-            let is_unable = |&(&host, name): &(&u64, &String)| {
+            let is_unable = |&(&host, name): &(&HostId, &String)| {
                 remaining.contains(name) && self.lacks_kind(host, &record.about.kind)
             };
-            let is_here = |&it: &u64| names.get(&host_of(it)).is_some_and(|it| it == name);
+            let is_here = |&it: &ReplicaId| names.get(&it.host()).is_some_and(|it| it == name);
             let needed = || record.about.policy.replicas + names.iter().filter(is_unable).count();
-            let is_leaving = |&it: &u64| {
+            let is_leaving = |&it: &ReplicaId| {
                 names
-                    .get(&host_of(it))
+                    .get(&it.host())
                     .is_some_and(|it| !remaining.contains(it))
             };
             // The replica on a host that is drained needs a receiver.
@@ -232,12 +234,12 @@ impl ClusterView {
     }
 
     /// Returns the hosts that may receive a replica of a kind. Some of them may be down for the moment.
-    pub(super) fn usable(&self, kind: &str) -> impl Iterator<Item = u64> {
+    pub(super) fn usable(&self, kind: &str) -> impl Iterator<Item = HostId> {
         self.suitable(kind).filter(|&it| !self.is_lost(it))
     }
 
     /// Like [`usable`](Self::usable), but includes lost members.
-    pub(super) fn suitable(&self, kind: &str) -> impl Iterator<Item = u64> {
+    pub(super) fn suitable(&self, kind: &str) -> impl Iterator<Item = HostId> {
         let head = &self.catalog.head;
         let is_able = move |it: &Profile| !it.is_nearly_full && self.has_kind(it, kind);
         let able = head.profiles.iter().filter(move |(_, it)| is_able(it));
@@ -250,20 +252,20 @@ impl ClusterView {
 pub(crate) struct Findings {
     pub(super) sightings: Vec<Sighting>,
     /// The replicas of each group that make no progress.
-    pub(super) stalled: BTreeMap<u64, Vec<u64>>,
+    pub(super) stalled: BTreeMap<GroupId, Vec<ReplicaId>>,
 }
 
 /// What a running replica reports about its group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Sighting {
-    pub(crate) group: u64,
-    pub(crate) replica: u64,
+    pub(crate) group: GroupId,
+    pub(crate) replica: ReplicaId,
     pub(crate) term: u64,
     pub(crate) has_leader: bool,
     /// The voters, and the former voters during a joint change.
-    pub(crate) voters: [Vec<u64>; 2],
+    pub(crate) voters: [Vec<ReplicaId>; 2],
     /// How much of the data each learner has, in percent.
-    pub(crate) learners: Vec<(u64, u8)>,
+    pub(crate) learners: Vec<(ReplicaId, u8)>,
     pub(crate) size_bytes: Option<u64>,
     /// Only a recovery asks for this.
     pub(crate) reach: Option<Reach>,

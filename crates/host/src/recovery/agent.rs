@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
-use almadia::{LogIndex, NodeId};
+use almadia::LogIndex;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
@@ -53,7 +53,7 @@ pub(crate) struct Replicas<'a> {
 
 /// A request that needs more than the replicas. Each has a method of [`Agent`] with the same name.
 pub(crate) enum Errand {
-    Survey(Option<u64>),
+    Survey(Option<GroupId>),
     Positions(Pausing),
     Change(Option<Fence>, Vec<Step>),
 }
@@ -129,7 +129,7 @@ impl Agent {
             .map(|it| (it.to, (it.member, it.request)));
         self.calls.begin(storage.about.starts, questions, caller);
         while let Some((to, ticket, (member, request))) = self.calls.next_question() {
-            match NodeId::new(to).filter(|_| to != storage.me()) {
+            match to.non_zero().filter(|_| to != storage.me()) {
                 Some(to) => {
                     let is_of_backup = member.is_none()
                         && matches!(
@@ -209,19 +209,17 @@ impl Agent {
                 let catalog = open(CATALOG);
                 Box::new(move || disk.catalog(catalog.as_ref()))
             }
-            Request::Entries(id, after) => {
-                Box::new(move || disk.entries(GroupId(id), LogIndex(after)))
-            }
+            Request::Entries(id, after) => Box::new(move || disk.entries(id, LogIndex(after))),
             Request::File(name, offset) => Box::new(move || disk.piece_of_file(&name, offset)),
             Request::State(ticket, id, piece) => {
-                let (fetch, replica) = (self.fetch(ticket, host.groups), open(GroupId(id)));
+                let (fetch, replica) = (self.fetch(ticket, host.groups), open(id));
                 Box::new(move || disk.piece_of_state(&mut fetch.lock(), (id, piece), replica))
             }
             Request::Copies(ticket, wanted) => {
                 // The read of a state would wait for a state machine that hangs.
                 let working = |it: &Wanted| {
                     host.groups
-                        .get(GroupId(it.group))
+                        .get(it.group)
                         .filter(|group| it.entries.is_some() || !group.is_machine_stuck())
                 };
                 let wanted = Vec::from_iter(
@@ -250,7 +248,7 @@ impl Agent {
     pub(crate) fn survey(
         &mut self,
         number: u64,
-        only: Option<u64>,
+        only: Option<GroupId>,
         cluster: Inventory,
         host: &Replicas<'_>,
     ) {

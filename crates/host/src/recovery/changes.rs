@@ -21,7 +21,7 @@ pub(super) fn last_entry(log: &GroupLog<AnyFiles>) -> Result<LogId, Failure> {
 
 impl Step {
     pub(super) const fn id(&self) -> GroupId {
-        GroupId(self.group)
+        self.group
     }
 
     /// Checks that no other recovery has changed a replica with this hold and this term. Returns its next hold, if that differs.

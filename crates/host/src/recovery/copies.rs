@@ -26,7 +26,7 @@ pub(crate) const fn is_last_piece(piece: &[u8]) -> bool {
 /// A state that another host fetches piece by piece.
 pub(super) struct Fetch {
     /// The group, and the number of the next piece.
-    next: (u64, u64),
+    next: (GroupId, u64),
     position: Bytes,
     content: Box<dyn Read + Send>,
 }
@@ -70,13 +70,13 @@ impl Disk {
     pub(super) fn piece_of_state(
         &self,
         fetch: &mut Option<Fetch>,
-        next: (u64, u64),
+        next: (GroupId, u64),
         open: Option<Arc<dyn AnyReplica>>,
     ) -> Outcome {
         let mut current = match (fetch.take(), next.1) {
             (_, 0) => {
                 let (position, content) = self
-                    .state(GroupId(next.0), open)?
+                    .state(next.0, open)?
                     .ok_or_else(|| failed("it has no state"))?;
                 Fetch {
                     next,
@@ -109,10 +109,10 @@ impl Disk {
         for (Wanted { group, entries }, open) in wanted {
             let copied = open.and_then(|open| match entries {
                 Some(((term, index), until)) => {
-                    self.committed(GroupId(group), LogId::new(term, index), LogIndex(until))
+                    self.committed(group, LogId::new(term, index), LogIndex(until))
                 }
                 // The entries follow.
-                None if !open.is_complete() && self.has_only_entries(GroupId(group)) => {
+                None if !open.is_complete() && self.has_only_entries(group) => {
                     Some(Copied::State((0, 0), Bytes::new()))
                 }
                 None => match self.piece_of_state(fetch, (group, 0), Some(open)) {

@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::protocol::{Inventory, Lineup, Stored};
-use crate::membership::{CATALOG, FIRST_GROUP, RESERVED, era_of, host_of};
+use crate::log::GroupId;
+use crate::membership::{CATALOG, FIRST_GROUP, HostId, RESERVED, ReplicaId, era_of};
 use crate::placement::{Catalog, Record};
 use crate::storage::Reach;
 
 /// The inventory of each remaining host.
-pub(super) type Inventories = BTreeMap<u64, Inventory>;
+pub(super) type Inventories = BTreeMap<HostId, Inventory>;
 
 #[derive(Debug)]
 pub(super) enum Fate {
     Unaffected,
     Continues(Box<Choice>),
     /// No remaining host has a readable copy. These hosts have damaged ones.
-    NoCopy(Vec<u64>),
+    NoCopy(Vec<HostId>),
 }
 
 #[derive(Debug)]
@@ -104,17 +105,20 @@ impl<'a> Case<'a> {
 
     /// A replica that is closed, paused or failed counts, because it can vote again. So does one that its host has not created yet.
     fn has_majority(&self, hosts: &Inventories) -> bool {
-        let remains = |&&replica: &&u64| match self.copies.iter().find(|it| it.replica == replica) {
-            Some(copy) => {
-                copy.is_readable() && (copy.is_running || !copy.is_doubtful) && self.is_wanted(copy)
-            }
-            None if self.is_placed => {
-                hosts.contains_key(&host_of(replica))
-                    && self.record.is_some_and(|it| it.replicas.contains(&replica))
-            }
-            None => hosts.contains_key(&replica),
-        };
-        let has = |voters: &[u64]| {
+        let remains =
+            |&&replica: &&ReplicaId| match self.copies.iter().find(|it| it.replica == replica) {
+                Some(copy) => {
+                    copy.is_readable()
+                        && (copy.is_running || !copy.is_doubtful)
+                        && self.is_wanted(copy)
+                }
+                None if self.is_placed => {
+                    hosts.contains_key(&replica.host())
+                        && self.record.is_some_and(|it| it.replicas.contains(&replica))
+                }
+                None => hosts.contains_key(&replica.member_host()),
+            };
+        let has = |voters: &[ReplicaId]| {
             voters.is_empty() || voters.iter().filter(remains).count() > voters.len() / 2
         };
         let lineups = self.lineups();
@@ -149,7 +153,7 @@ impl<'a> Case<'a> {
     }
 
     /// Chooses the copy with which the group continues. `gatherer` is the host that has to get all data.
-    pub(super) fn choose(&self, may_be_empty: bool, gatherer: Option<u64>) -> Fate {
+    pub(super) fn choose(&self, may_be_empty: bool, gatherer: Option<HostId>) -> Fate {
         let (bygone, current) = self
             .with_logs()
             .into_iter()
@@ -168,7 +172,7 @@ impl<'a> Case<'a> {
         &self,
         mut logs: Vec<&Stored>,
         may_be_empty: bool,
-        gatherer: Option<u64>,
+        gatherer: Option<HostId>,
     ) -> Option<Choice> {
         if planted!(RecoveryAlone) {
             logs.truncate(1);
@@ -190,13 +194,13 @@ impl<'a> Case<'a> {
         None
     }
 
-    fn rank(&self, copy: &Stored, donor: &Stored, gatherer: Option<u64>) -> impl Ord + use<> {
+    fn rank(&self, copy: &Stored, donor: &Stored, gatherer: Option<HostId>) -> impl Ord + use<> {
         let is_voter = donor
             .lineups
             .last()
             .is_some_and(|it| it.voters.contains(&copy.replica));
         // Without a preference, the groups spread over the hosts.
-        let spread = crc32fast::hash(&(copy.group() ^ copy.host).to_le_bytes());
+        let spread = crc32fast::hash(&(copy.group().0 ^ copy.host.0).to_le_bytes());
         (
             (
                 !copy.is_doubtful,
@@ -213,7 +217,7 @@ impl<'a> Case<'a> {
 }
 
 /// Returns the copies of one group on all hosts.
-pub(super) fn case_of(group: u64, hosts: &Inventories) -> Case<'_> {
+pub(super) fn case_of(group: GroupId, hosts: &Inventories) -> Case<'_> {
     let all = hosts.values().flat_map(|it| &it.replicas);
     Case {
         copies: all.filter(|it| it.group() == group).collect(),
@@ -222,8 +226,11 @@ pub(super) fn case_of(group: u64, hosts: &Inventories) -> Case<'_> {
 }
 
 /// Returns each group that the catalog or a remaining host knows, unless it is deleted.
-pub(super) fn cases<'a>(hosts: &'a Inventories, catalog: &'a Catalog) -> BTreeMap<u64, Case<'a>> {
-    let mut cases: BTreeMap<u64, Case<'_>> = BTreeMap::new();
+pub(super) fn cases<'a>(
+    hosts: &'a Inventories,
+    catalog: &'a Catalog,
+) -> BTreeMap<GroupId, Case<'a>> {
+    let mut cases: BTreeMap<GroupId, Case<'_>> = BTreeMap::new();
     for (id, record) in catalog.groups() {
         let case = cases.entry(id).or_default();
         (case.is_placed, case.record) = (true, Some(record));
@@ -261,19 +268,19 @@ pub(super) fn cases<'a>(hosts: &'a Inventories, catalog: &'a Catalog) -> BTreeMa
 /// Decides about all groups. With a `gatherer`, all of them continue on this host, because the others may be emptied.
 pub(super) fn decide(
     hosts: &Inventories,
-    cases: &BTreeMap<u64, Case<'_>>,
-    gatherer: Option<u64>,
-) -> BTreeMap<u64, Fate> {
-    let judge = |id: u64, case: &Case<'_>, is_forced: bool| {
+    cases: &BTreeMap<GroupId, Case<'_>>,
+    gatherer: Option<HostId>,
+) -> BTreeMap<GroupId, Fate> {
+    let judge = |id: GroupId, case: &Case<'_>, is_forced: bool| {
         let is_affected = case.is_affected(hosts);
         // With a majority, a group without entries has never committed any.
         let is_new = case.record.is_some_and(|it| it.seed.is_none()) && case.has_majority(hosts);
         match is_affected || is_forced || gatherer.is_some() {
-            true => case.choose(id == FIRST_GROUP.0 || id == CATALOG.0 || is_new, gatherer),
+            true => case.choose(id == FIRST_GROUP || id == CATALOG || is_new, gatherer),
             false => Fate::Unaffected,
         }
     };
-    let mut fates: BTreeMap<u64, Fate> = cases
+    let mut fates: BTreeMap<GroupId, Fate> = cases
         .iter()
         .map(|(&id, case)| (id, judge(id, case, false)))
         .collect();
@@ -281,12 +288,12 @@ pub(super) fn decide(
     let mut is_forced = cases
         .iter()
         .any(|(id, case)| is_forgotten(*id, case, &fates[id]));
-    for (id, case) in [FIRST_GROUP.0, CATALOG.0]
+    for (id, case) in [FIRST_GROUP, CATALOG]
         .into_iter()
         .filter_map(|id| Some((id, cases.get(&id)?)))
     {
         let fate = match judge(id, case, is_forced) {
-            Fate::NoCopy(_) if id == CATALOG.0 => empty_catalog(case, gatherer),
+            Fate::NoCopy(_) if id == CATALOG => empty_catalog(case, gatherer),
             fate @ (Fate::Unaffected | Fate::Continues(_) | Fate::NoCopy(_)) => fate,
         };
         is_forced = !matches!(fate, Fate::Unaffected);
@@ -296,15 +303,15 @@ pub(super) fn decide(
 }
 
 /// Returns whether a group on all hosts has no data, and begins again when it is opened.
-pub(super) fn is_forgotten(id: u64, case: &Case<'_>, fate: &Fate) -> bool {
+pub(super) fn is_forgotten(id: GroupId, case: &Case<'_>, fate: &Fate) -> bool {
     !case.is_placed
-        && id > FIRST_GROUP.0
+        && id > FIRST_GROUP
         && !RESERVED.contains(&id)
         && matches!(fate, Fate::NoCopy(damaged) if damaged.is_empty())
 }
 
 /// If all copies of the catalog are damaged, it begins again with the groups that the hosts have.
-fn empty_catalog(case: &Case<'_>, gatherer: Option<u64>) -> Fate {
+fn empty_catalog(case: &Case<'_>, gatherer: Option<HostId>) -> Fate {
     let Some(&copy) = case
         .copies
         .iter()

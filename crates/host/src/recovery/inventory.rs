@@ -10,7 +10,7 @@ use super::protocol::{Failure, Inventory, Lineup, Stored, failed};
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::machine::{child_in, first_voters, reset_in};
-use crate::membership::{FIRST_GROUP, Member, Members, era_of};
+use crate::membership::{FIRST_GROUP, HostId, Members, ReplicaId, era_of};
 use crate::placement::read_mark;
 use crate::snapshots::Snapshots;
 use crate::storage::{
@@ -21,7 +21,7 @@ use crate::storage::{
 /// The files of a host.
 #[derive(Clone)]
 pub(super) struct Disk {
-    pub(super) me: u64,
+    pub(super) me: HostId,
     pub(super) log: GroupLog<AnyFiles>,
     pub(super) snapshots: Arc<Snapshots<AnyFiles>>,
 }
@@ -50,8 +50,8 @@ pub(super) struct Knowledge {
     pub(super) without_state: BTreeSet<GroupId>,
 }
 
-fn ids(nodes: &[NodeId]) -> Vec<u64> {
-    nodes.iter().map(|it| it.get()).collect()
+fn ids(nodes: &[NodeId]) -> Vec<ReplicaId> {
+    nodes.iter().copied().map(ReplicaId::of).collect()
 }
 
 fn lineup(members: &Membership) -> Lineup {
@@ -72,7 +72,7 @@ struct Scan {
     lineups: Vec<Lineup>,
     names: Members,
     /// The index of each command that completes a split, and its child.
-    splits: Vec<(LogIndex, u64)>,
+    splits: Vec<(LogIndex, GroupId)>,
     is_intact: bool,
 }
 
@@ -189,7 +189,7 @@ impl Disk {
         let unapplied = scan.splits.iter().filter(|it| it.0 > applied);
         let stored = Stored {
             host: self.me,
-            replica: mark.as_ref().map_or(self.me, |it| it.replica),
+            replica: mark.as_ref().map_or(self.me.member(), |it| it.replica),
             is_inert: mark.as_ref().is_some_and(|it| it.is_inert),
             mark: mark.map(|it| (it.name, it.kind)),
             first_voters: ids(&first.voters),
@@ -197,7 +197,7 @@ impl Disk {
             begins_after: (start.term.0, start.index.0),
             era: hold.max(era_of(log.hard_state().current_term.0)),
             lineups: scan.lineups,
-            children: Vec::from_iter(unapplied.map(|it| it.1).filter(|&it| it != id.0)),
+            children: Vec::from_iter(unapplied.map(|it| it.1).filter(|&it| it != id)),
             has_log: scan.is_intact,
             has_state: !is_damaged || has_disk && !knowledge.without_state.contains(&id),
             is_doubtful: is_diverged || is_damaged && !is_restored,
@@ -214,12 +214,12 @@ impl Disk {
     pub(super) fn inventory(
         &self,
         mut knowledge: Knowledge,
-        only: Option<u64>,
+        only: Option<GroupId>,
     ) -> Result<Inventory, Failure> {
         let mut inventory = std::mem::take(&mut knowledge.inventory);
         let mut groups = BTreeSet::from_iter(self.log.groups());
         groups.extend(knowledge.listed.keys().chain(knowledge.open.keys()));
-        groups.retain(|it| *it >= FIRST_GROUP && only.is_none_or(|only| only == it.0));
+        groups.retain(|it| *it >= FIRST_GROUP && only.is_none_or(|only| only == *it));
         // An earlier release has left the latter to be recovered when they are opened.
         groups
             .retain(|&it| !knowledge.leaving.contains(&it) && !is_to_recover(&self.log.other(it)));
@@ -232,9 +232,7 @@ impl Disk {
                 .or_else(describe)?;
             inventory.replicas.push(stored);
             let names = names.known.into_iter().filter(|_| id == FIRST_GROUP);
-            inventory
-                .names
-                .extend(names.map(|(id, member): (_, Member)| (id.0, member)));
+            inventory.names.extend(names);
         }
         inventory.acted = read_acted(&self.log).unwrap_or(0);
         inventory.set_aside = self.snapshots.files_set_aside().map_err(failed)?;

@@ -26,7 +26,7 @@ use crate::error::recovery::RecoveryError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId};
 use crate::machine::Machine;
-use crate::membership::{CATALOG, FIRST_GROUP, replica_id};
+use crate::membership::{CATALOG, FIRST_GROUP};
 use crate::placement::{Mark, write_mark};
 use crate::settings::Settings;
 use crate::storage::group::write;
@@ -101,7 +101,7 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
     let me = host.me();
     let survey = complete(Survey::of_cluster(host, Lost::Named(lost)))?;
     let is_repeated = !survey.listed.is_empty() && survey.listed.is_subset(&survey.fenced());
-    let is_affected = case_of(FIRST_GROUP.0, &survey.inventories).is_affected(&survey.inventories);
+    let is_affected = case_of(FIRST_GROUP, &survey.inventories).is_affected(&survey.inventories);
     if !is_affected && !is_repeated && !planted!(RecoveryOfMajority) {
         let other = survey.inventories.keys().find(|&&it| it != me);
         return Err(OpenError::StillRuns(
@@ -116,7 +116,7 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
     let sources = recovery.sources();
     for (done, source) in sources.iter().enumerate() {
         tracing::info!(
-            group = source.group(),
+            group = source.group().0,
             done,
             of = sources.len(),
             "the recovery fetches a group"
@@ -168,7 +168,7 @@ impl Offline<'_, '_> {
     fn check_sources(&self) -> Result<(), OpenError> {
         let (sources, host) = (self.sources(), &self.survey.hosts);
         // Only the host of a parent can still copy the child of its split.
-        let is_uncopied = |id: &u64| {
+        let is_uncopied = |id: &GroupId| {
             self.catalog.get(*id).is_some() && matches!(self.fates.get(id), Some(Fate::NoCopy(_)))
         };
         let is_needed = |it: &&Stored| !it.can_send || it.children.iter().any(is_uncopied);
@@ -195,20 +195,20 @@ impl Offline<'_, '_> {
 
     /// Replaces the replica of this host with a copy of another one. Returns false if the copy lacks entries.
     fn gather(&mut self, source: &Stored, needs_state: bool) -> Result<bool, OpenError> {
-        let (id, me) = (GroupId(source.group()), self.survey.hosts.me());
-        let term = self.term_of(id.0);
+        let (id, me) = (source.group(), self.survey.hosts.me());
+        let term = self.term_of(id);
         let own = self.survey.inventories[&me]
             .replicas
             .iter()
-            .find(|it| it.group() == id.0)
+            .find(|it| it.group() == id)
             .cloned();
-        let record = self.catalog.get(id.0);
+        let record = self.catalog.get(id);
         let is_dropped = own
             .as_ref()
             .zip(record)
             .is_some_and(|(own, it)| it.has_dropped(own.replica));
         if is_dropped || own.as_ref().is_some_and(|it| !it.is_readable()) {
-            complete(self.change([(me, vec![self.step(id.0, set_aside(false))])].into()))?;
+            complete(self.change([(me, vec![self.step(id, set_aside(false))])].into()))?;
         }
         let mut batch = Batch::default();
         if own.is_none() || is_dropped {
@@ -223,7 +223,7 @@ impl Offline<'_, '_> {
             );
         }
         if source.mark.is_none() && !source.first_voters.is_empty() && id != FIRST_GROUP {
-            let voters = source.first_voters.iter().flat_map(|it| it.to_le_bytes());
+            let voters = source.first_voters.iter().flat_map(|it| it.0.to_le_bytes());
             write_first_voters(&mut batch, id, &Vec::from_iter(voters));
         }
         let mut after = 0;
@@ -239,8 +239,8 @@ impl Offline<'_, '_> {
         }
         write_diverged(&mut batch, id, None);
         self.survey.hosts.write(&batch)?;
-        self.holds.entry(id.0).or_default().1.insert(me);
-        Ok(complete(self.copy_entries(id.0, (source.host, me), after))?)
+        self.holds.entry(id).or_default().1.insert(me);
+        Ok(complete(self.copy_entries(id, (source.host, me), after))?)
     }
 
     /// Gives this host a replica of a placed group.
@@ -253,10 +253,10 @@ impl Offline<'_, '_> {
                 // Otherwise the group would count as deleted as soon as the other hosts are excluded.
                 write_acted(batch, u64::MAX);
             }
-            let replica = record.map_or(replica_id(me, 1), |it| it.next_replica_on(me));
+            let replica = record.map_or(me.replica(1), |it| it.next_replica_on(me));
             write_mark(
                 batch,
-                GroupId(source.group()),
+                source.group(),
                 &Mark {
                     replica,
                     name,
@@ -268,7 +268,7 @@ impl Offline<'_, '_> {
     }
 
     fn fetch_state(&mut self, source: &Stored) -> Result<Snapshot, OpenError> {
-        let (group, host, ticket) = (source.group(), source.host, self.survey.hosts.me());
+        let (group, host, ticket) = (source.group(), source.host, self.survey.hosts.me().0);
         let (position, first) = complete(self.survey.read(host, Request::State(ticket, group, 0)))?;
         let snapshot = Snapshot::decode(position)
             .map_err(|_| RecoveryError::NeedsUpgrade(self.survey.name(host)))?;
@@ -284,7 +284,7 @@ impl Offline<'_, '_> {
             let piece = piece.map(|it| it.1);
             Some(piece.map_err(|it| io::Error::other(failure.insert(it).to_string())))
         }));
-        let written = snapshots.write(GroupId(group), snapshot.last_included, &mut pieces);
+        let written = snapshots.write(group, snapshot.last_included, &mut pieces);
         failure.map_or(Ok(()), Err)?;
         written.map_err(|it| self.survey.hosts.file_error(it))?;
         Ok(snapshot)
@@ -299,7 +299,7 @@ impl Offline<'_, '_> {
         complete(self.refresh())?;
         complete(self.fence())?;
         complete(self.prepare())?;
-        let acted = match self.fates.get(&CATALOG.0) {
+        let acted = match self.fates.get(&CATALOG) {
             Some(Fate::Continues(choice)) => {
                 choice.donor.reach.index + 1 + self.amendments().len() as u64
             }

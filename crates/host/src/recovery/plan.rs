@@ -9,6 +9,8 @@ use super::decision::{Case, Fate};
 use super::protocol::Hosts;
 use super::survey::Survey;
 use crate::error::recovery::RecoveryError;
+use crate::log::GroupId;
+use crate::membership::HostId;
 use crate::status::problem::Label;
 
 /// What a recovery does with each group. [`Replicated::plan_recovery`](crate::Replicated::plan_recovery) returns it.
@@ -24,8 +26,8 @@ pub struct RecoveryPlan {
     pub lost: Vec<String>,
     /// All groups, by their ids.
     pub groups: Vec<GroupRecovery>,
-    remaining_ids: BTreeSet<u64>,
-    lost_ids: BTreeSet<u64>,
+    remaining_ids: BTreeSet<HostId>,
+    lost_ids: BTreeSet<HostId>,
 }
 
 /// The part of a [`RecoveryPlan`] for one group.
@@ -86,13 +88,13 @@ impl GroupRecovery {
 impl RecoveryPlan {
     pub(super) fn new(
         survey: &Survey<'_, impl Hosts>,
-        cases: &BTreeMap<u64, Case<'_>>,
-        fates: &BTreeMap<u64, Fate>,
+        cases: &BTreeMap<GroupId, Case<'_>>,
+        fates: &BTreeMap<GroupId, Fate>,
     ) -> Self {
-        let names = |hosts: &mut dyn Iterator<Item = u64>| {
+        let names = |hosts: &mut dyn Iterator<Item = HostId>| {
             Vec::from_iter(BTreeSet::from_iter(hosts.map(|it| survey.name(it))))
         };
-        let group = |(&id, fate): (&u64, &Fate)| {
+        let group = |(&id, fate): (&GroupId, &Fate)| {
             let case = &cases[&id];
             let (outcome, damaged) = match fate {
                 Fate::Unaffected => (RecoveryOutcome::Unaffected, Vec::new()),
@@ -114,7 +116,7 @@ impl RecoveryPlan {
             };
             let marked = || case.copies.iter().find_map(|it| Some(it.mark.clone()?.0));
             GroupRecovery {
-                id,
+                id: id.0,
                 name: case.record.map(|it| it.about.name.clone()).or_else(marked),
                 outcome,
                 damaged: names(&mut damaged.into_iter()),
@@ -135,7 +137,7 @@ impl RecoveryPlan {
         }
     }
 
-    pub(super) const fn lost_ids(&self) -> &BTreeSet<u64> {
+    pub(super) const fn lost_ids(&self) -> &BTreeSet<HostId> {
         &self.lost_ids
     }
 

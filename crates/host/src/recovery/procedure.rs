@@ -9,9 +9,10 @@ use super::plan::RecoveryPlan;
 use super::protocol::{Action, Hosts, Reply, Request, Step, decode_entries};
 use super::survey::{Lost, Result, Survey};
 use crate::error::recovery::RecoveryError;
+use crate::log::GroupId;
 use crate::machine::LogCommand;
 use crate::membership::{
-    CATALOG, Census, FIRST_GROUP, Fence, RESERVED, ReplicaId, Reset, Target, next_era,
+    CATALOG, Census, FIRST_GROUP, Fence, HostId, RESERVED, ReplicaId, Reset, Target, next_era,
 };
 use crate::placement::machine::{encode, restore_catalog};
 use crate::placement::{
@@ -26,19 +27,19 @@ const AMENDED_GROUPS: usize = 1000;
 const MAX_ROUNDS: usize = 10;
 
 /// The steps for each host.
-pub(super) type Steps = BTreeMap<u64, Vec<Step>>;
+pub(super) type Steps = BTreeMap<HostId, Vec<Step>>;
 
 /// One attempt to recover a cluster or a group.
 pub(super) struct Recovery<'h, H> {
     pub(super) survey: Survey<'h, H>,
     pub(super) catalog: Catalog,
-    pub(super) fates: BTreeMap<u64, Fate>,
+    pub(super) fates: BTreeMap<GroupId, Fate>,
     /// The stopped host that has to get all data.
-    gatherer: Option<u64>,
+    gatherer: Option<HostId>,
     /// `None` until the hosts are fenced, and for a single group.
     fence: Option<Fence>,
     /// The term for each affected group, and the hosts whose replicas this attempt has held.
-    pub(super) holds: BTreeMap<u64, (u64, BTreeSet<u64>)>,
+    pub(super) holds: BTreeMap<GroupId, (u64, BTreeSet<HostId>)>,
     /// Whether this is the recovery of a single group, with a given record.
     is_single: bool,
 }
@@ -67,7 +68,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     fn new(
         survey: Survey<'h, H>,
         catalog: Catalog,
-        gatherer: Option<u64>,
+        gatherer: Option<HostId>,
         is_single: bool,
     ) -> Self {
         Self {
@@ -81,7 +82,10 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         }
     }
 
-    pub(super) async fn of_cluster(survey: Survey<'h, H>, gatherer: Option<u64>) -> Result<Self> {
+    pub(super) async fn of_cluster(
+        survey: Survey<'h, H>,
+        gatherer: Option<HostId>,
+    ) -> Result<Self> {
         let mut recovery = Self::new(survey, Catalog::default(), gatherer, false);
         recovery.decide().await?;
         Ok(recovery)
@@ -94,7 +98,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         Ok(recovery)
     }
 
-    pub(super) fn cases(&self) -> BTreeMap<u64, Case<'_>> {
+    pub(super) fn cases(&self) -> BTreeMap<GroupId, Case<'_>> {
         cases(&self.survey.inventories, &self.catalog)
     }
 
@@ -103,7 +107,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             self.catalog = self.read_catalog().await?;
         }
         self.fates = decide(&self.survey.inventories, &self.cases(), self.gatherer);
-        if let Some(Fate::NoCopy(damaged)) = self.fates.get(&FIRST_GROUP.0) {
+        if let Some(Fate::NoCopy(damaged)) = self.fates.get(&FIRST_GROUP) {
             let host = self
                 .survey
                 .name(damaged.first().copied().unwrap_or(self.survey.hosts.me()));
@@ -122,7 +126,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
 
     async fn read_catalog(&mut self) -> Result<Catalog> {
         let Fate::Continues(choice) =
-            case_of(CATALOG.0, &self.survey.inventories).choose(false, None)
+            case_of(CATALOG, &self.survey.inventories).choose(false, None)
         else {
             return Ok(Catalog::default());
         };
@@ -136,7 +140,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             .ok_or_else(|| RecoveryError::NeedsUpgrade(self.survey.name(self.survey.hosts.me())))
     }
 
-    pub(super) fn choices(&self) -> impl Iterator<Item = (u64, &Choice)> {
+    pub(super) fn choices(&self) -> impl Iterator<Item = (GroupId, &Choice)> {
         self.fates.iter().filter_map(|(&id, fate)| match fate {
             Fate::Continues(choice) => Some((id, &**choice)),
             Fate::Unaffected | Fate::NoCopy(_) => None,
@@ -215,7 +219,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 
     /// Returns each group whose survivor lacks entries, with the hosts of the donor and of the survivor, and the index before these entries.
-    fn behind(&self) -> Vec<(u64, u64, u64, u64)> {
+    fn behind(&self) -> Vec<(GroupId, HostId, HostId, u64)> {
         let behind = self
             .choices()
             .filter(|it| it.1.survivor.host != it.1.donor.host);
@@ -264,8 +268,8 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     /// Sends the entries after an index from one host to another one. Returns false if the first one has removed them meanwhile.
     pub(super) async fn copy_entries(
         &mut self,
-        group: u64,
-        (from, to): (u64, u64),
+        group: GroupId,
+        (from, to): (HostId, HostId),
         mut after: u64,
     ) -> Result<bool> {
         loop {
@@ -284,11 +288,11 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 
     /// Returns the term in which this attempt holds a group, or 0.
-    pub(super) fn term_of(&self, group: u64) -> u64 {
+    pub(super) fn term_of(&self, group: GroupId) -> u64 {
         self.holds.get(&group).map_or(0, |it| it.0)
     }
 
-    pub(super) fn step(&self, group: u64, action: Action) -> Step {
+    pub(super) fn step(&self, group: GroupId, action: Action) -> Step {
         let term = self.term_of(group);
         Step {
             group,
@@ -303,20 +307,19 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             self.survey.hosts.pause(2 * ELECTION_TICKS).await;
         }
         let amendments = self.amendments();
-        if matches!(self.fates.get(&CATALOG.0), Some(Fate::Continues(_))) {
-            let term = self.term_of(CATALOG.0);
+        if matches!(self.fates.get(&CATALOG), Some(Fate::Continues(_))) {
+            let term = self.term_of(CATALOG);
             let commands = (term..).zip(amendments).map(|(number, it)| {
                 LogCommand::write_of_recovery(number, &encode(&Change::Amend(it)))
             });
-            self.continue_groups(|id| id == CATALOG.0, commands.collect())
+            self.continue_groups(|id| id == CATALOG, commands.collect())
                 .await?;
         } else {
             for amendment in amendments {
                 self.survey.hosts.amend(amendment).await?;
             }
         }
-        self.continue_groups(|id| id != CATALOG.0, Vec::new())
-            .await?;
+        self.continue_groups(|id| id != CATALOG, Vec::new()).await?;
         tracing::warn!(groups = self.choices().count(), "the recovery is complete");
         Ok(())
     }
@@ -324,7 +327,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     /// Tells the other replicas of some groups what happens to them, and then appends the reset and `commands` to each survivor.
     async fn continue_groups(
         &mut self,
-        is_due: impl Fn(u64) -> bool,
+        is_due: impl Fn(GroupId) -> bool,
         commands: Vec<Bytes>,
     ) -> Result<()> {
         let (cases, mut others, mut resets) = (self.cases(), Steps::new(), Steps::new());
@@ -364,13 +367,13 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         self.change(resets).await
     }
 
-    fn reset(&self, id: u64, choice: &Choice, cases: &BTreeMap<u64, Case<'_>>) -> Reset {
+    fn reset(&self, id: GroupId, choice: &Choice, cases: &BTreeMap<GroupId, Case<'_>>) -> Reset {
         let (case, voter) = (&cases[&id], choice.survivor.replica);
         let target = case.is_placed.then(|| Target {
             epoch: self.term_of(id),
             voters: case.target(choice),
         });
-        let mut learners: BTreeSet<u64> = match &target {
+        let mut learners: BTreeSet<ReplicaId> = match &target {
             Some(target) => target.voters.iter().copied().collect(),
             None => case
                 .lineups()
@@ -380,20 +383,22 @@ impl<'h, H: Hosts> Recovery<'h, H> {
                 .collect(),
         };
 
-        let remains = |it: &u64| case.is_placed || self.survey.inventories.contains_key(it);
+        let remains = |it: &ReplicaId| {
+            case.is_placed || self.survey.inventories.contains_key(&it.member_host())
+        };
         learners.retain(|it| *it != voter && remains(it));
         Reset {
             voter,
             learners: learners.into_iter().collect(),
             target,
-            cluster: (id == FIRST_GROUP.0).then(|| Box::new(self.census(cases))),
+            cluster: (id == FIRST_GROUP).then(|| Box::new(self.census(cases))),
         }
     }
 
-    fn census(&self, cases: &BTreeMap<u64, Case<'_>>) -> Census {
-        let mut groups: BTreeMap<Vec<u64>, Vec<u64>> = BTreeMap::new();
+    fn census(&self, cases: &BTreeMap<GroupId, Case<'_>>) -> Census {
+        let mut groups: BTreeMap<Vec<ReplicaId>, Vec<GroupId>> = BTreeMap::new();
         let kept = cases.iter().filter(|(id, it)| {
-            **id > FIRST_GROUP.0 && !it.is_placed && !is_forgotten(**id, it, &self.fates[id])
+            **id > FIRST_GROUP && !it.is_placed && !is_forgotten(**id, it, &self.fates[id])
         });
         for (&id, case) in kept {
             let voters = case
@@ -413,7 +418,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             .iter()
             .filter(|it| self.survey.inventories.contains_key(it.0));
         Census {
-            hosts: names.map(|(&id, it)| (ReplicaId(id), it.clone())).collect(),
+            hosts: names.map(|(&id, it)| (id, it.clone())).collect(),
             groups: groups.into_iter().collect(),
             adopted: placed
                 .chain(self.catalog.records.keys())
@@ -436,7 +441,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             groups: it.to_vec(),
             ..Amendment::default()
         }));
-        if matches!(self.fates.get(&CATALOG.0), Some(Fate::Continues(_))) {
+        if matches!(self.fates.get(&CATALOG), Some(Fate::Continues(_))) {
             let unaffected = self
                 .fates
                 .iter()
@@ -453,8 +458,8 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         amendments
     }
 
-    fn orphans(&self, cases: &BTreeMap<u64, Case<'_>>) -> Vec<Orphan> {
-        let is_orphan = |id: &u64| {
+    fn orphans(&self, cases: &BTreeMap<GroupId, Case<'_>>) -> Vec<Orphan> {
+        let is_orphan = |id: &GroupId| {
             !self.catalog.has_issued(*id) && !matches!(self.fates.get(id), Some(Fate::Continues(_)))
         };
         let mut orphans = Vec::new();
@@ -484,7 +489,7 @@ impl Choice {
 
 impl Case<'_> {
     /// Returns the survivor, and the other replicas that can follow it.
-    fn target(&self, choice: &Choice) -> Vec<u64> {
+    fn target(&self, choice: &Choice) -> Vec<ReplicaId> {
         let others = self
             .copies
             .iter()
@@ -526,7 +531,7 @@ impl Case<'_> {
         choice: &Choice,
         term: u64,
         may_return: bool,
-        takes_part: impl Fn(u64) -> bool,
+        takes_part: impl Fn(HostId) -> bool,
     ) -> Continuation {
         let last = choice.donor.reach.last();
         let unreadable = || {

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::error::recovery::RecoveryError;
-use crate::membership::{Fence, Member};
+use crate::log::GroupId;
+use crate::membership::{Fence, HostId, Member, ReplicaId};
 use crate::placement::Amendment;
 use crate::service::format::decode_own;
 use crate::storage::Reach;
@@ -17,13 +18,13 @@ use crate::transport::{NoReply, report_undecodable};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Asks for the [`Inventory`], with only this group or with all.
-    Survey(Option<u64>),
+    Survey(Option<GroupId>),
     /// Asks for the state of the catalog at the end of its log.
     Catalog,
     /// Asks for entries of a group after this index. The reply is [`Reply::Done`] if the log no longer has them.
-    Entries(u64, u64),
+    Entries(GroupId, u64),
     /// Asks for a piece of a state: the ticket of the caller, the group, and the number of the piece. Piece 0 takes a new copy.
-    State(u64, u64, u64),
+    State(u64, GroupId, u64),
     Positions(Pausing),
     /// Asks for the data of groups, with the ticket of the caller. The reply covers as many of them as fit into about one piece.
     Copies(u64, Vec<Wanted>),
@@ -36,7 +37,7 @@ pub(crate) enum Request {
 /// A change of one replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Step {
-    pub(super) group: u64,
+    pub(super) group: GroupId,
     /// The term of the recovery. A replica accepts only one hold for each term, and further steps only in the term of its hold.
     pub(super) term: u64,
     pub(super) action: Action,
@@ -90,14 +91,14 @@ pub(crate) struct Positions {
     pub(crate) nonce: u64,
     pub(crate) cluster: u64,
     /// The names of the other members that run.
-    pub(crate) members: BTreeMap<u64, String>,
+    pub(crate) members: BTreeMap<HostId, String>,
     pub(crate) replicas: Vec<ReplicaPosition>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaPosition {
-    pub(crate) group: u64,
-    pub(crate) replica: u64,
+    pub(crate) group: GroupId,
+    pub(crate) replica: ReplicaId,
     pub(crate) term: u64,
     pub(crate) lead: Option<Lead>,
 }
@@ -108,14 +109,14 @@ pub(crate) struct Lead {
     /// The term and the index of the last committed entry.
     pub(crate) commit: (u64, u64),
     /// The voters, and the former voters during a joint change.
-    pub(crate) voters: [Vec<u64>; 2],
+    pub(crate) voters: [Vec<ReplicaId>; 2],
     /// Whether the replica has led, and has appended no write, since the pause of the caller has begun.
     pub(crate) is_steady: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Wanted {
-    pub(crate) group: u64,
+    pub(crate) group: GroupId,
     /// The entries after this term and index, up to a committed index. `None` asks for the state.
     pub(crate) entries: Option<((u64, u64), u64)>,
 }
@@ -144,7 +145,7 @@ pub(crate) type Outcome = Result<Reply, Failure>;
 
 /// A request, and the host for it.
 pub(crate) struct Question {
-    pub(crate) to: u64,
+    pub(crate) to: HostId,
     /// The host may have joined after the last entry that this one has.
     pub(crate) member: Option<Member>,
     pub(crate) request: Request,
@@ -152,7 +153,7 @@ pub(crate) struct Question {
 
 /// How the procedure reaches the hosts, including its own.
 pub(crate) trait Hosts {
-    fn me(&self) -> u64;
+    fn me(&self) -> HostId;
 
     /// Sends requests at the same time. Returns their outcomes in the same order.
     async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome>;
@@ -170,13 +171,13 @@ pub(crate) struct Inventory {
     pub(super) nonce: u64,
     pub(super) fence: Option<Fence>,
     /// All hosts whose names this host knows, including its own.
-    pub(super) names: BTreeMap<u64, Member>,
+    pub(super) names: BTreeMap<HostId, Member>,
     /// The members in the catalog.
-    pub(super) roster: BTreeSet<u64>,
+    pub(super) roster: BTreeSet<HostId>,
     /// The hosts that have sent something within the last election timeout.
-    pub(super) heard: BTreeSet<u64>,
+    pub(super) heard: BTreeSet<HostId>,
     /// The members that have announced a release without this protocol.
-    pub(super) outdated: BTreeSet<u64>,
+    pub(super) outdated: BTreeSet<HostId>,
     pub(super) has_leases: bool,
     /// The highest index of the catalog on which the host has acted.
     pub(super) acted: u64,
@@ -188,20 +189,20 @@ pub(crate) struct Inventory {
 /// The members of a group at one position of its log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Lineup {
-    pub(super) voters: Vec<u64>,
+    pub(super) voters: Vec<ReplicaId>,
     /// The former voters during a joint change.
-    pub(super) outgoing: Vec<u64>,
-    pub(super) learners: Vec<u64>,
+    pub(super) outgoing: Vec<ReplicaId>,
+    pub(super) learners: Vec<ReplicaId>,
 }
 
 /// One replica in an inventory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Stored {
-    pub(super) host: u64,
-    pub(super) replica: u64,
+    pub(super) host: HostId,
+    pub(super) replica: ReplicaId,
     /// The name and the kind of a placed group.
     pub(super) mark: Option<(String, String)>,
-    pub(super) first_voters: Vec<u64>,
+    pub(super) first_voters: Vec<ReplicaId>,
     pub(super) reach: Reach,
     /// The term and the index of the entry before the first one in the log.
     pub(super) begins_after: (u64, u64),
@@ -210,7 +211,7 @@ pub(crate) struct Stored {
     /// The members at the commit index, and after each later change. Empty if only a closed state machine knows them.
     pub(super) lineups: Vec<Lineup>,
     /// The children of the splits whose commands the log contains, and the state does not.
-    pub(super) children: Vec<u64>,
+    pub(super) children: Vec<GroupId>,
     /// Whether the entries, and the state before them, are undamaged.
     pub(super) has_log: bool,
     pub(super) has_state: bool,
@@ -228,7 +229,7 @@ pub(crate) struct Stored {
 }
 
 impl Lineup {
-    pub(super) fn members(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn members(&self) -> impl Iterator<Item = ReplicaId> {
         self.voters
             .iter()
             .chain(&self.outgoing)
@@ -238,8 +239,8 @@ impl Lineup {
 }
 
 impl Stored {
-    pub(super) const fn group(&self) -> u64 {
-        self.reach.group
+    pub(super) const fn group(&self) -> GroupId {
+        self.reach.group_id()
     }
 
     pub(super) const fn is_readable(&self) -> bool {

@@ -7,7 +7,8 @@ use super::procedure::Recovery;
 use super::protocol::{Failure, Hosts, Stored};
 use super::survey::Survey;
 use crate::error::recovery::RecoveryError;
-use crate::membership::host_of;
+use crate::log::GroupId;
+use crate::membership::{HostId, ReplicaId};
 use crate::placement::{Catalog, PlacementError};
 
 const STILL_ANSWERS: &str = "still answers. Remove it from the list of lost hosts";
@@ -24,8 +25,8 @@ pub(crate) async fn recover_group(
     };
     let refuse = |reason| PlacementError::Group(record.about.name.clone(), reason);
     let members = catalog.members().clone();
-    let is_listed = |host: &u64| members.get(host).is_some_and(|it| lost.contains(it));
-    let mut asked = Vec::from_iter(record.replicas.iter().copied().map(host_of));
+    let is_listed = |host: &HostId| members.get(host).is_some_and(|it| lost.contains(it));
+    let mut asked = Vec::from_iter(record.replicas.iter().copied().map(ReplicaId::host));
     asked.retain(|it| members.contains_key(it));
     if let Some(parent) = record.parent() {
         // Only the log of the parent can end the split.
@@ -81,9 +82,9 @@ pub(crate) async fn recover_group(
 /// Returns whether one of these hosts has readable data of a group, or neither answers nor is listed as lost.
 async fn may_have_data(
     hosts: &mut impl Hosts,
-    group: u64,
-    asked: &[u64],
-    is_listed: impl Fn(&u64) -> bool,
+    group: GroupId,
+    asked: &[HostId],
+    is_listed: impl Fn(&HostId) -> bool,
 ) -> Result<bool, RecoveryError> {
     let mut survey = Survey::new(hosts, Some(group));
     survey.require(vec![survey.hosts.me()]).await?;
@@ -94,11 +95,11 @@ async fn may_have_data(
 
 fn check_hosts(
     survey: &Survey<'_, impl Hosts>,
-    failures: &BTreeMap<u64, Failure>,
-    members: &BTreeMap<u64, String>,
-    is_listed: impl Fn(&u64) -> bool,
+    failures: &BTreeMap<HostId, Failure>,
+    members: &BTreeMap<HostId, String>,
+    is_listed: impl Fn(&HostId) -> bool,
 ) -> Result<(), PlacementError> {
-    let name = |host: &u64| members.get(host).cloned().unwrap_or_default();
+    let name = |host: &HostId| members.get(host).cloned().unwrap_or_default();
     let mut running = survey
         .inventories
         .iter()

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::decision::{Inventories, case_of};
 use super::protocol::{Failure, Hosts, Outcome, Question, Reply, Request};
 use crate::error::recovery::RecoveryError;
-use crate::membership::{FIRST_GROUP, Member, host_of};
+use crate::log::GroupId;
+use crate::membership::{FIRST_GROUP, HostId, Member, ReplicaId};
 use crate::settings::Settings;
 use crate::tuning::ELECTION_TICKS;
 
@@ -16,24 +17,24 @@ pub(super) type Result<T> = std::result::Result<T, RecoveryError>;
 pub(super) enum Lost<'a> {
     Named(&'a BTreeSet<String>),
     /// A plan contains ids, because the names can belong to new hosts by now.
-    Known(&'a BTreeSet<u64>),
+    Known(&'a BTreeSet<HostId>),
 }
 
 /// The hosts of a recovery, and what they have stored.
 pub(super) struct Survey<'h, H> {
     pub(super) hosts: &'h mut H,
     pub(super) inventories: Inventories,
-    pub(super) names: BTreeMap<u64, Member>,
+    pub(super) names: BTreeMap<HostId, Member>,
     /// The hosts that were asked, and do not take part.
-    pub(super) lost: BTreeSet<u64>,
+    pub(super) lost: BTreeSet<HostId>,
     /// Those of them that the operator has listed.
-    pub(super) listed: BTreeSet<u64>,
+    pub(super) listed: BTreeSet<HostId>,
     /// The hosts that wait to join with empty directories, in the places of lost members.
-    pub(super) emptied: BTreeSet<u64>,
+    pub(super) emptied: BTreeSet<HostId>,
     /// The hosts that answer, but whose replicas the operator has given up. The recovery reads their logs, and changes nothing there.
-    given_up: BTreeSet<u64>,
+    given_up: BTreeSet<HostId>,
     /// The only group of this recovery, if it concerns just one.
-    only: Option<u64>,
+    only: Option<GroupId>,
 }
 
 pub(super) fn own_member(settings: &Settings) -> Member {
@@ -43,7 +44,7 @@ pub(super) fn own_member(settings: &Settings) -> Member {
 }
 
 impl<'h, H: Hosts> Survey<'h, H> {
-    pub(super) const fn new(hosts: &'h mut H, only: Option<u64>) -> Self {
+    pub(super) const fn new(hosts: &'h mut H, only: Option<GroupId>) -> Self {
         Self {
             hosts,
             inventories: Inventories::new(),
@@ -56,13 +57,13 @@ impl<'h, H: Hosts> Survey<'h, H> {
         }
     }
 
-    pub(super) fn name(&self, host: u64) -> String {
+    pub(super) fn name(&self, host: HostId) -> String {
         self.names
             .get(&host)
             .map_or_else(|| format!("with the id {host}"), |it| it.name.clone())
     }
 
-    fn error(&self, host: u64, failure: Failure) -> RecoveryError {
+    fn error(&self, host: HostId, failure: Failure) -> RecoveryError {
         match failure {
             Failure::Silence if host == self.hosts.me() => RecoveryError::Stopped,
             Failure::Silence => RecoveryError::DoesNotAnswer(self.name(host)),
@@ -72,7 +73,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
         }
     }
 
-    async fn send(&mut self, requests: Vec<(u64, Request)>) -> Vec<(u64, Outcome)> {
+    async fn send(&mut self, requests: Vec<(HostId, Request)>) -> Vec<(HostId, Outcome)> {
         let asked = Vec::from_iter(requests.iter().map(|it| it.0));
         let question = |(to, request)| Question {
             to,
@@ -87,7 +88,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
     }
 
     /// Sends requests at the same time. Returns the first failure, after all of them have ended.
-    pub(super) async fn ask_all(&mut self, requests: Vec<(u64, Request)>) -> Result<Vec<Reply>> {
+    pub(super) async fn ask_all(&mut self, requests: Vec<(HostId, Request)>) -> Result<Vec<Reply>> {
         let outcomes = self.send(requests).await.into_iter();
         outcomes
             .map(|(host, outcome)| outcome.map_err(|it| self.error(host, it)))
@@ -97,7 +98,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
     /// Sends a request whose reply is [`Reply::Data`].
     pub(super) async fn read(
         &mut self,
-        host: u64,
+        host: HostId,
         request: Request,
     ) -> Result<(bytes::Bytes, bytes::Bytes)> {
         match self.ask_all(vec![(host, request)]).await?.pop() {
@@ -109,8 +110,8 @@ impl<'h, H: Hosts> Survey<'h, H> {
     /// Asks hosts for their inventories. Returns the failures.
     pub(super) async fn collect(
         &mut self,
-        hosts: impl Iterator<Item = u64>,
-    ) -> BTreeMap<u64, Failure> {
+        hosts: impl Iterator<Item = HostId>,
+    ) -> BTreeMap<HostId, Failure> {
         let requests = hosts.map(|it| (it, Request::Survey(self.only))).collect();
         let mut failures = BTreeMap::new();
         for (host, outcome) in self.send(requests).await {
@@ -129,7 +130,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
     }
 
     /// Asks these hosts, which all have to answer.
-    pub(super) async fn require(&mut self, hosts: Vec<u64>) -> Result<()> {
+    pub(super) async fn require(&mut self, hosts: Vec<HostId>) -> Result<()> {
         let first = self.collect(hosts.into_iter()).await.pop_first();
         first.map_or(Ok(()), |(host, failure)| Err(self.error(host, failure)))
     }
@@ -141,7 +142,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
     }
 
     /// Uses only the logs of these hosts, unless their replicas run.
-    pub(super) fn give_up(&mut self, is_given_up: impl Fn(&u64) -> bool) {
+    pub(super) fn give_up(&mut self, is_given_up: impl Fn(&HostId) -> bool) {
         for (&host, inventory) in self.inventories.iter_mut().filter(|it| is_given_up(it.0)) {
             if inventory.replicas.iter().all(|it| !it.is_running) {
                 inventory
@@ -153,18 +154,18 @@ impl<'h, H: Hosts> Survey<'h, H> {
         }
     }
 
-    pub(super) fn takes_part(&self, host: u64) -> bool {
+    pub(super) fn takes_part(&self, host: HostId) -> bool {
         !self.given_up.contains(&host)
     }
 
     /// Returns the hosts that an earlier recovery has declared lost.
-    pub(super) fn fenced(&self) -> BTreeSet<u64> {
+    pub(super) fn fenced(&self) -> BTreeSet<HostId> {
         let fences = self.inventories.values().filter_map(|it| it.fence.as_ref());
         fences.flat_map(|it| &it.lost).copied().collect()
     }
 
     /// Asks each host that any inventory mentions. Returns the failures.
-    async fn explore(&mut self) -> Result<BTreeMap<u64, Failure>> {
+    async fn explore(&mut self) -> Result<BTreeMap<HostId, Failure>> {
         self.inventories.clear();
         self.require(vec![self.hosts.me()]).await?;
         let mut failures = BTreeMap::new();
@@ -174,10 +175,10 @@ impl<'h, H: Hosts> Survey<'h, H> {
                 let lineups = inventory.replicas.iter().flat_map(|it| &it.lineups);
                 let replicas = lineups.flat_map(|it| it.members());
                 new.extend(replicas.map(|it| {
-                    if self.names.contains_key(&it) {
-                        it
+                    if self.names.contains_key(&it.member_host()) {
+                        it.member_host()
                     } else {
-                        host_of(it)
+                        it.host()
                     }
                 }));
                 new.extend(inventory.roster.iter().chain(&inventory.heard));
@@ -209,7 +210,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
     }
 
     /// Returns a host that does not answer this one, but has just sent something to a remaining one.
-    pub(super) fn heard(&self, failures: &BTreeMap<u64, Failure>) -> Option<u64> {
+    pub(super) fn heard(&self, failures: &BTreeMap<HostId, Failure>) -> Option<HostId> {
         let mut silent = failures
             .iter()
             .filter(|it| *it.1 == Failure::Silence)
@@ -217,14 +218,19 @@ impl<'h, H: Hosts> Survey<'h, H> {
         silent.find(|host| self.inventories.values().any(|it| it.heard.contains(host)))
     }
 
-    fn check(&mut self, lost: Lost<'_>, mut failures: BTreeMap<u64, Failure>) -> Result<()> {
+    fn check(&mut self, lost: Lost<'_>, mut failures: BTreeMap<HostId, Failure>) -> Result<()> {
         let (me, fenced) = (self.hosts.me(), self.fenced());
         self.inventories.retain(|host, _| !fenced.contains(host));
         failures.retain(|host, _| !fenced.contains(host));
-        let lineups = case_of(FIRST_GROUP.0, &self.inventories).lineups();
-        let members = BTreeSet::from_iter(lineups.iter().flat_map(|it| it.members()));
+        let lineups = case_of(FIRST_GROUP, &self.inventories).lineups();
+        let members = BTreeSet::from_iter(
+            lineups
+                .iter()
+                .flat_map(|it| it.members())
+                .map(ReplicaId::member_host),
+        );
         // A host that waits to join knows only the founders. Other members can have all the data.
-        let is_newcomer = |host: &u64| {
+        let is_newcomer = |host: &HostId| {
             let mut replicas = self.inventories[host].replicas.iter();
             !members.contains(host) && replicas.all(|it| it.has_log && it.reach.index == 0)
         };
@@ -241,7 +247,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
                 return Err(RecoveryError::UnknownMember(name.clone()));
             }
         }
-        let is_listed = |host: &u64| match lost {
+        let is_listed = |host: &HostId| match lost {
             Lost::Named(names) => names.contains(&self.name(*host)),
             Lost::Known(ids) => ids.contains(host),
         };
@@ -260,7 +266,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
             return Err(RecoveryError::StillAnswers(self.name(host)));
         }
         // The old directory of a member that has a new one cannot come back.
-        let has_successor = |host: u64| {
+        let has_successor = |host: HostId| {
             self.inventories
                 .keys()
                 .any(|&it| self.name(it) == self.name(host))
@@ -271,8 +277,8 @@ impl<'h, H: Hosts> Survey<'h, H> {
                 return Err(self.error(host, failure.clone()));
             }
         }
-        let all: BTreeSet<u64> = failures.into_keys().chain(fenced).collect();
-        let was_lost = |host: &u64| all.iter().any(|&it| self.name(it) == self.name(*host));
+        let all: BTreeSet<HostId> = failures.into_keys().chain(fenced).collect();
+        let was_lost = |host: &HostId| all.iter().any(|&it| self.name(it) == self.name(*host));
         let emptied = self
             .inventories
             .keys()

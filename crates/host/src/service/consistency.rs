@@ -35,7 +35,7 @@ pub(crate) use self::versions::{KindVersion, Progress};
 use super::format::decode_own;
 use super::value::Value;
 use crate::machine::{Agenda, CheckKind, IsSame, Items, Losses, Rules};
-use crate::membership::{Features, host_of};
+use crate::membership::{Features, HostId, ReplicaId};
 use crate::settings::{Divergence, Settings};
 use crate::situations::situation;
 use crate::small::{SMALL_BYTES, grow_map};
@@ -75,15 +75,15 @@ struct Standing {
     asks: bool,
     offers: [Offer; 2],
     /// The comparisons of the sender with each other replica. A placed sender also lists itself, unless it runs an earlier release.
-    verdicts: LiteMap<u64, [Verdict; 2]>,
+    verdicts: LiteMap<ReplicaId, [Verdict; 2]>,
 }
 
 impl Standing {
     /// Returns whether this standing is from or for another replica on the host of `replica`. A frame names only hosts, and a replica that
     /// a recovery has replaced can still run there, with another history.
     fn mistakes(&self, replica: NodeId) -> bool {
-        let is_beside = |&it: &u64| host_of(it) == host_of(replica.get());
-        !self.verdicts.contains_key(&replica.get()) && self.verdicts.keys().any(is_beside)
+        let is_beside = |&it: &ReplicaId| it.host() == ReplicaId::of(replica).host();
+        !self.verdicts.contains_key(&ReplicaId::of(replica)) && self.verdicts.keys().any(is_beside)
     }
 }
 
@@ -122,13 +122,16 @@ struct Peer {
     /// The index of the last state that the peer has offered.
     last_state: u64,
     /// The indexes up to which the peer agrees with each third replica. Zero after a difference.
-    agreed: Box<[(u64, [u64; 2])]>,
+    agreed: Box<[(ReplicaId, [u64; 2])]>,
     tick: u64,
 }
 
 impl Peer {
     fn new(standing: &Standing, more: Option<Supplement>, me: NodeId, tick: u64) -> Self {
-        let thirds = standing.verdicts.iter().filter(|it| *it.0 != me.get());
+        let thirds = standing
+            .verdicts
+            .iter()
+            .filter(|it| *it.0 != ReplicaId::of(me));
         let agreed = |it: Verdict| if it.differs.is_none() { it.compared } else { 0 };
         Self {
             start: standing.start,
@@ -140,7 +143,7 @@ impl Peer {
             dropped_by: more.map_or(0, |it| it.dropped_by),
             verdicts: standing
                 .verdicts
-                .get(&me.get())
+                .get(&ReplicaId::of(me))
                 .copied()
                 .unwrap_or_default(),
             last_state: standing.offers[CheckKind::States as usize].span.1,
@@ -442,7 +445,12 @@ impl Checks {
         self.streams
             .iter_mut()
             .for_each(|it| it.trim(&others, tick));
-        let verdicts = |&id: &NodeId| (id.get(), self.streams.each_ref().map(|it| it.verdict(id)));
+        let verdicts = |&id: &NodeId| {
+            (
+                ReplicaId::of(id),
+                self.streams.each_ref().map(|it| it.verdict(id)),
+            )
+        };
         let own_id = own.is_placed.then_some(&self.me);
         let verdicts: LiteMap<_, _> = others.iter().chain(own_id).map(verdicts).collect();
         if self.is_service() {
@@ -515,7 +523,8 @@ impl Checks {
         note_clock: impl FnOnce(u64),
     ) -> Option<DecodedCheck> {
         let mut check = None;
-        let decoded = decode_own(note).inspect_err(|_| report_undecodable("note", Some(from)));
+        let decoded = decode_own(note)
+            .inspect_err(|_| report_undecodable("note", Some(HostId::of_member(from))));
         let (more, seconds) = after_note(note);
         match decoded.ok()? {
             Note::Standing(standing) => {
@@ -647,7 +656,7 @@ impl Checks {
             let span = differs(witness)?;
             let agrees = |id: NodeId| {
                 let mut agreed = peer.agreed.iter();
-                agreed.any(|it| it.0 == id.get() && it.1[at] >= span.1)
+                agreed.any(|it| it.0 == ReplicaId::of(id) && it.1[at] >= span.1)
             };
             planted!(ServiceOneWitness => return Some(span));
             let is_witness = |id| id == witness || differs(id).is_some() && agrees(id);

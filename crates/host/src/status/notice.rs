@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::log::GroupId;
 use crate::status::problem::Label;
 
 /// A fact about an upgrade or a recovery that an operator should know. Unlike a [`Problem`](crate::Problem), it may need no action.
@@ -105,7 +106,7 @@ impl fmt::Display for LostValue {
 }
 
 impl Notice {
-    pub(crate) fn named(mut self, of_group: impl Fn(u64) -> Option<String>) -> Self {
+    pub(crate) fn named(mut self, of_group: impl Fn(GroupId) -> Option<String>) -> Self {
         if let Self::Drops {
             group, group_name, ..
         }
@@ -113,7 +114,7 @@ impl Notice {
             group, group_name, ..
         } = &mut self
         {
-            *group_name = of_group(*group);
+            *group_name = of_group(GroupId(*group));
         }
         self
     }

@@ -13,7 +13,8 @@ use tokio::sync::Notify;
 
 use super::{BusyGroup, PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
 use crate::journal::Journal;
-use crate::membership::{Members, ReplicaId, host_of};
+use crate::log::GroupId;
+use crate::membership::{HostId, Members, ReplicaId};
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
 
@@ -41,14 +42,14 @@ pub(crate) struct GroupStatus {
 /// The leader of a group, or the reason why none is known.
 #[derive(Clone, Debug)]
 pub(crate) enum Leader {
-    Known(u64),
+    Known(ReplicaId),
     Unknown(Box<NoLeader>),
     /// The Raft node does not run.
     NotAsked(&'static str),
 }
 
 impl Leader {
-    pub(crate) const fn id(&self) -> Option<u64> {
+    pub(crate) const fn id(&self) -> Option<ReplicaId> {
         match *self {
             Self::Known(id) => Some(id),
             Self::Unknown(_) | Self::NotAsked(_) => None,
@@ -58,7 +59,7 @@ impl Leader {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replica {
-    pub(crate) id: u64,
+    pub(crate) id: ReplicaId,
     pub(crate) is_voter: bool,
     pub(crate) last_entry: Option<u64>,
 }
@@ -66,10 +67,10 @@ pub(crate) struct Replica {
 /// The facts about this host and the other ones that can change at any tick.
 #[derive(Clone, Debug)]
 pub(crate) struct Hosts {
-    pub(crate) replica: u64,
+    pub(crate) replica: HostId,
     pub(crate) cluster: Option<u64>,
     pub(crate) members: Arc<Members>,
-    pub(crate) contacts: BTreeMap<u64, Contact>,
+    pub(crate) contacts: BTreeMap<HostId, Contact>,
     pub(crate) is_disk_hanging: bool,
     pub(crate) updated: Instant,
 }
@@ -101,7 +102,7 @@ pub(crate) struct HostStatus {
 }
 
 impl Hosts {
-    pub(crate) fn new(replica: u64, updated: Instant) -> Self {
+    pub(crate) fn new(replica: HostId, updated: Instant) -> Self {
         Self {
             replica,
             cluster: None,
@@ -112,8 +113,8 @@ impl Hosts {
         }
     }
 
-    pub(crate) fn name(&self, replica: u64) -> Option<String> {
-        let member = self.members.known.get(&ReplicaId(replica))?;
+    pub(crate) fn name(&self, host: HostId) -> Option<String> {
+        let member = self.members.known.get(&host)?;
         Some(member.name.clone())
     }
 
@@ -122,8 +123,10 @@ impl Hosts {
         let (NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes)) = reason else {
             return reason.to_string();
         };
-        let name = |id: &NodeId| {
-            let known = self.name(id.get()).or_else(|| self.name(host_of(id.get())));
+        let name = |&id: &NodeId| {
+            let known = self
+                .name(HostId::of_member(id))
+                .or_else(|| self.name(ReplicaId::of(id).host()));
             known.unwrap_or_else(|| id.to_string())
         };
         let [yes, no, silent] = [&votes.granted, &votes.refused, &votes.silent]
@@ -137,9 +140,13 @@ impl Hosts {
     }
 
     fn describe(&self, replica: &Replica) -> (u64, ReplicaStatus) {
-        let contact = self.contacts.get(&replica.id).cloned().unwrap_or_default();
+        let contact = self
+            .contacts
+            .get(&replica.id.member_host())
+            .cloned()
+            .unwrap_or_default();
         let status = ReplicaStatus {
-            name: self.name(replica.id).unwrap_or_default(),
+            name: self.name(replica.id.member_host()).unwrap_or_default(),
             address: contact.address,
             is_voter: replica.is_voter,
             is_reachable: contact.is_reachable,
@@ -147,7 +154,7 @@ impl Hosts {
             last_entry: replica.last_entry,
             problem: contact.problem,
         };
-        (replica.id, status)
+        (replica.id.0, status)
     }
 }
 
@@ -195,21 +202,21 @@ impl GroupStatus {
     pub(crate) fn with_host_ids(mut self) -> Self {
         self.replicas
             .iter_mut()
-            .for_each(|it| it.id = host_of(it.id));
+            .for_each(|it| it.id = it.id.host().member());
         if let Leader::Known(id) = &mut self.leader {
-            *id = host_of(*id);
+            *id = id.host().member();
         }
         self
     }
 
-    pub(crate) fn voters(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = ReplicaId> {
         let voters = self.replicas.iter().filter(|it| it.is_voter);
         voters.map(|it| it.id)
     }
 
     pub(crate) fn complete(self, hosts: &Hosts, host: HostStatus) -> Status {
         let (leader, no_leader) = match &self.leader {
-            Leader::Known(id) => (Some(*id), None),
+            Leader::Known(id) => (Some(id.0), None),
             Leader::Unknown(reason) => (None, Some(hosts.explain(reason))),
             Leader::NotAsked(reason) => (None, Some((*reason).to_owned())),
         };
@@ -217,13 +224,13 @@ impl GroupStatus {
             State::Waiting(_) | State::Running | State::Paused(_) => hosts.updated,
             State::Removed | State::Outdated | State::Failed(_) | State::Closed => self.updated,
         };
-        let named = |id| Some((hosts.name(id)?, id));
+        let named = |id: ReplicaId| Some((hosts.name(id.member_host())?, id.0));
         let waits = (!self.awaited.is_empty()).then(|| Notice::VersionWaits {
             of_kind: None,
             members: self.awaited.to_vec(),
         });
         Status {
-            replica: hosts.replica,
+            replica: hosts.replica.0,
             cluster: hosts.cluster,
             leader,
             no_leader,
@@ -264,7 +271,7 @@ pub(crate) struct Published {
     pub(crate) hosts: Mutex<Hosts>,
     pub(crate) host: Mutex<HostStatus>,
     /// The groups in the directory or in the list of the cluster, without the first one.
-    pub(crate) groups: Mutex<BTreeSet<u64>>,
+    pub(crate) groups: Mutex<BTreeSet<GroupId>>,
     /// Wakes the callers that wait for a status, at each tick and at the end.
     pub(crate) ticked: Notify,
     pub(crate) journal: Journal,
@@ -277,7 +284,7 @@ pub(crate) struct Published {
 
 impl Published {
     pub(crate) fn new(
-        replica: u64,
+        replica: HostId,
         key_limits: (Duration, u64),
         journal: Journal,
         now: Instant,

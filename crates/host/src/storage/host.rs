@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId, GroupLog, Log, LogError};
-use crate::membership::{Features, Fence, Identity, ReplicaId, Start, Starts};
+use crate::membership::{Features, Fence, HostId, Identity, Start, Starts};
 use crate::settings::Settings;
 use crate::snapshots::Snapshots;
 
@@ -134,7 +134,7 @@ impl HostDirectory {
             None => match snapshots.any_name().map_err(failed)? {
                 Some(snapshot) => return Err(OpenError::NoLog(snapshot)),
                 None => About {
-                    identity: Identity::new(ReplicaId(random.id())),
+                    identity: Identity::new(HostId(random.id())),
                     starts: 0,
                     is_alone: false,
                     former_clusters: Vec::new(),
@@ -178,7 +178,7 @@ impl HostDirectory {
     }
 
     /// Returns the features that each other host has announced last.
-    pub(crate) fn features(&self) -> BTreeMap<ReplicaId, Features> {
+    pub(crate) fn features(&self) -> BTreeMap<HostId, Features> {
         self.get(FEATURES)
     }
 
@@ -216,7 +216,7 @@ impl Others {
         &mut self,
         (batch, now): (&mut Batch, u64),
         starts: &Starts,
-        features: &BTreeMap<ReplicaId, Features>,
+        features: &BTreeMap<HostId, Features>,
     ) {
         self.is_due = now < self.next_tick;
         if self.is_due {
@@ -260,7 +260,7 @@ fn the_released_bytes_stay() {
     use crate::testing::samples;
     samples::pin_json::<About>("about");
     samples::pin_json::<Starts>("starts");
-    samples::pin_json::<BTreeMap<ReplicaId, Features>>("features");
+    samples::pin_json::<BTreeMap<HostId, Features>>("features");
     samples::pin_json::<Fence>("fence");
     samples::pin_bytes(
         "host-keys",

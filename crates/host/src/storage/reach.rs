@@ -47,6 +47,10 @@ pub struct Reach {
 }
 
 impl Reach {
+    pub(crate) const fn group_id(&self) -> GroupId {
+        GroupId(self.group)
+    }
+
     /// Returns the description of this log.
     ///
     /// # Errors

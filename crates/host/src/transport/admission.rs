@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use almadia::{Body, LogIndex, NodeId};
+use almadia::{Body, LogIndex};
 use bytes::Bytes;
 
 use super::asking::Exchange;
@@ -15,7 +15,7 @@ use super::wire::{
     Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame, report_undecodable,
 };
 use super::{Report, Role, Transport};
-use crate::membership::{ClusterId, Features, Member, ReplicaId, Start, Verdict};
+use crate::membership::{ClusterId, Features, HostId, Member, Start, Verdict};
 use crate::tuning::{
     CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, SILENCE_TIMEOUT,
     UNTESTED_SILENCE_TIMEOUT,
@@ -23,7 +23,7 @@ use crate::tuning::{
 
 /// A link on which another host sends frames.
 pub(super) struct Inbound {
-    pub(super) from: NodeId,
+    pub(super) from: HostId,
     start: Start,
     confirms: bool,
     has_news: bool,
@@ -60,12 +60,15 @@ impl Transport {
         let features = hello.features.shared_with(self.own_features);
         let answer = self.answer(hello, features);
         self.connections.answer(link, &answer);
-        let nodes = NodeId::new(hello.from.0).zip(NodeId::new(self.identity().replica.0));
+        let nodes = hello
+            .from
+            .member_node()
+            .zip(self.identity().replica.member_node());
         let is_welcome = matches!(answer, Answer::Welcome | Answer::WelcomeWith(_));
-        let Some((from, me)) = nodes.filter(|_| is_welcome) else {
+        let Some((caller, me)) = nodes.filter(|_| is_welcome) else {
             return self.connections.close(link);
         };
-        let now = self.connections.now;
+        let (from, now) = (hello.from, self.connections.now);
         let peer = self.peers.entry(from).or_default();
         if hello.address.is_some() {
             (peer.address, peer.announced) = (hello.address.clone(), hello.address.clone());
@@ -91,7 +94,7 @@ impl Transport {
                 Role::Asked(Exchange::accepted(now))
             }
             Purpose::Compare(..) => {
-                self.comparing.opened(link, me, from, now);
+                self.comparing.opened(link, me, caller, now);
                 Role::Comparing
             }
         };
@@ -196,13 +199,13 @@ impl Transport {
             let address = address.clone();
             let candidate = Report::Candidate(hello.from, Member { name, address });
             self.reports.push_back(candidate);
-            if let Some(peer) = NodeId::new(hello.from.0).and_then(|id| self.peers.get_mut(&id)) {
+            if let Some(peer) = hello.from.non_zero().and_then(|id| self.peers.get_mut(&id)) {
                 peer.lanes.iter_mut().for_each(Lane::hurry);
             }
         }
     }
 
-    fn refusal(&self, ClusterId(cluster): ClusterId, to: ReplicaId) -> Option<Answer> {
+    fn refusal(&self, ClusterId(cluster): ClusterId, to: HostId) -> Option<Answer> {
         let Some(ClusterId(own)) = self.cluster else {
             return Some(Answer::Other);
         };
@@ -224,8 +227,8 @@ impl Transport {
             return;
         };
         (inbound.received, inbound.has_news) = (now, true);
-        let (from, replica) = (inbound.from, ReplicaId(inbound.from.get()));
-        if !self.starts.is_last(replica, inbound.start) {
+        let from = inbound.from;
+        if !self.starts.is_last(from, inbound.start) {
             // The host was started again, perhaps with another copy of its directory.
             return self.connections.close(link);
         }
@@ -244,7 +247,7 @@ impl Transport {
                 continue;
             }
             if let Frame::Alive(life) = frame {
-                self.starts.reported(replica, life.last_write);
+                self.starts.reported(from, life.last_write);
             }
             if !peer.has_admitted && !planted!(OldCopyApplies) {
                 distrust_commit(&mut frame);

@@ -4,14 +4,13 @@
 
 use std::time::Duration;
 
-use almadia::NodeId;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::connections::Connections;
 use super::net::Link;
 use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, report_undecodable, write_frame};
 use super::{Report, Role, Transport};
-use crate::membership::{Features, Member, Members, ReplicaId};
+use crate::membership::{Features, HostId, Member, Members};
 use crate::tuning::SPARE_LINK_TIME;
 use crate::tuning::{CONFIRM_INTERVAL, REPLY_TIMEOUT};
 
@@ -75,11 +74,8 @@ impl Exchange {
 impl Transport {
     /// Sends a request to a host. One [`Report::Replied`] with the returned link follows. `member` has the address of a host
     /// that this one may not know.
-    pub(crate) fn ask(&mut self, to: NodeId, member: Option<Member>, request: &[u8]) -> Link {
-        let known = member
-            .map(|it| (ReplicaId(to.get()), it))
-            .into_iter()
-            .collect();
+    pub(crate) fn ask(&mut self, to: HostId, member: Option<Member>, request: &[u8]) -> Link {
+        let known = member.map(|it| (to, it)).into_iter().collect();
         self.learn(&Members {
             known,
             ..Members::default()
@@ -96,7 +92,7 @@ impl Transport {
 
     /// Like [`ask`](Self::ask), but uses the link of an earlier such request. Only a handshake checks the fences, so the request must
     /// change no stored data.
-    pub(crate) fn ask_again(&mut self, to: NodeId, request: &[u8]) -> Link {
+    pub(crate) fn ask_again(&mut self, to: HostId, request: &[u8]) -> Link {
         let spare = self
             .roles
             .iter()

@@ -15,6 +15,7 @@ use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, report_undecodable, write_
 use super::{Done, Job, job};
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
+use crate::membership::HostId;
 use crate::storage::{Reach, is_placed, later_entries, reaches};
 use crate::tuning::TRANSFER_PROGRESS_TIMEOUT;
 
@@ -73,7 +74,7 @@ impl Comparing {
             Err(_) => None,
         };
         let Some(others) = others else {
-            report_undecodable("request", Some(to));
+            report_undecodable("request", Some(HostId::of_member(to)));
             return connections.close(link);
         };
         *stage = Stage::Reading;

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use almadia::NodeId;
 use bytes::{Bytes, BytesMut};
 
 use super::names::Names;
 use super::net::{ConnectionId, Link, NetEffect, NetEvent};
 use super::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, report_undecodable, write_json};
+use crate::membership::HostId;
 use crate::settings::Limits;
 use crate::settings::Settings;
 use crate::status::problem::Problem;
@@ -46,7 +46,7 @@ pub(super) struct Connections {
     names: Names,
     /// The last problem at each address, and its time.
     problems: BTreeMap<String, (Problem, Duration)>,
-    pub(super) traffic: BTreeMap<NodeId, ByteCounts>,
+    pub(super) traffic: BTreeMap<HostId, ByteCounts>,
 }
 
 #[derive(Default)]
@@ -67,7 +67,7 @@ struct Connection {
     requested: u64,
     sent: u64,
     dial: Option<Dial>,
-    peer: Option<NodeId>,
+    peer: Option<HostId>,
 }
 
 impl Connection {
@@ -192,7 +192,7 @@ impl Connections {
     }
 
     /// Counts the further bytes of a link for this peer.
-    pub(super) fn set_peer(&mut self, link: Link, peer: NodeId) {
+    pub(super) fn set_peer(&mut self, link: Link, peer: HostId) {
         if let Some(connection) = self.all.get_mut(&link) {
             connection.peer = Some(peer);
         }

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use almadia::NodeId;
-
 use super::lane::Kind;
 use super::net::Link;
 use super::wire::{Answer, Hello, Purpose, VERSION};
 use super::{Report, Role, Transport};
 use crate::journal::LogLine;
-use crate::membership::{ClusterId, Features, ReplicaId};
+use crate::membership::{ClusterId, Features, HostId};
 use crate::tuning::MAX_OTHERS;
 
 impl Transport {
@@ -33,8 +31,8 @@ impl Transport {
         }
     }
 
-    fn features_of_peers(&self) -> Vec<(ReplicaId, Features)> {
-        let ids = self.peers.keys().map(|id| ReplicaId(id.get()));
+    fn features_of_peers(&self) -> Vec<(HostId, Features)> {
+        let ids = self.peers.keys().copied();
         let known = ids.filter_map(|id| Some((id, *self.features.get(&id)?)));
         known.take(MAX_OTHERS).collect()
     }
@@ -42,8 +40,8 @@ impl Transport {
     /// Opens a link to a replica. Tries its known addresses first, and then all listed addresses.
     pub(super) fn dial(
         &mut self,
-        to: NodeId,
-        purpose: fn(ClusterId, ReplicaId) -> Purpose,
+        to: HostId,
+        purpose: fn(ClusterId, HostId) -> Purpose,
         role: Role,
     ) -> Link {
         let peer = self.peers.get(&to).into_iter();
@@ -53,7 +51,7 @@ impl Transport {
         let mut seen = BTreeSet::new();
         let addresses = known.chain(listed).filter(|&it| seen.insert(it));
         let cluster = self.cluster.unwrap_or(ClusterId(0));
-        let hello = self.hello(purpose(cluster, ReplicaId(to.get())));
+        let hello = self.hello(purpose(cluster, to));
         let link = self.connections.dial(&hello, addresses.cloned().collect());
         self.roles.insert(link, role);
         link
@@ -114,7 +112,7 @@ impl Transport {
             Some(&Role::Lane(peer, kind)) => {
                 if self.lane(peer, kind).is_lost && kind == Kind::Control {
                     self.journal
-                        .record(LogLine::info("a connection works again").peer(peer));
+                        .record(LogLine::info("a connection works again").host(peer));
                 }
                 self.lane(peer, kind).opened(features, now);
                 if kind == Kind::Data {

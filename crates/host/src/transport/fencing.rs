@@ -11,7 +11,7 @@ impl Transport {
 
     pub(super) fn standing(&self) -> Standing<'_> {
         Standing {
-            host: self.identity().replica.0,
+            host: self.identity().replica,
             fence: self.fence(),
             is_blank: self.starts.is_empty(),
         }
@@ -31,7 +31,7 @@ impl Transport {
     pub(crate) fn set_fence(&mut self, fence: Fence) {
         for (&link, role) in &self.roles {
             let stays = match role {
-                Role::Inbound(inbound) => fence.remaining.contains(&inbound.from.get()),
+                Role::Inbound(inbound) => fence.remaining.contains(&inbound.from),
                 // Their senders try again.
                 Role::Receiving | Role::Comparing => false,
                 Role::Greeting(_)
@@ -50,7 +50,7 @@ impl Transport {
     /// Compares the fences of this host and of a caller from the same cluster. Returns the answer if one of them is excluded.
     pub(super) fn check_fences(&mut self, hello: &Hello) -> Option<Answer> {
         let caller = Standing {
-            host: hello.from.0,
+            host: hello.from,
             fence: hello.fence.as_ref(),
             is_blank: hello.is_blank,
         };

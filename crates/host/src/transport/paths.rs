@@ -9,11 +9,9 @@
 use std::mem;
 use std::time::Duration;
 
-use almadia::NodeId;
-
 use super::lane::Kind;
 use super::{Peer, Report, Role, Transport};
-use crate::membership::Features;
+use crate::membership::{Features, HostId};
 use crate::status::problem::Problem;
 use crate::tuning::{CONFIRM_TIMEOUT, PROBLEM_TIME};
 
@@ -28,7 +26,7 @@ pub(super) struct PathTest {
 
 impl Transport {
     /// Begins to test the path to a peer, unless a test runs.
-    pub(crate) fn test_path(&mut self, to: NodeId) {
+    pub(crate) fn test_path(&mut self, to: HostId) {
         let is_possible =
             self.peers.contains_key(&to) && self.all_have(&[to], Features::SUPERVISION);
         if is_possible && !self.path_tests.contains_key(&to) && !planted!(PathUntested) {
@@ -43,14 +41,14 @@ impl Transport {
         }
     }
 
-    pub(super) fn is_blocked(&self, peer: NodeId) -> bool {
+    pub(super) fn is_blocked(&self, peer: HostId) -> bool {
         self.path_tests
             .get(&peer)
             .is_some_and(|it| it.problem.is_some())
     }
 
     /// Pads each new link during a test. Only frames cause this, so the test of a former member ends.
-    pub(super) fn continue_test(&mut self, to: NodeId) {
+    pub(super) fn continue_test(&mut self, to: HostId) {
         if self.path_tests.contains_key(&to) {
             let now = self.connections.now;
             self.lane(to, Kind::Data).pad(now);
@@ -58,7 +56,7 @@ impl Transport {
     }
 
     /// Call this before the lane forgets the link that has ended.
-    pub(super) fn note_failure(&mut self, to: NodeId, kind: Kind) {
+    pub(super) fn note_failure(&mut self, to: HostId, kind: Kind) {
         let now = self.connections.now;
         let lane = self.lane(to, kind);
         let (has_stalled, was_open) = (lane.has_stalled(now), lane.has(Features::SUPERVISION));
@@ -73,7 +71,7 @@ impl Transport {
         }
     }
 
-    pub(super) fn note_confirmation(&mut self, to: NodeId, kind: Kind) {
+    pub(super) fn note_confirmation(&mut self, to: HostId, kind: Kind) {
         let (now, lane) = (self.connections.now, self.lane(to, kind));
         lane.confirmed();
         let (is_alone, has_passed) = (
@@ -92,7 +90,7 @@ impl Transport {
         }
     }
 
-    fn block(&mut self, to: NodeId) {
+    fn block(&mut self, to: HostId) {
         let (now, address) = (
             self.connections.now,
             self.address(to).cloned().unwrap_or_default(),
@@ -115,7 +113,7 @@ impl Transport {
         self.reports.push_back(Report::Blocked(to));
     }
 
-    fn end_test(&mut self, to: NodeId) {
+    fn end_test(&mut self, to: HostId) {
         if self
             .path_tests
             .remove(&to)
@@ -129,7 +127,7 @@ impl Transport {
     }
 
     /// Makes a peer notice that its frames were lost.
-    pub(super) fn close_links_from(&mut self, peer: NodeId) {
+    pub(super) fn close_links_from(&mut self, peer: HostId) {
         for (&link, role) in &self.roles {
             if matches!(role, Role::Inbound(it) if it.from == peer) {
                 self.connections.close(link);
@@ -148,7 +146,7 @@ impl Transport {
         }
     }
 
-    pub(super) fn blocked_paths(&self) -> impl Iterator<Item = (NodeId, &Problem)> {
+    pub(super) fn blocked_paths(&self) -> impl Iterator<Item = (HostId, &Problem)> {
         // An error of TLS or DNS says more.
         let is_unexplained = |it: &Peer| {
             it.address

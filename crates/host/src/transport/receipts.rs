@@ -9,7 +9,7 @@ use almadia::NodeId;
 use super::lane::Kind;
 use super::{Peer, Role, Transport};
 use crate::flow::{Budget, Resource, Sender};
-use crate::membership::Features;
+use crate::membership::{Features, HostId};
 use crate::status::problem::Bottleneck;
 
 const RECEIPT: u8 = 1;
@@ -41,25 +41,29 @@ impl Peer {
 
 impl Transport {
     /// Returns the budget for the host of a replica.
-    pub(crate) fn budget(&mut self, to: NodeId) -> &mut Budget {
+    pub(crate) fn replica_budget(&mut self, to: NodeId) -> &mut Budget {
+        self.budget(self.host_of(to))
+    }
+
+    pub(crate) fn budget(&mut self, to: HostId) -> &mut Budget {
         self.peers
-            .entry(self.host_of(to))
+            .entry(self.known(to.member()))
             .or_default()
             .budget(self.connections.limits.window_bytes)
     }
 
     /// Returns the size of the commands that a sender may send now. Without a budget, only the size of the lane limits them.
-    pub(crate) fn allowance(&mut self, to: NodeId, sender: Sender) -> u64 {
+    pub(crate) fn allowance(&mut self, to: HostId, sender: Sender) -> u64 {
         match self.budget(to).allowance(sender) {
             u64::MAX => self.room(to),
             bytes => bytes,
         }
     }
 
-    /// Returns whether commands for a replica arrive, unless a [`Report`](super::Report) or a new epoch shows their loss.
-    pub(crate) fn is_reliable(&self, to: NodeId) -> bool {
-        let to = self.host_of(to);
-        to.get() == self.identity().replica.0
+    /// Returns whether commands for a host arrive, unless a [`Report`](super::Report) or a new epoch shows their loss.
+    pub(crate) fn is_reliable(&self, to: HostId) -> bool {
+        let to = self.known(to.member());
+        to == self.identity().replica
             || self
                 .peers
                 .get(&to)
@@ -67,7 +71,7 @@ impl Transport {
     }
 
     /// Returns a peer whose budget has room, and the sender that has its turn now.
-    pub(crate) fn begin_turn(&mut self) -> Option<(NodeId, Sender)> {
+    pub(crate) fn begin_turn(&mut self) -> Option<(HostId, Sender)> {
         let mut wanted = self
             .peers
             .iter_mut()
@@ -102,7 +106,7 @@ impl Transport {
         });
     }
 
-    pub(super) fn take_receipts(&mut self, from: NodeId, answers: &[u8]) {
+    pub(super) fn take_receipts(&mut self, from: HostId, answers: &[u8]) {
         let Some(now) = self.instant else {
             return;
         };
@@ -128,7 +132,7 @@ impl Transport {
         }
     }
 
-    fn budgets(&self) -> impl Iterator<Item = (NodeId, &Budget)> {
+    fn budgets(&self) -> impl Iterator<Item = (HostId, &Budget)> {
         self.peers
             .iter()
             .filter_map(|(&id, it)| Some((id, it.budget.as_ref()?)))

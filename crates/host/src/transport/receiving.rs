@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use almadia::{Body, LogId, Message, NodeId};
+use almadia::{Body, LogId, Message};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 
@@ -18,7 +18,7 @@ use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, report_undecoda
 use super::{Done, Job, job};
 use crate::files::{AnyFiles, is_disk_full};
 use crate::log::GroupId;
-use crate::membership::{CATALOG, Features};
+use crate::membership::{CATALOG, Features, HostId};
 use crate::snapshots::{Partial, Snapshots, damaged};
 use crate::status::SnapshotTransfer;
 use crate::tuning::{CONFIRM_INTERVAL, KEEP_PARTIAL_TIME, TRANSFER_PROGRESS_TIMEOUT};
@@ -28,7 +28,7 @@ use crate::tuning::{CONFIRM_INTERVAL, KEEP_PARTIAL_TIME, TRANSFER_PROGRESS_TIMEO
 struct Name {
     group: GroupId,
     id: LogId,
-    from: NodeId,
+    from: HostId,
     /// A stream has an id, and the size 0.
     size: u64,
     stream: Option<u64>,
@@ -38,7 +38,7 @@ struct Name {
 pub(crate) struct Announcement {
     pub(crate) group: GroupId,
     /// The snapshot may lack the data of children of this group up to this id.
-    pub(crate) last_child: u64,
+    pub(crate) last_child: GroupId,
     /// The groups whose snapshots this host is receiving.
     pub(crate) arriving: Vec<GroupId>,
 }
@@ -96,7 +96,7 @@ impl Download {
 }
 
 struct Transfer {
-    from: NodeId,
+    from: HostId,
     resumes: bool,
     message: Option<(GroupId, Message)>,
     /// `None` until the size has arrived.
@@ -113,7 +113,7 @@ struct Transfer {
 }
 
 /// The end of a transfer: the message for the Raft node, or the error of the disk.
-pub(super) type Outcome = (GroupId, NodeId, io::Result<Message>);
+pub(super) type Outcome = (GroupId, HostId, io::Result<Message>);
 
 pub(super) struct Receiving {
     snapshots: Snapshots<AnyFiles>,
@@ -153,7 +153,7 @@ impl Receiving {
     pub(super) fn opened(
         &mut self,
         link: Link,
-        from: NodeId,
+        from: HostId,
         features: Features,
         connections: &mut Connections,
     ) {
@@ -197,7 +197,7 @@ impl Receiving {
             };
             let announcement = Announcement {
                 group: name.group,
-                last_child: transfer.take_last_child().unwrap_or(0),
+                last_child: transfer.take_last_child().unwrap_or(GroupId::NONE),
                 arriving: self.groups(),
             };
             if !accepts(&announcement) {
@@ -374,7 +374,7 @@ impl Receiving {
             let name = transfer.name?;
             Some(SnapshotTransfer {
                 group: name.group.0,
-                replica: name.from.get(),
+                replica: name.from.0,
                 is_sending: false,
                 done_bytes: transfer.received,
                 size_bytes: name.size,
@@ -402,11 +402,14 @@ impl Transfer {
         }
     }
 
-    fn take_last_child(&mut self) -> Option<u64> {
+    fn take_last_child(&mut self) -> Option<GroupId> {
         let Body::InstallSnapshot(snapshot) = &mut self.message.as_mut()?.1.body else {
             return None;
         };
-        std::mem::take(&mut snapshot.data).try_get_u64_le().ok()
+        std::mem::take(&mut snapshot.data)
+            .try_get_u64_le()
+            .ok()
+            .map(GroupId)
     }
 
     /// Reads the message and the size with which a transfer begins. Returns `None` if they have not arrived completely.

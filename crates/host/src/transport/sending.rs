@@ -20,7 +20,7 @@ use super::wire::{Frame, snapshot_id};
 use super::{Done, Job, job};
 use crate::files::{AnyFile, AnyFiles, File};
 use crate::log::GroupId;
-use crate::membership::{Features, ReplicaKey, host_node};
+use crate::membership::{Features, HostId, ReplicaKey};
 use crate::snapshots::{Snapshots, damaged};
 use crate::status::SnapshotTransfer;
 use crate::tuning::MAX_PIECE_TICKS;
@@ -30,21 +30,23 @@ use crate::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIM
 pub(super) struct Offer {
     pub(super) key: ReplicaKey,
     pub(super) message: Message,
-    pub(super) last_child: u64,
+    pub(super) last_child: GroupId,
     /// The id of the stream, unless the snapshot has a file.
     pub(super) stream: Option<u64>,
 }
 
 impl Offer {
-    fn host(&self) -> NodeId {
-        host_node(self.message.to)
+    fn host(&self) -> HostId {
+        HostId::of_node(self.message.to)
     }
 
     /// Returns the first bytes of the transfer. The state follows them, so the data of the message is free for `last_child`.
     fn header(&self, size: u64) -> BytesMut {
         let mut message = self.message.clone();
-        if let (Body::InstallSnapshot(snapshot), 1..) = (&mut message.body, self.last_child) {
-            snapshot.data = Bytes::copy_from_slice(&self.last_child.to_le_bytes());
+        if let (Body::InstallSnapshot(snapshot), GroupId(1..)) =
+            (&mut message.body, self.last_child)
+        {
+            snapshot.data = Bytes::copy_from_slice(&self.last_child.0.to_le_bytes());
         }
         let mut header = BytesMut::new();
         Frame::Message(self.key.group, message).encode(&mut header);
@@ -238,7 +240,7 @@ impl Sending {
 
     /// Returns the receiver of each transfer that stands still. A host whose disk hangs keeps its transfers alive, and would otherwise
     /// keep all other hosts waiting.
-    fn stalled_hosts(&self) -> Vec<NodeId> {
+    fn stalled_hosts(&self) -> Vec<HostId> {
         let all = self.transfers.values();
         let stalled = all.filter(|it| it.standstill.1 > TRANSFER_CONFIRM_TIMEOUT);
         stalled.map(|it| it.offer.host()).collect()
@@ -262,7 +264,7 @@ impl Sending {
         if let Some(transfer) = self.transfers.get_mut(&link) {
             transfer.resumes = features.has(Features::RESUMPTION);
             if !features.has(Features::RECOVERY) {
-                transfer.offer.last_child = 0;
+                transfer.offer.last_child = GroupId::NONE;
             }
             let Some(id) = transfer.offer.stream else {
                 return self.read(link, Source::default());
@@ -431,7 +433,7 @@ impl Sending {
     }
 
     /// Gives the transfers to a host these bytes for one tick, or ends their limit. Each gets enough that it does not stand still.
-    pub(super) fn share_link(&mut self, host: NodeId, bytes: Option<u64>) {
+    pub(super) fn share_link(&mut self, host: HostId, bytes: Option<u64>) {
         let count = self
             .transfers
             .values()

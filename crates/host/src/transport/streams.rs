@@ -32,7 +32,7 @@ pub(super) const PIECE_WRITTEN: u8 = 2;
 /// The position of a captured state, and the highest id of a child whose data it can lack.
 pub(crate) struct StreamHead {
     pub(crate) snapshot: Snapshot,
-    pub(crate) last_child: u64,
+    pub(crate) last_child: GroupId,
 }
 
 /// Takes a snapshot of a replica. It runs in the queue of the group, so the state does not change meanwhile.

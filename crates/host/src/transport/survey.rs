@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::connections::{Connections, Notice};
 use super::net::{Link, NetEffect, NetEvent};
 use super::wire::{Answer, Hello, Purpose, VERSION};
-use crate::membership::{Features, Greeting, ReplicaId, Start};
+use crate::membership::{Features, Greeting, HostId, Start};
 use crate::tuning::GREETING_INTERVAL;
 
 /// Asks each address at least once, and again until a given time has passed.
@@ -47,7 +47,7 @@ impl Survey {
                 let hello = Hello {
                     terms: None,
                     version: VERSION,
-                    from: ReplicaId(0),
+                    from: HostId::NONE,
                     cluster: None,
                     name: None,
                     address: None,

@@ -3,21 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use almadia::NodeId;
-
 use super::Transport;
 use super::wire::{Answer, Hello, Terms};
-use crate::membership::{Features, ReplicaId};
+use crate::membership::{Features, HostId};
 use crate::settings::Settings;
 
 pub(super) struct AllTerms {
     pub(super) own: Terms,
-    others: BTreeMap<ReplicaId, Terms>,
+    others: BTreeMap<HostId, Terms>,
     /// The hosts that can vote for another leader while a lease of this one lasts.
-    hasty: BTreeSet<ReplicaId>,
+    hasty: BTreeSet<HostId>,
     /// The formats that the cluster has begun, and the hosts that it has removed.
     required: Features,
-    removed: BTreeSet<ReplicaId>,
+    removed: BTreeSet<HostId>,
 }
 
 impl AllTerms {
@@ -62,21 +60,21 @@ impl AllTerms {
 
 impl Transport {
     /// Returns whether a host has told this process that the cluster may begin these formats.
-    pub(crate) fn allows(&self, host: NodeId, formats: Features) -> bool {
-        let terms = match ReplicaId(host.get()) {
+    pub(crate) fn allows(&self, host: HostId, formats: Features) -> bool {
+        let terms = match host {
             id if id == self.identity().replica => Some(&self.terms.own),
             id => self.terms.others.get(&id),
         };
         terms.is_some_and(|it| it.formats.has(formats))
     }
 
-    pub(crate) fn require(&mut self, formats: Features, removed: BTreeSet<ReplicaId>) {
+    pub(crate) fn require(&mut self, formats: Features, removed: BTreeSet<HostId>) {
         (self.terms.required, self.terms.removed) = (formats, removed);
     }
 
     /// Returns the hosts whose recent answers promise less than a lease of this one assumes.
-    pub(crate) fn against_leases(&self) -> impl Iterator<Item = NodeId> {
-        let hasty = self.terms.hasty.iter().filter_map(|it| NodeId::new(it.0));
+    pub(crate) fn against_leases(&self) -> impl Iterator<Item = HostId> {
+        let hasty = self.terms.hasty.iter().filter_map(|it| it.non_zero());
         hasty.filter(|id| {
             let lease = Duration::from_millis(self.terms.own.lease_millis.unwrap_or(0));
             self.peers

@@ -47,7 +47,7 @@ impl Pair {
         Self {
             ids: ends
                 .each_ref()
-                .map(|it| NodeId::new(it.identity().replica.0).unwrap()),
+                .map(|it| NodeId::new(it.identity().replica).unwrap()),
             ends,
             connections: Vec::new(),
             accepted: 0,

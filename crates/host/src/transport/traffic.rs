@@ -3,13 +3,12 @@
 use std::mem;
 use std::time::Duration;
 
-use almadia::NodeId;
 use metrics::{Label, counter, gauge, histogram};
 
 use super::Transport;
 use super::lane::Kind;
 use crate::journal::LogLine;
-use crate::membership::Features;
+use crate::membership::{Features, HostId};
 use crate::tuning::LOGGED_DELAY;
 
 /// No metric takes the round trips of a peer that is not a member.
@@ -26,7 +25,7 @@ pub(super) struct Measurements {
 
 impl Transport {
     /// Call this before the lane forgets the link that has ended.
-    pub(super) fn log_failure(&mut self, to: NodeId, kind: Kind) {
+    pub(super) fn log_failure(&mut self, to: HostId, kind: Kind) {
         let peer = self.peers.entry(to).or_default();
         peer.measurements.failures += 1;
         let (lane, broken) = (
@@ -40,11 +39,11 @@ impl Transport {
             }
             true => broken.because("it was closed or reset"),
         };
-        self.journal.record(line.peer(to));
+        self.journal.record(line.host(to));
     }
 
     /// Records the round trip of an empty link.
-    pub(super) fn note_round_trip(&mut self, to: NodeId, took: Duration) {
+    pub(super) fn note_round_trip(&mut self, to: HostId, took: Duration) {
         let Measurements {
             round_trips,
             usual_round_trip,
@@ -55,14 +54,14 @@ impl Transport {
         *usual_round_trip = Some(took.min((15 * usual + took) / 16));
         if took > 2 * usual + LOGGED_DELAY {
             let line = LogLine::info("a round trip was slow")
-                .peer(to)
+                .host(to)
                 .because("packets were lost or delayed, or a host has paused");
             self.journal
                 .record_with(line, &format_args!("{took:.0?} instead of {usual:.0?}"));
         }
     }
 
-    pub(crate) fn record_metrics(&mut self, id: NodeId, labels: &[Label]) {
+    pub(crate) fn record_metrics(&mut self, id: HostId, labels: &[Label]) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };

@@ -11,15 +11,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use almadia::{Body, LogId, LogIndex, Message, NodeId, Term};
+use almadia::{Body, LogId, LogIndex, Message, Term};
 use almadia_proto::{Decode, Encode};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::log::GroupId;
-use crate::membership::{
-    ClusterId, Features, Fence, Greeting, Member, ReplicaId, Start, host_node,
-};
+use crate::membership::{ClusterId, Features, Fence, Greeting, HostId, Member, Start};
 
 /// The version of the message format. Two hosts can exchange messages only if they have the same version.
 pub(crate) const VERSION: u32 = 1;
@@ -56,7 +54,7 @@ const BACKLOG: u8 = 20;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) version: u32,
-    pub(crate) from: ReplicaId,
+    pub(crate) from: HostId,
     /// The cluster of the sender, if it belongs to one.
     pub(crate) cluster: Option<ClusterId>,
     /// The name of the sender, if its settings contain one.
@@ -72,7 +70,7 @@ pub(crate) struct Hello {
     pub(crate) features: Features,
     /// The features that other replicas have announced to the sender. A new host may never hear from a lost member.
     #[serde(default)]
-    pub(crate) others: Vec<(ReplicaId, Features)>,
+    pub(crate) others: Vec<(HostId, Features)>,
     /// The last recovery that the sender knows, and whether no host has ever sent data to its directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fence: Option<Fence>,
@@ -97,7 +95,7 @@ pub(crate) enum Purpose {
     /// To ask the other host for its greeting. The answer is an [`Answer::Greeting`].
     Greet,
     /// To send any number of frames to this replica of this cluster.
-    Frames(ClusterId, ReplicaId),
+    Frames(ClusterId, HostId),
     /// To send one snapshot to this replica. The caller is the host that has opened the connection. It first sends a frame with
     /// the InstallSnapshot message, and then the size of the snapshot as an integer of 8 bytes. The snapshot and its checksum
     /// follow. When the snapshot is durable, the replica answers with the byte 1.
@@ -105,13 +103,13 @@ pub(crate) enum Purpose {
     /// With [`Features::RESUMPTION`], the caller waits after the size. The replica answers with the number of bytes that it already
     /// has (8 bytes), and their CRC-32 (4 bytes). The caller continues from there. Until the end, the replica sends the byte 0
     /// from time to time.
-    Snapshot(ClusterId, ReplicaId),
+    Snapshot(ClusterId, HostId),
     /// To ask this replica for the log entries that the caller lacks. The caller sends a frame with a JSON list. For each Raft
     /// group of the caller, the list contains a [`Reach`](crate::storage::Reach), which describes where the log of the
     /// group ends. The replica answers with frames that contain the missing entries, and then with an empty frame.
     ///
     /// With [`Features::RECOVERY`], the link carries one request of a recovery instead.
-    Compare(ClusterId, ReplicaId),
+    Compare(ClusterId, HostId),
 }
 
 /// The answer to a [`Hello`].
@@ -140,7 +138,7 @@ pub(crate) enum Frame {
     /// The receiver is no longer a member of the group.
     Removed(GroupId),
     /// This replica wants to be a member of the group. The message goes to the leader, because only the leader can decide.
-    Candidate(GroupId, ReplicaId, Member),
+    Candidate(GroupId, HostId, Member),
     /// A keepalive message, which shows that the sender is running. The heartbeats of idle groups are too rare for this purpose.
     Alive(Life),
     /// Tests a connection that has nothing else to carry.
@@ -198,10 +196,10 @@ pub(crate) struct Life {
 pub(crate) struct Malformed;
 
 /// Counts a message that this host drops, because it cannot decode it. The warnings become rarer, so a peer cannot flood the log.
-pub(crate) fn report_undecodable(sort: &str, from: Option<NodeId>) {
+pub(crate) fn report_undecodable(sort: &str, from: Option<HostId>) {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     metrics::counter!("almadia_undecodable_messages").increment(1);
-    let (count, peer) = (COUNT.fetch_add(1, Relaxed) + 1, from.map(NodeId::get));
+    let (count, peer) = (COUNT.fetch_add(1, Relaxed) + 1, from.map(|it| it.0));
     if count <= 16 || count.is_power_of_two() {
         tracing::warn!(
             sort,
@@ -397,15 +395,16 @@ impl Frame {
         )
     }
 
-    /// Decodes a frame that arrives on a connection of the replica `sender`. Refuses a Raft message that names another sender.
-    pub(super) fn decode_from(content: Bytes, sender: NodeId) -> Result<Self, Malformed> {
+    /// Decodes a frame that arrives on a connection of the host `sender`. Refuses a Raft message that names another sender.
+    pub(super) fn decode_from(content: Bytes, sender: HostId) -> Result<Self, Malformed> {
         let mut frame = Self::decode(content)?;
         if let Self::Message(_, message) = &mut frame {
             // This request is encoded with the id of the next leader in place of the sender.
             if matches!(message.body, Body::TransferLeader { .. }) {
-                message.from = sender;
+                message.from = sender.member_node().ok_or(Malformed)?;
             }
-            if message.from != sender && host_node(message.from) != sender {
+            if HostId::of_member(message.from) != sender && HostId::of_node(message.from) != sender
+            {
                 return Err(Malformed);
             }
         }
@@ -466,7 +465,7 @@ mod tests {
             Frame::Commands(GroupId(u64::MAX), commands.to_vec()),
             Frame::Commands(GroupId(0), Vec::new()),
             Frame::Removed(GroupId(3)),
-            Frame::Candidate(GroupId(1), ReplicaId(5), member),
+            Frame::Candidate(GroupId(1), HostId(5), member),
             Frame::Alive(Life {
                 last_write: u64::MAX,
                 is_disk_full: true,

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::membership::{ClusterId, Greeting, Identity, Member, Plan, ReplicaId};
+use crate::membership::{ClusterId, Greeting, HostId, Identity, Member, Plan};
 use crate::tuning::GREETING_TICKS;
 
 /// The next step of a host: see [`Formation::decide`].
@@ -212,7 +212,7 @@ impl Formation {
 
     /// Returns two numbers: how many planned members have stored the plan, and how many are gone. A member is gone if another
     /// replica answers at its address, because the host has lost its directory.
-    fn support(plan: &Plan, me: ReplicaId, others: &[(&str, &Identity)]) -> (usize, usize) {
+    fn support(plan: &Plan, me: HostId, others: &[(&str, &Identity)]) -> (usize, usize) {
         let (mut stored, mut gone) = (0, 0);
         for (&member, Member { address, .. }) in &plan.members {
             let host = others.iter().find(|(_, host)| host.replica == member);
@@ -242,7 +242,7 @@ impl Formation {
             let address = address.to_owned();
             (host.identity.replica, Member { name, address })
         });
-        let members: BTreeMap<ReplicaId, Member> = members.collect();
+        let members: BTreeMap<HostId, Member> = members.collect();
         let mut names = BTreeSet::new();
         if let Some(member) = members.values().find(|it| !names.insert(&it.name)) {
             return Next::Wait(Waiting::SameName(member.name.clone()));

@@ -87,7 +87,7 @@ impl MemberCall {
         let listed = life_cycle.listed().clone();
         let others = listed.into_iter().filter(|_| concerns_groups);
         let (mut closed, mut incomplete, mut has_no_news) = (Vec::new(), Vec::new(), false);
-        for id in [FIRST_GROUP].into_iter().chain(others.map(GroupId)) {
+        for id in [FIRST_GROUP].into_iter().chain(others) {
             let Some(group) = groups.get_mut(id) else {
                 self.reads.remove(&id);
                 closed.extend((!planted!(ClosedIgnored)).then_some(id.0));

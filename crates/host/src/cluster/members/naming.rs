@@ -29,7 +29,10 @@ impl MemberChanges {
             .filter(|it| self.naming != Naming::Correct && it.is_current())?;
         let (wanted, me) = (groups.wanted(), first.replica());
         let old = first.name(me).filter(|_| first.takes_part(me))?;
-        let address = transport.address(me).cloned().unwrap_or_default();
+        let address = transport
+            .address(first.member_host())
+            .cloned()
+            .unwrap_or_default();
         let name = configured
             .unwrap_or(if old.is_empty() { &address } else { &old })
             .clone();

@@ -8,7 +8,7 @@ use super::{MemberChanges, PlacedGroups};
 use crate::cluster::health::Neighbors;
 use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::log::GroupId;
-use crate::membership::{FIRST_GROUP, Wanted};
+use crate::membership::{FIRST_GROUP, HostId, Wanted};
 use crate::status::PendingChange;
 use crate::status::problem::Obstacle;
 use crate::storage::Storage;
@@ -83,14 +83,13 @@ fn of_other_groups(
         }
     }
     let are_all_open = !life_cycle.has_placement() && life_cycle.listed().len() < groups.len();
-    let mut closed: Vec<u64> = match first.is_removed() {
+    let mut closed: Vec<GroupId> = match first.is_removed() {
         _ if are_all_open => Vec::new(),
         true => life_cycle.listed().iter().copied().collect(),
-        false => life_cycle.earlier_groups().iter().map(|it| it.0).collect(),
+        false => life_cycle.earlier_groups().iter().copied().collect(),
     };
-    closed.retain(|&id| {
-        !groups.contains(GroupId(id)) && storage.has_entries(GroupId(id)) == first.is_removed()
-    });
+    closed.retain(|&id| !groups.contains(id) && storage.has_entries(id) == first.is_removed());
+    let closed = Vec::from_iter(closed.into_iter().map(|it| it.0));
     let closed =
         (!closed.is_empty()).then(|| ((!first.is_removed(), me), Obstacle::ClosedGroups(closed)));
     // The addition of a new replica stands for the removal of the lost one with the same name.
@@ -130,7 +129,11 @@ fn of_first_group(
         all.push(pending(name, true, obstacle));
     }
     for name in voters.keys().filter(|it| !wanted.contains(*it)) {
-        let is_silent = |id| NodeId::new(id).is_some_and(|id| !neighbors.is_reachable(id));
+        let is_silent = |id| {
+            HostId(id)
+                .non_zero()
+                .is_some_and(|id| !neighbors.is_reachable(id))
+        };
         let silent = voters
             .iter()
             .filter(|&(name, &id)| wanted.contains(name) && is_silent(id));

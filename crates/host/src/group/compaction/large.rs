@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use almadia::{Membership, NodeId};
+use almadia::Membership;
 
 use super::{Compaction, CompactionDone};
 use crate::group::groups::GroupsView;
@@ -15,7 +15,7 @@ use crate::group::running::RunningGroup;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::machine::Purpose;
-use crate::membership::host_node;
+use crate::membership::HostId;
 use crate::storage::Storage;
 use crate::transport::{Frame, Transport};
 use crate::tuning::{
@@ -53,7 +53,7 @@ pub(super) struct Large {
     next_measurement: u64,
     waiting: BTreeMap<GroupId, Wait>,
     /// The hosts that are saving each group, with the tick of their news and the bytes that they accept in a tick.
-    others: BTreeMap<GroupId, BTreeMap<NodeId, (u64, u64)>>,
+    others: BTreeMap<GroupId, BTreeMap<HostId, (u64, u64)>>,
     /// The bytes that this host accepts in a tick, if that is limited. The same for the groups whose majority accepts less.
     allowance: Option<u64>,
     group_allowances: BTreeMap<GroupId, u64>,
@@ -84,8 +84,8 @@ impl Large {
 }
 
 /// Returns the largest allowance that a majority has. `saving` contains the hosts that have reported theirs.
-fn allowance_of_majority(members: &Membership, saving: &BTreeMap<NodeId, (u64, u64)>) -> u64 {
-    let of = |id| saving.get(&host_node(id)).map_or(u64::MAX, |it| it.1);
+fn allowance_of_majority(members: &Membership, saving: &BTreeMap<HostId, (u64, u64)>) -> u64 {
+    let of = |id| saving.get(&HostId::of_node(id)).map_or(u64::MAX, |it| it.1);
     let all = saving.values().map(|it| it.1).chain([u64::MAX]);
     let possible = all.filter(|&it| members.has_quorum(|id| of(id) >= it));
     possible.max().unwrap_or(u64::MAX)
@@ -158,7 +158,7 @@ impl Compaction {
     }
 
     /// Records that another host is saving a large state, and accepts this number of bytes in a tick.
-    pub(crate) fn note_saving(&mut self, id: GroupId, host: NodeId, allowance: u64, now: u64) {
+    pub(crate) fn note_saving(&mut self, id: GroupId, host: HostId, allowance: u64, now: u64) {
         let saving = self.large.others.entry(id).or_default();
         saving.insert(host, (now, allowance));
     }
@@ -186,7 +186,7 @@ impl Compaction {
             let saving = self.saves.working(now).filter(|&id| self.is_large(id));
             for group in saving.filter_map(|id| groups.get(id)) {
                 for to in group.raft.node().membership().members() {
-                    transport.send(to, Frame::Saving(group.id(), allowance));
+                    transport.send_to_replica(to, Frame::Saving(group.id(), allowance));
                 }
             }
         }

@@ -101,7 +101,7 @@ impl Groups {
     }
 
     /// Lets the replica of a parent complete the split with this child.
-    pub(crate) fn release_child(&mut self, id: GroupId, child: u64) {
+    pub(crate) fn release_child(&mut self, id: GroupId, child: GroupId) {
         let applier = self.view.running.get(&id).map(|it| &it.applier);
         if let Some(applier) = applier.filter(|it| it.release_child(child)) {
             self.jobs.push(apply_job(applier, false));

@@ -11,7 +11,7 @@ use almadia::{AppendEntriesResponse, Body, LogIndex, Message, NodeId, Progress, 
 use crate::flow::{Priority, Sender};
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
-use crate::membership::{CATALOG, FIRST_GROUP, Features, Liveness, host_node};
+use crate::membership::{CATALOG, FIRST_GROUP, Features, HostId, Liveness};
 use crate::transport::Transport;
 use crate::tuning::{ELECTION_TICKS, FUTILE_REPEAT_TICKS, REPEAT_TICKS};
 
@@ -144,8 +144,8 @@ impl Budgets {
                 ),
             };
             if is_futile && progress.match_index() < group.last_entry().index {
-                *spares_all.get_or_insert(true) &=
-                    repetition == Some(0) && transport.all_have(&[host_node(to)], Features::FLOW);
+                *spares_all.get_or_insert(true) &= repetition == Some(0)
+                    && transport.all_have(&[HostId::of_node(to)], Features::FLOW);
             }
             let fetched = fetched
                 .iter()
@@ -153,7 +153,7 @@ impl Budgets {
                 .map(|&(_, bytes)| bytes);
             let bytes = special.unwrap_or_else(|| {
                 transport
-                    .budget(to)
+                    .replica_budget(to)
                     .allowance(Sender::Replica(id))
                     .max(fetched.unwrap_or(0))
             });
@@ -181,6 +181,6 @@ impl Budgets {
 
 pub(super) fn wait(group: &RunningGroup, to: NodeId, transport: &mut Transport) {
     transport
-        .budget(to)
+        .replica_budget(to)
         .wait(Sender::Replica(group.id()), priority(group, to));
 }

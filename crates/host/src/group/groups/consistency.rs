@@ -6,15 +6,13 @@
 use std::mem;
 use std::sync::Arc;
 
-use almadia::NodeId;
-
 use super::{GroupDone, Groups, current};
 use crate::group::running::{Activity, Line, Pause};
 use crate::jobs::TypedJob;
 use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{CheckKind, ComparedCopy, Items, Summary};
-use crate::membership::{FIRST_GROUP, Liveness, ReplicaKey};
+use crate::membership::{FIRST_GROUP, HostId, Liveness, ReplicaKey};
 use crate::service::{Checks, KindVersion, Moment};
 use crate::settings::{Divergence, Settings};
 use crate::situations::situation;
@@ -74,12 +72,12 @@ impl Groups {
             self.view
                 .running
                 .iter()
-                .filter_map(|(id, it)| Some((id.0, it.service()?.agenda().time)))
+                .filter_map(|(&id, it)| Some((id, it.service()?.agenda().time)))
         };
         self.latest_time = times().map(|it| it.1).max().unwrap_or(0);
-        let problem = |(group, time)| {
+        let problem = |(group, time): (GroupId, u64)| {
             Some(Problem::TimeAhead {
-                group,
+                group: group.0,
                 group_name: None,
                 seconds: self.clocks.lead_of(time)? / 1000,
             })
@@ -137,7 +135,7 @@ impl Groups {
 
     pub(crate) fn receive_note(
         &mut self,
-        (id, host): (GroupId, NodeId),
+        (id, host): (GroupId, HostId),
         note: &[u8],
         hosts: &Liveness,
         storage: &mut Storage,
@@ -340,6 +338,6 @@ impl Groups {
 
 fn send_notes(id: GroupId, checks: &mut Checks, transport: &mut Transport) {
     for (to, note) in mem::take(&mut checks.outbox) {
-        transport.send(to, Frame::Note(id, note));
+        transport.send_to_replica(to, Frame::Note(id, note));
     }
 }

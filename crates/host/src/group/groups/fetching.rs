@@ -39,7 +39,7 @@ impl Fetching {
             let log = storage.log(group.id());
             if let Purpose::Send(to) = request.purpose {
                 let bytes = log.size_of(&request);
-                transport.budget(to).reserve(bytes);
+                transport.replica_budget(to).reserve(bytes);
                 self.reserved.push_back(bytes);
             }
             self.waiting.push((group.key(), log, request));
@@ -74,7 +74,7 @@ impl Groups {
     ) {
         if let Purpose::Send(to) = request.purpose {
             transport
-                .budget(to)
+                .replica_budget(to)
                 .release(self.fetching.reserved.pop_front().unwrap_or(0));
             if let (Ok(entries), true) = (&result, self.contains(key.group)) {
                 self.budgets

@@ -12,7 +12,7 @@ use crate::flow::Sender;
 use crate::group::running::{Activity, RunningGroup};
 use crate::journal::LogLine;
 use crate::log::GroupId;
-use crate::membership::{CATALOG, FIRST_GROUP, Liveness, ReplicaKey};
+use crate::membership::{CATALOG, FIRST_GROUP, HostId, Liveness, ReplicaKey};
 use crate::settings::Settings;
 use crate::storage::{Storage, Written};
 use crate::transport::{Frame, SendError, Sign, Transferred, Transport, in_parts};
@@ -46,12 +46,12 @@ fn send(
         if let Body::AppendEntries(append) = &message.body {
             if !append.entries.is_empty() {
                 transport
-                    .budget(message.to)
+                    .replica_budget(message.to)
                     .spend(append.entries.size_bytes());
             }
         }
         if !matches!(message.body, Body::InstallSnapshot(_)) {
-            transport.send(message.to, Frame::Message(id, message));
+            transport.send_to_replica(message.to, Frame::Message(id, message));
         } else if group.has_bad_snapshot || group.is_sealed() {
             // The Raft node asks again, until the file is replaced.
             group.raft.snapshot_sent(message.to, SnapshotStatus::Failed);
@@ -72,9 +72,9 @@ fn forward(
     for (leader, commands) in all {
         for part in in_parts(commands, settings.max_message_bytes(), Bytes::len) {
             transport
-                .budget(leader)
+                .replica_budget(leader)
                 .spend(part.iter().map(|it| it.len() as u64).sum());
-            transport.send(leader, Frame::Commands(id, part));
+            transport.send_to_replica(leader, Frame::Commands(id, part));
         }
     }
 }
@@ -91,7 +91,7 @@ fn prepare(group: &mut RunningGroup, hosts: &Liveness, transport: &mut Transport
     let id = group.id();
     if id != FIRST_GROUP {
         for to in group.raft.take_askees(hosts) {
-            transport.send(to, Frame::Sign(id, Sign::Awake));
+            transport.send_to_replica(to, Frame::Sign(id, Sign::Awake));
         }
     }
     // The acknowledgement of the last entries could otherwise bring the leadership before the next tick.
@@ -100,7 +100,7 @@ fn prepare(group: &mut RunningGroup, hosts: &Liveness, transport: &mut Transport
         .filter(|_| group.raft.backlog_ticks.is_none() && group.has_long_backlog())
     {
         group.raft.set_backlog(true);
-        transport.send(leader, Frame::Backlog(id));
+        transport.send_to_replica(leader, Frame::Backlog(id));
     }
     if transport.against_leases().next().is_some() && !planted!(OtherTimeout) {
         group.raft.end_lease();
@@ -142,14 +142,14 @@ impl Groups {
         }
     }
 
-    pub(crate) fn unreachable(&mut self, host: NodeId) {
+    pub(crate) fn unreachable(&mut self, host: HostId) {
         for group in self.view.running.values_mut() {
             group.raft.unreachable(group.raft.replica_on(host));
         }
     }
 
     /// Sends the writes for the groups that a host leads again, because some of them were lost on the way.
-    pub(crate) fn reachable(&mut self, host: NodeId) {
+    pub(crate) fn reachable(&mut self, host: HostId) {
         for (&id, group) in self.view.running.iter_mut() {
             if group.raft.has_writes() && group.other_leader() == Some(group.raft.replica_on(host))
             {
@@ -213,7 +213,7 @@ impl Groups {
         prepare(group, hosts, transport);
         let leader = receiver_of_writes(group);
         if let Some(leader) = leader {
-            room = transport.allowance(leader, Sender::Replica(id));
+            room = transport.allowance(transport.host_of(leader), Sender::Replica(id));
         }
         self.budgets.grant(group, hosts, transport);
         group.stamp(&self.view.settings, &self.clocks, self.view.instant);

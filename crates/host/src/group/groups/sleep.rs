@@ -4,18 +4,16 @@
 //! to arrive only if the host falls silent, restarts or loses frames. The last two change its *epoch*, which each keepalive contains.
 //! So this host doubts another one whenever that falls silent, comes back, or shows another epoch.
 
-use almadia::NodeId;
-
 use super::{Groups, current};
 use crate::group::running::{Line, RunningGroup};
 use crate::log::GroupId;
-use crate::membership::Liveness;
+use crate::membership::{HostId, Liveness};
 use crate::transport::{Frame, Lull, Sign, Transport};
 
 impl Groups {
     pub(crate) fn receive_sign(
         &mut self,
-        (id, from): (GroupId, NodeId),
+        (id, from): (GroupId, HostId),
         sign: Sign,
         hosts: &Liveness,
         transport: &mut Transport,
@@ -51,7 +49,7 @@ impl Groups {
     }
 
     /// Wakes the groups that cannot sleep without this host, or that have results to compare with it.
-    pub(crate) fn doubt(&mut self, host: NodeId, is_lost: bool) {
+    pub(crate) fn doubt(&mut self, host: HostId, is_lost: bool) {
         for group in self.view.running.values_mut() {
             group.catch_up(self.view.now);
             let replica = group.raft.replica_on(host);
@@ -76,7 +74,7 @@ impl Groups {
     }
 
     /// Wakes the leaders of the groups that a host should lead. A replica that lacks entries does this by itself, as soon as it is open.
-    pub(crate) fn offer_leadership(&mut self, to: NodeId, is_wanted: impl Fn(GroupId) -> bool) {
+    pub(crate) fn offer_leadership(&mut self, to: HostId, is_wanted: impl Fn(GroupId) -> bool) {
         self.wake_leaders(|group| {
             let (node, replica) = (group.raft.node(), group.raft.replica_on(to));
             let lacks_entries = node
@@ -89,7 +87,13 @@ impl Groups {
     /// Informs the supporters of a leader that it sleeps. This must follow its last heartbeats.
     pub(crate) fn announce_sleep(&self, id: GroupId, lull: Lull, transport: &mut Transport) {
         for &to in self.get(id).map_or(&[][..], |it| it.raft.supporters()) {
-            transport.send(to, Frame::Sign(id, Sign::Sleep(transport.epoch(to), lull)));
+            transport.send_to_replica(
+                to,
+                Frame::Sign(
+                    id,
+                    Sign::Sleep(transport.epoch(transport.host_of(to)), lull),
+                ),
+            );
         }
     }
 }

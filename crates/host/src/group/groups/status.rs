@@ -12,7 +12,7 @@ use super::Groups;
 use crate::group::running::RunningGroup;
 use crate::journal::{Journal, LogLine};
 use crate::log::GroupId;
-use crate::membership::FIRST_GROUP;
+use crate::membership::{FIRST_GROUP, HostId, ReplicaId};
 use crate::status::State;
 use crate::status::problem::Problem;
 use crate::status::published::{self, GroupStatus, Leader};
@@ -23,7 +23,7 @@ use crate::tuning::ADVICE_TICKS;
 pub(super) struct Leaders {
     led: u32,
     leaderless: u32,
-    lags: BTreeMap<NodeId, u64>,
+    lags: BTreeMap<HostId, u64>,
 }
 
 impl Leaders {
@@ -131,7 +131,7 @@ impl Groups {
         let mut status = group.status.lock();
         let (members, membership) = (members_of(node.membership()), node.membership());
         let voters = members.iter().filter(|&&it| membership.is_voter(it));
-        let has_new_voters = !voters.map(|it| it.get()).eq(status.voters());
+        let has_new_voters = !voters.map(|&it| ReplicaId::of(it)).eq(status.voters());
         log_changes(
             group,
             &status,
@@ -143,7 +143,7 @@ impl Groups {
         let has_new_state = mem::replace(&mut status.state, state) != status.state;
         status.leader = match node.why_no_leader() {
             Some(reason) => Leader::Unknown(Box::new(reason)),
-            None => Leader::Known(node.leader().map_or(0, NodeId::get)),
+            None => Leader::Known(node.leader().map_or(ReplicaId::NONE, ReplicaId::of)),
         };
         status.version = group.service().map(|it| it.agenda().version);
         status.awaited = group.awaited_by_version();
@@ -160,7 +160,7 @@ impl Groups {
         status
             .replicas
             .extend(members.iter().map(|&id| published::Replica {
-                id: id.get(),
+                id: ReplicaId::of(id),
                 is_voter: membership.is_voter(id),
                 last_entry: node.progress(id).map(|it| it.match_index().0),
             }));
@@ -222,7 +222,7 @@ impl Groups {
         let known = self.view.wanted.members.known.values();
         let mut by_name: BTreeMap<&str, u64> = known.map(|it| (&*it.name, 0)).collect();
         for (id, lag) in lags {
-            let known = first.name(id).and_then(|it| by_name.get_mut(&*it));
+            let known = first.host_name(id).and_then(|it| by_name.get_mut(&*it));
             known.into_iter().for_each(|it| *it = lag.max(*it));
         }
         first

@@ -2,8 +2,6 @@
 
 use std::mem;
 
-use almadia::NodeId;
-
 use super::Groups;
 use super::applying::apply_job;
 use super::timetable::{Conditions, Timetable};
@@ -13,7 +11,7 @@ use crate::journal::LogLine;
 use crate::group::running::{Activity, Line, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Purpose;
-use crate::membership::{Features, Liveness};
+use crate::membership::{Features, HostId, Liveness};
 use crate::service::Moment;
 use crate::storage::Storage;
 use crate::transport::{Frame, Lull, Transport};
@@ -46,7 +44,7 @@ impl Groups {
     }
 
     /// Returns the hosts on whose keepalives sleeping groups rely.
-    pub(crate) fn watched_hosts(&self) -> &[NodeId] {
+    pub(crate) fn watched_hosts(&self) -> &[HostId] {
         &self.timetable.conditions.hosts
     }
 
@@ -133,8 +131,8 @@ impl Groups {
             .filter(|_| last.member_changes == self.member_changes);
         let complete = own.filter(|it| still_complete == Some(it.members()) || it.is_complete());
         let watched = if has_placement { own } else { complete };
-        let hosts = watched.map(|it| it.members().members());
-        let can_sleep = |it: &Vec<NodeId>| transport.all_have(it, Features::SLEEP);
+        let hosts = watched.map(|_| self.member_ids());
+        let can_sleep = |it: &Vec<HostId>| transport.all_have(it, Features::SLEEP);
         let conditions = Conditions {
             is_removed: self.first().is_some_and(RunningGroup::is_removed),
             may_lead,
@@ -200,7 +198,7 @@ impl Groups {
         }
         let declines = self.view.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
         if let Some(leader) = group.other_leader().filter(|_| declines) {
-            transport.send(leader, Frame::Unfit(id));
+            transport.send_to_replica(leader, Frame::Unfit(id));
         }
         let shows = has_work || group.activity == Activity::Awake;
         if group.is_checking {
@@ -259,9 +257,10 @@ fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transp
     group.raft.set_backlog(group.has_long_backlog());
     group.raft.is_disk_working = storage.makes_progress() && !planted!(BusyDiskHangs);
     if let Some(leader) = group.other_leader() {
-        group.raft.has_reliable_leader = group.raft.has_writes() && transport.is_reliable(leader);
+        group.raft.has_reliable_leader =
+            group.raft.has_writes() && transport.is_reliable(transport.host_of(leader));
         if group.raft.backlog_ticks.is_some() && is_news {
-            transport.send(leader, Frame::Backlog(group.id()));
+            transport.send_to_replica(leader, Frame::Backlog(group.id()));
         }
     }
     if group.backlog.has_become_late() && !group.applier.awaits_child() {

@@ -12,7 +12,7 @@ use almadia::{Membership, NodeId};
 use super::turns::{Load, Turns};
 use crate::group::running::{Activity, Line, Rest, RunningGroup};
 use crate::log::GroupId;
-use crate::membership::{FIRST_GROUP, Liveness, host_node};
+use crate::membership::{FIRST_GROUP, HostId, Liveness};
 use crate::service::Checks;
 use crate::transport::Lull;
 
@@ -40,7 +40,7 @@ pub(super) struct Conditions {
     /// The members that each group on all hosts should have. `None` while the members change.
     pub(super) members: Option<Membership>,
     /// The hosts whose keepalives are watched.
-    pub(super) hosts: Vec<NodeId>,
+    pub(super) hosts: Vec<HostId>,
     /// Whether all members know how groups sleep.
     pub(super) can_sleep: bool,
     /// Whether all members send their clocks, and settle results.
@@ -112,7 +112,7 @@ impl Timetable {
 
     pub(super) fn check_members(&mut self, group: &RunningGroup) {
         let (raft, own) = (&group.raft, group.raft.node().membership());
-        let is_watched = |&it: &NodeId| self.conditions.hosts.contains(&host_node(it));
+        let is_watched = |&it: &NodeId| self.conditions.hosts.contains(&HostId::of_node(it));
         let is_regular = match raft.is_placed() {
             true => {
                 raft.is_member()

@@ -7,7 +7,7 @@ use almadia::NodeId;
 
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
-use crate::membership::{FIRST_GROUP, Features, Wanted};
+use crate::membership::{FIRST_GROUP, Features, HostId, Wanted};
 use crate::service::Moment;
 use crate::settings::Settings;
 use crate::small::IdMap;
@@ -66,10 +66,15 @@ impl GroupsView {
         self.get(FIRST_GROUP)
     }
 
-    /// Returns the replicas of the first group, including this one.
-    pub(crate) fn member_ids(&self) -> Vec<NodeId> {
+    /// Returns the hosts of the replicas of the first group, including this one.
+    pub(crate) fn member_ids(&self) -> Vec<HostId> {
         let members = self.first().map(|it| it.members().members());
-        members.unwrap_or_default()
+        Vec::from_iter(
+            members
+                .unwrap_or_default()
+                .into_iter()
+                .map(HostId::of_member),
+        )
     }
 
     /// Returns whether all members have announced a feature. Until then, this host does not use it.
@@ -79,8 +84,8 @@ impl GroupsView {
             .map(RunningGroup::members)
             .map(|it| [it.incoming(), it.outgoing(), it.learners()])
             .unwrap_or_default();
-        lists.iter().any(|it| !it.is_empty())
-            && lists.iter().all(|it| transport.all_have(it, feature))
+        let has = |&id: &NodeId| transport.all_have(&[HostId::of_member(id)], feature);
+        lists.iter().any(|it| !it.is_empty()) && lists.into_iter().flatten().all(has)
     }
 
     pub(crate) fn moment(&self) -> Moment {

@@ -23,7 +23,7 @@ use crate::log::GroupId;
 use crate::machine::{
     AnyReplica, Beginning, GroupFile, Opening, Origin, Owner, Waiter, first_voters,
 };
-use crate::membership::{FIRST_GROUP, Members, Plan, ReplicaKey};
+use crate::membership::{FIRST_GROUP, HostId, Members, Plan, ReplicaKey};
 use crate::settings::Divergence;
 use crate::small::IdSet;
 use crate::status::State;
@@ -204,7 +204,7 @@ impl LifeCycle {
         storage: &Storage,
         random: &mut Random,
     ) -> Opener {
-        let (cluster, group) = (storage.cluster(), key.group.0);
+        let (cluster, group) = (storage.cluster(), key.group);
 
         // The comparison of replicas grows with the square of their number, and the catalog has one on each host.
         let is_catalog = matches!(beginning, Beginning::Catalog);
@@ -215,7 +215,7 @@ impl LifeCycle {
             owner: Owner { cluster, group },
             former_clusters: storage.about.former_clusters.clone(),
             origin: Origin {
-                replica: storage.me(),
+                replica: storage.me().0,
                 start: key.start,
             },
             log: storage.log(key.group),
@@ -449,8 +449,9 @@ impl LifeCycle {
         let is_backup = matches!(attempt.beginning, Some(Beginning::Backup(_)));
         let is_alone = |voters: &Bytes| {
             let me = self.published.hosts.lock().replica;
-            let all = [groups.member_ids(), first_voters(voters).voters];
-            all.iter().flatten().all(|it| it.get() == me)
+            let mut voters = first_voters(voters).voters.into_iter();
+            groups.member_ids().iter().all(|&it| it == me)
+                && voters.all(|it| HostId::of_member(it) == me)
         };
         let error = match voters.filter(|_| !attempt.caller.is_closed()) {
             None => OpenError::Stopped,

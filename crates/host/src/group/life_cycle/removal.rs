@@ -54,7 +54,7 @@ impl LifeCycle {
         if self.removals.deleted.insert(id) {
             self.earlier.remove(&id);
             self.removals.callers.entry(id).or_default();
-            if self.listed().contains(&id.0) || self.attempts.contains(id) {
+            if self.listed().contains(&id) || self.attempts.contains(id) {
                 self.due.insert(id);
             } else {
                 // A crash may have left snapshots behind.

@@ -4,7 +4,7 @@ use almadia::NodeId;
 
 use super::Group;
 use crate::log::Files;
-use crate::membership::Liveness;
+use crate::membership::{HostId, Liveness};
 
 impl<F: Files> Group<F> {
     /// Returns the number of the replicas that stay, and that `leader` could not reach.
@@ -14,7 +14,9 @@ impl<F: Files> Group<F> {
         }
         let members = self.node.membership().members().into_iter();
         let staying = members.filter(|&it| self.stays(it));
-        hosts.cuts().misses(leader.get(), staying.map(NodeId::get))
+        hosts
+            .cuts()
+            .misses(HostId::of_node(leader), staying.map(HostId::of_node))
     }
 
     fn stays(&self, id: NodeId) -> bool {
@@ -31,7 +33,7 @@ impl<F: Files> Group<F> {
     pub(super) fn better_leaders(&self, hosts: &Liveness) -> impl Iterator<Item = (usize, NodeId)> {
         let own = self.misses(self.node.id(), hosts);
         let is_able = move |&id: &NodeId| {
-            own > 0 && self.stays(id) && !self.is_to_learn(id) && !hosts.is_lost(id)
+            own > 0 && self.stays(id) && !self.is_to_learn(id) && !hosts.is_replica_lost(id)
         };
         let voters = self.node.membership().incoming().iter().copied();
         let rated = voters

@@ -8,7 +8,7 @@ use super::Group;
 use crate::files::Files;
 use crate::flow::Unapplied;
 use crate::machine::command::write_id;
-use crate::membership::Liveness;
+use crate::membership::{HostId, Liveness};
 use crate::tuning::{ELECTION_TICKS, MOMENT};
 
 /// A replica with a long backlog leaves the elections to the others for this number of ticks.
@@ -88,7 +88,7 @@ impl<F: Files> Group<F> {
     }
 
     /// Records that the replica on another host has a long backlog.
-    pub(crate) fn note_backlog(&mut self, host: NodeId) {
+    pub(crate) fn note_backlog(&mut self, host: HostId) {
         self.peers.note_backlog(self.replica_on(host), self.now);
     }
 

@@ -9,7 +9,8 @@ use almadia::{MemberChange, NodeId, Progress, RoleKind};
 use super::Group;
 use crate::log::Files;
 use crate::membership::{
-    Goal, Member, Members, Mover, NO_ROLES, ReplicaId, Roles, Step, Wanted, known_host, naming,
+    Goal, HostId, Member, Members, Mover, NO_ROLES, ReplicaId, Roles, Step, Wanted, known_host,
+    naming,
 };
 use crate::tuning::MOMENT;
 
@@ -53,26 +54,26 @@ impl<F: Files> Group<F> {
     ///
     /// Returns true if the group has removed this replica and does not want it back. In this case, the caller has to tell the
     /// replica that it was removed, because the members no longer send it messages. Only the leader returns true.
-    pub fn candidate(&mut self, replica: ReplicaId, member: Member) -> bool {
+    pub fn candidate(&mut self, replica: HostId, member: Member) -> bool {
         let name = member.name.clone();
         self.peers.candidate(replica, member, self.now);
         self.has_removed(replica, &name)
     }
 
     /// Returns whether this leader's group has removed a replica, and does not want it back.
-    pub(crate) fn has_removed(&self, replica: ReplicaId, name: &str) -> bool {
-        let Some(id) = NodeId::new(replica.0) else {
+    pub(crate) fn has_removed(&self, host: HostId, name: &str) -> bool {
+        let Some(id) = host.member_node() else {
             return false;
         };
         let is_member = self.node.membership().contains(id);
-        let was_member = self.past.known.contains_key(&replica);
+        let was_member = self.past.known.contains_key(&host);
         let is_gone = was_member && !is_member;
         self.node.role() == RoleKind::Leader && is_gone && !self.has_place(name)
     }
 
     /// Returns whether this replica is or was a member of the group, as far as it knows.
     pub(crate) fn was_member(&self) -> bool {
-        let me = ReplicaId(self.node.id().get());
+        let me = HostId::of_member(self.node.id());
         self.is_member() || self.past.known.contains_key(&me)
     }
 
@@ -120,8 +121,13 @@ impl<F: Files> Group<F> {
     /// Returns the name of the host to which a replica belongs, if the name is known.
     #[must_use]
     pub fn name(&self, of: NodeId) -> Option<String> {
-        let member = |id: &NodeId| self.members.known.get(&ReplicaId(id.get()));
-        member(&known_host(of, |it| member(it).is_some())).map(|member| member.name.clone())
+        self.name_of(ReplicaId::of(of))
+    }
+
+    pub(crate) fn name_of(&self, replica: ReplicaId) -> Option<String> {
+        let known = &self.members.known;
+        let host = known_host(replica, |it| known.contains_key(it));
+        known.get(&host).map(|member| member.name.clone())
     }
 
     /// Returns whether the voters of the group are exactly the wanted members, so that no change is left to do.

@@ -9,9 +9,11 @@ use almadia::{LogId, NodeId, RoleKind};
 use bytes::Bytes;
 
 use super::Group;
-use crate::log::Files;
+use crate::log::{Files, GroupId};
 use crate::machine::LogCommand;
-use crate::membership::{Directed, Directive, Goal, Liveness, Split, Step, Target, host_node};
+use crate::membership::{
+    Directed, Directive, Goal, HostId, Liveness, ReplicaId, Split, Step, Target,
+};
 use crate::tuning::TRANSFER_TICKS;
 
 #[derive(Debug, Default)]
@@ -19,7 +21,7 @@ pub(super) struct Placed {
     directed: Arc<Directed>,
     /// The target of the current move and the wanted leader, as this host has them from the catalog.
     target: Option<Box<Target>>,
-    leader: u64,
+    leader: ReplicaId,
     /// Whether the wanted leader reaches fewer replicas than this one, has a clearly slower disk, or its host has to catch up first.
     leader_waits: bool,
     last_directive: LogId,
@@ -42,7 +44,7 @@ impl<F: Files> Group<F> {
     }
 
     /// Returns whether the goal is new.
-    pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: u64) -> bool {
+    pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: ReplicaId) -> bool {
         let placed = self.placed.get_or_insert_default();
         let is_new = (placed.target.as_deref(), placed.leader) != (target, leader);
         if is_new {
@@ -72,23 +74,26 @@ impl<F: Files> Group<F> {
     }
 
     /// Returns the highest id that a child can have whose data this replica has dropped, or 0.
-    pub(crate) fn last_child(&self) -> u64 {
-        self.split().map_or(0, Split::last_child)
+    pub(crate) fn last_child(&self) -> GroupId {
+        self.split().map_or(GroupId::NONE, Split::last_child)
     }
 
     /// Returns the id of the replica that this group has on a host.
-    pub(crate) fn replica_on(&self, host: NodeId) -> NodeId {
+    pub(crate) fn replica_on(&self, host: HostId) -> NodeId {
+        let member = host.member_node().expect("no host has the id 0");
         if !self.is_placed() {
-            return host;
+            return member;
         }
-        let (members, is_there) = (self.node.membership(), |it: &NodeId| host_node(*it) == host);
+        let (members, is_there) = (self.node.membership(), |it: &NodeId| {
+            HostId::of_node(*it) == host
+        });
         let all = [members.incoming(), members.outgoing(), members.learners()];
         let first = || all.into_iter().flatten().copied().filter(is_there).min();
         self.node
             .leader()
             .filter(is_there)
             .or_else(first)
-            .unwrap_or(host)
+            .unwrap_or(member)
     }
 
     fn has_only(&self, target: &Target) -> bool {
@@ -97,7 +102,9 @@ impl<F: Files> Group<F> {
         !members.is_joint()
             && members.learners().is_empty()
             && voters.len() == target.voters.len()
-            && voters.iter().all(|it| target.voters.contains(&it.get()))
+            && voters
+                .iter()
+                .all(|&it| target.voters.contains(&ReplicaId::of(it)))
     }
 
     /// Returns whether this replica would know even after a crash that the group has reached a target.
@@ -135,7 +142,7 @@ impl<F: Files> Group<F> {
     }
 
     /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split.
-    pub(crate) fn thaw(&mut self, child: u64, command: &[u8]) {
+    pub(crate) fn thaw(&mut self, child: GroupId, command: &[u8]) {
         self.wake();
         self.placed.get_or_insert_default().thaw = Some(Box::new(LogCommand::thaw(child, command)));
     }
@@ -163,11 +170,11 @@ impl<F: Files> Group<F> {
             .placed
             .as_ref()
             .and_then(|it| it.directed.target.as_ref());
-        target.is_none_or(|it| it.0.voters.contains(&id.get()))
+        target.is_none_or(|it| it.0.voters.contains(&ReplicaId::of(id)))
     }
 
     pub(super) fn review_wanted_leader(&mut self, hosts: &Liveness) {
-        let wanted = self.placed.as_ref().and_then(|it| NodeId::new(it.leader));
+        let wanted = self.placed.as_ref().and_then(|it| it.leader.node());
         let waits = wanted.is_some_and(|it| {
             hosts.is_behind(it)
                 || hosts.is_slower(it)
@@ -179,14 +186,22 @@ impl<F: Files> Group<F> {
     }
 
     fn wanted_leader(&self) -> Option<NodeId> {
-        let wanted = NodeId::new(self.placed.as_ref().filter(|it| !it.leader_waits)?.leader)?;
+        let wanted = self
+            .placed
+            .as_ref()
+            .filter(|it| !it.leader_waits)?
+            .leader
+            .node()?;
         (wanted != self.node.id() && self.node.membership().is_voter(wanted)).then_some(wanted)
     }
 
     /// Returns whether this leader must stay awake, to pass its leadership to one of these replicas.
     pub(super) fn awaits_successor(&self, replicas: &[NodeId], hosts: &Liveness) -> bool {
         self.wanted_leader().is_some_and(|it| {
-            replicas.contains(&it) && hosts.unable_to_lead().all(|host| host != host_node(it))
+            replicas.contains(&it)
+                && hosts
+                    .unable_to_lead()
+                    .all(|host| host != HostId::of_node(it))
         })
     }
 
@@ -200,7 +215,7 @@ impl<F: Files> Group<F> {
         if let Some((target, index)) = self.unreached(placed) {
             let voters = target.voters.iter().copied();
             let goal = Goal {
-                voters: voters.filter_map(NodeId::new).collect(),
+                voters: voters.filter_map(ReplicaId::node).collect(),
                 leader: placed.leader,
                 ..Goal::default()
             };

@@ -3,11 +3,11 @@
 //! The recovery *holds* each remaining replica: it raises its term to that of the recovery. Such a replica ignores all earlier terms,
 //! and starts no election until it has the members from the [`Reset`]. The recovery then acts as the leader of this term.
 
-use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, LogIndex, Message, NodeId, Term};
+use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, LogIndex, Message, Term};
 
 use super::Group;
 use crate::log::Files;
-use crate::membership::{ROUTE, Reset, era_of, host_of, replica_id};
+use crate::membership::{ROUTE, ReplicaId, Reset, era_of};
 
 impl<F: Files> Group<F> {
     /// Returns the term of the last recovery that this replica knows, or 0.
@@ -46,7 +46,7 @@ impl<F: Files> Group<F> {
     pub(crate) fn append_recovered(&mut self, entries: AppendEntries) -> Result<(), Halted> {
         let (to, term) = (self.node.id(), self.node.current_term());
         // No replica has this id, and the transport drops the answer.
-        let from = NodeId::new(replica_id(host_of(to.get()), ROUTE)).unwrap_or(to);
+        let from = ReplicaId::of(to).host().replica(ROUTE).node().unwrap_or(to);
         let body = Body::AppendEntries(entries);
         self.wake();
         // The caller checks the log afterwards.

@@ -14,7 +14,7 @@ use super::Group;
 use crate::flow::Unapplied;
 use crate::journal::LogLine;
 use crate::log::Files;
-use crate::membership::Liveness;
+use crate::membership::{HostId, Liveness};
 use crate::transport::Lull;
 use crate::tuning::{
     ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, MOMENT, OVERTAKEN_TICKS, PRECEDENCE, SEARCH_TICKS,
@@ -93,7 +93,7 @@ impl<F: Files> Group<F> {
         let mut supporters = Vec::new();
         for &peer in replicas.filter(|&&it| it != me) {
             let has_all = self.node.progress(peer)?.match_index() == lull.last;
-            if hosts.is_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
+            if hosts.is_replica_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
                 continue;
             }
             let is_spared = self.spares_full_disks && hosts.is_full(peer);
@@ -226,7 +226,7 @@ impl<F: Files> Group<F> {
             (News::Known | News::Asked, _) => return Vec::new(),
             (News::ToAsk, Some(leader)) => vec![leader],
             (News::ToAsk, None) => self.node.membership().voters(),
-            (News::ToSearch, _) => hosts.running().collect(),
+            (News::ToSearch, _) => hosts.running().filter_map(HostId::member_node).collect(),
         };
         let is_alone = self.node.membership().incoming() == [self.node.id()];
         self.news = if is_alone { News::Known } else { News::Asked };
@@ -285,7 +285,7 @@ impl<F: Files> Group<F> {
             return false;
         }
         self.wake();
-        if self.now < self.led_since + OVERTAKEN_TICKS && !hosts.is_lost(gone) {
+        if self.now < self.led_since + OVERTAKEN_TICKS && !hosts.is_replica_lost(gone) {
             // This replica asks again if the leader stays silent.
             return true;
         }
@@ -295,10 +295,10 @@ impl<F: Files> Group<F> {
         }
         self.news = News::ToAsk;
         let mut voters = self.node.membership().voters();
-        voters.retain(|&it| it == me || it != gone && !hosts.is_lost(it));
+        voters.retain(|&it| it == me || it != gone && !hosts.is_replica_lost(it));
         let position = self.node.storage().id().0.checked_rem(voters.len() as u64);
         if position.is_some_and(|at| voters[at as usize] == me) {
-            let reason = match hosts.is_lost(gone) {
+            let reason = match hosts.is_replica_lost(gone) {
                 true => "the host of its leader is silent",
                 false => "its leader has restarted or stepped down",
             };
@@ -326,7 +326,7 @@ impl<F: Files> Group<F> {
 
     /// Replaces a leader whose whole host has been silent for an election timeout.
     pub(crate) fn replace_lost_leader(&mut self, hosts: &Liveness) -> bool {
-        let lost = self.node.leader().filter(|&it| hosts.is_lost(it));
+        let lost = self.node.leader().filter(|&it| hosts.is_replica_lost(it));
         lost.is_some_and(|it| self.replace_leader(it, hosts))
     }
 }

@@ -8,7 +8,7 @@ use almadia::{LogIndex, NodeId, RoleKind};
 use super::Group;
 use crate::journal::LogLine;
 use crate::log::Files;
-use crate::membership::Liveness;
+use crate::membership::{HostId, Liveness};
 use crate::situations::situation;
 use crate::tuning::ELECTION_TICKS;
 
@@ -67,7 +67,8 @@ impl<F: Files> Group<F> {
     /// Returns whether a majority without this leader answers and is healthy. One of these replicas has all committed entries.
     fn can_others_work(&self, hosts: &Liveness) -> bool {
         // A replica behind a cut runs, and answers the others.
-        let is_behind_cut = |id: NodeId| hosts.cuts().misses(self.node.id().get(), [id.get()]) > 0;
+        let me = HostId::of_node(self.node.id());
+        let is_behind_cut = |id: NodeId| hosts.cuts().misses(me, [HostId::of_node(id)]) > 0;
         let works = |&&id: &&NodeId| self.can_take_over(id) || is_behind_cut(id);
         let membership = self.node.membership();
         [membership.incoming(), membership.outgoing()]

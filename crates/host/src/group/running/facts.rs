@@ -5,7 +5,7 @@ use std::ops::Range;
 use almadia::{LogId, LogIndex, Membership, NodeId, Progress, Term};
 
 use super::RunningGroup;
-use crate::membership::{Split, Target};
+use crate::membership::{HostId, ReplicaId, Split, Target};
 
 /// The leader and the log.
 impl RunningGroup {
@@ -82,6 +82,16 @@ impl RunningGroup {
         self.raft.node().id()
     }
 
+    /// Like [`replica`](Self::replica), in the form that the catalog and the messages of hosts use.
+    pub(crate) fn replica_id(&self) -> ReplicaId {
+        ReplicaId::of(self.replica())
+    }
+
+    /// Returns the id of this host. Only for a group on all hosts.
+    pub(crate) fn member_host(&self) -> HostId {
+        HostId::of_member(self.replica())
+    }
+
     pub(crate) fn members(&self) -> &Membership {
         self.raft.node().membership()
     }
@@ -92,9 +102,9 @@ impl RunningGroup {
     }
 
     /// Returns the incoming and the outgoing voters.
-    pub(crate) fn voter_sets(&self) -> [Vec<u64>; 2] {
+    pub(crate) fn voter_sets(&self) -> [Vec<ReplicaId>; 2] {
         [self.members().incoming(), self.members().outgoing()]
-            .map(|it| it.iter().copied().map(NodeId::get).collect())
+            .map(|it| it.iter().copied().map(ReplicaId::of).collect())
     }
 
     pub(crate) fn founders(&self) -> Vec<NodeId> {
@@ -104,6 +114,10 @@ impl RunningGroup {
     /// Returns the name of the host of a replica.
     pub(crate) fn name(&self, of: NodeId) -> Option<String> {
         self.raft.name(of)
+    }
+
+    pub(crate) fn host_name(&self, host: HostId) -> Option<String> {
+        self.raft.name_of(host.member())
     }
 
     /// Returns the name and the replica of each voter.

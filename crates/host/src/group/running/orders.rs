@@ -1,13 +1,13 @@
 //! What other parts can ask of the Raft node of a group. The output follows only if the group is touched.
 
-use almadia::{NodeId, Term};
+use almadia::Term;
 use bytes::Bytes;
 
 use super::RunningGroup;
 use crate::log::GroupId;
 use crate::machine::RequestId;
 use crate::membership::{
-    ClusterChange, Directive, Features, Member, NamesChange, ReplicaId, Target, host_of, is_route,
+    ClusterChange, Directive, Features, HostId, Member, NamesChange, ReplicaId, Target,
 };
 use crate::transport::{Frame, Transport};
 use crate::tuning::ELECTION_TICKS;
@@ -47,26 +47,28 @@ impl RunningGroup {
     /// later transaction. Returns the hosts that the leader has to ask for the same, because they have routed their writes.
     pub(crate) fn release_results(
         &mut self,
-        origins: &[u64],
+        origins: &[ReplicaId],
         transport: &mut Transport,
-    ) -> Vec<u64> {
+    ) -> Vec<HostId> {
         if self.age() < self.next_release {
             return Vec::new();
         }
         self.next_release = self.age() + ELECTION_TICKS;
-        if origins.contains(&self.replica().get()) {
+        if origins.contains(&self.replica_id()) {
             let commands = vec![self.raft.release_command()];
             match self.other_leader() {
-                Some(leader) => transport.send(leader, Frame::Commands(self.id(), commands)),
+                Some(leader) => {
+                    transport.send_to_replica(leader, Frame::Commands(self.id(), commands))
+                }
                 None => self.forward(commands),
             }
         }
         let hosts = origins
             .iter()
-            .filter(|&&it| self.is_leader() && is_route(it))
-            .map(|&it| host_of(it));
+            .filter(|&&it| self.is_leader() && it.is_route())
+            .map(|&it| it.host());
         hosts
-            .filter(|&it| transport.all_have(NodeId::new(it).as_slice(), Features::BOUNDS))
+            .filter(|&it| transport.all_have(it.non_zero().as_slice(), Features::BOUNDS))
             .collect()
     }
 
@@ -81,12 +83,12 @@ impl RunningGroup {
     }
 
     /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split.
-    pub(crate) fn thaw(&mut self, child: u64, command: &[u8]) {
+    pub(crate) fn thaw(&mut self, child: GroupId, command: &[u8]) {
         self.raft.thaw(child, command);
     }
 
     /// Passes on the move and the leader that the catalog wants. Returns whether the group needs ticks for them.
-    pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: u64) -> bool {
+    pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: ReplicaId) -> bool {
         let has_work = self.raft.set_goal(target, leader) && self.is_leader();
         if has_work {
             self.raft.wake();
@@ -95,21 +97,21 @@ impl RunningGroup {
     }
 
     /// Records that a replica wants to be a member. Returns true if it has to learn that it was removed.
-    pub(crate) fn candidate(&mut self, replica: ReplicaId, member: Member) -> bool {
-        self.raft.candidate(replica, member)
+    pub(crate) fn candidate(&mut self, host: HostId, member: Member) -> bool {
+        self.raft.candidate(host, member)
     }
 
-    pub(crate) fn has_removed(&self, replica: ReplicaId, name: &str) -> bool {
-        self.raft.has_removed(replica, name)
+    pub(crate) fn has_removed(&self, host: HostId, name: &str) -> bool {
+        self.raft.has_removed(host, name)
     }
 
     /// Records that the replica on a host would pass the leadership on.
-    pub(crate) fn note_unfit(&mut self, host: NodeId) {
+    pub(crate) fn note_unfit(&mut self, host: HostId) {
         self.raft.note_unfit(self.raft.replica_on(host));
     }
 
     /// Records that the replica on a host has many entries to apply.
-    pub(crate) fn note_backlog(&mut self, host: NodeId) {
+    pub(crate) fn note_backlog(&mut self, host: HostId) {
         self.raft.note_backlog(host);
     }
 

@@ -202,8 +202,10 @@ impl RunningGroup {
             let (members, now) = (self.raft.node().membership(), (clock, self.raft.now()));
             // A sleeping replica with a full disk gets no entries, so further standings would bring nothing.
             let rests = self.raft.is_asleep() && !own.is_verifying;
-            let is_absent =
-                |id| hosts.is_lost(id) || rests && (self.raft.is_disk_full() || hosts.is_full(id));
+            let is_absent = |id| {
+                hosts.is_replica_lost(id)
+                    || rests && (self.raft.is_disk_full() || hosts.is_full(id))
+            };
             self.is_checking =
                 checks.tick(members, now, own, &is_absent) || is_leader && checks.has_duty();
         }

@@ -7,6 +7,7 @@ use almadia::{ConfState, LogId};
 
 use super::Replica;
 use crate::error::replica::ReplicaError;
+use crate::log::GroupId;
 use crate::machine::state::State;
 use crate::machine::{Machine, Period};
 use crate::membership::{Directed, Roles, Split};
@@ -39,7 +40,7 @@ impl<M: Machine> Replica<M> {
         &mut self,
         mut from: impl Read,
         replicas: ConfState,
-        child: Option<u64>,
+        child: Option<GroupId>,
     ) -> Result<(), ReplicaError> {
         let (has_entries, mut from) = Self::detect_backup(&mut from)?;
         if has_entries {

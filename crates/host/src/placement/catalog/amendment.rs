@@ -5,7 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Catalog;
-use crate::membership::RESERVED;
+use crate::log::GroupId;
+use crate::membership::{HostId, RESERVED};
 use crate::placement::MoveReason;
 use crate::placement::record::{Continuation, Description, Record, Seed, hosts_of};
 
@@ -15,7 +16,7 @@ const GAP: u64 = 1 << 22;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Amendment {
     /// Only if the catalog itself is recovered: the groups that still have a majority. They may have begun moves that it has lost.
-    pub(crate) unaffected: Option<Vec<u64>>,
+    pub(crate) unaffected: Option<Vec<GroupId>>,
     pub(crate) groups: Vec<Continuation>,
     pub(crate) orphans: Vec<Orphan>,
 }
@@ -23,13 +24,13 @@ pub(crate) struct Amendment {
 /// The child of a split that neither the catalog nor any remaining host has. Its parent has not dropped its data yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Orphan {
-    pub(crate) id: u64,
+    pub(crate) id: GroupId,
     /// The description of the parent, and its host.
     pub(crate) about: Description,
-    pub(crate) host: u64,
+    pub(crate) host: HostId,
 }
 
-fn substitute_name(id: u64) -> String {
+fn substitute_name(id: GroupId) -> String {
     format!("recovered-{id}")
 }
 
@@ -54,9 +55,9 @@ impl Catalog {
         }
     }
 
-    fn skip_ids_until(&mut self, id: u64) {
+    fn skip_ids_until(&mut self, id: GroupId) {
         if RESERVED.contains(&id) {
-            self.head.created = self.head.created.max(id - RESERVED.start);
+            self.head.created = self.head.created.max(id.0 - RESERVED.start.0);
         }
     }
 
@@ -70,7 +71,7 @@ impl Catalog {
     }
 
     /// Gives a group its target again, with an epoch that overrides each lost one.
-    fn realign(&mut self, id: u64) -> Option<()> {
+    fn realign(&mut self, id: GroupId) -> Option<()> {
         let mut record = Record::clone(self.get(id)?);
         let (leader, hosts) = (record.leader, hosts_of(record.target()));
         let reason = record

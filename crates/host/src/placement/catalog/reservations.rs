@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Catalog;
+use crate::log::GroupId;
 use crate::placement::record::{Description, Origin, Record};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +44,7 @@ impl Reservation {
 }
 
 impl Catalog {
-    pub(crate) fn named(&self, name: &str) -> Option<(u64, &Record)> {
+    pub(crate) fn named(&self, name: &str) -> Option<(GroupId, &Record)> {
         let id = *self.names.get(name)?;
         Some((id, self.get(id)?))
     }
@@ -105,7 +106,7 @@ impl Catalog {
 
     fn change_reservation(
         &mut self,
-        id: u64,
+        id: GroupId,
         change: impl FnOnce(Reservation, &Record) -> Option<Reservation>,
     ) -> Option<()> {
         let record = self.get(id)?;
@@ -116,7 +117,7 @@ impl Catalog {
     }
 
     /// Notes that a group has begun on its founder.
-    pub(super) fn begin_restored(&mut self, id: u64) {
+    pub(super) fn begin_restored(&mut self, id: GroupId) {
         self.change_reservation(id, |it, record| {
             let least_voters = record
                 .target()
@@ -132,14 +133,14 @@ impl Catalog {
     }
 
     /// Ends the reservation of a group that has its data on enough voters.
-    pub(super) fn finish_restored(&mut self, id: u64) {
+    pub(super) fn finish_restored(&mut self, id: GroupId) {
         self.change_reservation(id, |it, record| {
             (!record.is_restored() || record.voters.len() < it.least_voters).then_some(it)
         });
     }
 
     /// Protects a group that has outlasted a recovery. If the recovery has lost its record, its origin is unknown.
-    pub(super) fn keep_restored(&mut self, id: u64) {
+    pub(super) fn keep_restored(&mut self, id: GroupId) {
         self.change_reservation(id, |it, record| {
             (record.about.origin == Some(it.origin)).then_some(Reservation {
                 least_voters: 1,

@@ -79,7 +79,7 @@ fn settle(view: &mut ClusterView, may_balance: bool) -> Vec<MoveReason> {
                 .target
                 .voters
                 .into_iter()
-                .filter(|&it| !lost.contains(&host_of(it)))
+                .filter(|&it| !lost.contains(&it.host()))
             {
                 let confirm = GroupChange::Confirm(voter, moving.target.epoch);
                 view.catalog.apply(Change::Group(id, None, confirm));
@@ -108,7 +108,7 @@ fn replicas_spread_over_all_zones() {
     let mut view = cluster("aabc", 5);
     assert_eq!(settle(&mut view, false), [MoveReason::Zones; 5]);
     for (_, record) in view.catalog.groups() {
-        let zones = BTreeSet::from_iter(record.voters.iter().map(|&it| view.zone(host_of(it))));
+        let zones = BTreeSet::from_iter(record.voters.iter().map(|&it| view.zone(it.host())));
         assert_eq!(zones.len(), 3);
     }
 }
@@ -225,7 +225,7 @@ fn the_successor_of_a_lost_directory_keeps_its_vote_while_it_is_absent() {
     view.catalog.apply(Change::Group(id, None, moved)).unwrap();
     let record = view.catalog.records[&id].clone();
     assert!(record.replica_on(3).is_some());
-    for &voter in record.target().iter().filter(|&&it| host_of(it) != 4) {
+    for &voter in record.target().iter().filter(|&&it| it.host() != 4) {
         view.catalog.apply(Change::Group(
             id,
             None,
@@ -266,7 +266,7 @@ fn a_paused_planner_ends_moves_without_new_replicas() {
         let epoch = view.catalog.records[&id].epoch;
         for voter in view.catalog.records[&id].target().to_vec() {
             let confirm = Change::Group(id, None, GroupChange::Confirm(voter, epoch));
-            (lost == 2 && host_of(voter) != 2).then(|| view.catalog.apply(confirm));
+            (lost == 2 && voter.host() != 2).then(|| view.catalog.apply(confirm));
         }
         lose(&mut view, &[lost]);
         assert_eq!(settle(&mut view, true), [MoveReason::Operator]);

@@ -6,6 +6,8 @@
 use std::cmp::Reverse;
 
 use super::{Planner, Records};
+use crate::log::GroupId;
+use crate::membership::HostId;
 use crate::placement::MoveReason;
 use crate::placement::catalog::GroupChange;
 use crate::placement::record::{Record, hosts_of};
@@ -23,11 +25,16 @@ fn evens_loads([from, to]: [i64; 2], calls: i64) -> bool {
 
 impl Planner {
     /// Returns the hosts of a healthy group after each possible exchange for size or for space, with the host that leaves.
-    fn exchanges(&self, id: u64, record: &Record, reason: MoveReason) -> Vec<(u64, Vec<u64>)> {
+    fn exchanges(
+        &self,
+        id: GroupId,
+        record: &Record,
+        reason: MoveReason,
+    ) -> Vec<(HostId, Vec<HostId>)> {
         let (view, choice, bytes) = (&self.view, self.choice(id, record), record.weight.bytes);
         let hosts = hosts_of(&record.voters);
         let receivers = self.receivers(id, record, reason);
-        let exchange = |&old: &u64| {
+        let exchange = |&old: &HostId| {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);
             let new = choice.best(&others, &receivers, |it| view.burden(it, bytes))?;
@@ -44,7 +51,7 @@ impl Planner {
     }
 
     /// Takes one replica at a time from a nearly full host, because only its next measurement shows whether that is enough.
-    pub(super) fn make_space(&self, id: u64, record: &Record) -> Option<Vec<u64>> {
+    pub(super) fn make_space(&self, id: GroupId, record: &Record) -> Option<Vec<HostId>> {
         let may_give = |host| self.view.needs_space(host) && !self.moves.contains_key(&host);
         (hosts_of(&record.voters).into_iter().any(may_give) && self.is_healthy(id, record))
             .then_some(())?;
@@ -52,7 +59,7 @@ impl Planner {
         exchanges.find(|it| may_give(it.0)).map(|it| it.1)
     }
 
-    pub(super) fn even_sizes(&mut self, id: u64, record: &Record) -> Option<Vec<u64>> {
+    pub(super) fn even_sizes(&mut self, id: GroupId, record: &Record) -> Option<Vec<HostId>> {
         (record.weight.bytes > 0 && self.is_healthy(id, record)).then_some(())?;
         let exchanges = self.exchanges(id, record, MoveReason::Size).into_iter();
         let (_, hosts) = exchanges.max_by_key(|it| self.view.bytes(it.0))?;
@@ -78,11 +85,11 @@ impl Planner {
         });
     }
 
-    fn less_busy_leader(&self, id: u64, record: &Record) -> Option<u64> {
+    fn less_busy_leader(&self, id: GroupId, record: &Record) -> Option<HostId> {
         let (view, choice, calls) = (&self.view, self.choice(id, record), record.weight.calls);
         (calls > 0 && self.is_healthy(id, record)).then_some(())?;
         let hosts = hosts_of(&record.voters);
-        let cost = |&&it: &&u64| {
+        let cost = |&&it: &&HostId| {
             (
                 choice.leader_misfit(it, &hosts),
                 view.calls(it),

@@ -55,17 +55,17 @@ impl Reconciler {
     fn lacks_descendant(
         &self,
         parent: GroupId,
-        [known, last_child]: [u64; 2],
+        [known, last_child]: [GroupId; 2],
         catalog: &CatalogCopy,
         storage: &Storage,
     ) -> bool {
-        let mut later = catalog.view.catalog.records.range(known + 1..);
+        let mut later = catalog.view.catalog.records.range(GroupId(known.0 + 1)..);
         later.any(|(&id, record)| {
             RESERVED.contains(&id)
                 && record.begins_on(storage.me())
-                && (id <= last_child || record.parent() != Some(parent.0))
-                && !storage.has_entries(GroupId(id))
-                && !self.failures.contains_key(&GroupId(id))
+                && (id <= last_child || record.parent() != Some(parent))
+                && !storage.has_entries(id)
+                && !self.failures.contains_key(&id)
         })
     }
 
@@ -80,7 +80,7 @@ impl Reconciler {
             Some(new) => new.begins_on(local.storage.me()),
             // The catalog may not have reached this host yet.
             None => {
-                !local.catalog.view.catalog.has_issued(child.0)
+                !local.catalog.view.catalog.has_issued(child)
                     && interruption(group, local.storage)
                         .is_none_or(|it| it > record.recovery_term())
             }
@@ -90,14 +90,14 @@ impl Reconciler {
         let is_deleted = !is_wanted && local.catalog.record(child).is_none();
         let has_copies = has_other_copies(group, storage);
         let is_alone = is_alone(group, storage);
-        let lacks_descendant = || self.lacks_descendant(id, [child.0; 2], local.catalog, storage);
+        let lacks_descendant = || self.lacks_descendant(id, [child; 2], local.catalog, storage);
         if storage.has_entries(child)
             || !is_wanted && (!is_deleted || is_due && has_copies) && !lacks_descendant()
         {
-            local.groups.release_child(id, child.0);
+            local.groups.release_child(id, child);
         } else if !is_wanted && is_due && (is_alone || !has_copies && lacks_descendant()) {
             group.applier.set_state_aside_first();
-            local.groups.release_child(id, child.0);
+            local.groups.release_child(id, child);
         } else if is_wanted && (is_due || storage.hold(id).is_none()) && may_copy(group, storage) {
             // A recovery can commit a freeze that the child has never seen. The command of the split rules this out.
             self.offer_state(child, id, local);
@@ -136,7 +136,7 @@ impl Reconciler {
                 && arriving.iter().all(|&it| it < child);
             *since = is_timed.then(|| since.unwrap_or(now));
             if since.is_some_and(|it| failures.contains_key(&child) || now - it > SPLIT_TICKS) {
-                groups.release_child(id, child.0);
+                groups.release_child(id, child);
             }
             true
         });
@@ -155,10 +155,10 @@ impl Reconciler {
             return false;
         };
         // A child has a higher id than its parent, so no two snapshots wait for each other.
-        let own = Some(id.0).filter(|it| RESERVED.contains(it));
+        let own = Some(id).filter(|it| RESERVED.contains(it));
         let known = group
             .split()
-            .map_or(0, |it| it.last_child())
+            .map_or(GroupId::NONE, |it| it.last_child())
             .max(own.unwrap_or(RESERVED.start));
         let begins_here = |it: &Record| it.begins_on(storage.me());
         // An empty founder stands for its own parent, which has waited for it.
@@ -166,7 +166,7 @@ impl Reconciler {
             && (storage.has_entries(id) || catalog.record(id).is_some_and(begins_here))
             && (!catalog.view.catalog.has_issued(snapshot.last_child)
                 || self.lacks_descendant(id, [known, snapshot.last_child], catalog, storage));
-        let is_child_arriving = snapshot.arriving.iter().any(|it| it.0 > known);
+        let is_child_arriving = snapshot.arriving.iter().any(|&it| it > known);
         let Some(incarnation) = self.incarnations.get_mut(&id) else {
             return true;
         };

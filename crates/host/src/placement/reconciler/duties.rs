@@ -3,7 +3,7 @@
 use super::{Local, Reconciler, Stage};
 use crate::group::{GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
-use crate::membership::{RESERVED, era_of};
+use crate::membership::{RESERVED, ReplicaId, era_of};
 use crate::placement::catalog::GroupChange;
 use crate::placement::copy::CatalogCopy;
 use crate::placement::record::Record;
@@ -32,12 +32,12 @@ impl Reconciler {
         };
         // A replica that has missed the end of this recovery would otherwise wait for it forever.
         let era = era_of(group.term().0);
-        let is_unrecorded = !RESERVED.contains(&id.0) && era > record.recovery_term();
+        let is_unrecorded = !RESERVED.contains(&id) && era > record.recovery_term();
         if is_unrecorded && group.is_current() {
             local.catalog.propose_for(id, GroupChange::Recovered(era));
         }
 
-        let (own, moving) = (group.replica().get(), record.moving.as_deref());
+        let (own, moving) = (group.replica_id(), record.moving.as_deref());
         let is_frozen = group.is_frozen();
         let unconfirmed =
             moving.filter(|it| it.target.voters.contains(&own) && !it.confirmed.contains(&own));
@@ -46,7 +46,7 @@ impl Reconciler {
                 .catalog
                 .propose_for(id, GroupChange::Confirm(own, reached.target.epoch));
         }
-        let leader = record.replica_on(record.leader).unwrap_or(0);
+        let leader = record.replica_on(record.leader).unwrap_or(ReplicaId::NONE);
         if group.set_goal(moving.map(|it| &it.target), leader) {
             local.groups.line_up(id);
         }
@@ -62,7 +62,7 @@ impl Reconciler {
     pub(super) fn report_health(
         &mut self,
         id: GroupId,
-        replica: u64,
+        replica: ReplicaId,
         record: &Record,
         local: &mut Local<'_>,
     ) -> bool {
@@ -142,7 +142,7 @@ impl Reconciler {
             }
         };
         let all = self.incarnations_of(of).filter(|it| is_stalled(*it.0));
-        let all = Vec::from_iter(all.map(|(id, it)| (id.0, it.mark.replica)));
+        let all = Vec::from_iter(all.map(|(&id, it)| (id, it.mark.replica)));
         (!all.is_empty()).then_some(Relay::Stalled(ticket, all))
     }
 }

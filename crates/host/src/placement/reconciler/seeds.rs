@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::sync::Arc;
 
-use almadia::{ConfState, NodeId};
+use almadia::ConfState;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
@@ -15,7 +15,7 @@ use crate::group::{OpenRequest, Opened};
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Backup, Beginning, Create, PlacedBeginning};
-use crate::membership::{Split, SplitStage};
+use crate::membership::{ReplicaId, Split, SplitStage};
 use crate::placement::GroupInfo;
 use crate::placement::catalog::GroupChange;
 use crate::placement::error::PlacementError;
@@ -55,7 +55,7 @@ impl Reconciler {
     pub(super) fn open(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
         let incarnation = &self.incarnations[&id];
         let (mark, has_leftovers) = (&incarnation.mark, incarnation.has_leftovers);
-        let group = mark.info(id);
+        let (group, own) = (mark.info(id), mark.replica);
         let Some(kind) = self.kind_of(mark) else {
             let error = PlacementError::UnknownKind(mark.kind.clone());
             return self.fail(id, Some(error.to_string()), local.groups.now());
@@ -66,12 +66,12 @@ impl Reconciler {
             parent: None,
             restorer: None,
         });
-        let is_founder = record.founders.contains(&group.replica) && !local.storage.has_entries(id);
+        let is_founder = record.founders.contains(&own) && !local.storage.has_entries(id);
         let first_state = is_founder.then(|| self.first_state(id, record, &mut attempt, local));
         let Some(copy) = first_state.unwrap_or(Some(None)) else {
             return;
         };
-        let ((replica, open), own) = ((kind.instance)(group.clone()), group.replica);
+        let (replica, open) = (kind.instance)(group.clone());
         let leftovers = GroupInfo {
             replica: 0,
             ..group
@@ -82,7 +82,9 @@ impl Reconciler {
         };
         let beginning = Beginning::Placed(Box::new(PlacedBeginning {
             replica: own,
-            founders: ConfState::of_voters(record.founders.iter().copied().filter_map(NodeId::new)),
+            founders: ConfState::of_voters(
+                record.founders.iter().copied().filter_map(ReplicaId::node),
+            ),
             create,
             copy,
             is_child: attempt.parent.is_some(),
@@ -109,9 +111,9 @@ impl Reconciler {
     ) -> Option<Option<Backup>> {
         let offered = self.incarnations[&id].parent;
         let offered = offered.filter(|_| record.begins_on(local.storage.me()));
-        let parent = record.parent().map(GroupId).or(offered);
+        let parent = record.parent().or(offered);
         let parent = parent.and_then(|it| local.groups.get(it));
-        let split = parent.and_then(|it| it.split().filter(|it| it.child == id.0));
+        let split = parent.and_then(|it| it.split().filter(|it| it.child == id));
         let stage = split.map(|it| it.stage);
         if let Some(parent) =
             parent.filter(|it| stage == Some(SplitStage::Frozen) && may_copy(it, local.storage))
@@ -147,7 +149,7 @@ impl Reconciler {
             }
             Some(Seed::LostSplit) => {
                 // A recovery cannot see what a closed state machine has applied.
-                let is_over = |it: Split| it.child == id.0 && it.stage != SplitStage::Frozen;
+                let is_over = |it: Split| it.child == id && it.stage != SplitStage::Frozen;
                 let has_parent_continued =
                     local.groups.all().filter_map(|it| it.split()).any(is_over);
                 if has_parent_continued && record.recovery_term() == 0 {

@@ -21,9 +21,9 @@ use crate::tuning::{LOADING_TICKS, SPLIT_TICKS};
 
 /// Lets a group begin that has its first state from a backup or from its parent.
 fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut Local<'_>) {
-    let stage = |split: Option<Split>| split.filter(|it| it.child == id.0).map(|it| it.stage);
+    let stage = |split: Option<Split>| split.filter(|it| it.child == id).map(|it| it.stage);
     let is_done = |parent| {
-        let parent = local.groups.get(GroupId(parent));
+        let parent = local.groups.get(parent);
         parent.is_some_and(|it| stage(it.split()) == Some(SplitStage::Done))
     };
     match (record.seed.as_deref(), stage(split)) {
@@ -31,13 +31,13 @@ fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut L
             if parent.is_none_or(is_done) =>
         {
             if let Some(group) = local.groups.touch(id) {
-                group.thaw(id.0, command);
+                group.thaw(id, command);
             }
         }
         // The command or the parent is lost, so the group keeps all data.
         (None | Some(Seed::LostSplit), Some(SplitStage::Frozen)) => {
             if let Some(group) = local.groups.touch(id) {
-                group.direct(&Directive::Abort(id.0));
+                group.direct(&Directive::Abort(id));
             }
         }
         // Without a reserved name, only the seed keeps callers from writing to a single copy.
@@ -58,14 +58,11 @@ fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut L
 fn first_directive(
     id: GroupId,
     record: &Record,
-    child: u64,
+    child: GroupId,
     local: &mut Local<'_>,
 ) -> Option<Directive> {
     local.groups.inquire(id).then_some(())?;
-    let (group, new) = (
-        local.groups.touch(id)?,
-        local.catalog.record(GroupId(child)),
-    );
+    let (group, new) = (local.groups.touch(id)?, local.catalog.record(child));
     // A recovered parent may have lost an earlier freeze, of which other hosts have a copy.
     let mut is_possible = new.map(|it| hosts_of(&it.founders)) == Some(hosts_of(&record.voters));
     let seed = new.and_then(|it| it.seed.as_deref());
@@ -110,7 +107,7 @@ impl Reconciler {
     ) {
         let directive = match (split, record.child) {
             (Some(split), _) if split.stage == SplitStage::Frozen => {
-                let gives_up = split.child != id.0 && self.continue_split(id, split, local);
+                let gives_up = split.child != id && self.continue_split(id, split, local);
                 gives_up.then_some(Directive::Abort(split.child))
             }
             (Some(Split { child, stage, .. }), Some(wanted)) if child == wanted => {
@@ -131,7 +128,7 @@ impl Reconciler {
 
     /// Lets a frozen parent continue if its child has begun. Returns whether it should give up instead.
     fn continue_split(&mut self, id: GroupId, split: Split, local: &mut Local<'_>) -> bool {
-        let (child, now) = (GroupId(split.child), local.groups.now());
+        let (child, now) = (split.child, local.groups.now());
         let (replica, record) = (local.groups.get(child), local.catalog.record(child));
         let committed = replica.map(|it| it.committed().0);
         let has_begun =
@@ -139,7 +136,7 @@ impl Reconciler {
         let seed = record.and_then(|it| it.seed.as_deref());
         if let Some(Seed::Split(_, [command, _])) = seed.filter(|_| has_begun) {
             if let Some(group) = local.groups.touch(id) {
-                group.thaw(child.0, command);
+                group.thaw(child, command);
             }
             return false;
         }
@@ -158,6 +155,6 @@ impl Reconciler {
         let split = groups.get(id).and_then(|it| it.split());
         self.parents.entry(id).or_default();
         self.due
-            .extend(split.map(|it| GroupId(it.child)).into_iter().chain([id]));
+            .extend(split.map(|it| it.child).into_iter().chain([id]));
     }
 }

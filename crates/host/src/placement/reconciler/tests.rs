@@ -217,7 +217,7 @@ fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
         id: id.0,
         term: next_era(0),
         about: None,
-        target: vec![replica_id(7, 1)],
+        target: vec![7.replica(1)],
         unreadable: Vec::new(),
         barred: Vec::new(),
         has_lost_parent: false,

@@ -15,7 +15,7 @@ use crate::flow::reliable_delay_ticks;
 use crate::group::Writes;
 use crate::jobs::reply;
 use crate::machine::{Caller, LogCommand};
-use crate::membership::host_of;
+use crate::membership::{HostId, ReplicaId};
 use crate::placement::relay::{Question, Relay, Ticket};
 use crate::placement::request::Asker;
 use crate::tuning::{ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS};
@@ -24,7 +24,7 @@ use crate::tuning::{ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWA
 const SLOWEST_RATE: u64 = 64;
 
 /// The callers of finished writes, each with the host of its leader, and their results.
-pub(super) type Finished = Vec<((Caller, u64), Option<Bytes>)>;
+pub(super) type Finished = Vec<((Caller, HostId), Option<Bytes>)>;
 
 /// The limits for the messages of a route, in bytes.
 pub(super) struct Room {
@@ -38,7 +38,7 @@ pub(super) struct Room {
 
 pub(super) struct Route {
     /// The replica that receives the calls. `None` during a search.
-    pub(super) leader: Option<u64>,
+    pub(super) leader: Option<ReplicaId>,
     next_search: u64,
     pause: u64,
     pub(super) writes: Writes<(Bytes, Caller)>,
@@ -69,7 +69,7 @@ pub(super) struct Route {
 impl Route {
     pub(super) const fn new(
         writes: Writes<(Bytes, Caller)>,
-        leader: Option<u64>,
+        leader: Option<ReplicaId>,
         now: u64,
     ) -> Self {
         Self {
@@ -128,7 +128,7 @@ impl Route {
     }
 
     /// Records that a replica holds a question.
-    pub(super) fn hold(&mut self, replica: u64, number: u64, now: u64) {
+    pub(super) fn hold(&mut self, replica: ReplicaId, number: u64, now: u64) {
         if self.leader != Some(replica) || self.held.contains_key(&number) {
             return;
         }
@@ -171,7 +171,7 @@ impl Route {
         now - self.fronts[0].1.min(self.fronts[1].1)
     }
 
-    pub(super) fn follow(&mut self, leader: u64, now: u64) {
+    pub(super) fn follow(&mut self, leader: ReplicaId, now: u64) {
         if self.leader.replace(leader) != Some(leader) {
             self.recall_held(now);
             self.writes.rewind();
@@ -193,7 +193,7 @@ impl Route {
         finished: &mut Finished,
     ) {
         (self.pause, self.has_failed) = (0, false);
-        let leader = self.leader.map_or(0, host_of);
+        let leader = self.leader.map_or(HostId::NONE, ReplicaId::host);
         let taken =
             results.filter_map(|(number, result)| Some(((self.take(number)?, leader), result)));
         finished.extend(taken);
@@ -277,10 +277,10 @@ impl Route {
     /// Passes the messages that are due to `send`, each with the replica that receives it.
     pub(super) fn send(
         &mut self,
-        replicas: &[u64],
+        replicas: &[ReplicaId],
         room: &mut Room,
         now: u64,
-        mut send: impl FnMut(u64, Relay),
+        mut send: impl FnMut(ReplicaId, Relay),
     ) {
         self.leader.take_if(|it| !replicas.contains(it));
         let quit = std::mem::take(&mut self.quit).into_iter();
@@ -313,7 +313,7 @@ impl Route {
         (self.writes.id(number).origin.start, number)
     }
 
-    fn next_calls(&mut self, leader: u64, room: &mut Room) -> Option<Relay> {
+    fn next_calls(&mut self, leader: ReplicaId, room: &mut Room) -> Option<Relay> {
         let max_bytes = room.message_bytes.min(room.lane_bytes);
         let (mut commands, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let (oldest, mut chunk) = (self.writes.numbers().start, BytesMut::new());

@@ -9,6 +9,7 @@ use super::watches::Asked;
 use crate::error::WriteError;
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
+use crate::membership::HostId;
 use crate::placement::machine::{decode, encode};
 use crate::placement::relay::{Outbox, Relay};
 use crate::status::Verification;
@@ -56,7 +57,7 @@ impl Verifications {
         self.0.retain(|it, _| it.0 != id);
     }
 
-    pub(super) fn has_host(&self, id: GroupId, host: u64) -> bool {
+    pub(super) fn has_host(&self, id: GroupId, host: HostId) -> bool {
         let next = self.0.range((id, (host, (0, 0)))..).next();
         next.is_some_and(|((group, asked), _)| (*group, asked.0) == (id, host))
     }
@@ -71,7 +72,7 @@ impl Verifications {
                 Err(TryRecvError::Empty) => return true,
                 // Another replica will lead.
                 Err(TryRecvError::Closed) | Ok(Err(WriteError::Paused)) => {
-                    Relay::Dropped(group.replica().get())
+                    Relay::Dropped(group.replica_id())
                 }
                 Ok(Err(error)) => Relay::Answer(ticket, Err(error.to_string())),
                 Ok(Ok(mut it)) => {

@@ -9,13 +9,14 @@ use std::mem;
 use bytes::Bytes;
 
 use crate::machine::AnyReplica;
+use crate::membership::HostId;
 use crate::placement::kinds::Kind;
 use crate::placement::relay::Ticket;
 use crate::service::digest_of;
 use crate::tuning::RENEWAL_TICKS;
 
 /// A host, and its ticket for a question.
-pub(super) type Asked = (u64, Ticket);
+pub(super) type Asked = (HostId, Ticket);
 
 /// A question, and the digest of the answer that its watcher has.
 pub(super) type Watched = (Bytes, u64);
@@ -71,7 +72,7 @@ impl Watches {
         self.held.clear();
     }
 
-    pub(super) fn has_host(&self, host: u64) -> bool {
+    pub(super) fn has_host(&self, host: HostId) -> bool {
         let next = self.held.range((host, Ticket::default())..).next();
         next.is_some_and(|it| it.0.0 == host)
     }

@@ -7,7 +7,7 @@ use almadia::{LogId, Term};
 use super::{AgentDone, Finding, Replicas};
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::{Batch, GroupId};
-use crate::membership::{CATALOG, Fence, Liveness, RESERVED};
+use crate::membership::{CATALOG, Fence, HostId, Liveness, RESERVED};
 use crate::recovery::protocol::{Action, Failure, Outcome, Reply, Step, failed};
 use crate::storage::{Written, write_diverged, write_fence};
 use crate::transport::Transport;
@@ -31,8 +31,8 @@ impl Replicas<'_> {
     /// Returns whether a host has joined since the survey. The fence would exclude it.
     fn has_member_beyond(&self, fence: &Fence, hosts: &Liveness) -> bool {
         let (members, mut running) = (self.groups.member_ids(), hosts.running());
-        let is_known = |id: &u64| fence.remaining.contains(id) || fence.lost.contains(id);
-        running.any(|it| members.contains(&it) && !is_known(&it.get()))
+        let is_known = |id: &HostId| fence.remaining.contains(id) || fence.lost.contains(id);
+        running.any(|it| members.contains(&it) && !is_known(&it))
     }
 
     /// Excludes the lost hosts, unless another recovery has come first.
@@ -55,8 +55,7 @@ impl Replicas<'_> {
 
     /// Returns whether a replica is gone, so that a step would only leave garbage.
     fn lacks(&self, id: GroupId) -> bool {
-        let is_placed =
-            id != CATALOG && self.life_cycle.has_placement() && RESERVED.contains(&id.0);
+        let is_placed = id != CATALOG && self.life_cycle.has_placement() && RESERVED.contains(&id);
         self.is_leaving(id) || is_placed && self.reconciler.mark_of(id).is_none()
     }
 }

@@ -1,10 +1,9 @@
 //! The part of an inventory that a running host has in its memory.
 
-use almadia::NodeId;
-
 use super::Replicas;
 use crate::group::{GroupsView, RunningGroup};
-use crate::membership::{FIRST_GROUP, Features, Liveness};
+use crate::log::GroupId;
+use crate::membership::{FIRST_GROUP, Features, HostId, Liveness};
 use crate::placement::CatalogCopy;
 use crate::recovery::inventory::{Knowledge, Open};
 use crate::recovery::protocol::Inventory;
@@ -29,7 +28,7 @@ pub(crate) fn describe_cluster(
     hosts: &Liveness,
     transport: &Transport,
 ) -> Inventory {
-    let is_old = |id: &NodeId| transport.is_known_to_lack(*id, Features::RECOVERY);
+    let is_old = |id: &HostId| transport.is_known_to_lack(*id, Features::RECOVERY);
     Inventory {
         nonce,
         fence: transport.fence().cloned(),
@@ -38,34 +37,29 @@ pub(crate) fn describe_cluster(
             .members
             .known
             .iter()
-            .map(|(id, it)| (id.0, it.clone()))
+            .map(|(&id, it)| (id, it.clone()))
             .collect(),
         roster: catalog.roster().collect(),
-        heard: hosts.running().map(NodeId::get).collect(),
-        outdated: groups
-            .member_ids()
-            .into_iter()
-            .filter(is_old)
-            .map(NodeId::get)
-            .collect(),
+        heard: hosts.running().collect(),
+        outdated: groups.member_ids().into_iter().filter(is_old).collect(),
         has_leases: groups.settings.has_leases,
         ..Inventory::default()
     }
 }
 
 impl Replicas<'_> {
-    pub(super) fn knowledge(&self, mut inventory: Inventory, only: Option<u64>) -> Knowledge {
+    pub(super) fn knowledge(&self, mut inventory: Inventory, only: Option<GroupId>) -> Knowledge {
         let (groups, storage) = (&*self.groups, &*self.storage);
         inventory
             .names
             .entry(storage.me())
             .or_insert_with(|| own_member(&groups.settings));
-        let is_wanted = |id: u64| only.is_none_or(|it| it == id);
+        let is_wanted = |id: GroupId| only.is_none_or(|it| it == id);
         let mut knowledge = Knowledge {
             inventory,
             open: groups
                 .all()
-                .filter(|it| is_wanted(it.id().0))
+                .filter(|it| is_wanted(it.id()))
                 .map(|it| (it.id(), open(it)))
                 .collect(),
             leaving: storage

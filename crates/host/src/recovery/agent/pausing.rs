@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use almadia::{NodeId, Term};
+use almadia::Term;
 
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
-use crate::membership::Liveness;
+use crate::membership::{HostId, Liveness};
 use crate::recovery::protocol::{Lead, Pausing, ReplicaPosition};
 use crate::tuning::{BACKUP_SPLIT_TICKS, MAX_WRITE_PAUSE, SPLIT_DELAY_TICKS};
 
@@ -27,8 +27,8 @@ fn position(group: &RunningGroup, led: Option<&BTreeMap<GroupId, Term>>) -> Repl
     // Before its first commit, a leader may not know those of earlier terms.
     let is_informed = || group.term_at(commit) == Some(term);
     ReplicaPosition {
-        group: group.id().0,
-        replica: group.replica().get(),
+        group: group.id(),
+        replica: group.replica_id(),
         term: term.0,
         lead: (group.is_leader() && is_informed()).then(|| Lead {
             commit: (term.0, commit.0),
@@ -38,18 +38,18 @@ fn position(group: &RunningGroup, led: Option<&BTreeMap<GroupId, Term>>) -> Repl
     }
 }
 
-pub(super) fn running_members(groups: &GroupsView, hosts: &Liveness) -> BTreeMap<u64, String> {
-    let name = |id: NodeId| {
+pub(super) fn running_members(groups: &GroupsView, hosts: &Liveness) -> BTreeMap<HostId, String> {
+    let name = |id: HostId| {
         groups
             .first()
-            .and_then(|it| it.name(id))
+            .and_then(|it| it.host_name(id))
             .unwrap_or_default()
     };
     let running = groups
         .member_ids()
         .into_iter()
         .filter(|&it| !hosts.is_lost(it));
-    running.map(|id| (id.get(), name(id))).collect()
+    running.map(|id| (id, name(id))).collect()
 }
 
 impl Pauses {

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-use almadia::{LogIndex, NodeId};
+use almadia::LogIndex;
 
 use crate::clock::Clock;
 use crate::cluster::start::first_replica;
@@ -15,7 +15,7 @@ use crate::error::recovery::RecoveryError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId};
 use crate::machine::{Machine, while_opening};
-use crate::membership::{FIRST_GROUP, Members};
+use crate::membership::{FIRST_GROUP, HostId, Members};
 use crate::placement::Amendment;
 use crate::recovery::inventory::{Disk, Knowledge, Open};
 use crate::recovery::protocol::{
@@ -107,25 +107,20 @@ impl<'n> Stopped<'n> {
         let mut storage = GroupStorage::new(log.clone(), plan.conf_state());
         let mut open = || replica.open(&mut storage, &directory.snapshots, Members::new(&plan));
         while_opening(|| open().map_err(OpenError::State))?;
-        let listed = replica.groups().map(GroupId);
+        let listed = replica.group_ids();
         let first = FirstState {
             members: Arc::clone(replica.members()),
             replicas: (replica.last_applied().index, replica.replicas().clone()),
             listed: listed
                 .map(|id| (id, replica.first_voters_of(id).unwrap_or_default()))
                 .collect(),
-            deleted: replica
-                .deleted_groups()
-                .iter()
-                .copied()
-                .map(GroupId)
-                .collect(),
+            deleted: replica.deleted_groups().iter().copied().collect(),
             has_disk: M::HAS_DISK,
         };
         let mut transport = Transport::new(&settings, &directory);
         transport.cluster = Some(plan.cluster);
         let disk = Disk {
-            me: about.identity.replica.0,
+            me: about.identity.replica,
             log,
             snapshots: Arc::new(directory.snapshots.clone()),
         };
@@ -161,7 +156,7 @@ impl<'n> Stopped<'n> {
                 .members
                 .known
                 .iter()
-                .map(|(id, it)| (id.0, it.clone()))
+                .map(|(&id, it)| (id, it.clone()))
                 .collect(),
             has_leases: self.settings.has_leases,
             ..Inventory::default()
@@ -200,7 +195,7 @@ impl<'n> Stopped<'n> {
                 )));
             }
             Request::Catalog => return self.disk.catalog(None),
-            Request::Entries(id, after) => return self.disk.entries(GroupId(id), LogIndex(after)),
+            Request::Entries(id, after) => return self.disk.entries(id, LogIndex(after)),
             Request::State(..)
             | Request::File(..)
             | Request::Positions(_)
@@ -255,7 +250,7 @@ impl<'n> Stopped<'n> {
 }
 
 impl Hosts for Stopped<'_> {
-    fn me(&self) -> u64 {
+    fn me(&self) -> HostId {
         self.disk.me
     }
 
@@ -267,7 +262,7 @@ impl Hosts for Stopped<'_> {
             request,
         } in questions
         {
-            asked.push(match NodeId::new(to).filter(|_| to != self.disk.me) {
+            asked.push(match to.non_zero().filter(|_| to != self.disk.me) {
                 _ if self.error.is_some() => Err(Err(Failure::Silence)),
                 Some(node) => Ok(self.transport.ask(node, member, &encode(&request))),
                 None => Err(self.serve(request)),

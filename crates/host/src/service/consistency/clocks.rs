@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use almadia::{Membership, NodeId};
 use litemap::LiteMap;
 
-use crate::membership::known_host;
+use crate::membership::{HostId, ReplicaId, known_host};
 use crate::settings::Settings;
 use crate::tuning::{AHEAD_MILLISECONDS, FIRST_CLOCKS_TICKS, FRESH_STANDING_TICKS};
 
@@ -44,9 +44,9 @@ impl Moment {
 }
 
 pub(crate) struct Clocks {
-    others: LiteMap<NodeId, Reading>,
+    others: LiteMap<HostId, Reading>,
     /// The other members of the cluster, including the learners.
-    members: Vec<NodeId>,
+    members: Vec<HostId>,
     /// The latest time that most of the heard members, including this one, had reached at the last tick. `None` if it hears no other.
     common: Option<Reading>,
     ticks: u64,
@@ -71,7 +71,7 @@ impl Clocks {
         }
     }
 
-    pub(crate) fn note(&mut self, host: NodeId, clock: u64, received: Instant) {
+    pub(crate) fn note(&mut self, host: HostId, clock: u64, received: Instant) {
         let reading = Reading {
             clock,
             received,
@@ -81,13 +81,17 @@ impl Clocks {
     }
 
     fn reading(&self, replica: NodeId) -> Option<&Reading> {
+        self.reading_of(ReplicaId::of(replica))
+    }
+
+    fn reading_of(&self, replica: ReplicaId) -> Option<&Reading> {
         let host = known_host(replica, |it| self.others.contains_key(it));
         self.others.get(&host)
     }
 
     /// Returns how far the clock of a host is ahead of the own one. The way through the network lowers this.
-    pub(crate) fn offset_seconds(&self, host: NodeId, now: Moment) -> Option<f64> {
-        Some((self.reading(host)?.at(now.instant) as f64 - now.clock as f64) / 1000.0)
+    pub(crate) fn offset_seconds(&self, host: HostId, now: Moment) -> Option<f64> {
+        Some((self.reading_of(host.member())?.at(now.instant) as f64 - now.clock as f64) / 1000.0)
     }
 
     /// Returns whether the host of a replica has recently sent its clock.
@@ -143,8 +147,13 @@ impl Clocks {
     pub(crate) fn set_members(&mut self, cluster: Option<(&Membership, NodeId)>) {
         self.members.clear();
         if let Some((members, me)) = cluster {
-            self.members
-                .extend(members.members().into_iter().filter(|&it| it != me));
+            self.members.extend(
+                members
+                    .members()
+                    .into_iter()
+                    .filter(|&it| it != me)
+                    .map(HostId::of_member),
+            );
         }
     }
 

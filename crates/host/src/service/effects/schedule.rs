@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::EffectId;
+use crate::log::GroupId;
 
 /// The number of effects of a group that a leader looks at. It grows by this step while effects fail, so that these block no others.
 const WINDOW: usize = 256;
@@ -61,9 +62,9 @@ impl Line {
 /// Keeps a `T` for each group with effects.
 pub(crate) struct Schedule<T> {
     limits: Limits,
-    groups: BTreeMap<u64, Group<T>>,
-    turns: VecDeque<u64>,
-    pauses: BTreeSet<(Instant, u64, EffectId)>,
+    groups: BTreeMap<GroupId, Group<T>>,
+    turns: VecDeque<GroupId>,
+    pauses: BTreeSet<(Instant, GroupId, EffectId)>,
     running: usize,
 }
 
@@ -83,19 +84,19 @@ impl<T> Schedule<T> {
     }
 
     /// Returns how many effects of a group to list.
-    pub(crate) fn window(&self, id: u64) -> usize {
+    pub(crate) fn window(&self, id: GroupId) -> usize {
         let retried = self.groups.get(&id).map_or(0, |it| it.retried);
         MAX_WINDOW.min((retried + WINDOW / 2).next_multiple_of(WINDOW))
     }
 
     /// Returns a group if a new list could show further effects.
-    pub(crate) fn outgrown(&self, id: u64) -> Option<&T> {
+    pub(crate) fn outgrown(&self, id: GroupId) -> Option<&T> {
         let group = self.groups.get(&id)?;
         (group.filled? < self.window(id)).then_some(&group.source)
     }
 
     /// Gives a group a turn if it can use one, and forgets it if it has no effects.
-    fn review(&mut self, id: u64) {
+    fn review(&mut self, id: GroupId) {
         match self.groups.get_mut(&id) {
             Some(group) if group.effects.is_empty() && !group.has_turn => {
                 self.groups.remove(&id);
@@ -109,8 +110,13 @@ impl<T> Schedule<T> {
     }
 
     /// Replaces the pending effects of a group by those in a list with this window.
-    pub(crate) fn found(&mut self, id: u64, source: T, pending: &BTreeSet<EffectId>, window: usize)
-    where
+    pub(crate) fn found(
+        &mut self,
+        id: GroupId,
+        source: T,
+        pending: &BTreeSet<EffectId>,
+        window: usize,
+    ) where
         T: Clone,
     {
         let group = self.groups.entry(id).or_insert_with(|| Group {
@@ -171,7 +177,7 @@ impl<T> Schedule<T> {
     }
 
     /// Ends an attempt. The effect stays until [`found`](Self::found) lacks it, because even its command may not remove it.
-    pub(crate) fn end(&mut self, id: u64, effect: EffectId, now: Instant) -> Option<()> {
+    pub(crate) fn end(&mut self, id: GroupId, effect: EffectId, now: Instant) -> Option<()> {
         let group = self.groups.get_mut(&id)?;
         let (stage, attempts) = group.effects.remove(&effect)?;
         (group.running, self.running) = (group.running - 1, self.running - 1);

@@ -6,7 +6,8 @@ use std::fmt;
 use super::Bottleneck;
 use super::{Operation, Problem};
 use crate::clock::calendar_time;
-use crate::membership::{CATALOG, FIRST_GROUP};
+use crate::log::GroupId;
+use crate::membership::{CATALOG, FIRST_GROUP, HostId};
 
 /// A group as texts name it: its id, and its name if it is placed.
 pub(crate) struct Label<'a>(pub(crate) u64, pub(crate) &'a Option<String>);
@@ -25,7 +26,7 @@ impl fmt::Display for Label<'_> {
 /// What a problem knows about another host.
 #[derive(Clone, Copy)]
 pub(crate) enum HostKey<'a> {
-    Id(u64),
+    Id(HostId),
     Address(&'a str),
 }
 
@@ -137,11 +138,11 @@ impl Problem {
     /// Adds the names to a problem of a part, which knows only ids and addresses.
     pub(crate) fn add_names(
         &mut self,
-        of_group: impl Fn(u64) -> Option<String>,
+        of_group: impl Fn(GroupId) -> Option<String>,
         of_host: impl Fn(HostKey<'_>) -> Option<String>,
     ) {
         match self {
-            of_one_group!(group, name) => *name = of_group(*group),
+            of_one_group!(group, name) => *name = of_group(GroupId(*group)),
             Self::LogFull {
                 groups,
                 group_names,
@@ -150,17 +151,21 @@ impl Problem {
                 groups,
                 group_names,
                 ..
-            } => group_names.extend(groups.iter().filter_map(|&id| Some((id, of_group(id)?)))),
+            } => group_names.extend(
+                groups
+                    .iter()
+                    .filter_map(|&id| Some((id, of_group(GroupId(id))?))),
+            ),
             // This released variant can get no further field.
             Self::Timer { group, error } => {
-                *error = format!("in {}, {error}", Label(*group, &of_group(*group)))
+                *error = format!("in {}, {error}", Label(*group, &of_group(GroupId(*group))))
             }
             _ => {}
         }
         match self {
             Self::Transfer {
                 replica, member, ..
-            } => *member = of_host(HostKey::Id(*replica)),
+            } => *member = of_host(HostKey::Id(HostId(*replica))),
             Self::Dns {
                 address, member, ..
             }
