@@ -25,7 +25,7 @@ use tokio::sync::oneshot::Sender;
 pub(crate) use self::cuts::CutDetector;
 use self::local::{Inspected, Scope, UnreadyGroup};
 use self::serving::{Look, Sample, Sampler};
-use self::stopping::{Roll, Standing, StopChecks};
+use self::stopping::{ReplicaReport, Roll, StopChecks};
 pub(crate) use self::voters::VoterKeeper;
 use crate::cluster::roll_calls::Ticket;
 use crate::error::WriteError;
@@ -46,7 +46,7 @@ pub(crate) enum Message {
     /// Asks for the replicas of the receiver.
     Call(Ticket),
     /// One part of the answer, and the number of all parts. They can arrive in any order.
-    Answer(Ticket, Vec<Standing>, usize),
+    Answer(Ticket, Vec<ReplicaReport>, usize),
     /// The index of the catalog of the sender.
     CatalogAt(u64),
     /// The answer of a host whose catalog has this higher index.

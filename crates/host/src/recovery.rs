@@ -35,6 +35,7 @@ pub(crate) use self::procedure::{apply, plan};
 #[cfg(test)]
 pub(crate) use self::protocol::ReplicaPosition;
 pub(crate) use self::protocol::{
-    Copied, Failure, Hosts, Lead, Outcome, Pausing, Positions, Question, Reply, Request, Wanted,
+    AddressedRequest, Copied, CopyRequest, EntryRange, Failure, Hosts, LeaderPosition, Outcome,
+    Pausing, Positions, Reply, Request,
 };
 pub(crate) use self::single::recover_group;

@@ -58,6 +58,13 @@ pub struct Snapshots<F: Files = Directory> {
     pub(crate) traffic: Traffic,
 }
 
+/// The space on the disk of a directory.
+#[derive(Clone, Copy)]
+pub(crate) struct DiskSpace {
+    pub(crate) free_bytes: u64,
+    pub(crate) size_bytes: u64,
+}
+
 impl<F: Files> Snapshots<F> {
     /// Opens a directory of snapshots. Removes incomplete files that an earlier process has left there.
     ///
@@ -122,8 +129,12 @@ impl<F: Files> Snapshots<F> {
         &self.files
     }
 
-    pub(crate) fn space_bytes(&self) -> Option<(u64, u64)> {
-        self.files.space_bytes()
+    pub(crate) fn space(&self) -> Option<DiskSpace> {
+        let (free_bytes, size_bytes) = self.files.space_bytes()?;
+        Some(DiskSpace {
+            free_bytes,
+            size_bytes,
+        })
     }
 
     pub(crate) fn writing(&self) -> Writing {

@@ -41,7 +41,7 @@ pub(crate) use self::host::{
     About, HostDirectory, Random, RestoreStage, read_about, read_acted, write_acted, write_fence,
     write_outdated,
 };
-pub(crate) use self::reach::{Reach, entries_from, later_entries, reaches, take_over};
+pub(crate) use self::reach::{EntryId, Reach, entries_from, later_entries, reaches, take_over};
 pub(crate) use self::writer::{LogJob, LogReport, Writer};
 use self::writer::{LogOutcome, LogState};
 use crate::files::AnyFiles;

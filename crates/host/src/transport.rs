@@ -11,7 +11,7 @@
 //! * `sending` and `receiving` transfer snapshots. `streams` reads those that have no file.
 //! * `asking` carries the requests of a recovery, and `fencing` refuses the hosts that it has excluded. `comparing` serves the recovery
 //!   of an earlier release.
-//! * `survey` asks other hosts for their greetings before this host runs.
+//! * `discovery` asks other hosts for their greetings before this host runs.
 //!
 //! The engine passes frames to [`Transport::send`] and events of the network to [`Transport::handle`]. It then collects [`Report`]s, and
 //! finally the effects and jobs.
@@ -21,6 +21,7 @@ mod asking;
 mod comparing;
 mod connections;
 mod dialing;
+mod discovery;
 mod fencing;
 mod lane;
 mod names;
@@ -31,7 +32,6 @@ mod receipts;
 mod receiving;
 mod sending;
 mod streams;
-mod survey;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -75,11 +75,11 @@ use crate::tuning::{
 };
 
 pub(crate) use self::asking::NoReply;
+pub(crate) use self::discovery::Discovery;
 pub(crate) use self::net::{ConnectionId, Link, NetEffect, NetEvent};
 pub(crate) use self::receiving::{Accepts, Announcement};
 pub(crate) use self::sending::{SendError, Transferred};
 pub(crate) use self::streams::StreamHead;
-pub(crate) use self::survey::Survey;
 pub(crate) use self::wire::{
     Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts, report_undecodable,
 };

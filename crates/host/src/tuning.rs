@@ -196,20 +196,19 @@ pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
 pub(crate) const INLINE_APPLY_TIME: Duration = Duration::from_micros(200);
 pub(crate) const MAX_DOUBTS: u8 = 64;
 
-/// The numbers of ticks between two standings of a busy and of an idle group.
-pub(crate) const BUSY_STANDING_TICKS: u64 = 5;
-pub(crate) const IDLE_STANDING_TICKS: u64 = ELECTION_TICKS;
+/// The numbers of ticks between two digest reports of a busy and of an idle group.
+pub(crate) const BUSY_REPORT_TICKS: u64 = 5;
+pub(crate) const IDLE_REPORT_TICKS: u64 = ELECTION_TICKS;
 
-/// The number of ticks until the next standing, after this many in a row have had no answer. Thousands of groups can wait for a host
+/// The number of ticks until the next digest report, after this many in a row have had no answer. Thousands of groups can wait for a host
 /// that is still opening them. Such a replica asks by itself as soon as it has results.
-pub(crate) const UNANSWERED_TICKS: [u64; 4] =
-    [0, 0, 8 * IDLE_STANDING_TICKS, 24 * IDLE_STANDING_TICKS];
+pub(crate) const UNANSWERED_TICKS: [u64; 4] = [0, 0, 8 * IDLE_REPORT_TICKS, 24 * IDLE_REPORT_TICKS];
 
-/// A group that was asleep has this number of ticks to settle its new results, before it sends standings.
+/// A group that was asleep has this number of ticks to settle its new results, before it sends digest reports.
 pub(crate) const SETTLING_TICKS: u64 = 10;
 
-/// A standing and a clock are valid for this number of ticks.
-pub(crate) const FRESH_STANDING_TICKS: u64 = 3 * IDLE_STANDING_TICKS;
+/// A digest report and a clock are valid for this number of ticks.
+pub(crate) const FRESH_REPORT_TICKS: u64 = 3 * IDLE_REPORT_TICKS;
 
 /// For this number of ticks after its start, a host trusts its clock only if a majority of all members confirms it.
 pub(crate) const FIRST_CLOCKS_TICKS: u64 = 2 * ELECTION_TICKS;

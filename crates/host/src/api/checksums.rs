@@ -8,7 +8,7 @@ use super::timeout::{race, within};
 use crate::checkup::CheckupRequest;
 use crate::checkup::local::{Scope, UnreadyGroup};
 use crate::log::GroupId;
-use crate::placement::Question;
+use crate::placement::ReadRequest;
 use crate::status::Verification;
 use crate::tuning::{ELECTION_TICKS, VERIFY_PATIENCE};
 
@@ -110,7 +110,7 @@ impl Admin {
                     self.sleep(VERIFY_PATIENCE).await;
                     Err("this host reaches no leader with a majority".to_owned())
                 };
-                let read = self.0.ask_patiently(id, name, Question::Ready);
+                let read = self.0.ask_patiently(id, name, ReadRequest::Ready);
                 race(
                     async { read.await.map(drop).map_err(|it| it.to_string()) },
                     patience,

@@ -15,7 +15,7 @@ use crate::machine::Backup;
 use crate::node::event::Request;
 use crate::placement::{
     Description, Order, Orderer, Outlook, PlacementError, PlacementReport, PlacementRequest,
-    Question, Record, decode_verification,
+    ReadRequest, Record, decode_verification,
 };
 use crate::status::Verification;
 use crate::tuning::{ELECTION_TICKS, RISE_TICKS};
@@ -63,7 +63,7 @@ impl Client {
         &self,
         id: GroupId,
         name: &str,
-        question: Question,
+        question: ReadRequest,
     ) -> Outcome<Bytes> {
         let request = |caller| PlacementRequest::Ask(id, question, caller);
         let answer = self.in_time(self.ask(request)).await?;
@@ -76,7 +76,7 @@ impl Client {
         &self,
         id: GroupId,
         name: &str,
-        question: Question,
+        question: ReadRequest,
     ) -> Outcome<Bytes> {
         let quit = Quit(&self.host, id);
         let answer = self.ask_leader(id, name, question).await?;
@@ -85,7 +85,7 @@ impl Client {
     }
 
     pub(super) async fn verify(&self, id: GroupId, name: &str) -> Outcome<Verification> {
-        let answer = self.ask_patiently(id, name, Question::Verify).await?;
+        let answer = self.ask_patiently(id, name, ReadRequest::Verify).await?;
         let unknown = || PlacementError::Machine("the result has an unknown format".to_owned());
         decode_verification(&answer).ok_or_else(unknown)
     }

@@ -21,7 +21,7 @@ use crate::log::GroupId;
 use crate::machine::{Guard, Machine, Output, marked};
 use crate::placement::report::GroupReport;
 use crate::placement::{
-    GroupOrder, Order, Placeable, PlacementError, PlacementRequest, Question, decode_answer,
+    GroupOrder, Order, Placeable, PlacementError, PlacementRequest, ReadRequest, decode_answer,
     encode_limited,
 };
 use crate::runtime::block_on;
@@ -170,7 +170,7 @@ impl<M: Machine + Placeable> Placed<M> {
     /// If the group is deleted, if this host stops, if a value cannot be encoded or decoded, or if `answer` panics. Also if the leader runs a
     /// program that does not know a field of the question.
     pub async fn query(&self, question: M::Question) -> Result<M::Answer, PlacementError> {
-        self.query_as(Question::Query, question).await
+        self.query_as(ReadRequest::Query, question).await
     }
 
     /// Like [`query`](Self::query), but blocks the thread. Use this in programs without `async`.
@@ -191,12 +191,12 @@ impl<M: Machine + Placeable> Placed<M> {
         &self,
         question: M::Question,
     ) -> Result<M::Answer, PlacementError> {
-        self.query_as(Question::Confirmed, question).await
+        self.query_as(ReadRequest::Confirmed, question).await
     }
 
     async fn query_as(
         &self,
-        kind: fn(Bytes) -> Question,
+        kind: fn(Bytes) -> ReadRequest,
         question: M::Question,
     ) -> Outcome<M::Answer> {
         let encoded = encode_limited(&question).map_err(PlacementError::Machine)?;
@@ -205,7 +205,7 @@ impl<M: Machine + Placeable> Placed<M> {
         decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
     }
 
-    pub(super) async fn ask(&self, question: Question) -> Outcome<Bytes> {
+    pub(super) async fn ask(&self, question: ReadRequest) -> Outcome<Bytes> {
         self.client.ask_leader(self.id, &self.name, question).await
     }
 
@@ -234,7 +234,7 @@ impl<M: Machine + Placeable> Placed<M> {
     ///
     /// If the group is deleted, or this host stops.
     pub async fn ready(&self) -> Result<(), PlacementError> {
-        self.ask(Question::Ready).await.map(drop)
+        self.ask(ReadRequest::Ready).await.map(drop)
     }
 
     /// Like [`Replicated::verify`](crate::Replicated::verify). The leader compares its state with those of the other replicas, and is the first
@@ -413,7 +413,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         first: Instant,
     ) -> Result<S::Reply, CallError> {
         let span = self
-            .ask(Question::KeySpan(self.client.host.key_limits()))
+            .ask(ReadRequest::KeySpan(self.client.host.key_limits()))
             .await;
         let span = span.map_err(|error| {
             if matches!(error, PlacementError::NoSuchGroup(_)) {
@@ -517,9 +517,9 @@ impl<'a, M: Machine + Placeable> Fetch<'a, M> {
 
     /// Fetches the next piece. Returns false if the copy is lost.
     async fn advance(&mut self) -> Outcome<bool> {
-        let question = Question::Piece(self.copy, self.next);
+        let question = ReadRequest::Piece(self.copy, self.next);
         self.piece = self.group.ask(question).await?;
-        self.next = Question::next_piece(self.next, &self.piece);
+        self.next = ReadRequest::next_piece(self.next, &self.piece);
         let flag = self.piece.split_off(self.piece.len().saturating_sub(1));
         self.is_last = *flag == [1];
         Ok(!flag.is_empty())

@@ -18,7 +18,7 @@ use crate::node::event::Request;
 use crate::placement::{Amendment, Order, PlacementError};
 use crate::recovery::offline::{self, RecoveredGroup};
 use crate::recovery::plan::RecoveryPlan;
-use crate::recovery::{self, Failure, Hosts, Outcome, Question, RecoveryCall};
+use crate::recovery::{self, AddressedRequest, Failure, Hosts, Outcome, RecoveryCall};
 use crate::tuning::ELECTION_TICKS;
 
 impl HostBuilder {
@@ -140,7 +140,7 @@ impl Hosts for Client {
         self.host.published.hosts.lock().replica
     }
 
-    async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome> {
+    async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome> {
         let silence = (0..questions.len()).map(|_| Err(Failure::Silence));
         let request = |caller| Request::Recover(Box::new(RecoveryCall::Ask(questions, caller)));
         let outcomes = self.host.ask(request).await;

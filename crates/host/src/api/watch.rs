@@ -10,7 +10,7 @@ use super::replicated::Replicated;
 use crate::error::ReadError;
 use crate::machine::{Machine, guarded};
 use crate::placement::kinds::answer_of;
-use crate::placement::{Placeable, PlacementError, Question, decode_answer, encode_limited};
+use crate::placement::{Placeable, PlacementError, ReadRequest, decode_answer, encode_limited};
 use crate::runtime::block_on;
 use crate::service::digest_of;
 
@@ -79,7 +79,7 @@ impl<M: Machine + Placeable> Watch<M> {
         let question = self.question.clone().map_err(PlacementError::Machine)?;
         let answer = match &self.group {
             Group::Placed(group) => {
-                let question = Question::Watch(question, self.seen);
+                let question = ReadRequest::Watch(question, self.seen);
                 group
                     .client
                     .ask_patiently(group.id, group.name(), question)

@@ -69,7 +69,7 @@ impl Archive {
                 none => none.insert(open()?),
             };
             source.seek(SeekFrom::Start(offset))?;
-            match read_item(source, offset).map_err(io::Error::other)?.1 {
+            match read_item(source, offset).map_err(io::Error::other)?.item {
                 Item::State(_, data) | Item::Entries(_, _, data) => Ok(data),
                 Item::Begin(..) | Item::End(_) => Err(io::Error::other("the backup has changed")),
             }
@@ -111,7 +111,7 @@ impl Archive {
                 .chain(&parts.entries)
             {
                 source.seek(SeekFrom::Start(offset))?;
-                out.write(&read_item(&mut source, offset)?.1)?;
+                out.write(&read_item(&mut source, offset)?.item)?;
             }
         }
         Ok(out.write(&Item::End(summary))?)

@@ -7,16 +7,16 @@
 
 use std::collections::BTreeMap;
 
-use super::format::Position;
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
-use crate::recovery::{Lead, Positions};
+use crate::recovery::{LeaderPosition, Positions};
+use crate::storage::EntryId;
 
 /// The leader of a group, and its last committed entry.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Source {
     pub(super) host: HostId,
-    pub(super) commit: Position,
+    pub(super) commit: EntryId,
 }
 
 /// Returns the groups whose leaders have all committed entries. With `is_cut`, they must also have appended no write meanwhile.
@@ -33,7 +33,7 @@ pub(super) fn sources(
         .map(|(_, it)| ((it.group, it.replica), it.term))
         .collect();
     let valid = all().filter_map(|(host, replica)| {
-        let Lead {
+        let LeaderPosition {
             commit,
             voters,
             is_steady,
@@ -74,7 +74,7 @@ mod tests {
     use crate::recovery::ReplicaPosition;
 
     fn host(replica: u64, term: u64, is_steady: Option<bool>) -> (u64, Positions) {
-        let lead = is_steady.map(|is_steady| Lead {
+        let lead = is_steady.map(|is_steady| LeaderPosition {
             commit: (term, 9),
             voters: [vec![1, 2, 3], Vec::new()],
             is_steady,

@@ -15,6 +15,7 @@ use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::placement::Policy;
 use crate::service::format::decode_own;
+use crate::storage::EntryId;
 use crate::transport::MAX_FRAME_BYTES;
 use crate::transport::wire::{read_frame, write_frame};
 
@@ -30,17 +31,14 @@ const NO_BACKUP: &str =
 /// The end of the text for a missing group that a restore has not completed.
 pub(super) const UNRESTORED: &str = " (being restored)";
 
-/// The term and the index of an entry.
-pub(super) type Position = (u64, u64);
-
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Item {
     /// The data of a group begins at this position. It replaces all earlier data of the group.
-    Begin(GroupId, Position),
+    Begin(GroupId, EntryId),
     /// The next piece of the state of a group. It has the format of a snapshot.
     State(GroupId, Bytes),
     /// The entries of a group after the first position up to the second one, as a message of Raft.
-    Entries(GroupId, [Position; 2], Bytes),
+    Entries(GroupId, [EntryId; 2], Bytes),
     End(BackupSummary),
 }
 
@@ -124,8 +122,15 @@ fn damaged(offset: u64) -> BackupError {
     BackupError::Damaged(format!("it is damaged after byte {offset}"))
 }
 
-/// Reads the frame at an offset. Returns its number, its item and its size.
-pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<(u64, Item, u64), BackupError> {
+/// An item as it is in the file.
+pub(super) struct Frame {
+    number: u64,
+    pub(super) item: Item,
+    size_bytes: u64,
+}
+
+/// Reads the frame at an offset.
+pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<Frame, BackupError> {
     let mut frame = Vec::new();
     let mut read = |frame: &mut Vec<u8>, length: u64| match from.take(length).read_to_end(frame)?
         as u64
@@ -148,7 +153,11 @@ pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<(u64, Item, 
     let (number, item) = content
         .and_then(|it| decode_own(&it).ok())
         .ok_or_else(|| damaged(offset))?;
-    Ok((number, item, 8 + u64::from(length)))
+    Ok(Frame {
+        number,
+        item,
+        size_bytes: 8 + u64::from(length),
+    })
 }
 
 /// The offsets of the frames of one group.
@@ -158,7 +167,7 @@ pub(super) struct Parts {
     pub(super) state: Vec<u64>,
     pub(super) state_bytes: u64,
     pub(super) entries: Vec<u64>,
-    last: Position,
+    last: EntryId,
     size_bytes: u64,
 }
 
@@ -177,7 +186,11 @@ pub(super) fn scan(
     }
     let (mut groups, mut offset) = (BTreeMap::<GroupId, Parts>::new(), MAGIC.len() as u64);
     for expected in 0.. {
-        let (number, item, size) = read_item(from, offset)?;
+        let Frame {
+            number,
+            item,
+            size_bytes,
+        } = read_item(from, offset)?;
         match item {
             _ if number != expected => break,
             Item::Begin(group, last) => drop(groups.insert(
@@ -205,7 +218,7 @@ pub(super) fn scan(
             Item::End(summary) => {
                 let is_there = |it: &GroupBackup| {
                     groups.get(&GroupId(it.id)).is_some_and(|parts| {
-                        (parts.last.1, parts.size_bytes) == (it.last_entry, it.size_bytes)
+                        (parts.last.index, parts.size_bytes) == (it.last_entry, it.size_bytes)
                     })
                 };
                 if summary.groups.iter().all(is_there) && from.read(&mut [0])? == 0 {
@@ -214,7 +227,7 @@ pub(super) fn scan(
                 break;
             }
         }
-        offset += size;
+        offset += size_bytes;
     }
     Err(damaged(offset))
 }

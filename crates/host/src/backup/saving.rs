@@ -8,14 +8,16 @@ use std::io::Write;
 use bytes::Bytes;
 
 use super::cut::{Source, sources};
-use super::format::{BackupSummary, GroupBackup, Item, Position, UNRESTORED, Writer};
+use super::format::{BackupSummary, GroupBackup, Item, UNRESTORED, Writer};
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::membership::HostId;
 use crate::placement::Description;
 use crate::recovery::{
-    Copied, Failure, Hosts, Pausing, Positions, Question, Reply, Request, Wanted, is_last_piece,
+    AddressedRequest, Copied, CopyRequest, EntryRange, Failure, Hosts, Pausing, Positions, Reply,
+    Request, is_last_piece,
 };
+use crate::storage::EntryId;
 use crate::tuning::{
     BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_PATIENCE_TICKS, BACKUP_RETRY_TICKS,
     BACKUP_SPLIT_TICKS, BACKUP_TICKS, MAX_COPIES, MAX_CUTS,
@@ -57,7 +59,7 @@ pub(crate) trait Lister: Hosts {
 /// The data of one group in the stream.
 #[derive(Clone, Copy)]
 struct Saved {
-    last: Position,
+    last: EntryId,
     size_bytes: u64,
 }
 
@@ -202,7 +204,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     /// Asks the hosts to let new splits wait, or to continue with them. The cut notices a split of a host that does not follow.
     async fn delay_splits(&mut self, waits: bool) {
         self.delays_splits = waits;
-        let question = |&to: &HostId| Question {
+        let question = |&to: &HostId| AddressedRequest {
             to,
             member: None,
             request: Request::Positions(Pausing::Splits(self.id, waits)),
@@ -219,7 +221,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
 
     async fn ask(&mut self, to: HostId, request: Request) -> Option<Reply> {
         self.hosts
-            .ask(vec![Question {
+            .ask(vec![AddressedRequest {
                 to,
                 member: None,
                 request,
@@ -231,7 +233,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
 
     /// Replaces the positions with those of the hosts that answer.
     async fn collect(&mut self, hosts: Vec<HostId>, pausing: Pausing) -> Result<()> {
-        let question = |&to: &HostId| Question {
+        let question = |&to: &HostId| AddressedRequest {
             to,
             member: None,
             request: Request::Positions(pausing),
@@ -313,8 +315,8 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     async fn request(
         &mut self,
         host: HostId,
-        queue: &mut VecDeque<Wanted>,
-    ) -> Vec<(Wanted, Copied)> {
+        queue: &mut VecDeque<CopyRequest>,
+    ) -> Vec<(CopyRequest, Copied)> {
         let wanted = Vec::from_iter(queue.iter().take(BACKUP_BATCH).copied());
         match self.ask(host, Request::Copies(self.id, wanted)).await {
             Some(Reply::Copies(copies)) if !copies.is_empty() => queue
@@ -346,7 +348,10 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
 
     /// Copies the state of each group that has none in the stream. It comes from the leader. After a failure, the replicas take turns.
     async fn copy(&mut self, listing: &Listing, sources: &Sources) -> Result<()> {
-        let (holders, mut queues) = (self.holders(), BTreeMap::<HostId, VecDeque<Wanted>>::new());
+        let (holders, mut queues) = (
+            self.holders(),
+            BTreeMap::<HostId, VecDeque<CopyRequest>>::new(),
+        );
         for (&group, source) in sources
             .iter()
             .filter(|it| listing.groups.contains_key(it.0) && !self.saved.contains_key(it.0))
@@ -358,14 +363,14 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
                 .get(&group)
                 .map_or(source.host, |it| it[*failures % it.len()]);
             *failures += 1;
-            queues.entry(host).or_default().push_back(Wanted {
+            queues.entry(host).or_default().push_back(CopyRequest {
                 group,
                 entries: None,
             });
         }
         for (host, mut queue) in queues {
             while !queue.is_empty() {
-                for (Wanted { group, .. }, copied) in self.request(host, &mut queue).await {
+                for (CopyRequest { group, .. }, copied) in self.request(host, &mut queue).await {
                     if let Copied::State(position, piece) = copied {
                         self.write(&Item::Begin(group, position))?;
                         self.copy_pieces(host, group, piece).await?;
@@ -416,26 +421,30 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
 
     /// Adds entries to the saved groups, up to the positions in `sources`. Forgets a group whose entries no longer exist.
     async fn catch_up(&mut self, sources: &Sources) -> Result<()> {
-        let mut queues: BTreeMap<HostId, VecDeque<Wanted>> = BTreeMap::new();
+        let mut queues: BTreeMap<HostId, VecDeque<CopyRequest>> = BTreeMap::new();
         for (&group, source) in sources {
             // A recovery can replace entries. The host then refuses the position.
             if let Some(saved) = self.saved.get(&group).filter(|it| it.last < source.commit) {
-                let entries = Some((saved.last, source.commit.1));
+                let entries = Some(EntryRange {
+                    after: saved.last,
+                    until: source.commit.index,
+                });
                 queues
                     .entry(source.host)
                     .or_default()
-                    .push_back(Wanted { group, entries });
+                    .push_back(CopyRequest { group, entries });
             }
         }
         for (host, mut queue) in queues {
             while !queue.is_empty() {
-                for (Wanted { group, entries }, copied) in self.request(host, &mut queue).await {
+                for (CopyRequest { group, entries }, copied) in self.request(host, &mut queue).await
+                {
                     match (copied, entries) {
-                        (Copied::Entries(last, data), Some((after, until))) => {
+                        (Copied::Entries(last, data), Some(EntryRange { after, until })) => {
                             self.write(&Item::Entries(group, [after, last], data))?;
-                            queue.extend((last.1 < until).then_some(Wanted {
+                            queue.extend((last.index < until).then_some(CopyRequest {
                                 group,
-                                entries: Some((last, until)),
+                                entries: Some(EntryRange { after: last, until }),
                             }));
                         }
                         (Copied::Gone, _) => drop(self.saved.remove(&group)),
@@ -497,7 +506,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
             return Ok(None);
         }
         for &group in Vec::from_iter(cut.keys().filter(|it| !self.saved.contains_key(it))) {
-            self.write(&Item::Begin(group, (0, 0)))?;
+            self.write(&Item::Begin(group, EntryId::ZERO))?;
         }
         let is_there = |saved: &BTreeMap<GroupId, Saved>| {
             cut.iter()
@@ -526,7 +535,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
                 kind: about.map(|it| it.kind.clone()),
                 policy: about.map(|it| it.policy.clone()),
                 is_inert: about.is_some_and(Description::is_inert),
-                last_entry: source.commit.1,
+                last_entry: source.commit.index,
                 size_bytes: self.saved[&id].size_bytes,
             }
         };

@@ -15,7 +15,7 @@ use crate::transport::Transport;
 use crate::tuning::{ELECTION_TICKS, SURVEY_TICKS};
 
 /// An index that another host has, and this one lacks.
-struct Lead {
+struct CatalogLead {
     index: u64,
     since: u64,
     /// The tick of the last answer. A lead expires, because its host can be lost.
@@ -24,7 +24,7 @@ struct Lead {
 
 #[derive(Default)]
 pub(crate) struct CatalogLag {
-    leads: BTreeMap<HostId, Lead>,
+    leads: BTreeMap<HostId, CatalogLead>,
     /// The tick since which this host has asked all others.
     asks_since: Option<u64>,
     /// A committed entry that the replica has not applied, and the tick since which it knows this. Older releases tell no more.
@@ -33,7 +33,7 @@ pub(crate) struct CatalogLag {
 
 impl CatalogLag {
     pub(crate) fn note_lead(&mut self, from: HostId, index: u64, now: u64) {
-        let lead = self.leads.entry(from).or_insert(Lead {
+        let lead = self.leads.entry(from).or_insert(CatalogLead {
             index,
             since: now,
             renewed: now,

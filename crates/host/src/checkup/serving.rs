@@ -13,7 +13,7 @@ use crate::group::{Groups, RunningGroup};
 use crate::log::GroupId;
 use crate::machine::Delivery;
 use crate::membership::{CATALOG, FIRST_GROUP, HostId, Liveness, ReplicaId};
-use crate::placement::{Question, Record, Router};
+use crate::placement::{ReadRequest, Record, Router};
 use crate::status::State;
 use crate::tuning::MAX_SAMPLED;
 use crate::tuning::SAMPLE_TICKS;
@@ -61,7 +61,7 @@ pub(crate) struct Prober<'a> {
     pub(crate) router: &'a mut Router,
     pub(crate) hosts: &'a Liveness,
     pub(crate) lag: &'a CatalogLag,
-    /// Whether all members know [`Question::Ready`].
+    /// Whether all members know [`ReadRequest::Ready`].
     pub(crate) has_watches: bool,
 }
 
@@ -252,9 +252,9 @@ impl Prober<'_> {
             return Some(Trial::Local(read));
         }
         let question = match self.has_watches {
-            true => Question::Ready,
+            true => ReadRequest::Ready,
             // The leader refuses the empty question after its read, which proves as much.
-            false => Question::Confirmed(Bytes::new()),
+            false => ReadRequest::Confirmed(Bytes::new()),
         };
         let (caller, answer) = oneshot::channel();
         self.router

@@ -80,15 +80,15 @@ impl fmt::Display for StopCheck {
 
 /// What a host reports about one of its replicas.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct ReplicaReport {
     group: GroupId,
     replica: ReplicaId,
     works: bool,
-    lead: Option<Box<Lead>>,
+    lead: Option<Box<LeaderReport>>,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Lead {
+struct LeaderReport {
     term: u64,
     /// The voters, and the former voters during a joint change.
     voters: [Vec<ReplicaId>; 2],
@@ -98,7 +98,7 @@ struct Lead {
 /// The answers to a roll call, and the names for their ids.
 #[derive(Default)]
 pub(crate) struct Roll {
-    answers: BTreeMap<HostId, Vec<Standing>>,
+    answers: BTreeMap<HostId, Vec<ReplicaReport>>,
     /// The name of each host.
     members: BTreeMap<HostId, String>,
     catalog: Catalog,
@@ -108,21 +108,21 @@ pub(crate) struct Roll {
 type Caller = Sender<Result<Roll, WriteError>>;
 
 #[derive(Default)]
-pub(crate) struct StopChecks(RollCalls<(), Vec<Standing>, (Roll, Caller)>);
+pub(crate) struct StopChecks(RollCalls<(), Vec<ReplicaReport>, (Roll, Caller)>);
 
-fn standing(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Standing {
+fn replica_report(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> ReplicaReport {
     let members = group.members();
     let has_caught_up = |&id: &NodeId| {
         id == group.replica() || !hosts.is_replica_lost(id) && group.has_caught_up(id)
     };
-    let lead = || Lead {
+    let lead = || LeaderReport {
         term: group.term().0,
         voters: group.voter_sets(),
         caught_up: Vec::from_iter(
             (members.voters().into_iter().filter(has_caught_up)).map(ReplicaId::of),
         ),
     };
-    Standing {
+    ReplicaReport {
         group: group.id(),
         replica: group.replica_id(),
         works: is_fit
@@ -134,9 +134,11 @@ fn standing(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Standing {
 }
 
 /// `is_fit` says whether this host works.
-fn standings(groups: &GroupsView, (hosts, is_fit): (&Liveness, bool)) -> Vec<Standing> {
+fn replica_reports(groups: &GroupsView, (hosts, is_fit): (&Liveness, bool)) -> Vec<ReplicaReport> {
     let members = groups.all().filter(|it| !it.is_removed());
-    members.map(|it| standing(it, hosts, is_fit)).collect()
+    members
+        .map(|it| replica_report(it, hosts, is_fit))
+        .collect()
 }
 
 /// Answers the roll call of another host.
@@ -145,9 +147,9 @@ pub(crate) fn answer(
     groups: &GroupsView,
     hosts: (&Liveness, bool),
 ) -> Outbox {
-    let voters = |it: &Standing| it.lead.as_ref().map_or(0, |it| it.voters[0].len());
+    let voters = |it: &ReplicaReport| it.lead.as_ref().map_or(0, |it| it.voters[0].len());
     let (all, max_bytes) = (
-        standings(groups, hosts),
+        replica_reports(groups, hosts),
         groups.settings.max_message_bytes(),
     );
     let mut parts = Vec::from_iter(in_parts(all, max_bytes, |it| 32 * (1 + voters(it))));
@@ -168,7 +170,7 @@ impl StopChecks {
     ) -> Outbox {
         let (known, members) = (&groups.wanted().members.known, groups.member_ids());
         let roll = Roll {
-            answers: [(me, standings(groups, hosts))].into(),
+            answers: [(me, replica_reports(groups, hosts))].into(),
             members: known
                 .iter()
                 .map(|(&host, it)| (host, it.name.clone()))
@@ -183,7 +185,12 @@ impl StopChecks {
         self.follow_up()
     }
 
-    pub(crate) fn receive(&mut self, ticket: Ticket, part: Vec<Standing>, parts: usize) -> Outbox {
+    pub(crate) fn receive(
+        &mut self,
+        ticket: Ticket,
+        part: Vec<ReplicaReport>,
+        parts: usize,
+    ) -> Outbox {
         self.0.receive(ticket, part, |arrived| arrived >= parts);
         self.follow_up()
     }
@@ -212,7 +219,7 @@ impl StopChecks {
 /// The answers about one group.
 #[derive(Default)]
 struct Attendance<'a> {
-    lead: Option<&'a Lead>,
+    lead: Option<&'a LeaderReport>,
     working: Vec<ReplicaId>,
     /// Whether a host that is to stop has a running replica.
     is_concerned: bool,
@@ -291,9 +298,9 @@ impl Roll {
 mod tests {
     use super::*;
 
-    fn lead(term: u64, voters: [&[u64]; 2], caught_up: &[u64]) -> Option<Box<Lead>> {
+    fn lead(term: u64, voters: [&[u64]; 2], caught_up: &[u64]) -> Option<Box<LeaderReport>> {
         let (voters, caught_up) = (voters.map(<[u64]>::to_vec), caught_up.to_vec());
-        Some(Box::new(Lead {
+        Some(Box::new(LeaderReport {
             term,
             voters,
             caught_up,
@@ -301,9 +308,9 @@ mod tests {
     }
 
     /// Returns those of the hosts 1 to 4 that can be stopped. Each answer has a host, and whether its replica works.
-    fn stoppable<const N: usize>(answers: [(u64, bool, Option<Box<Lead>>); N]) -> Vec<u64> {
+    fn stoppable<const N: usize>(answers: [(u64, bool, Option<Box<LeaderReport>>); N]) -> Vec<u64> {
         let answer = |(replica, works, lead)| {
-            let standing = Standing {
+            let standing = ReplicaReport {
                 group: 1,
                 replica,
                 works,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::clock::Clock;
 use crate::error::OpenError;
 use crate::membership::Greeting;
-use crate::transport::{NetEffect, NetEvent, Survey};
+use crate::transport::{Discovery, NetEffect, NetEvent};
 use crate::tuning::MAX_TRANSPORT_TICK;
 
 /// An exchange with other hosts. It needs only the network and the time.
@@ -37,7 +37,7 @@ pub trait Network {
     fn converse(&mut self, conversation: &mut dyn Conversation) -> Result<(), OpenError>;
 }
 
-struct Asking(Survey, Clock);
+struct Asking(Discovery, Clock);
 
 impl Conversation for Asking {
     fn handle(&mut self, event: NetEvent) {
@@ -67,7 +67,7 @@ pub(crate) fn ask(
     duration: Duration,
 ) -> Result<BTreeMap<String, Greeting>, OpenError> {
     let clock = Clock::new(network.time(), MAX_TRANSPORT_TICK, false);
-    let mut asking = Asking(Survey::new(addresses, duration), clock);
+    let mut asking = Asking(Discovery::new(addresses, duration), clock);
     if !asking.is_finished() {
         network.converse(&mut asking)?;
     }

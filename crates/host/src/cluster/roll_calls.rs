@@ -5,11 +5,18 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use serde::{Deserialize, Serialize};
+
 use crate::membership::HostId;
 use crate::tuning::{ELECTION_TICKS, SURVEY_TICKS};
 
-/// Identifies a request of a host: the number of its start, and its own number.
-pub(crate) type Ticket = (u32, u64);
+/// Identifies a request of a host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Ticket {
+    /// The number of the start of the host.
+    pub(crate) start: u32,
+    pub(crate) number: u64,
+}
 
 /// What has arrived for one question.
 #[derive(Debug, PartialEq)]
@@ -91,7 +98,10 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
         let all = call.responses.iter().enumerate();
         for (position, response) in all.filter(|it| !it.1.is_complete) {
             self.count += 1;
-            let ticket = (call.start, self.count);
+            let ticket = Ticket {
+                start: call.start,
+                number: self.count,
+            };
             call.tickets.push(ticket);
             self.attempts.insert(
                 ticket,

@@ -39,6 +39,7 @@ use crate::machine::{Purpose, SaveReport, Trial};
 use crate::membership::{ReplicaKey, Split};
 use crate::settings::Settings;
 use crate::situations::situation;
+use crate::snapshots::DiskSpace;
 use crate::status::problem::Problem;
 use crate::storage::group::PLACEHOLDER;
 use crate::storage::{Replacement, Storage, Written};
@@ -54,8 +55,7 @@ pub(crate) enum CompactionDone {
     Tidied(GroupId, bool),
     /// The results of trial encodings, their queue, and their time.
     Tried(Vec<Trial>, Queue, Duration),
-    /// The free space and the size of the disk.
-    Space(Option<(u64, u64)>),
+    Space(Option<DiskSpace>),
 }
 
 /// Entries of a group that have to leave the log.

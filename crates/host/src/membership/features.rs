@@ -29,7 +29,7 @@ impl Features {
     /// `Frame::Checkup`, and the commands that keep a number of voters.
     pub(crate) const CHECKUP: Self = Self(512);
     /// `Frame::Clock`, `Frame::Saving`, the notes that settle results, and a lull without a heartbeat.
-    /// A service sends standings only while it needs answers.
+    /// A service sends digest reports only while it needs answers.
     pub(crate) const QUIET: Self = Self(1024);
     /// The questions that a leader holds, and the survey of one placed group.
     pub(crate) const WATCHES: Self = Self(2048);

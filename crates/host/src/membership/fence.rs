@@ -23,7 +23,7 @@ pub(crate) struct Fence {
 
 /// What a host tells about itself when it connects.
 #[derive(Clone, Copy)]
-pub(crate) struct Standing<'a> {
+pub(crate) struct FenceStatus<'a> {
     pub(crate) host: HostId,
     pub(crate) fence: Option<&'a Fence>,
     /// Whether no host has ever sent data to this directory.
@@ -37,14 +37,14 @@ impl Fence {
     }
 
     /// Returns whether a host may have data from the history that this recovery has ended.
-    pub(crate) fn excludes(&self, other: Standing<'_>) -> bool {
+    pub(crate) fn excludes(&self, other: FenceStatus<'_>) -> bool {
         let knows_this = |it: &Self| it.id == self.id || it.follows(Some(self));
         let is_new = other.is_blank && !self.lost.contains(&other.host);
         !(self.remaining.contains(&other.host) || other.fence.is_some_and(knows_this) || is_new)
     }
 }
 
-impl Standing<'_> {
+impl FenceStatus<'_> {
     pub(crate) fn excludes(self, other: Self) -> bool {
         self.fence.is_some_and(|it| it.excludes(other))
     }
@@ -71,7 +71,7 @@ mod tests {
             fence(8, &[7], &[1, 4], &[2, 3]),
         );
         let excludes = |own: &Fence, host, fence, is_blank| {
-            own.excludes(Standing {
+            own.excludes(FenceStatus {
                 host,
                 fence,
                 is_blank,

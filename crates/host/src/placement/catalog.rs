@@ -24,16 +24,23 @@ use crate::membership::{HostId, RESERVED, ReplicaId, placed_group};
 /// A copy of the members in the first group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Roster {
-    /// The id of the cluster, and the applied index of its first group.
-    pub(crate) version: (u64, u64),
+    pub(crate) version: RosterVersion,
     pub(crate) names: BTreeMap<HostId, String>,
     pub(crate) draining: BTreeMap<String, u64>,
 }
 
+/// The state of the first group from which a roster comes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RosterVersion {
+    pub(crate) cluster: u64,
+    /// The last applied entry.
+    pub(crate) index: u64,
+}
+
 impl Roster {
     /// A recovered cluster can continue with a lower index.
-    pub(super) const fn is_before(&self, (cluster, index): (u64, u64)) -> bool {
-        self.version.0 != cluster || self.version.1 < index
+    pub(super) const fn is_before(&self, other: RosterVersion) -> bool {
+        self.version.cluster != other.cluster || self.version.index < other.index
     }
 
     /// Returns whether a host is a member that is not being removed.

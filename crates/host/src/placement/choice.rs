@@ -23,19 +23,39 @@ pub(super) struct Choice<'a> {
     pub(super) salt: u64,
 }
 
+/// The faults of a host for a replica, with the worst one first. The default has none.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Misfit {
+    /// The number of the other hosts of the group in its zone.
+    neighbors: usize,
+    /// Whether the zone of the leader stays empty.
+    lacks_leader: bool,
+}
+
+/// The faults of a host for the leader, with the worst one first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LeaderMisfit {
+    /// The number of the other hosts of the group that it cannot reach.
+    misses: usize,
+    is_in_wrong_zone: bool,
+}
+
 impl Choice<'_> {
     fn is_for_leader(&self, host: HostId) -> bool {
         let zone = self.policy.leader_zone.as_ref();
         zone.is_none_or(|it| self.view.is_in_zone(host, it))
     }
 
-    /// Returns how badly a host fits to the other ones: the number of them in its zone, and whether the zone of the leader stays empty.
-    pub(super) fn misfit(&self, host: HostId, hosts: &[HostId]) -> (usize, bool) {
+    /// Returns how badly a host fits to the other ones.
+    pub(super) fn misfit(&self, host: HostId, hosts: &[HostId]) -> Misfit {
         let zone = self.view.zone(host);
         let is_neighbor = |&&it: &&HostId| it != host && self.view.is_in_zone(it, zone);
         let mut all = hosts.iter().chain([&host]);
         let lacks_leader = !all.any(|&it| self.is_for_leader(it));
-        (hosts.iter().filter(is_neighbor).count(), lacks_leader)
+        Misfit {
+            neighbors: hosts.iter().filter(is_neighbor).count(),
+            lacks_leader,
+        }
     }
 
     /// Returns the best further host. `cost` decides between those that fit equally well.
@@ -111,10 +131,13 @@ impl Choice<'_> {
         hosts
     }
 
-    /// Returns how badly a host can lead: the number of the others that it cannot reach, and whether it is in the wrong zone.
-    pub(super) fn leader_misfit(&self, host: HostId, hosts: &[HostId]) -> (usize, bool) {
+    /// Returns how badly a host can lead.
+    pub(super) fn leader_misfit(&self, host: HostId, hosts: &[HostId]) -> LeaderMisfit {
         let misses = self.view.health.cuts.misses(host, hosts.iter().copied());
-        (misses, !self.is_for_leader(host))
+        LeaderMisfit {
+            misses,
+            is_in_wrong_zone: !self.is_for_leader(host),
+        }
     }
 
     /// Puts the best leader first. The `current` one stays unless another one is clearly better.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metrics::{counter, gauge};
 
-use super::catalog::{Change, GroupChange, Profile, Roster};
+use super::catalog::{Change, GroupChange, Profile, Roster, RosterVersion};
 use super::copy::{Author, CatalogCopy};
 use super::drains::Drains;
 use super::health::{Health, Observations};
@@ -19,6 +19,7 @@ use crate::jobs::{Jobs, TypedJob};
 use crate::log::GroupId;
 use crate::membership::{CATALOG, ClusterChange, FIRST_GROUP, Features, HostId, Liveness};
 use crate::settings::Settings;
+use crate::snapshots::DiskSpace;
 use crate::status::problem::Problem;
 use crate::storage::Storage;
 use crate::transport::Transport;
@@ -28,8 +29,7 @@ use crate::tuning::{
 
 /// The result of a job.
 pub(crate) enum CoordinatorDone {
-    /// The free space and the size of the disk.
-    Space(Option<(u64, u64)>),
+    Space(Option<DiskSpace>),
     Planned((Vec<Change>, Imbalance)),
 }
 
@@ -87,7 +87,11 @@ fn new_roster(view: &ClusterView, groups: &GroupsView, storage: &Storage) -> Opt
     let first = groups
         .get(FIRST_GROUP)
         .filter(|it| it.applied == it.committed())?;
-    let (version, wanted) = ((storage.cluster(), first.applied.0), groups.wanted());
+    let version = RosterVersion {
+        cluster: storage.cluster(),
+        index: first.applied.0,
+    };
+    let wanted = groups.wanted();
     let known = Some(&view.catalog.head.roster).filter(|it| it.is_before(version))?;
     let members = groups.member_ids().into_iter();
     let named = members.filter_map(|id| Some((id, first.host_name(id)?)));
@@ -124,7 +128,7 @@ impl Coordinator {
             self.next_measurement = u64::MAX;
             let snapshots = Arc::clone(&storage.snapshots);
             self.jobs.push(TypedJob::background(move || {
-                Some(CoordinatorDone::Space(snapshots.space_bytes()))
+                Some(CoordinatorDone::Space(snapshots.space()))
             }));
         }
         self.recorded.take_if(|_| !catalog.is_usable());
@@ -259,14 +263,19 @@ impl Coordinator {
     ) {
         match done {
             CoordinatorDone::Space(space) => {
-                let is_nearly_full = space.is_some_and(|(free, size)| {
-                    let least = settings.min_free_bytes(size);
+                let is_nearly_full = space.is_some_and(|it| {
+                    let least = settings.min_free_bytes(it.size_bytes);
                     // Otherwise the same replica would come and go.
                     let margin = u64::from(self.is_nearly_full == Some(true)) * (least / 4);
-                    free < least.saturating_add(margin)
+                    it.free_bytes < least.saturating_add(margin)
                 });
-                self.room_bytes = space
-                    .map(|(free, size)| room(self.room_bytes, free, settings.min_free_bytes(size)));
+                self.room_bytes = space.map(|it| {
+                    room(
+                        self.room_bytes,
+                        it.free_bytes,
+                        settings.min_free_bytes(it.size_bytes),
+                    )
+                });
                 (self.is_nearly_full, self.next_measurement) =
                     (Some(is_nearly_full), now + SPACE_TICKS);
             }

@@ -50,7 +50,7 @@ pub(crate) struct Updates {
 
 /// The content of a snapshot. Without reservations, it has the format of earlier releases.
 #[derive(Deserialize)]
-struct Stored(
+struct StoredCatalog(
     Head,
     BTreeMap<GroupId, Arc<Record>>,
     #[serde(default)] BTreeMap<String, Reservation>,
@@ -143,7 +143,8 @@ impl StateMachine for CatalogMachine {
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let Stored(head, records, reserved) = decode(&bytes).ok_or(io::ErrorKind::Unsupported)?;
+        let StoredCatalog(head, records, reserved) =
+            decode(&bytes).ok_or(io::ErrorKind::Unsupported)?;
         let updates = Updates {
             aborted: Vec::new(),
             head: Some(head),
@@ -167,7 +168,7 @@ pub(crate) fn restore_catalog(mut snapshot: &[u8]) -> Option<Catalog> {
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    let snapshot = |Stored(head, records, reserved): &Stored| {
+    let snapshot = |StoredCatalog(head, records, reserved): &StoredCatalog| {
         let (mut machine, mut bytes) = (CatalogMachine::default(), Vec::new());
         machine.catalog.head = head.clone();
         (machine.catalog.records, machine.catalog.reserved) = (records.clone(), reserved.clone());

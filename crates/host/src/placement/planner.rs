@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use super::MoveReason;
 use super::catalog::{Change, GroupChange};
-use super::choice::Choice;
+use super::choice::{Choice, Misfit};
 use super::record::{Record, hosts_of};
 use super::view::ClusterView;
 use crate::log::GroupId;
@@ -408,7 +408,7 @@ impl Planner {
             return None;
         }
         let is_for_zones = reason == MoveReason::Zones;
-        let fits = |&host: &HostId| choice.misfit(host, &hosts) == (0, false);
+        let fits = |&host: &HostId| choice.misfit(host, &hosts) == Misfit::default();
         if is_for_zones && hosts.iter().all(fits) || hosts.iter().all(|&it| self.is_busy(it)) {
             return None;
         }

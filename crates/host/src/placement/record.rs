@@ -10,7 +10,7 @@ use super::weight::Weight;
 use super::{MoveReason, Policy};
 use crate::log::GroupId;
 use crate::membership::{HostId, ROUTE, ReplicaId, Target, era_of, next_era};
-use crate::storage::Hold;
+use crate::storage::{EntryId, Hold};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Description {
@@ -99,7 +99,7 @@ struct Recovered {
     is_short: bool,
     /// See [`Continuation::kept`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    kept: Option<(u64, u64)>,
+    kept: Option<EntryId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -345,8 +345,8 @@ impl Record {
             .filter(|_| !self.is_deleted())?;
         match recovery.kept {
             // Raft 5.4.1: a log that is at least as up to date has all entries that the other one has committed.
-            Some((term, index)) if era_of(term) == era_of(last.term.0) => {
-                Some(LogId::new(term, index)).filter(|&it| it < last)
+            Some(kept) if era_of(kept.term) == era_of(last.term.0) => {
+                Some(kept.log_id()).filter(|&it| it < last)
             }
             // The recovery has compared this log with the one that it has chosen.
             None if next_era(last.term.0) == recovery.term
@@ -427,7 +427,7 @@ pub(crate) struct Continuation {
     pub(crate) barred: Vec<HostId>,
     /// Whether the group is being split off from one that has no copy.
     pub(crate) has_lost_parent: bool,
-    /// The term and the index of the last entry that the recovery of one group has kept. `None` beside members of earlier releases.
+    /// The last entry that the recovery of one group has kept. `None` beside members of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) kept: Option<(u64, u64)>,
+    pub(crate) kept: Option<EntryId>,
 }

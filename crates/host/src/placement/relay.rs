@@ -17,7 +17,7 @@ pub(super) const CHECKS_PIECES: u8 = 2;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Relay {
     /// Commands and questions for the replica with this id. Without any, this asks whether the replica leads.
-    Calls(ReplicaId, Vec<Bytes>, Vec<(Ticket, Question)>),
+    Calls(ReplicaId, Vec<Bytes>, Vec<(Ticket, ReadRequest)>),
     /// This replica leads.
     Leads(ReplicaId),
     /// This replica does not lead, or has dropped the calls that it has received.
@@ -46,7 +46,7 @@ pub(crate) enum Relay {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum ReadRequest {
     Query(Bytes),
     /// Asks for a piece of the copy with this id, by its number. Piece 0 takes the copy.
     ///
@@ -67,7 +67,7 @@ pub(crate) enum Question {
     KeySpan((u64, u64)),
 }
 
-impl Question {
+impl ReadRequest {
     /// Returns whether a release without [watches](crate::membership::Features::WATCHES) drops a whole message with this question.
     pub(super) const fn needs_watches(&self) -> bool {
         matches!(

@@ -10,7 +10,7 @@ use tokio::sync::oneshot::Sender;
 use super::inbox::Inbox;
 use super::orders::Order;
 use super::record::Description;
-use super::relay::Question;
+use super::relay::ReadRequest;
 use super::report::PlacementReport;
 use super::view::{ClusterView, Findings};
 use super::{GroupInfo, PlacementError};
@@ -72,7 +72,7 @@ pub(crate) enum PlacementRequest {
     Locals(Sender<Vec<LocalParts>>),
     /// Returns a number that no other call receives.
     Number(Sender<u64>),
-    Ask(GroupId, Question, Asker),
+    Ask(GroupId, ReadRequest, Asker),
     /// A caller of this group has given up.
     Quit(GroupId),
     /// Adds a runner for the effects of a kind.

@@ -20,8 +20,17 @@ use crate::tuning::SURVEY_TICKS;
 #[derive(Default)]
 pub(crate) struct Retirements {
     calls: RollCalls<(GroupId, u64), (), Sender<()>>,
-    /// The questions for this host, by their indexes, their senders and their tickets. Each has its group and the tick of its arrival.
-    asked: BTreeMap<(u64, HostId, Ticket), (GroupId, u64)>,
+    /// The requests for this host, each with its group and the tick of its arrival.
+    asked: BTreeMap<Retirement, (GroupId, u64)>,
+}
+
+/// A request to stop serving a group.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Retirement {
+    /// The catalog has deleted the group before this index.
+    index: u64,
+    from: HostId,
+    ticket: Ticket,
 }
 
 impl Retirements {
@@ -48,7 +57,14 @@ impl Retirements {
         (id, index): (GroupId, u64),
         now: u64,
     ) {
-        self.asked.insert((index, from, ticket), (id, now));
+        self.asked.insert(
+            Retirement {
+                index,
+                from,
+                ticket,
+            },
+            (id, now),
+        );
     }
 
     pub(crate) fn answered(&mut self, ticket: Ticket) {
@@ -76,21 +92,28 @@ impl Retirements {
         while let Some((caller, _)) = self.calls.next_result() {
             reply(caller, ());
         }
-        let Some(&(first, ..)) = self.asked.keys().next() else {
+        let Some(&Retirement { index: first, .. }) = self.asked.keys().next() else {
             return;
         };
         let durable = local
             .catalog
-            .secure(self.asked.keys().map(|it| it.0), local.storage);
+            .secure(self.asked.keys().map(|it| it.index), local.storage);
         if first <= durable {
-            self.asked.retain(|&(index, host, ticket), &mut (id, _)| {
-                let may_serve = index > durable
-                    || local.groups.contains(id)
-                    || local.life_cycle.is_opening(id)
-                    || local.life_cycle.is_queued(id);
-                outbox.extend((!may_serve).then_some((host, id, Relay::Retired(ticket))));
-                may_serve
-            });
+            self.asked.retain(
+                |&Retirement {
+                     index,
+                     from,
+                     ticket,
+                 },
+                 &mut (id, _)| {
+                    let may_serve = index > durable
+                        || local.groups.contains(id)
+                        || local.life_cycle.is_opening(id)
+                        || local.life_cycle.is_queued(id);
+                    outbox.extend((!may_serve).then_some((from, id, Relay::Retired(ticket))));
+                    may_serve
+                },
+            );
         }
     }
 }

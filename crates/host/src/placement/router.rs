@@ -10,7 +10,7 @@ use self::route::Room;
 use self::route::{Finished, Route};
 use super::copy::CatalogCopy;
 use super::record::Record;
-use super::relay::{Outbox, Question, Relay};
+use super::relay::{Outbox, ReadRequest, Relay};
 use super::request::Asker;
 use crate::error::WriteError;
 use crate::flow::{GroupState, Priority, Sender};
@@ -120,7 +120,7 @@ impl Router {
     pub(crate) fn ask(
         &mut self,
         id: GroupId,
-        question: Question,
+        question: ReadRequest,
         caller: Asker,
         catalog: &CatalogCopy,
         now: u64,
@@ -211,14 +211,18 @@ impl Router {
             Relay::Dropped(replica) => drop(route.leader.take_if(|it| *it == replica)),
             // An earlier process of this host has used the same numbers.
             Relay::Results(results) => {
-                let own = results.into_iter().filter(|it| it.0.0 == start);
+                let own = results.into_iter().filter(|it| it.0.start == start);
                 route.finish(
-                    own.map(|((_, number), result)| (number, result)),
+                    own.map(|(ticket, result)| (ticket.number, result)),
                     &mut self.finished,
                 );
             }
-            Relay::Answer(ticket, answer) if ticket.0 == start => route.answer(ticket.1, answer),
-            Relay::Held(replica, ticket) if ticket.0 == start => route.hold(replica, ticket.1, now),
+            Relay::Answer(ticket, answer) if ticket.start == start => {
+                route.answer(ticket.number, answer)
+            }
+            Relay::Held(replica, ticket) if ticket.start == start => {
+                route.hold(replica, ticket.number, now)
+            }
             Relay::Answer(..)
             | Relay::Held(..)
             | Relay::Quit(_)

@@ -23,7 +23,7 @@ pub(crate) use self::verifications::decode_verification;
 use self::watches::{Asked, Changes, Watched, Watches};
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
-use super::relay::{CHECKS_PIECES, Outbox, Question, Relay, Ticket};
+use super::relay::{CHECKS_PIECES, Outbox, ReadRequest, Relay, Ticket};
 
 use crate::error::{MAX_WRITE_BYTES, ReadError};
 use crate::group::{Groups, GroupsView, RunningGroup};
@@ -42,7 +42,7 @@ const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;
 struct Waiting {
     read: Receiver<Result<Delivery, ReadError>>,
     from: HostId,
-    questions: Vec<(Ticket, Question)>,
+    questions: Vec<(Ticket, ReadRequest)>,
     kind: Arc<Kind>,
 }
 
@@ -50,7 +50,7 @@ impl Waiting {
     /// A query that hangs makes the leader hand over. The first piece of a large state can take long on each replica.
     fn has_only_queries(&self) -> bool {
         let mut questions = self.questions.iter();
-        questions.all(|it| !matches!(it.1, Question::Piece(..)))
+        questions.all(|it| !matches!(it.1, ReadRequest::Piece(..)))
     }
 }
 
@@ -101,7 +101,7 @@ impl Fetch {
     ) -> io::Result<Bytes> {
         match &self.last {
             Some((last, piece)) if *last == number => return Ok(piece.clone()),
-            Some((last, piece)) if Question::continues(number, *last, piece) => {}
+            Some((last, piece)) if ReadRequest::continues(number, *last, piece) => {}
             None if number == 0 => self.reader = Some(take_copy()?),
             Some(_) | None => return Ok(Bytes::new()),
         }
@@ -145,7 +145,11 @@ pub(crate) fn send_results(
     for run in runs.filter(|it| it[0].id.origin.is_route() && leading_term(id, groups).is_some()) {
         let results = run.iter().map(|Applied { id, result }| {
             let result = result.clone().filter(|it| it.len() <= MAX_RESULT_BYTES);
-            ((id.origin.start, id.number), result)
+            let ticket = Ticket {
+                start: id.origin.start,
+                number: id.number,
+            };
+            (ticket, result)
         });
         let to = run[0].id.origin.replica_id().host();
         let max_bytes = groups.settings.max_message_bytes();
@@ -160,7 +164,7 @@ impl Server {
     pub(crate) fn serve(
         &mut self,
         (from, id, replica): (HostId, GroupId, ReplicaId),
-        (mut commands, mut questions): (Vec<Bytes>, Vec<(Ticket, Question)>),
+        (mut commands, mut questions): (Vec<Bytes>, Vec<(Ticket, ReadRequest)>),
         reconciler: &Reconciler,
         groups: &mut Groups,
         outbox: &mut Outbox,
@@ -194,12 +198,12 @@ impl Server {
         let group = groups.touch_target(Some(groups.get(id)?.key()))?;
         for (ticket, _) in questions
             .iter()
-            .filter(|it| matches!(it.1, Question::Verify))
+            .filter(|it| matches!(it.1, ReadRequest::Verify))
         {
             self.verifications.begin((from, *ticket), group);
             held(*ticket);
         }
-        questions.retain(|it| !matches!(it.1, Question::Verify));
+        questions.retain(|it| !matches!(it.1, ReadRequest::Verify));
         let requests = take_transactions(&mut commands);
         if !commands.is_empty() {
             group.forward(commands);
@@ -375,7 +379,7 @@ impl Guests {
         groups: &GroupsView,
     ) -> TypedJob<Answered> {
         for (_, question) in &waiting.questions {
-            if let Question::Piece(copy, _) = question {
+            if let ReadRequest::Piece(copy, _) = question {
                 self.copies.entry(*copy).or_default().1 = groups.now();
             }
         }
@@ -389,33 +393,40 @@ impl Guests {
                 .then_some(waiting.questions.len());
             for (number, (ticket, question)) in (1..).zip(waiting.questions) {
                 let answer = match &question {
-                    Question::Query(it) | Question::Confirmed(it) | Question::Watch(it, _) => {
-                        waiting.kind.answer(&*replica, it)
-                    }
-                    &Question::Piece(copy, number) => {
+                    ReadRequest::Query(it)
+                    | ReadRequest::Confirmed(it)
+                    | ReadRequest::Watch(it, _) => waiting.kind.answer(&*replica, it),
+                    &ReadRequest::Piece(copy, number) => {
                         let piece = copies[&copy]
                             .0
                             .lock()
                             .piece(|| replica.backup(), number, size);
                         Some(piece.map_err(|it| it.to_string()))
                     }
-                    &Question::KeySpan(limits) => {
+                    &ReadRequest::KeySpan(limits) => {
                         let span = waiting.kind.key_span(&*replica, limits);
                         span.map(|it| Ok(Bytes::copy_from_slice(&it.to_le_bytes())))
                     }
-                    Question::Ready | Question::Verify => Some(Ok(Bytes::new())),
+                    ReadRequest::Ready | ReadRequest::Verify => Some(Ok(Bytes::new())),
                 };
                 let finding = match question {
-                    Question::Watch(it, Some(seen)) if watches::is_unchanged(&answer, seen) => {
-                        Finding::Unchanged((own, term), (waiting.from, ticket), (it, seen))
+                    ReadRequest::Watch(it, Some(seen)) if watches::is_unchanged(&answer, seen) => {
+                        Finding::Unchanged(
+                            (own, term),
+                            (waiting.from, ticket),
+                            Watched {
+                                question: it,
+                                digest: seen,
+                            },
+                        )
                     }
-                    Question::Query(_)
-                    | Question::Piece(..)
-                    | Question::Confirmed(_)
-                    | Question::Watch(..)
-                    | Question::Ready
-                    | Question::KeySpan(_)
-                    | Question::Verify => {
+                    ReadRequest::Query(_)
+                    | ReadRequest::Piece(..)
+                    | ReadRequest::Confirmed(_)
+                    | ReadRequest::Watch(..)
+                    | ReadRequest::Ready
+                    | ReadRequest::KeySpan(_)
+                    | ReadRequest::Verify => {
                         Finding::Reply(waiting.from, reply_of(own, ticket, answer))
                     }
                 };
@@ -434,7 +445,7 @@ mod tests {
         let begin = |content: &'static [u8]| {
             let mut fetch = Fetch::default();
             let first = fetch.piece(|| Ok(Box::new(content)), 0, 2).unwrap();
-            (fetch, Question::next_piece(0, &first))
+            (fetch, ReadRequest::next_piece(0, &first))
         };
         let ((mut own, next), (mut other, _)) = (begin(b"abc"), begin(b"xyz"));
         assert_eq!(other.piece(|| unreachable!(), next, 2).unwrap(), b""[..]);

@@ -14,8 +14,11 @@ use crate::log::GroupId;
 use crate::machine::AnyReplica;
 use crate::tuning::{MAX_HANGING_CALLS, MEASURE_TICKS};
 
-/// The number of a job, and the size of each group.
-pub(crate) type Measured = (u64, BTreeMap<GroupId, u64>);
+/// The result of a job.
+pub(crate) struct Measured {
+    pub(super) job: u64,
+    pub(super) sizes: BTreeMap<GroupId, u64>,
+}
 
 /// The id of a group, its kind and its replica.
 pub(super) type Subject = (GroupId, Arc<Kind>, Arc<dyn AnyReplica>);
@@ -81,7 +84,10 @@ impl<T> Sizes<T> {
                 current.store(id.0, Ordering::Relaxed);
                 Some((id, kind.size_bytes(&*replica)?))
             });
-            Some(wrap((number, sizes.collect())))
+            Some(wrap(Measured {
+                job: number,
+                sizes: sizes.collect(),
+            }))
         }))
     }
 

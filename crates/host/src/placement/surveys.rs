@@ -257,8 +257,8 @@ impl Surveys {
     ) {
         match done {
             SurveyDone::Answered(answer) => outbox.push_back(answer),
-            SurveyDone::Measured((number, sizes)) => {
-                let answers = self.sizes.finish(number).into_iter();
+            SurveyDone::Measured(Measured { job, sizes }) => {
+                let answers = self.sizes.finish(job).into_iter();
                 outbox.extend(answers.map(|it| it.with(&sizes)));
                 self.measure(reconciler, groups);
             }

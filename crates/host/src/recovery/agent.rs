@@ -22,8 +22,8 @@ use self::pausing::Pauses;
 use super::copies::Fetch;
 use super::inventory::Disk;
 use super::protocol::{
-    Failure, Inventory, Outcome, Pausing, Positions, Question, Reply, Request, Step, Wanted,
-    decode_outcome, encode, failed,
+    AddressedRequest, CopyRequest, Failure, Inventory, Outcome, Pausing, Positions, Reply, Request,
+    Step, decode_outcome, encode, failed,
 };
 use crate::cluster::roll_calls::{RollCalls, Ticket};
 use crate::group::{Groups, GroupsView, LifeCycle};
@@ -39,7 +39,7 @@ use crate::tuning::REQUEST_TICKS;
 
 /// A call of the procedure that runs on this host.
 pub(crate) enum RecoveryCall {
-    Ask(Vec<Question>, Sender<Vec<Outcome>>),
+    Ask(Vec<AddressedRequest>, Sender<Vec<Outcome>>),
     Pause(u64, Sender<()>),
 }
 
@@ -217,7 +217,7 @@ impl Agent {
             }
             Request::Copies(ticket, wanted) => {
                 // The read of a state would wait for a state machine that hangs.
-                let working = |it: &Wanted| {
+                let working = |it: &CopyRequest| {
                     host.groups
                         .get(it.group)
                         .filter(|group| it.entries.is_some() || !group.is_machine_stuck())

@@ -8,13 +8,13 @@ use almadia_proto::{Decode, Encode};
 use bytes::Bytes;
 
 use super::inventory::{Disk, last_snapshot};
-use super::protocol::{Copied, Failure, Outcome, Reply, Wanted, failed};
+use super::protocol::{Copied, CopyRequest, EntryRange, Failure, Outcome, Reply, failed};
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::machine::{AnyReplica, Replica, ReplicaBackup, StateMachine, replay};
 use crate::membership::CATALOG;
 use crate::placement::machine::CatalogMachine;
-use crate::storage::entries_from;
+use crate::storage::{EntryId, entries_from};
 
 /// The size of the pieces of states and files.
 pub(super) const PIECE_BYTES: u64 = 4 << 20;
@@ -103,22 +103,22 @@ impl Disk {
     pub(super) fn copies(
         &self,
         fetch: &mut Option<Fetch>,
-        wanted: Vec<(Wanted, Option<Arc<dyn AnyReplica>>)>,
+        wanted: Vec<(CopyRequest, Option<Arc<dyn AnyReplica>>)>,
     ) -> Vec<Copied> {
         let (mut copies, mut bytes) = (Vec::new(), 0);
-        for (Wanted { group, entries }, open) in wanted {
+        for (CopyRequest { group, entries }, open) in wanted {
             let copied = open.and_then(|open| match entries {
-                Some(((term, index), until)) => {
-                    self.committed(group, LogId::new(term, index), LogIndex(until))
+                Some(EntryRange { after, until }) => {
+                    self.committed(group, after.log_id(), LogIndex(until))
                 }
                 // The entries follow.
                 None if !open.is_complete() && self.has_only_entries(group) => {
-                    Some(Copied::State((0, 0), Bytes::new()))
+                    Some(Copied::State(EntryId::ZERO, Bytes::new()))
                 }
                 None => match self.piece_of_state(fetch, (group, 0), Some(open)) {
                     Ok(Reply::Data(position, piece)) => {
                         let last = Snapshot::decode(position).ok()?.last_included;
-                        Some(Copied::State((last.term.0, last.index.0), piece))
+                        Some(Copied::State(last.into(), piece))
                     }
                     Ok(_) | Err(_) => None,
                 },
@@ -153,7 +153,7 @@ impl Disk {
             leader_commit,
             entries,
         });
-        Some(Copied::Entries((last.term.0, last.index.0), message))
+        Some(Copied::Entries(last.into(), message))
     }
 
     pub(super) fn piece_of_file(&self, name: &str, offset: u64) -> Outcome {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::protocol::{Inventory, Lineup, Stored};
+use super::protocol::{Inventory, Lineup, StoredReplica};
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, HostId, RESERVED, ReplicaId, era_of};
 use crate::placement::{Catalog, Record};
@@ -22,15 +22,15 @@ pub(super) enum Fate {
 #[derive(Debug)]
 pub(super) struct Choice {
     /// The replica that becomes the only voter.
-    pub(super) survivor: Stored,
+    pub(super) survivor: StoredReplica,
     /// The replica with the latest log. The survivor first gets the entries that it lacks.
-    pub(super) donor: Stored,
+    pub(super) donor: StoredReplica,
 }
 
 /// What a recovery knows about one group.
 #[derive(Default)]
 pub(super) struct Case<'a> {
-    pub(super) copies: Vec<&'a Stored>,
+    pub(super) copies: Vec<&'a StoredReplica>,
     /// Whether the catalog decides about the replicas, and its record if it still has one.
     pub(super) is_placed: bool,
     pub(super) record: Option<&'a Record>,
@@ -38,11 +38,11 @@ pub(super) struct Case<'a> {
     pub(super) has_lost_parent: bool,
 }
 
-fn latest<'a>(copies: &[&'a Stored]) -> Option<&'a Stored> {
+fn latest<'a>(copies: &[&'a StoredReplica]) -> Option<&'a StoredReplica> {
     Reach::latest(copies, |it| &it.reach).copied()
 }
 
-impl Stored {
+impl StoredReplica {
     pub(super) const fn has_data(&self) -> bool {
         self.is_readable() && self.reach.index > 0
     }
@@ -63,7 +63,7 @@ impl Stored {
 }
 
 impl<'a> Case<'a> {
-    pub(super) fn with_logs(&self) -> Vec<&'a Stored> {
+    pub(super) fn with_logs(&self) -> Vec<&'a StoredReplica> {
         self.copies
             .iter()
             .copied()
@@ -71,7 +71,7 @@ impl<'a> Case<'a> {
             .collect()
     }
 
-    pub(super) fn is_wanted(&self, copy: &Stored) -> bool {
+    pub(super) fn is_wanted(&self, copy: &StoredReplica) -> bool {
         self.record
             .is_none_or(|it| it.is_adopting || it.replicas.contains(&copy.replica))
     }
@@ -147,7 +147,7 @@ impl<'a> Case<'a> {
     }
 
     /// Returns whether an earlier recovery has continued without this replica, which therefore belongs to another history.
-    fn is_bygone(&self, copy: &Stored) -> bool {
+    fn is_bygone(&self, copy: &StoredReplica) -> bool {
         let era = self.record.map_or(0, Record::recovery_term);
         !self.is_wanted(copy) && copy.reach.last().term.0 < era
     }
@@ -170,7 +170,7 @@ impl<'a> Case<'a> {
 
     fn choose_among(
         &self,
-        mut logs: Vec<&Stored>,
+        mut logs: Vec<&StoredReplica>,
         may_be_empty: bool,
         gatherer: Option<HostId>,
     ) -> Option<Choice> {
@@ -194,7 +194,12 @@ impl<'a> Case<'a> {
         None
     }
 
-    fn rank(&self, copy: &Stored, donor: &Stored, gatherer: Option<HostId>) -> impl Ord + use<> {
+    fn rank(
+        &self,
+        copy: &StoredReplica,
+        donor: &StoredReplica,
+        gatherer: Option<HostId>,
+    ) -> impl Ord + use<> {
         let is_voter = donor
             .lineups
             .last()
@@ -319,7 +324,7 @@ fn empty_catalog(case: &Case<'_>, gatherer: Option<HostId>) -> Fate {
     else {
         return Fate::NoCopy(Vec::new());
     };
-    let blank = Stored {
+    let blank = StoredReplica {
         reach: Reach::nothing(CATALOG.0),
         ..copy.clone()
     };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use almadia::{ConfState, LogIndex, Membership, NodeId, Payload, Snapshot, StorageError};
 use bytes::Bytes;
 
-use super::protocol::{Failure, Inventory, Lineup, Stored, failed};
+use super::protocol::{Failure, Inventory, Lineup, StoredReplica, failed};
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::machine::{child_in, first_voters, reset_in};
@@ -142,7 +142,11 @@ impl Disk {
         }
     }
 
-    fn describe(&self, id: GroupId, knowledge: &Knowledge) -> Result<(Stored, Members), Failure> {
+    fn describe(
+        &self,
+        id: GroupId,
+        knowledge: &Knowledge,
+    ) -> Result<(StoredReplica, Members), Failure> {
         let (log, open) = (self.log.other(id), knowledge.open.get(&id));
         let (snapshot, on_disk, start) =
             (last_snapshot(&log)?, read_on_disk(&log), log.begins_after());
@@ -187,14 +191,14 @@ impl Disk {
         let mark = read_mark(&log);
         let hold = read_hold(&log).map_or(0, |it| it.term);
         let unapplied = scan.splits.iter().filter(|it| it.0 > applied);
-        let stored = Stored {
+        let stored = StoredReplica {
             host: self.me,
             replica: mark.as_ref().map_or(self.me.member(), |it| it.replica),
             is_inert: mark.as_ref().is_some_and(|it| it.is_inert),
             mark: mark.map(|it| (it.name, it.kind)),
             first_voters: ids(&first.voters),
             reach,
-            begins_after: (start.term.0, start.index.0),
+            begins_after: start.into(),
             era: hold.max(era_of(log.hard_state().current_term.0)),
             lineups: scan.lineups,
             children: Vec::from_iter(unapplied.map(|it| it.1).filter(|&it| it != id)),

@@ -10,15 +10,15 @@ use std::iter::successors;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use almadia::{HardState, Snapshot, Term};
+use almadia::{HardState, LogIndex, Snapshot, Term};
 use almadia_proto::Decode;
 
 use self::stopped::Stopped;
 use super::copies::{PIECE_BYTES, is_last_piece};
 use super::decision::{Fate, case_of};
 use super::plan::RecoveryOutcome;
-use super::procedure::{Recovery, Steps};
-use super::protocol::{Action, Hosts, Request, Stored};
+use super::procedure::{LogCopy, Recovery, Steps};
+use super::protocol::{Action, Hosts, Request, StoredReplica};
 use super::survey::{Lost, Survey};
 use crate::cluster::Network;
 use crate::error::OpenError;
@@ -156,7 +156,7 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
 
 impl Offline<'_, '_> {
     /// Returns the best copies that this host lacks.
-    fn sources(&self) -> Vec<Stored> {
+    fn sources(&self) -> Vec<StoredReplica> {
         let survivors = self.choices().map(|it| &it.1.survivor);
         survivors
             .filter(|it| it.host != self.survey.hosts.me())
@@ -171,7 +171,7 @@ impl Offline<'_, '_> {
         let is_uncopied = |id: &GroupId| {
             self.catalog.get(*id).is_some() && matches!(self.fates.get(id), Some(Fate::NoCopy(_)))
         };
-        let is_needed = |it: &&Stored| !it.can_send || it.children.iter().any(is_uncopied);
+        let is_needed = |it: &&StoredReplica| !it.can_send || it.children.iter().any(is_uncopied);
         if let Some(source) = sources.iter().find(is_needed) {
             return Err(OpenError::LaterLog(self.survey.name(source.host)));
         }
@@ -182,8 +182,14 @@ impl Offline<'_, '_> {
             .filter(|it| *it.0 != host.me());
         let aside = others.flat_map(|it| &it.1.set_aside).map(|it| it.1);
         let needed: u64 = sources.iter().map(|it| it.size_bytes).chain(aside).sum();
-        match host.disk.snapshots.space_bytes().filter(|it| it.0 < needed) {
-            Some((free, _)) => {
+        match host
+            .disk
+            .snapshots
+            .space()
+            .map(|it| it.free_bytes)
+            .filter(|&it| it < needed)
+        {
+            Some(free) => {
                 let text = format!(
                     "the recovery needs {needed} bytes for the data of the other hosts, but only {free} are free"
                 );
@@ -194,7 +200,7 @@ impl Offline<'_, '_> {
     }
 
     /// Replaces the replica of this host with a copy of another one. Returns false if the copy lacks entries.
-    fn gather(&mut self, source: &Stored, needs_state: bool) -> Result<bool, OpenError> {
+    fn gather(&mut self, source: &StoredReplica, needs_state: bool) -> Result<bool, OpenError> {
         let (id, me) = (source.group(), self.survey.hosts.me());
         let term = self.term_of(id);
         let own = self.survey.inventories[&me]
@@ -226,7 +232,7 @@ impl Offline<'_, '_> {
             let voters = source.first_voters.iter().flat_map(|it| it.0.to_le_bytes());
             write_first_voters(&mut batch, id, &Vec::from_iter(voters));
         }
-        let mut after = 0;
+        let mut after = LogIndex::ZERO;
         if needs_state || source.start().index.0 > 0 {
             let snapshot = self.fetch_state(source)?;
             let hard_state = HardState {
@@ -235,16 +241,21 @@ impl Offline<'_, '_> {
                 commit_index: snapshot.last_included.index,
             };
             write(&mut batch, id, Some(&snapshot), &[], Some(hard_state));
-            after = snapshot.last_included.index.0;
+            after = snapshot.last_included.index;
         }
         write_diverged(&mut batch, id, None);
         self.survey.hosts.write(&batch)?;
-        self.holds.entry(id).or_default().1.insert(me);
-        Ok(complete(self.copy_entries(id, (source.host, me), after))?)
+        self.holds.entry(id).or_default().hosts.insert(me);
+        Ok(complete(self.copy_entries(LogCopy {
+            group: id,
+            from: source.host,
+            to: me,
+            after,
+        }))?)
     }
 
     /// Gives this host a replica of a placed group.
-    fn create(&self, source: &Stored, batch: &mut Batch) {
+    fn create(&self, source: &StoredReplica, batch: &mut Batch) {
         let record = self.catalog.get(source.group());
         let known = record.map(|it| (it.about.name.clone(), it.about.kind.clone()));
         if let Some((name, kind)) = known.or_else(|| source.mark.clone()) {
@@ -267,7 +278,7 @@ impl Offline<'_, '_> {
         }
     }
 
-    fn fetch_state(&mut self, source: &Stored) -> Result<Snapshot, OpenError> {
+    fn fetch_state(&mut self, source: &StoredReplica) -> Result<Snapshot, OpenError> {
         let (group, host, ticket) = (source.group(), source.host, self.survey.hosts.me().0);
         let (position, first) = complete(self.survey.read(host, Request::State(ticket, group, 0)))?;
         let snapshot = Snapshot::decode(position)

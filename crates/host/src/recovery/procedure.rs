@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use almadia::LogIndex;
 use bytes::Bytes;
 
 use super::decision::{Case, Choice, Fate, case_of, cases, decide, is_forgotten};
@@ -29,6 +30,22 @@ const MAX_ROUNDS: usize = 10;
 /// The steps for each host.
 pub(super) type Steps = BTreeMap<HostId, Vec<Step>>;
 
+/// The entries of a group that one host has to get from another one.
+pub(super) struct LogCopy {
+    pub(super) group: GroupId,
+    pub(super) from: HostId,
+    pub(super) to: HostId,
+    pub(super) after: LogIndex,
+}
+
+/// How one attempt of a recovery has frozen a group.
+#[derive(Default)]
+pub(super) struct GroupHold {
+    term: u64,
+    /// The hosts whose replicas are held.
+    pub(super) hosts: BTreeSet<HostId>,
+}
+
 /// One attempt to recover a cluster or a group.
 pub(super) struct Recovery<'h, H> {
     pub(super) survey: Survey<'h, H>,
@@ -38,8 +55,8 @@ pub(super) struct Recovery<'h, H> {
     gatherer: Option<HostId>,
     /// `None` until the hosts are fenced, and for a single group.
     fence: Option<Fence>,
-    /// The term for each affected group, and the hosts whose replicas this attempt has held.
-    pub(super) holds: BTreeMap<GroupId, (u64, BTreeSet<HostId>)>,
+    /// The affected groups.
+    pub(super) holds: BTreeMap<GroupId, GroupHold>,
     /// Whether this is the recovery of a single group, with a given record.
     is_single: bool,
 }
@@ -196,9 +213,10 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         let is_held = |fate: &Fate| matches!(fate, Fate::Continues(_)) || self.gatherer.is_some();
         for (&group, _) in self.fates.iter().filter(|it| is_held(it.1)) {
             let case = &cases[&group];
-            let (term, hosts) = holds
-                .entry(group)
-                .or_insert_with(|| (next_era(case.era()), BTreeSet::new()));
+            let GroupHold { term, hosts } = holds.entry(group).or_insert_with(|| GroupHold {
+                term: next_era(case.era()),
+                hosts: BTreeSet::new(),
+            });
             for copy in case
                 .copies
                 .iter()
@@ -218,22 +236,25 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         steps
     }
 
-    /// Returns each group whose survivor lacks entries, with the hosts of the donor and of the survivor, and the index before these entries.
-    fn behind(&self) -> Vec<(GroupId, HostId, HostId, u64)> {
+    /// Returns the entries that the survivors still need from their donors.
+    fn missing_entries(&self) -> Vec<LogCopy> {
         let behind = self
             .choices()
             .filter(|it| it.1.survivor.host != it.1.donor.host);
-        Vec::from_iter(
-            behind.map(|(id, it)| (id, it.donor.host, it.survivor.host, it.first_missing())),
-        )
+        Vec::from_iter(behind.map(|(group, choice)| LogCopy {
+            group,
+            from: choice.donor.host,
+            to: choice.survivor.host,
+            after: choice.first_missing(),
+        }))
     }
 
     /// Fails before anything has changed, if a host cannot read entries that another one needs.
     pub(super) async fn try_donors(&mut self) -> Result<()> {
         let one_each = BTreeMap::from_iter(
-            self.behind()
+            self.missing_entries()
                 .into_iter()
-                .map(|(group, donor, _, after)| (donor, Request::Entries(group, after))),
+                .map(|it| (it.from, Request::Entries(it.group, it.after.0))),
         );
         self.survey
             .ask_all(one_each.into_iter().collect())
@@ -245,17 +266,17 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     pub(super) async fn prepare(&mut self) -> Result<()> {
         for _ in 0..MAX_ROUNDS {
             let holds = self.missing_holds();
-            let behind = self.behind();
+            let missing = self.missing_entries();
             if !holds.is_empty() {
                 tracing::info!(
                     groups = self.holds.len(),
                     "the recovery stops the affected groups"
                 );
                 self.change(holds).await?;
-            } else if !behind.is_empty() {
+            } else if !missing.is_empty() {
                 // If a donor has removed the entries, the next survey makes it the survivor.
-                for (group, donor, survivor, after) in behind {
-                    self.copy_entries(group, (donor, survivor), after).await?;
+                for copy in missing {
+                    self.copy_entries(copy).await?;
                 }
             } else {
                 return Ok(());
@@ -266,14 +287,15 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 
     /// Sends the entries after an index from one host to another one. Returns false if the first one has removed them meanwhile.
-    pub(super) async fn copy_entries(
-        &mut self,
-        group: GroupId,
-        (from, to): (HostId, HostId),
-        mut after: u64,
-    ) -> Result<bool> {
+    pub(super) async fn copy_entries(&mut self, copy: LogCopy) -> Result<bool> {
+        let LogCopy {
+            group,
+            from,
+            to,
+            mut after,
+        } = copy;
         loop {
-            let request = vec![(from, Request::Entries(group, after))];
+            let request = vec![(from, Request::Entries(group, after.0))];
             let Some(Reply::Data(_, bytes)) = self.survey.ask_all(request).await?.pop() else {
                 return Ok(false);
             };
@@ -283,13 +305,13 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             };
             self.change([(to, vec![self.step(group, Action::Append(bytes))])].into())
                 .await?;
-            after = last.index.0;
+            after = last.index;
         }
     }
 
     /// Returns the term in which this attempt holds a group, or 0.
     pub(super) fn term_of(&self, group: GroupId) -> u64 {
-        self.holds.get(&group).map_or(0, |it| it.0)
+        self.holds.get(&group).map_or(0, |it| it.term)
     }
 
     pub(super) fn step(&self, group: GroupId, action: Action) -> Step {
@@ -479,11 +501,8 @@ impl<'h, H: Hosts> Recovery<'h, H> {
 
 impl Choice {
     /// Returns the index after which the survivor needs the entries of the donor.
-    fn first_missing(&self) -> u64 {
-        self.survivor
-            .reach
-            .committed
-            .max(self.donor.start().index.0)
+    fn first_missing(&self) -> LogIndex {
+        LogIndex(self.survivor.reach.committed).max(self.donor.start().index)
     }
 }
 
@@ -545,7 +564,7 @@ impl Case<'_> {
             about: self.description().filter(|_| self.record.is_none()),
             target: self.target(choice),
             has_lost_parent: self.has_lost_parent,
-            kept: may_return.then_some((last.term.0, last.index.0)),
+            kept: may_return.then_some(last.into()),
             unreadable: unreadable().map(|it| it.replica).collect(),
             barred: unreadable()
                 .filter(|it| it.has_disk && it.is_later_than(&choice.donor.reach))

@@ -12,7 +12,7 @@ use crate::log::GroupId;
 use crate::membership::{Fence, HostId, Member, ReplicaId};
 use crate::placement::Amendment;
 use crate::service::format::decode_own;
-use crate::storage::Reach;
+use crate::storage::{EntryId, Reach};
 use crate::transport::{NoReply, report_undecodable};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub(crate) enum Request {
     State(u64, GroupId, u64),
     Positions(Pausing),
     /// Asks for the data of groups, with the ticket of the caller. The reply covers as many of them as fit into about one piece.
-    Copies(u64, Vec<Wanted>),
+    Copies(u64, Vec<CopyRequest>),
     /// Asks for a piece of a file that was set aside, from this offset on.
     File(String, u64),
     /// Stores the fence, and takes the steps. The reply follows when all this is durable.
@@ -100,14 +100,14 @@ pub(crate) struct ReplicaPosition {
     pub(crate) group: GroupId,
     pub(crate) replica: ReplicaId,
     pub(crate) term: u64,
-    pub(crate) lead: Option<Lead>,
+    pub(crate) lead: Option<LeaderPosition>,
 }
 
 /// What a leader knows after its first commit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Lead {
-    /// The term and the index of the last committed entry.
-    pub(crate) commit: (u64, u64),
+pub(crate) struct LeaderPosition {
+    /// The last committed entry.
+    pub(crate) commit: EntryId,
     /// The voters, and the former voters during a joint change.
     pub(crate) voters: [Vec<ReplicaId>; 2],
     /// Whether the replica has led, and has appended no write, since the pause of the caller has begun.
@@ -115,18 +115,25 @@ pub(crate) struct Lead {
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct CopyRequest {
     pub(crate) group: GroupId,
-    /// The entries after this term and index, up to a committed index. `None` asks for the state.
-    pub(crate) entries: Option<((u64, u64), u64)>,
+    /// `None` asks for the state.
+    pub(crate) entries: Option<EntryRange>,
+}
+
+/// The entries after one entry, up to a committed index.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct EntryRange {
+    pub(crate) after: EntryId,
+    pub(crate) until: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Copied {
-    /// The term and the index of a state, and its first piece.
-    State((u64, u64), Bytes),
-    /// Entries up to this term and index.
-    Entries((u64, u64), Bytes),
+    /// The last entry of a state, and its first piece.
+    State(EntryId, Bytes),
+    /// Entries up to this one.
+    Entries(EntryId, Bytes),
     /// The log no longer contains the entries.
     Gone,
     NotNow,
@@ -144,7 +151,7 @@ pub(crate) enum Failure {
 pub(crate) type Outcome = Result<Reply, Failure>;
 
 /// A request, and the host for it.
-pub(crate) struct Question {
+pub(crate) struct AddressedRequest {
     pub(crate) to: HostId,
     /// The host may have joined after the last entry that this one has.
     pub(crate) member: Option<Member>,
@@ -156,7 +163,7 @@ pub(crate) trait Hosts {
     fn me(&self) -> HostId;
 
     /// Sends requests at the same time. Returns their outcomes in the same order.
-    async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome>;
+    async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome>;
 
     async fn pause(&mut self, ticks: u64);
 
@@ -181,7 +188,7 @@ pub(crate) struct Inventory {
     pub(super) has_leases: bool,
     /// The highest index of the catalog on which the host has acted.
     pub(super) acted: u64,
-    pub(super) replicas: Vec<Stored>,
+    pub(super) replicas: Vec<StoredReplica>,
     /// The names of the files that recoveries have set aside, with their sizes.
     pub(super) set_aside: Vec<(String, u64)>,
 }
@@ -197,15 +204,15 @@ pub(crate) struct Lineup {
 
 /// One replica in an inventory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct StoredReplica {
     pub(super) host: HostId,
     pub(super) replica: ReplicaId,
     /// The name and the kind of a placed group.
     pub(super) mark: Option<(String, String)>,
     pub(super) first_voters: Vec<ReplicaId>,
     pub(super) reach: Reach,
-    /// The term and the index of the entry before the first one in the log.
-    pub(super) begins_after: (u64, u64),
+    /// The entry before the first one in the log.
+    pub(super) begins_after: EntryId,
     /// The term of the last recovery that has held the replica, or 0.
     pub(super) era: u64,
     /// The members at the commit index, and after each later change. Empty if only a closed state machine knows them.
@@ -238,7 +245,7 @@ impl Lineup {
     }
 }
 
-impl Stored {
+impl StoredReplica {
     pub(super) const fn group(&self) -> GroupId {
         self.reach.group_id()
     }
@@ -248,7 +255,7 @@ impl Stored {
     }
 
     pub(super) fn start(&self) -> LogId {
-        LogId::new(self.begins_after.0, self.begins_after.1)
+        self.begins_after.log_id()
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::decision::Fate;
 use super::procedure::Recovery;
-use super::protocol::{Failure, Hosts, Stored};
+use super::protocol::{Failure, Hosts, StoredReplica};
 use super::survey::Survey;
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
@@ -90,7 +90,7 @@ async fn may_have_data(
     survey.require(vec![survey.hosts.me()]).await?;
     let failures = survey.collect(asked.iter().copied()).await;
     let mut copies = survey.inventories.values().flat_map(|it| &it.replicas);
-    Ok(!failures.keys().all(is_listed) || copies.any(Stored::has_data))
+    Ok(!failures.keys().all(is_listed) || copies.any(StoredReplica::has_data))
 }
 
 fn check_hosts(

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::decision::{Inventories, case_of};
-use super::protocol::{Failure, Hosts, Outcome, Question, Reply, Request};
+use super::protocol::{AddressedRequest, Failure, Hosts, Outcome, Reply, Request};
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Member, ReplicaId};
@@ -75,7 +75,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
 
     async fn send(&mut self, requests: Vec<(HostId, Request)>) -> Vec<(HostId, Outcome)> {
         let asked = Vec::from_iter(requests.iter().map(|it| it.0));
-        let question = |(to, request)| Question {
+        let question = |(to, request)| AddressedRequest {
             to,
             member: self.names.get(&to).cloned(),
             request,

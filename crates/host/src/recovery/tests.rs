@@ -2,7 +2,9 @@ use std::collections::BTreeSet;
 
 use super::decision::{Fate, Inventories, cases, decide};
 use super::procedure::plan;
-use super::protocol::{Failure, Hosts, Inventory, Lineup, Outcome, Question, Reply, Stored};
+use super::protocol::{
+    AddressedRequest, Failure, Hosts, Inventory, Lineup, Outcome, Reply, StoredReplica,
+};
 use crate::error::recovery::RecoveryError;
 use crate::membership::{FIRST_GROUP, Member, next_era};
 use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Policy};
@@ -12,8 +14,8 @@ use crate::storage::Reach;
 const GROUP: u64 = 7;
 
 /// Returns an intact replica of a group with the voters 1, 2 and 3. All its entries have this term.
-fn copy(host: u64, term: u64, index: u64) -> Stored {
-    Stored {
+fn copy(host: u64, term: u64, index: u64) -> StoredReplica {
+    StoredReplica {
         host,
         replica: host,
         mark: None,
@@ -43,16 +45,16 @@ fn copy(host: u64, term: u64, index: u64) -> Stored {
     }
 }
 
-fn fate(copies: impl IntoIterator<Item = Stored>, gatherer: Option<u64>) -> Fate {
+fn fate(copies: impl IntoIterator<Item = StoredReplica>, gatherer: Option<u64>) -> Fate {
     fate_in(&Catalog::default(), copies, gatherer)
 }
 
 fn fate_in(
     catalog: &Catalog,
-    copies: impl IntoIterator<Item = Stored>,
+    copies: impl IntoIterator<Item = StoredReplica>,
     gatherer: Option<u64>,
 ) -> Fate {
-    let inventory = |it: Stored| {
+    let inventory = |it: StoredReplica| {
         (
             it.host,
             Inventory {
@@ -68,7 +70,7 @@ fn fate_in(
 }
 
 /// Returns the hosts of the survivor and of the donor.
-fn chosen(copies: impl IntoIterator<Item = Stored>, gatherer: Option<u64>) -> (u64, u64) {
+fn chosen(copies: impl IntoIterator<Item = StoredReplica>, gatherer: Option<u64>) -> (u64, u64) {
     match fate(copies, gatherer) {
         Fate::Continues(choice) => (choice.survivor.host, choice.donor.host),
         other @ (Fate::Unaffected | Fate::NoCopy(_)) => panic!("{other:?}"),
@@ -77,7 +79,7 @@ fn chosen(copies: impl IntoIterator<Item = Stored>, gatherer: Option<u64>) -> (u
 
 #[test]
 fn a_failed_replica_counts_for_the_majority() {
-    let failed = Stored {
+    let failed = StoredReplica {
         is_running: false,
         is_working: false,
         ..copy(2, 2, 9)
@@ -98,7 +100,7 @@ fn a_joint_membership_needs_both_majorities() {
     assert_eq!(
         chosen(
             [
-                Stored {
+                StoredReplica {
                     lineups,
                     ..copy(1, 2, 9)
                 },
@@ -122,7 +124,7 @@ fn a_voter_gets_the_entries_of_a_learner() {
 
 #[test]
 fn an_intact_log_is_combined_with_another_state() {
-    let without_state = Stored {
+    let without_state = StoredReplica {
         has_state: false,
         ..copy(2, 2, 9)
     };
@@ -137,7 +139,7 @@ fn a_log_that_no_state_reaches_is_not_used() {
         index: 9,
         terms: vec![(2, 8)],
     };
-    let later = Stored {
+    let later = StoredReplica {
         has_state: false,
         reach,
         begins_after: (2, 8),
@@ -149,7 +151,7 @@ fn a_log_that_no_state_reaches_is_not_used() {
 
 #[test]
 fn only_damaged_copies_are_reported() {
-    let damaged = Stored {
+    let damaged = StoredReplica {
         has_log: false,
         ..copy(1, 2, 9)
     };
@@ -163,7 +165,7 @@ fn a_gatherer_gets_the_latest_log_of_a_group_with_a_majority() {
 
 #[test]
 fn an_interrupted_recovery_is_completed() {
-    let held = Stored {
+    let held = StoredReplica {
         era: 1_000_000_000,
         ..copy(1, 2, 5)
     };
@@ -192,7 +194,7 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
         }],
         ..Amendment::default()
     }));
-    let survivor = |copies: Vec<Stored>| match fate_in(&catalog, copies, None) {
+    let survivor = |copies: Vec<StoredReplica>| match fate_in(&catalog, copies, None) {
         Fate::Continues(choice) => choice.survivor.host,
         other @ (Fate::Unaffected | Fate::NoCopy(_)) => panic!("{other:?}"),
     };
@@ -209,8 +211,8 @@ impl Hosts for Alone {
         self.0.replicas[0].host
     }
 
-    async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome> {
-        let answer = |it: &Question| match it.to == self.me() {
+    async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome> {
+        let answer = |it: &AddressedRequest| match it.to == self.me() {
             true => Ok(Reply::Inventory(Box::new(self.0.clone()))),
             false => Err(Failure::Silence),
         };
@@ -234,7 +236,7 @@ fn a_host_that_waits_to_join_makes_no_plan() {
         };
         let mut hosts = Alone(Inventory {
             names: (1..=4).map(|id| (id, member(id))).collect(),
-            replicas: vec![Stored {
+            replicas: vec![StoredReplica {
                 reach,
                 ..copy(host, 2, 5)
             }],

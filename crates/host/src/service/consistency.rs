@@ -1,6 +1,6 @@
 //! What the replicas of one group tell each other outside of the log, and what follows from it.
 //!
-//! A replica sends its [`Standing`] to the others: the version of its program, and how far it has compared. It falls silent when it has
+//! A replica sends its [`DigestReport`] to the others: the version of its program, and how far it has compared. It falls silent when it has
 //! compared everything, and has no questions.
 //!
 //! * `stamps` gives the commands of a leader their time, from the `clocks` of the hosts. `versions` decides when the version of the group
@@ -30,7 +30,7 @@ use self::checksums::Checksums;
 pub(crate) use self::clocks::{Clocks, Moment};
 use self::settling::Settling;
 pub(crate) use self::stamps::Due;
-use self::stream::{Answer, Doubts, Offer, Question, Span, Stream, Verdict};
+use self::stream::{Answer, Doubts, ItemRequest, Offer, Span, Stream, Verdict};
 pub(crate) use self::versions::{KindVersion, Progress};
 use super::format::decode_own;
 use super::value::Value;
@@ -41,7 +41,7 @@ use crate::situations::situation;
 use crate::small::{SMALL_BYTES, grow_map};
 use crate::transport::report_undecodable;
 use crate::tuning::{
-    BUSY_STANDING_TICKS, ELECTION_TICKS, FRESH_STANDING_TICKS, IDLE_STANDING_TICKS, RESULT_LIMITS,
+    BUSY_REPORT_TICKS, ELECTION_TICKS, FRESH_REPORT_TICKS, IDLE_REPORT_TICKS, RESULT_LIMITS,
     STATE_LIMITS, UNANSWERED_TICKS,
 };
 
@@ -51,8 +51,9 @@ const KINDS: [CheckKind; 2] = [CheckKind::Results, CheckKind::States];
 /// The content of a [`Frame::Note`](crate::transport::wire::Frame::Note), as MessagePack. A host ignores a note that it does not know.
 #[derive(Debug, Serialize, Deserialize)]
 enum Note {
-    Standing(Box<Standing>),
-    Question(CheckKind, Question),
+    #[serde(rename = "Standing")]
+    Report(Box<DigestReport>),
+    Question(CheckKind, ItemRequest),
     /// The number is the start of the sender.
     Answer(CheckKind, u32, Answer),
     /// All results that a sleeping follower keeps.
@@ -64,22 +65,22 @@ enum Note {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Standing {
+struct DigestReport {
     /// The number of the start of the replica.
     start: u32,
     /// The milliseconds since 1970.
     clock: u64,
     version: u32,
     is_paused: bool,
-    /// Whether the sender waits for a standing of the receiver.
+    /// Whether the sender waits for a report of the receiver.
     asks: bool,
     offers: [Offer; 2],
     /// The comparisons of the sender with each other replica. A placed sender also lists itself, unless it runs an earlier release.
     verdicts: LiteMap<ReplicaId, [Verdict; 2]>,
 }
 
-impl Standing {
-    /// Returns whether this standing is from or for another replica on the host of `replica`. A frame names only hosts, and a replica that
+impl DigestReport {
+    /// Returns whether this report is from or for another replica on the host of `replica`. A frame names only hosts, and a replica that
     /// a recovery has replaced can still run there, with another history.
     fn mistakes(&self, replica: NodeId) -> bool {
         let is_beside = |&it: &ReplicaId| it.host() == ReplicaId::of(replica).host();
@@ -87,7 +88,7 @@ impl Standing {
     }
 }
 
-/// What follows the [`Note`] with a standing of a service. Earlier releases neither send nor read it.
+/// What follows the [`Note`] with a report of a service. Earlier releases neither send nor read it.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Supplement {
     /// The highest version to which the group may rise.
@@ -108,7 +109,7 @@ fn after_note(note: &[u8]) -> (Option<Supplement>, Vec<u64>) {
     )
 }
 
-/// What a replica keeps of the last [`Standing`] of another one.
+/// What a replica keeps of the last [`DigestReport`] of another one.
 struct Peer {
     start: u32,
     version: u32,
@@ -127,26 +128,26 @@ struct Peer {
 }
 
 impl Peer {
-    fn new(standing: &Standing, more: Option<Supplement>, me: NodeId, tick: u64) -> Self {
-        let thirds = standing
+    fn new(report: &DigestReport, more: Option<Supplement>, me: NodeId, tick: u64) -> Self {
+        let thirds = report
             .verdicts
             .iter()
             .filter(|it| *it.0 != ReplicaId::of(me));
         let agreed = |it: Verdict| if it.differs.is_none() { it.compared } else { 0 };
         Self {
-            start: standing.start,
-            version: standing.version,
-            is_paused: standing.is_paused,
-            asks: standing.asks,
-            allows: more.map_or(standing.version, |it| it.allows),
+            start: report.start,
+            version: report.version,
+            is_paused: report.is_paused,
+            asks: report.asks,
+            allows: more.map_or(report.version, |it| it.allows),
             is_incomplete: more.is_some_and(|it| it.is_incomplete),
             dropped_by: more.map_or(0, |it| it.dropped_by),
-            verdicts: standing
+            verdicts: report
                 .verdicts
                 .get(&ReplicaId::of(me))
                 .copied()
                 .unwrap_or_default(),
-            last_state: standing.offers[CheckKind::States as usize].span.1,
+            last_state: report.offers[CheckKind::States as usize].span.last,
             agreed: thirds.map(|(&id, it)| (id, it.map(agreed))).collect(),
             tick,
         }
@@ -207,7 +208,7 @@ pub(crate) struct Condition {
     pub(crate) is_paused: bool,
     /// Whether a call of `verify` waits.
     pub(crate) is_verifying: bool,
-    /// False for the first group, whose standings spread the clocks right after a start, and beside hosts of earlier releases.
+    /// False for the first group, whose reports spread the clocks right after a start, and beside hosts of earlier releases.
     pub(crate) may_be_quiet: bool,
     /// See [`Progress::has_read`].
     pub(crate) has_read: bool,
@@ -225,8 +226,7 @@ pub(crate) enum Likeness {
 #[derive(Default)]
 struct Schedule {
     agenda: Agenda,
-    /// The time of a timer that is still due after commands, and the ticks of the first and the last of them.
-    overdue: Option<Box<(u64, u64, u64)>>,
+    overdue: Option<Box<stamps::Overdue>>,
     /// Only a placed group has this.
     kind: Option<KindVersion>,
     rise: Option<Box<versions::Rise>>,
@@ -256,13 +256,13 @@ pub(crate) struct Checks {
     settling: Settling,
     /// Exists while a call of `verify` waits, or a checksum is computed.
     checksums: Option<Box<Checksums>>,
-    /// The tick of the last standings.
+    /// The tick of the last reports.
     sent: Option<u64>,
-    /// The number of ticks from the last standings to the next ones.
+    /// The number of ticks from the last reports to the next ones.
     period: u64,
-    /// The number of standings since the last note or item.
+    /// The number of reports since the last note or item.
     unanswered: u8,
-    /// The tick since which this replica has asked all others for their standings.
+    /// The tick since which this replica has asked all others for their reports.
     asks_since: Option<u64>,
     /// The notes that have to be sent.
     pub(crate) outbox: Vec<(NodeId, Bytes)>,
@@ -292,7 +292,7 @@ impl Checks {
             settling: Settling::default(),
             checksums: None,
             sent: None,
-            period: BUSY_STANDING_TICKS,
+            period: BUSY_REPORT_TICKS,
             unanswered: 0,
             asks_since: None,
             outbox: Vec::new(),
@@ -342,7 +342,7 @@ impl Checks {
 
     fn fresh(&self, id: NodeId, tick: u64) -> Option<&Peer> {
         let peer = self.peers.get(&id)?;
-        (tick - peer.tick <= FRESH_STANDING_TICKS).then_some(peer)
+        (tick - peer.tick <= FRESH_REPORT_TICKS).then_some(peer)
     }
 
     fn send(&mut self, to: NodeId, note: &Note) {
@@ -376,10 +376,10 @@ impl Checks {
 
     /// Ends the long waits for replicas that have not answered.
     pub(crate) fn ask_soon(&mut self) {
-        (self.unanswered, self.period) = (0, self.period.min(IDLE_STANDING_TICKS));
+        (self.unanswered, self.period) = (0, self.period.min(IDLE_REPORT_TICKS));
     }
 
-    /// Plans one standing for a host that has come back, and that probably still opens its groups. Returns false if one is planned
+    /// Plans one report for a host that has come back, and that probably still opens its groups. Returns false if one is planned
     /// soon enough. `is_checking` is the last result of [`Self::tick`].
     pub(crate) const fn ask_once(&mut self, is_checking: bool) -> bool {
         let asks = !is_checking || self.unanswered == MAX_UNANSWERED;
@@ -389,7 +389,7 @@ impl Checks {
         asks
     }
 
-    /// Returns whether this replica needs the standings of all others again and again.
+    /// Returns whether this replica needs the reports of all others again and again.
     fn asks_all(&self, own: Condition) -> bool {
         own.is_verifying
             || self.is_service()
@@ -406,7 +406,7 @@ impl Checks {
         self.is_done() && !self.peers.values().any(|it| it.asks)
     }
 
-    /// Sends the standings that are due. Returns false if there is nothing to do before the next item, note or call of `verify`,
+    /// Sends the reports that are due. Returns false if there is nothing to do before the next item, note or call of `verify`,
     /// or before a lost host comes back.
     pub(crate) fn tick(
         &mut self,
@@ -424,12 +424,12 @@ impl Checks {
             return false;
         }
         let usual = match own.is_idle {
-            true => IDLE_STANDING_TICKS,
-            false => BUSY_STANDING_TICKS,
+            true => IDLE_REPORT_TICKS,
+            false => BUSY_REPORT_TICKS,
         };
         let period = |unanswered| usual.max(UNANSWERED_TICKS[usize::from(unanswered)]);
         self.period = period(self.unanswered);
-        // Writes wait for the first standings, and these are lost if another host opens the group later.
+        // Writes wait for the first reports, and these are lost if another host opens the group later.
         let is_new = self.is_service() && asks_all && tick < ELECTION_TICKS;
         if tick < self.due() && !is_new {
             return true;
@@ -440,7 +440,7 @@ impl Checks {
         let mut others = members.members();
         others.retain(|&id| id != self.me);
         self.peers
-            .retain(|id, it| others.contains(id) || tick - it.tick <= FRESH_STANDING_TICKS);
+            .retain(|id, it| others.contains(id) || tick - it.tick <= FRESH_REPORT_TICKS);
         others.iter().for_each(|&id| self.advance(id, tick));
         self.streams
             .iter_mut()
@@ -466,7 +466,7 @@ impl Checks {
                 continue;
             }
             has_asked |= asks;
-            let standing = Standing {
+            let report = DigestReport {
                 start: self.start,
                 clock,
                 version: self.version(),
@@ -475,8 +475,8 @@ impl Checks {
                 offers: self.streams.each_ref().map(|it| it.offer(to)),
                 verdicts: verdicts.clone(),
             };
-            let seconds = standing.offers.map(|it| it.second.unwrap_or(0));
-            self.send_with(to, &Note::Standing(Box::new(standing)), more, &seconds);
+            let seconds = report.offers.map(|it| it.second.unwrap_or(0));
+            self.send_with(to, &Note::Report(Box::new(report)), more, &seconds);
         }
         has_asked
     }
@@ -486,18 +486,18 @@ impl Checks {
         self.streams.iter().any(|it| it.is_open(with))
     }
 
-    /// Returns the tick of the next standings.
+    /// Returns the tick of the next reports.
     fn due(&self) -> u64 {
         let due = self.sent.map_or(0, |it| it + self.period);
         due.max(self.settling.until)
     }
 
-    /// Returns the number of ticks until the next standings.
+    /// Returns the number of ticks until the next reports.
     pub(crate) fn until_due(&self, tick: u64) -> u64 {
         self.due().saturating_sub(tick).max(1)
     }
 
-    /// Forgets the other replicas if everything is compared with them. Their next standings contain all that is needed.
+    /// Forgets the other replicas if everything is compared with them. Their next reports contain all that is needed.
     pub(crate) fn forget_if_done(&mut self) {
         if self.is_done() {
             self.peers = LiteMap::new();
@@ -527,23 +527,23 @@ impl Checks {
             .inspect_err(|_| report_undecodable("note", Some(HostId::of_member(from))));
         let (more, seconds) = after_note(note);
         match decoded.ok()? {
-            Note::Standing(standing) => {
-                note_clock(standing.clock);
-                let is_foreign = standing.mistakes(from) || standing.mistakes(self.me);
+            Note::Report(report) => {
+                note_clock(report.clock);
+                let is_foreign = report.mistakes(from) || report.mistakes(self.me);
                 if situation("a standing concerns another replica", is_foreign)
                     && !planted!(ServiceOtherReplica)
                 {
                     return None;
                 }
                 self.settling.until = 0;
-                let is_new = self.start_of(from) != Some(standing.start);
+                let is_new = self.start_of(from) != Some(report.start);
 
-                let peer = Peer::new(&standing, more, self.me, tick);
+                let peer = Peer::new(&report, more, self.me, tick);
                 for (at, stream) in self.streams.iter_mut().enumerate() {
                     if is_new {
                         stream.forget(from);
                     }
-                    let mut offer = standing.offers[at];
+                    let mut offer = report.offers[at];
                     offer.second = seconds.get(at).copied();
                     stream.offered(from, offer, peer.verdicts[at].done);
                 }
@@ -619,7 +619,7 @@ impl Checks {
                 .map(|it| it.verdict(id))
                 .zip(peer.verdicts);
             let is_denied = |other: Verdict, span: &Span| {
-                self.is_service() && other.differs.is_none() && other.compared >= span.1
+                self.is_service() && other.differs.is_none() && other.compared >= span.last
             };
             verdicts.find_map(|(own, other)| {
                 Some((id, own.differs.filter(|it| !is_denied(other, it))?))
@@ -656,7 +656,7 @@ impl Checks {
             let span = differs(witness)?;
             let agrees = |id: NodeId| {
                 let mut agreed = peer.agreed.iter();
-                agreed.any(|it| it.0 == ReplicaId::of(id) && it.1[at] >= span.1)
+                agreed.any(|it| it.0 == ReplicaId::of(id) && it.1[at] >= span.last)
             };
             planted!(ServiceOneWitness => return Some(span));
             let is_witness = |id| id == witness || differs(id).is_some() && agrees(id);
@@ -666,7 +666,7 @@ impl Checks {
 
     /// Returns whether a replica is silent, or will not reach an index.
     fn is_away(&self, id: NodeId, index: u64, tick: u64) -> bool {
-        let is_overdue = |since: u64| tick - since > FRESH_STANDING_TICKS;
+        let is_overdue = |since: u64| tick - since > FRESH_REPORT_TICKS;
         match self.fresh(id, tick) {
             // A replica pauses as soon as it knows that it differs, and this one may need longer.
             Some(peer) => peer.is_paused && peer.last_state < index,

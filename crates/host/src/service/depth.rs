@@ -36,7 +36,7 @@ pub(super) fn check(value: &impl Serialize, steps: &Steps) -> Result<(), String>
 }
 
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct Shape {
     /// The names of the fields that `skip_serializing_if` has left out.
     pub(super) skipped: Vec<&'static str>,
     /// Whether a `u128` has the bits of a negative `i64`.
@@ -47,41 +47,41 @@ pub(super) struct Survey {
     pub(super) hash_sets: Vec<usize>,
 }
 
-/// Does the work of [`check`] and of [`survey`] in one pass.
-pub(super) fn checked_survey(value: &impl Serialize) -> Result<Survey, String> {
-    let survey = RefCell::default();
-    let checked = value.serialize(Level(0, &(&Steps::default(), Some(&survey))));
+/// Does the work of [`check`] and of [`shape`] in one pass.
+pub(super) fn checked_shape(value: &impl Serialize) -> Result<Shape, String> {
+    let shape = RefCell::default();
+    let checked = value.serialize(Level(0, &(&Steps::default(), Some(&shape))));
     checked.map_err(|it| it.to_string())?;
-    Ok(survey.into_inner())
+    Ok(shape.into_inner())
 }
 
-pub(super) fn survey(value: &impl Serialize, steps: &Steps) -> Survey {
-    let survey = RefCell::default();
-    drop(value.serialize(Level(0, &(steps, Some(&survey)))));
-    survey.into_inner()
+pub(super) fn shape(value: &impl Serialize, steps: &Steps) -> Shape {
+    let shape = RefCell::default();
+    drop(value.serialize(Level(0, &(steps, Some(&shape)))));
+    shape.into_inner()
 }
 
 #[derive(Clone, Copy)]
-struct Level<'a>(usize, &'a (&'a Steps, Option<&'a RefCell<Survey>>));
+struct Level<'a>(usize, &'a (&'a Steps, Option<&'a RefCell<Shape>>));
 
 /// Whether a value is encoded like `None`.
 type IsNil = Result<bool, Refusal>;
 
 impl Level<'_> {
     fn skip(self, name: &'static str) {
-        if let Some(mut survey) = self
+        if let Some(mut shape) = self
             .1
             .1
             .map(RefCell::borrow_mut)
             .filter(|it| !it.skipped.contains(&name))
         {
-            survey.skipped.push(name);
+            shape.skipped.push(name);
         }
     }
 
     fn begin_list(self) -> Self {
-        if let Some(survey) = self.1.1 {
-            survey.borrow_mut().lists += 1;
+        if let Some(shape) = self.1.1 {
+            shape.borrow_mut().lists += 1;
         }
         self
     }
@@ -139,9 +139,9 @@ impl Serializer for Level<'_> {
     /// Serde has no call for sets. But each set passes itself to this method, so its type shows here.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> IsNil {
         let outer = || type_name::<I>().split('<').next().unwrap_or_default();
-        if let Some(survey) = self.1.1.filter(|_| outer().ends_with("HashSet")) {
-            let survey = &mut *survey.borrow_mut();
-            survey.hash_sets.push(survey.lists);
+        if let Some(shape) = self.1.1.filter(|_| outer().ends_with("HashSet")) {
+            let shape = &mut *shape.borrow_mut();
+            shape.hash_sets.push(shape.lists);
         }
         self.begin_list();
         for element in elements {
@@ -151,12 +151,12 @@ impl Serializer for Level<'_> {
     }
 
     fn serialize_u128(self, number: u128) -> IsNil {
-        if let Some(survey) = self
+        if let Some(shape) = self
             .1
             .1
             .filter(|_| (i128::from(i64::MIN)..0).contains(&(number as i128)))
         {
-            survey.borrow_mut().has_huge_number = true;
+            shape.borrow_mut().has_huge_number = true;
         }
         Ok(false)
     }

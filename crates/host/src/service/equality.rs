@@ -6,7 +6,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::depth::survey;
+use super::depth::shape;
 use super::format::decode;
 use super::reading::{Reading, describe};
 use super::structure::{Change, Difference};
@@ -55,7 +55,7 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     let needs_rewrite =
         !hidden.is_empty() || !is_comparable(&mine.value) || !is_comparable(&theirs.value);
     // The values can be large.
-    let skipped = is_other_version.then(|| survey(&theirs.value, &steps).skipped);
+    let skipped = is_other_version.then(|| shape(&theirs.value, &steps).skipped);
     drop((mine.value, theirs.value));
     if needs_rewrite && are_equal_without::<T>([own, other], &hidden)? {
         return Some(true);

@@ -13,7 +13,7 @@ use std::ops::Range;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::depth::{Survey, survey};
+use super::depth::{Shape, shape};
 use super::format::{decode, decode_and_compare, encode};
 use super::structure::{Change, Difference, has_all_values};
 use super::value::Value;
@@ -59,13 +59,13 @@ impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
     fn new(bytes: &'a [u8], steps: &'a Steps, decoded: (T, Vec<Difference>)) -> Self {
         let (value, mut differences) = decoded;
         let needs_survey = |it: &Difference| matches!(it.change, Change::Lost | Change::Widened);
-        let Survey {
+        let Shape {
             skipped,
             has_huge_number,
             ..
         } = match differences.iter().any(needs_survey) {
-            true => survey(&value, steps),
-            false => Survey::default(),
+            true => shape(&value, steps),
+            false => Shape::default(),
         };
         differences.retain(|it| match it.change {
             Change::Lost => !(it.is_blank && skipped.contains(&&*it.field)),

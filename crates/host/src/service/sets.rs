@@ -5,23 +5,23 @@
 
 use serde::Serialize;
 
-use super::depth::checked_survey;
+use super::depth::checked_shape;
 use super::digest_of;
 use super::format::write;
 use super::value::{Shape, Value, head};
 
 /// Encodes a value, so that equal hash sets have the same digest.
 pub(crate) fn encode_sorted(value: &impl Serialize) -> Result<Vec<u8>, String> {
-    let (survey, mut bytes) = (checked_survey(value)?, Vec::new());
+    let (shape, mut bytes) = (checked_shape(value)?, Vec::new());
     write(value, &mut bytes)?;
-    let encoded = (!survey.hash_sets.is_empty()).then(|| Value::split(&bytes));
+    let encoded = (!shape.hash_sets.is_empty()).then(|| Value::split(&bytes));
     let Some((encoded, _)) = encoded.flatten() else {
         return Ok(bytes);
     };
     let (mut sorted, mut lists) = (Vec::with_capacity(bytes.len()), 0);
-    copy(encoded, &survey.hash_sets, &mut lists, &mut sorted);
+    copy(encoded, &shape.hash_sets, &mut lists, &mut sorted);
     // A type can have another shape each time. The numbers would then name the wrong lists.
-    Ok(if lists == survey.lists { sorted } else { bytes })
+    Ok(if lists == shape.lists { sorted } else { bytes })
 }
 
 /// `lists` counts the lists that have begun.

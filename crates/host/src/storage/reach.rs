@@ -46,6 +46,43 @@ pub struct Reach {
     pub terms: Vec<(u64, u64)>,
 }
 
+/// The id of an entry in the formats of the host. It is encoded as a pair, even where other structs are maps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "(u64, u64)", into = "(u64, u64)")]
+pub(crate) struct EntryId {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+impl EntryId {
+    pub(crate) const ZERO: Self = Self { term: 0, index: 0 };
+
+    pub(crate) const fn log_id(self) -> LogId {
+        LogId::new(self.term, self.index)
+    }
+}
+
+impl From<LogId> for EntryId {
+    fn from(id: LogId) -> Self {
+        Self {
+            term: id.term.0,
+            index: id.index.0,
+        }
+    }
+}
+
+impl From<(u64, u64)> for EntryId {
+    fn from((term, index): (u64, u64)) -> Self {
+        Self { term, index }
+    }
+}
+
+impl From<EntryId> for (u64, u64) {
+    fn from(id: EntryId) -> Self {
+        (id.term, id.index)
+    }
+}
+
 impl Reach {
     pub(crate) const fn group_id(&self) -> GroupId {
         GroupId(self.group)

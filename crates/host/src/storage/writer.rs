@@ -10,7 +10,7 @@ use super::host::read_acted;
 use crate::files::AnyFiles;
 use crate::log::{Batch, Cleaning, Log, LogError, Need};
 use crate::membership::CATALOG;
-use crate::snapshots::Snapshots;
+use crate::snapshots::{DiskSpace, Snapshots};
 use crate::tuning::TIGHT_BYTES;
 
 /// A write takes the next waiting batch only while it is smaller than this, in bytes.
@@ -187,7 +187,10 @@ impl Writer {
 
     /// Returns the free space, if the disk can fill soon. The catalog then needs space for a snapshot, or it could miss the deletions.
     fn review_space(&self, log: &Log<AnyFiles>) -> Option<u64> {
-        let (free, size) = self.snapshots.space_bytes()?;
+        let DiskSpace {
+            free_bytes: free,
+            size_bytes: size,
+        } = self.snapshots.space()?;
         metrics::gauge!("almadia_disk_free_bytes").set(free as f64);
         metrics::gauge!("almadia_disk_size_bytes").set(size as f64);
         (free.saturating_sub(TIGHT_BYTES) / 2 < log.max_bytes()).then_some(())?;

@@ -148,7 +148,13 @@ fn each_type_that_is_decoded_has_samples() {
             .split("\n#[derive(")
             .skip(1)
             .filter_map(|it| it.split_once(")]"));
-        for (_, item) in items.filter(|it| it.0.contains("Deserialize")) {
+        // These are encoded as other types, so their names are in no description.
+        let is_wrapper = |item: &str| {
+            ["#[serde(transparent", "#[serde(from"]
+                .iter()
+                .any(|it| item.trim_start().starts_with(it))
+        };
+        for (_, item) in items.filter(|it| it.0.contains("Deserialize") && !is_wrapper(it.1)) {
             let mut words = item
                 .split_whitespace()
                 .skip_while(|it| !["struct", "enum"].contains(it));

@@ -23,7 +23,7 @@ impl Transport {
             features: self.own_features,
             others: self.features_of_peers(),
             fence: self.fence.clone(),
-            is_blank: self.standing().is_blank,
+            is_blank: self.fence_status().is_blank,
             terms: self
                 .own_features
                 .has(Features::BOUNDS)

@@ -2,15 +2,15 @@
 
 use super::wire::{Answer, Hello};
 use super::{Report, Role, Transport};
-use crate::membership::{Features, Fence, Standing};
+use crate::membership::{Features, Fence, FenceStatus};
 
 impl Transport {
     pub(crate) const fn fence(&self) -> Option<&Fence> {
         self.fence.as_ref()
     }
 
-    pub(super) fn standing(&self) -> Standing<'_> {
-        Standing {
+    pub(super) fn fence_status(&self) -> FenceStatus<'_> {
+        FenceStatus {
             host: self.identity().replica,
             fence: self.fence(),
             is_blank: self.starts.is_empty(),
@@ -21,7 +21,7 @@ impl Transport {
     ///
     /// Such a caller has nothing to send. If it were admitted, this directory would no longer be blank, and would still lack the fence.
     pub(super) fn are_both_new(&self, hello: &Hello) -> bool {
-        let (identity, own) = (self.identity(), self.standing());
+        let (identity, own) = (self.identity(), self.fence_status());
         let is_founder = |id| identity.plan.iter().any(|it| it.members.contains_key(&id));
         let is_new = own.is_blank && own.fence.is_none() && !is_founder(identity.replica);
         is_new && hello.is_blank && hello.fence.is_none() && !is_founder(hello.from)
@@ -49,12 +49,12 @@ impl Transport {
 
     /// Compares the fences of this host and of a caller from the same cluster. Returns the answer if one of them is excluded.
     pub(super) fn check_fences(&mut self, hello: &Hello) -> Option<Answer> {
-        let caller = Standing {
+        let caller = FenceStatus {
             host: hello.from,
             fence: hello.fence.as_ref(),
             is_blank: hello.is_blank,
         };
-        let own = self.standing();
+        let own = self.fence_status();
         let is_lost = own.fence.is_some_and(|it| it.lost.contains(&caller.host));
         match (own.excludes(caller) && !planted!(Unfenced), caller.excludes(own)) {
             (true, true) => Some(Answer::Refused(

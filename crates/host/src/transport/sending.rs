@@ -137,7 +137,8 @@ struct Transfer {
     source: Option<Source>,
     resumes: bool,
     /// Copies of the offset and the size in `source`.
-    progress: (u64, u64),
+    done_bytes: u64,
+    size_bytes: u64,
     deadline: Duration,
     /// The offset at the last tick, and the time for which it has stayed.
     standstill: (u64, Duration),
@@ -252,7 +253,8 @@ impl Sending {
             stage: Stage::Connecting,
             source: None,
             resumes: false,
-            progress: (0, 0),
+            done_bytes: 0,
+            size_bytes: 0,
             deadline: Duration::MAX,
             standstill: (0, Duration::ZERO),
             credit: None,
@@ -312,7 +314,7 @@ impl Sending {
                 return self.finish(link, Err(error), connections);
             }
         }
-        transfer.progress = (source.offset, source.size);
+        (transfer.done_bytes, transfer.size_bytes) = (source.offset, source.size);
         transfer.source = Some(source);
         self.continue_all(connections);
     }
@@ -338,7 +340,7 @@ impl Sending {
                 (None, Some(id)) if !self.streams.resume(id, offset) => {
                     return self.fail_stream(id, SendError::Connection, connections);
                 }
-                (None, _) => transfer.progress.0 = offset,
+                (None, _) => transfer.done_bytes = offset,
             }
             transfer.stage = Stage::Content;
         }
@@ -419,8 +421,8 @@ impl Sending {
                 connections.close(link);
             }
             transfer.standstill = match transfer.standstill {
-                (offset, time) if offset == transfer.progress.0 => (offset, time + elapsed),
-                _ => (transfer.progress.0, Duration::ZERO),
+                (offset, time) if offset == transfer.done_bytes => (offset, time + elapsed),
+                _ => (transfer.done_bytes, Duration::ZERO),
             };
         }
         self.tick_streams(connections);
@@ -451,7 +453,10 @@ impl Sending {
     }
 
     pub(super) fn describe(&self) -> impl Iterator<Item = SnapshotTransfer> {
-        let running = self.transfers.values().map(|it| (&it.offer, it.progress));
+        let running = self
+            .transfers
+            .values()
+            .map(|it| (&it.offer, (it.done_bytes, it.size_bytes)));
         let all = running.chain(self.waiting.iter().map(|offer| (offer, (0, 0))));
         all.map(|(offer, (done_bytes, size_bytes))| SnapshotTransfer {
             group: offer.key.group.0,

@@ -174,7 +174,7 @@ fn a_new_directory_stays_blank_if_another_new_one_calls() {
         end.greeting.identity.plan.as_mut().unwrap().members.clear();
     }
     assert_eq!(pair.send(&commands()), []);
-    assert!(pair.ends.iter().all(|it| it.standing().is_blank));
+    assert!(pair.ends.iter().all(|it| it.fence_status().is_blank));
 }
 
 #[test]

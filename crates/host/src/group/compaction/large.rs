@@ -16,6 +16,7 @@ use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::machine::Purpose;
 use crate::membership::HostId;
+use crate::snapshots::DiskSpace;
 use crate::storage::Storage;
 use crate::transport::{Frame, Transport};
 use crate::tuning::{
@@ -42,18 +43,24 @@ struct Wait {
     free_from: u64,
 }
 
+/// The last news of another host that is saving a large state.
+struct PeerSave {
+    heard_at: u64,
+    /// The bytes that the host accepts in a tick.
+    allowance: u64,
+}
+
 #[derive(Default)]
 pub(super) struct Large {
     /// The snapshots of the states in memory that were saved during the last few turns of the log, and their total size.
     sizes: BTreeMap<GroupId, Size>,
     total_bytes: u64,
     has_large: bool,
-    /// The free space and the size of the disk, and the tick of the next measurement.
-    space: Option<(u64, u64)>,
+    space: Option<DiskSpace>,
     next_measurement: u64,
     waiting: BTreeMap<GroupId, Wait>,
-    /// The hosts that are saving each group, with the tick of their news and the bytes that they accept in a tick.
-    others: BTreeMap<GroupId, BTreeMap<HostId, (u64, u64)>>,
+    /// The hosts that are saving each group.
+    others: BTreeMap<GroupId, BTreeMap<HostId, PeerSave>>,
     /// The bytes that this host accepts in a tick, if that is limited. The same for the groups whose majority accepts less.
     allowance: Option<u64>,
     group_allowances: BTreeMap<GroupId, u64>,
@@ -78,15 +85,19 @@ impl Large {
         self.waiting.contains_key(&id)
     }
 
-    pub(super) const fn measured(&mut self, space: Option<(u64, u64)>, now: u64) {
+    pub(super) const fn measured(&mut self, space: Option<DiskSpace>, now: u64) {
         (self.space, self.next_measurement) = (space, now + SPACE_TICKS);
     }
 }
 
 /// Returns the largest allowance that a majority has. `saving` contains the hosts that have reported theirs.
-fn allowance_of_majority(members: &Membership, saving: &BTreeMap<HostId, (u64, u64)>) -> u64 {
-    let of = |id| saving.get(&HostId::of_node(id)).map_or(u64::MAX, |it| it.1);
-    let all = saving.values().map(|it| it.1).chain([u64::MAX]);
+fn allowance_of_majority(members: &Membership, saving: &BTreeMap<HostId, PeerSave>) -> u64 {
+    let of = |id| {
+        saving
+            .get(&HostId::of_node(id))
+            .map_or(u64::MAX, |it| it.allowance)
+    };
+    let all = saving.values().map(|it| it.allowance).chain([u64::MAX]);
     let possible = all.filter(|&it| members.has_quorum(|id| of(id) >= it));
     possible.max().unwrap_or(u64::MAX)
 }
@@ -160,7 +171,13 @@ impl Compaction {
     /// Records that another host is saving a large state, and accepts this number of bytes in a tick.
     pub(crate) fn note_saving(&mut self, id: GroupId, host: HostId, allowance: u64, now: u64) {
         let saving = self.large.others.entry(id).or_default();
-        saving.insert(host, (now, allowance));
+        saving.insert(
+            host,
+            PeerSave {
+                heard_at: now,
+                allowance,
+            },
+        );
     }
 
     pub(super) fn tick_large(
@@ -176,7 +193,7 @@ impl Compaction {
         let limit = self.wanted_limit(now, storage);
         storage.grow(limit, self.large.has_large);
         self.large.others.retain(|_, saving| {
-            saving.retain(|_, it| now - it.0 <= SAVING_TICKS);
+            saving.retain(|_, it| now - it.heard_at <= SAVING_TICKS);
             !saving.is_empty()
         });
         self.begin_turns(groups, storage);
@@ -203,17 +220,23 @@ impl Compaction {
             large.next_measurement = u64::MAX;
             let snapshots = Arc::clone(&storage.snapshots);
             self.jobs.push(TypedJob::background(move || {
-                Some(CompactionDone::Space(snapshots.space_bytes()))
+                Some(CompactionDone::Space(snapshots.space()))
             }));
         }
-        large.space.map_or(0, |(free, size)| {
-            let needed = (settings.min_free_bytes(size)).saturating_add(2 * large.total_bytes);
-            wanted.min(
-                free.saturating_add(storage.size_bytes())
-                    .saturating_sub(needed)
-                    / 4,
-            )
-        })
+        large.space.map_or(
+            0,
+            |DiskSpace {
+                 free_bytes: free,
+                 size_bytes: size,
+             }| {
+                let needed = (settings.min_free_bytes(size)).saturating_add(2 * large.total_bytes);
+                wanted.min(
+                    free.saturating_add(storage.size_bytes())
+                        .saturating_sub(needed)
+                        / 4,
+                )
+            },
+        )
     }
 
     pub(super) fn begin_turns(&mut self, groups: &GroupsView, storage: &Storage) {

@@ -309,8 +309,8 @@ impl Groups {
             group.raft.node().membership(),
             checks.divergence == Divergence::Stop,
         );
-        if let Some((after, last)) = checks.diverged(members, true) {
-            group.diverged = Some(Box::new((after + 1, last)));
+        if let Some(span) = checks.diverged(members, true) {
+            group.diverged = Some(Box::new((span.after + 1, span.last)));
             if stops {
                 let stored = group
                     .diverged
@@ -322,8 +322,9 @@ impl Groups {
             }
         } else {
             // The stored data is right, and the program of the others builds their state from it.
-            let (_, last) =
-                (stops && !group.is_paused()).then(|| checks.diverged(members, false))??;
+            let last = (stops && !group.is_paused())
+                .then(|| checks.diverged(members, false))??
+                .last;
             let reason = format!(
                 "its own results: at index {last}, they differ from those of a majority with another program"
             );

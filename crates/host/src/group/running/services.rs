@@ -200,7 +200,7 @@ impl RunningGroup {
         let is_leader = self.is_leader();
         if let Some(checks) = self.checks.as_mut().filter(|_| !self.raft.is_removed()) {
             let (members, now) = (self.raft.node().membership(), (clock, self.raft.now()));
-            // A sleeping replica with a full disk gets no entries, so further standings would bring nothing.
+            // A sleeping replica with a full disk gets no entries, so further digest reports would bring nothing.
             let rests = self.raft.is_asleep() && !own.is_verifying;
             let is_absent = |id| {
                 hosts.is_replica_lost(id)
@@ -416,12 +416,12 @@ impl RunningGroup {
         };
         // The checks of an idle group can still know a former member.
         let counts = |id| self.diverged.is_none() && self.raft.node().membership().contains(id);
-        for (id, (after, last)) in checks.differences().filter(|it| counts(it.0)) {
+        for (id, span) in checks.differences().filter(|it| counts(it.0)) {
             problems.push(Problem::MemberDiffers {
                 group,
                 name: self.raft.name(id).unwrap_or_default(),
-                first: after + 1,
-                last,
+                first: span.after + 1,
+                last: span.last,
                 group_name: None,
             });
         }

@@ -44,7 +44,7 @@ impl Catalog {
         if let Some(unaffected) = amendment.unaffected {
             self.head.created += GAP;
             // The first group can continue with a lower index.
-            Arc::make_mut(&mut self.head.roster).version = (0, 0);
+            Arc::make_mut(&mut self.head.roster).version = super::RosterVersion::default();
             for id in unaffected {
                 self.realign(id);
                 self.keep_restored(id);

@@ -16,7 +16,7 @@ use crate::group::Writes;
 use crate::jobs::reply;
 use crate::machine::{Caller, LogCommand};
 use crate::membership::{HostId, ReplicaId};
-use crate::placement::relay::{Question, Relay, Ticket};
+use crate::placement::relay::{ReadRequest, Relay, Ticket};
 use crate::placement::request::Asker;
 use crate::tuning::{ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS};
 
@@ -47,10 +47,10 @@ pub(super) struct Route {
     has_sent: bool,
     /// Whether the last writes have ended with an error.
     pub(super) has_failed: bool,
-    questions: BTreeMap<u64, (Question, Asker)>,
+    questions: BTreeMap<u64, (ReadRequest, Asker)>,
     unasked: u64,
     /// The questions that the leader holds, and the tick since which it has had the oldest one.
-    held: BTreeMap<u64, (Question, Asker)>,
+    held: BTreeMap<u64, (ReadRequest, Asker)>,
     held_since: u64,
     /// Whether a caller may have given up a held question, and the numbers of such questions that the leader still has.
     pub(super) has_quitters: bool,
@@ -107,7 +107,7 @@ impl Route {
         self.sent_at = now + (routes as u64 / SLOWEST_RATE).min(MAX_ROUTE_PATIENCE);
     }
 
-    pub(super) fn ask(&mut self, number: u64, question: Question, caller: Asker) {
+    pub(super) fn ask(&mut self, number: u64, question: ReadRequest, caller: Asker) {
         self.questions.insert(number, (question, caller));
     }
 
@@ -218,7 +218,7 @@ impl Route {
     pub(super) fn end_lost_watches(&mut self) {
         if self.leader.is_none() {
             self.questions
-                .retain(|_, it| !matches!(it.0, Question::Watch(..)));
+                .retain(|_, it| !matches!(it.0, ReadRequest::Watch(..)));
         }
     }
 
@@ -310,7 +310,10 @@ impl Route {
     }
 
     fn ticket(&self, number: u64) -> Ticket {
-        (self.writes.id(number).origin.start, number)
+        Ticket {
+            start: self.writes.id(number).origin.start,
+            number,
+        }
     }
 
     fn next_calls(&mut self, leader: ReplicaId, room: &mut Room) -> Option<Relay> {
@@ -330,7 +333,7 @@ impl Route {
         for (&number, (question, _)) in self.questions.range(self.unasked..) {
             let first = questions
                 .first()
-                .map(|it: &(_, Question)| it.1.needs_watches());
+                .map(|it: &(_, ReadRequest)| it.1.needs_watches());
             let needs_watches = first.or((!commands.is_empty()).then_some(false));
             // An earlier release must still receive the calls that it knows.
             let fits = needs_watches.is_none_or(|it| it == question.needs_watches());
@@ -368,7 +371,7 @@ mod tests {
             );
             let (caller, _answer) = tokio::sync::oneshot::channel();
             route.queue_behind(routes, 0);
-            route.ask(0, Question::Ready, caller);
+            route.ask(0, ReadRequest::Ready, caller);
             (0..1000).find(|&now| {
                 route.tick(now, false);
                 route.leader.is_none()

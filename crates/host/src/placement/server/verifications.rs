@@ -6,6 +6,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::watches::Asked;
+use crate::cluster::roll_calls::Ticket;
 use crate::error::WriteError;
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
@@ -58,7 +59,7 @@ impl Verifications {
     }
 
     pub(super) fn has_host(&self, id: GroupId, host: HostId) -> bool {
-        let next = self.0.range((id, (host, (0, 0)))..).next();
+        let next = self.0.range((id, (host, Ticket::default()))..).next();
         next.is_some_and(|((group, asked), _)| (*group, asked.0) == (id, host))
     }
 

@@ -19,7 +19,11 @@ use crate::tuning::RENEWAL_TICKS;
 pub(super) type Asked = (HostId, Ticket);
 
 /// A question, and the digest of the answer that its watcher has.
-pub(super) type Watched = (Bytes, u64);
+#[derive(Clone)]
+pub(super) struct Watched {
+    pub(super) question: Bytes,
+    pub(super) digest: u64,
+}
 
 /// The new answers. `None` if the replica has ended.
 pub(super) type Changes = Vec<(Asked, Option<Result<Bytes, String>>)>;
@@ -43,12 +47,12 @@ pub(super) fn review(
     kind: &Kind,
     replica: &dyn AnyReplica,
 ) -> Changes {
-    watches.sort_by(|first, second| first.1.0.cmp(&second.1.0));
+    watches.sort_by(|first, second| first.1.question.cmp(&second.1.question));
     let mut changes = Changes::new();
-    for equal in watches.chunk_by(|first, second| first.1.0 == second.1.0) {
-        let answer = kind.answer(replica, &equal[0].1.0);
+    for equal in watches.chunk_by(|first, second| first.1.question == second.1.question) {
+        let answer = kind.answer(replica, &equal[0].1.question);
         let digest = answer.iter().flatten().map(|it| digest_of(it)).next();
-        let changed = equal.iter().filter(|it| Some(it.1.1) != digest);
+        let changed = equal.iter().filter(|it| Some(it.1.digest) != digest);
         changes.extend(changed.map(|it| (it.0, answer.clone())));
     }
     changes

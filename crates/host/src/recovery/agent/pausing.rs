@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use almadia::Term;
+use almadia::{LogId, Term};
 
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{HostId, Liveness};
-use crate::recovery::protocol::{Lead, Pausing, ReplicaPosition};
+use crate::recovery::protocol::{LeaderPosition, Pausing, ReplicaPosition};
 use crate::tuning::{BACKUP_SPLIT_TICKS, MAX_WRITE_PAUSE, SPLIT_DELAY_TICKS};
 
 /// The pauses by their tickets.
@@ -30,8 +30,12 @@ fn position(group: &RunningGroup, led: Option<&BTreeMap<GroupId, Term>>) -> Repl
         group: group.id(),
         replica: group.replica_id(),
         term: term.0,
-        lead: (group.is_leader() && is_informed()).then(|| Lead {
-            commit: (term.0, commit.0),
+        lead: (group.is_leader() && is_informed()).then(|| LeaderPosition {
+            commit: LogId {
+                term,
+                index: commit,
+            }
+            .into(),
             voters: group.voter_sets(),
             is_steady: led.is_some_and(|it| it.get(&group.id()) == Some(&term)),
         }),

@@ -19,7 +19,8 @@ use crate::membership::{FIRST_GROUP, HostId, Members};
 use crate::placement::Amendment;
 use crate::recovery::inventory::{Disk, Knowledge, Open};
 use crate::recovery::protocol::{
-    Failure, Hosts, Inventory, Outcome, Question, Reply, Request, decode_outcome, encode, failed,
+    AddressedRequest, Failure, Hosts, Inventory, Outcome, Reply, Request, decode_outcome, encode,
+    failed,
 };
 use crate::recovery::survey::own_member;
 use crate::settings::Settings;
@@ -254,9 +255,9 @@ impl Hosts for Stopped<'_> {
         self.disk.me
     }
 
-    async fn ask(&mut self, questions: Vec<Question>) -> Vec<Outcome> {
+    async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome> {
         let mut asked = Vec::new();
-        for Question {
+        for AddressedRequest {
             to,
             member,
             request,

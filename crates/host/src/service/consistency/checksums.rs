@@ -1,7 +1,7 @@
 //! The checksums of the data that state machines [choose](crate::DiskStateMachine::data_to_verify) for `verify`.
 //!
 //! Each replica sends its checksum once to all others, and only those with a waiting call keep it. The stream of states skips the index,
-//! because another program would compare the checksum with that of its snapshot. So the standings also show that no checksum will follow.
+//! because another program would compare the checksum with that of its snapshot. So the reports also show that no checksum will follow.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

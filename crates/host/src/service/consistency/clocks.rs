@@ -1,6 +1,6 @@
 //! What a host knows about the clocks of the others. All its services share this, so an idle one needs no messages.
 //!
-//! A clock arrives with each keepalive. Earlier releases send it only in the standings of their services.
+//! A clock arrives with each keepalive. Earlier releases send it only in the reports of their services.
 //!
 //! The time of a group never goes back, so a clock that is ahead does lasting harm. The voters of a group can be a small part of the
 //! cluster. So their time is also limited by the clocks of all members that this host hears.
@@ -12,7 +12,7 @@ use litemap::LiteMap;
 
 use crate::membership::{HostId, ReplicaId, known_host};
 use crate::settings::Settings;
-use crate::tuning::{AHEAD_MILLISECONDS, FIRST_CLOCKS_TICKS, FRESH_STANDING_TICKS};
+use crate::tuning::{AHEAD_MILLISECONDS, FIRST_CLOCKS_TICKS, FRESH_REPORT_TICKS};
 
 struct Reading {
     /// The milliseconds since 1970.
@@ -160,7 +160,7 @@ impl Clocks {
     pub(crate) fn tick(&mut self, cluster: Option<(&Membership, NodeId)>, now: Moment) {
         self.others.iter_mut().for_each(|it| it.1.age_ticks += 1);
         self.others
-            .retain(|_, it| it.age_ticks <= FRESH_STANDING_TICKS);
+            .retain(|_, it| it.age_ticks <= FRESH_REPORT_TICKS);
         self.ticks += 1;
         self.set_members(cluster);
         let hears_others = self.members.iter().any(|it| self.others.contains_key(it));
@@ -187,7 +187,7 @@ impl Clocks {
     }
 
     pub(crate) const fn is_own_wrong(&self) -> bool {
-        self.wrong_ticks > FRESH_STANDING_TICKS
+        self.wrong_ticks > FRESH_REPORT_TICKS
     }
 
     /// Returns by how many milliseconds the time of a group is ahead, unless correct clocks can explain this.

@@ -1,7 +1,7 @@
 //! The short way to compare the results of a group that has fallen asleep again, usually after a single write.
 //!
 //! Each follower sends its leader a digest of all results that it keeps. If the leader has the same one from all of them, it tells them so,
-//! and all replicas drop these results. In any other case nothing happens, until the standings begin.
+//! and all replicas drop these results. In any other case nothing happens, until the reports begin.
 //!
 //! These notes cost as much as the messages of the write. So the leader on a busy host asks for a pause, in which a few results gather.
 
@@ -19,16 +19,18 @@ const GATHERED_BYTES: usize = 2048;
 
 #[derive(Default)]
 pub(super) struct Settling {
-    /// No standings are sent before this tick, unless another replica begins.
+    /// No reports are sent before this tick, unless another replica begins.
     pub(super) until: u64,
     /// The end of the pause, or 0.
     pause_end: u64,
-    /// The last applied entry of the leader, and the followers that have its results, as bits in the order of the members.
-    agreeing: (u64, u64),
+    /// The last applied entry of the leader.
+    last: u64,
+    /// The followers that have the results up to `last`, as bits in the order of the members.
+    agreeing: u64,
 }
 
 impl Checks {
-    /// Lets the standings wait for the short way, unless they have begun. Call this before new results are added.
+    /// Lets the reports wait for the short way, unless they have begun. Call this before new results are added.
     pub(crate) fn begin_settling(&mut self, tick: u64) {
         if self.peers.is_empty() && self.is_done() {
             self.settling.until = tick.max(self.settling.pause_end) + SETTLING_TICKS;
@@ -89,7 +91,7 @@ impl Checks {
             return;
         };
         // Each change of the members has its own entry, so the bits keep their meaning.
-        let (last, agreeing) = &mut self.settling.agreeing;
+        let Settling { last, agreeing, .. } = &mut self.settling;
         *agreeing = if *last == stream.end() {
             *agreeing | bit
         } else {
@@ -97,8 +99,8 @@ impl Checks {
         };
         *last = stream.end();
         if agreeing.count_ones() as usize == others.clone().count() {
-            self.settle(offer.span.1, is_busy, tick);
-            others.for_each(|to| self.send(to, &Note::Settled(offer.span.1, is_busy)));
+            self.settle(offer.span.last, is_busy, tick);
+            others.for_each(|to| self.send(to, &Note::Settled(offer.span.last, is_busy)));
         }
     }
 

@@ -15,6 +15,14 @@ pub(crate) struct Due {
     pub(crate) overdue: Option<u64>,
 }
 
+/// A timer that is still due after commands.
+pub(super) struct Overdue {
+    time: u64,
+    /// The ticks of the first and of the last of these commands.
+    first: u64,
+    last: u64,
+}
+
 impl Checks {
     pub(crate) fn agenda(&self) -> &Agenda {
         static EMPTY: Agenda = Agenda {
@@ -34,10 +42,18 @@ impl Checks {
         let time = agenda.timer.as_ref().map(|it| it.0);
         let due = time.filter(|&it| it <= agenda.time);
         let schedule = self.schedule.get_or_insert_default();
-        let same = schedule.overdue.as_ref().filter(|it| Some(it.0) == due);
-        let since = same.map_or(tick, |it| it.1);
-        (schedule.overdue, schedule.agenda) =
-            (due.map(|time| Box::new((time, since, tick))), agenda);
+        let same = schedule.overdue.as_ref().filter(|it| Some(it.time) == due);
+        let first = same.map_or(tick, |it| it.first);
+        (schedule.overdue, schedule.agenda) = (
+            due.map(|time| {
+                Box::new(Overdue {
+                    time,
+                    first,
+                    last: tick,
+                })
+            }),
+            agenda,
+        );
     }
 
     pub(crate) fn hold_timers(&mut self, holds: bool) {
@@ -56,7 +72,7 @@ impl Checks {
         let schedule = self.schedule.as_ref().filter(|it| !it.holds_timers)?;
         match (&schedule.agenda.timer, schedule.overdue.as_deref()) {
             (Some((_, Err(error))), _) => Some(format!("the command of its timer is {error}")),
-            (_, Some((_, first, last))) if last - first > OVERDUE_TICKS => {
+            (_, Some(it)) if it.last - it.first > OVERDUE_TICKS => {
                 Some("its timer stays due, although the command was applied. That command must remove or postpone the timer".to_owned())
             }
             _ => None,
@@ -90,7 +106,7 @@ impl Checks {
             .for_each(|it| it.lacks_clocks = false);
     }
 
-    /// Returns the stamp for the next entries of this leader. `None` if they have to wait for the clocks or the standings of others.
+    /// Returns the stamp for the next entries of this leader. `None` if they have to wait for the clocks or the reports of others.
     /// `own` is needed only while the program [is ahead](Self::is_ahead).
     pub(crate) fn stamp(
         &mut self,

@@ -14,8 +14,22 @@ use crate::machine::{Contents, Hashes, Items};
 use crate::small::{Rare, grow_map};
 use crate::tuning::QUESTION_TICKS;
 
-/// The indexes after the first number, up to the second one.
-pub(super) type Span = (u64, u64);
+/// A range of log indexes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Span {
+    /// The index before the first one.
+    pub(crate) after: u64,
+    pub(crate) last: u64,
+}
+
+impl Span {
+    const fn empty_at(index: u64) -> Self {
+        Self {
+            after: index,
+            last: index,
+        }
+    }
+}
 
 struct Item {
     index: u64,
@@ -57,14 +71,14 @@ fn difference(later: Hashes, earlier: Hashes) -> Hashes {
 
 /// A request for the items in a span. The first `offset` bytes of the first item have arrived already.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Question {
+pub(super) struct ItemRequest {
     span: Span,
     offset: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Answer {
-    question: Question,
+    question: ItemRequest,
     /// The part of the span that this answer covers. `None` if it only contains a piece of a large item.
     last: Option<u64>,
     items: Vec<(u64, Bytes)>,
@@ -98,11 +112,14 @@ struct Inquiry {
 }
 
 impl Peer {
-    fn question(&self) -> Option<Question> {
+    fn question(&self) -> Option<ItemRequest> {
         let inquiry = self.inquiry.as_ref().filter(|it| it.asks_at.is_some())?;
-        let span = (self.verdict.done, inquiry.last);
+        let span = Span {
+            after: self.verdict.done,
+            last: inquiry.last,
+        };
         let offset = inquiry.pieces.len() as u64;
-        Some(Question { span, offset })
+        Some(ItemRequest { span, offset })
     }
 }
 
@@ -129,7 +146,7 @@ impl Stream {
             items: VecDeque::new(),
             contents: None,
             arrivals: Rare::default(),
-            span: (start, start),
+            span: Span::empty_at(start),
             base: [0; 2],
             agreed: 0,
             limits,
@@ -139,10 +156,10 @@ impl Stream {
 
     /// Adds all items up to the index `last`.
     pub(super) fn extend(&mut self, items: Items, last: u64, tick: u64) {
-        if last <= self.span.1 {
+        if last <= self.span.last {
             return;
         }
-        self.span.1 = last;
+        self.span.last = last;
         if items.list.is_empty() {
             return;
         }
@@ -177,15 +194,15 @@ impl Stream {
         let ends = self.items.front().into_iter().chain(self.items.back());
         let are_inside = ends
             .map(|it| it.index)
-            .all(|it| self.span.0 < it && it <= self.span.1);
+            .all(|it| self.span.after < it && it <= self.span.last);
         assert!(are_inside, "a digest does not cover the span that it names");
     }
 
     /// Records that this replica lacks the items up to an index, for example because it has restored a snapshot.
     pub(super) fn skip(&mut self, last: u64) {
-        if last > self.span.1 {
+        if last > self.span.last {
             self.drop_first(self.items.len());
-            self.span = (last, last);
+            self.span = Span::empty_at(last);
         }
     }
 
@@ -193,7 +210,7 @@ impl Stream {
         let Some(last) = count.checked_sub(1).map(|at| &self.items[at]) else {
             return;
         };
-        (self.span.0, self.base) = (last.index, last.sum);
+        (self.span.after, self.base) = (last.index, last.sum);
         self.items.drain(..count);
         self.contents.iter_mut().for_each(|it| it.drop_first(count));
     }
@@ -255,7 +272,7 @@ impl Stream {
 
     fn offer_of(&self, span: Span) -> Offer {
         let sum = |index| self.sum_of(self.position(index));
-        let [digest, second] = difference(sum(span.1), sum(span.0));
+        let [digest, second] = difference(sum(span.last), sum(span.after));
         Offer {
             span,
             digest,
@@ -269,18 +286,24 @@ impl Stream {
 
     pub(super) fn offer(&self, to: NodeId) -> Offer {
         let acknowledged = self.peers.get(&to).map_or(0, |it| it.acknowledged);
-        let span = (acknowledged.clamp(self.span.0, self.span.1), self.span.1);
+        let span = Span {
+            after: acknowledged.clamp(self.span.after, self.span.last),
+            ..self.span
+        };
         self.offer_of(span)
     }
 
     /// Describes all kept items. Replicas that keep the same items have the same result.
     pub(super) fn offer_of_all(&self) -> Option<Offer> {
-        let span = (self.items.front()?.index - 1, self.items.back()?.index);
+        let span = Span {
+            after: self.items.front()?.index - 1,
+            last: self.items.back()?.index,
+        };
         Some(self.offer_of(span))
     }
 
     pub(super) const fn end(&self) -> u64 {
-        self.span.1
+        self.span.last
     }
 
     /// Drops the items up to an index, because all members have the same ones.
@@ -309,9 +332,9 @@ impl Stream {
     pub(super) fn offered(&mut self, from: NodeId, offer: Offer, acknowledged: u64) {
         let peer = grow_map(&mut self.peers, from).entry(from).or_default();
         peer.acknowledged = acknowledged;
-        if offer.span.0 == offer.span.1 && offer.span.1 > peer.verdict.done {
+        if offer.span.after == offer.span.last && offer.span.last > peer.verdict.done {
             // The peer lacks these items, and this replica may never have one with this index.
-            (peer.verdict.done, peer.offer, peer.inquiry) = (offer.span.1, None, None);
+            (peer.verdict.done, peer.offer, peer.inquiry) = (offer.span.last, None, None);
         } else if peer.inquiry.is_none() {
             // A replica that is behind would never reach the end of the latest offer.
             peer.offer.get_or_insert(offer);
@@ -319,13 +342,16 @@ impl Stream {
     }
 
     /// Compares the waiting offer of a peer, and returns the question that is due.
-    pub(super) fn advance(&mut self, with: NodeId, tick: u64) -> Option<Question> {
-        let (start, end) = self.span;
+    pub(super) fn advance(&mut self, with: NodeId, tick: u64) -> Option<ItemRequest> {
+        let Span {
+            after: start,
+            last: end,
+        } = self.span;
         let peer = self.peers.get_mut(&with)?;
-        let offer = peer.offer.take_if(|it| it.span.1 <= end);
+        let offer = peer.offer.take_if(|it| it.span.last <= end);
         let agrees = offer.is_some_and(|it| it.agrees_with(self.offer_of(it.span)));
         let peer = self.peers.get_mut(&with)?;
-        if let Some((after, last)) = offer.map(|it| it.span) {
+        if let Some(Span { after, last }) = offer.map(|it| it.span) {
             let verdict = &mut peer.verdict;
             verdict.done = verdict.done.max(after).max(start);
             if verdict.differs.is_some() {
@@ -349,18 +375,18 @@ impl Stream {
     }
 
     /// Returns the first items that a question asks for, with about `max_bytes` bytes.
-    pub(super) fn answer(&self, question: Question, max_bytes: usize) -> Answer {
-        let (after, last) = question.span;
+    pub(super) fn answer(&self, question: ItemRequest, max_bytes: usize) -> Answer {
+        let Span { after, last } = question.span;
         let mut answer = Answer {
             question,
             last: Some(last),
             items: Vec::new(),
             seconds: Vec::new(),
         };
-        if after < self.span.0 || last > self.span.1 || last < after {
+        if after < self.span.after || last > self.span.last || last < after {
             // The items are gone.
-            if after < self.span.0 {
-                answer.last = Some(last.min(self.span.0));
+            if after < self.span.after {
+                answer.last = Some(last.min(self.span.after));
             }
             return answer;
         }
@@ -442,7 +468,7 @@ impl Stream {
             // A peer that was started again repeats earlier items.
             let agreed = Some(self.agreed).filter(|&it| Some(it) < difference);
             let after = verdict.compared.max(agreed.unwrap_or(0));
-            verdict.differs = difference.map(|index| (after, index));
+            verdict.differs = difference.map(|last| Span { after, last });
             self.conclude(with, last, is_compared, tick);
         }
     }

@@ -103,13 +103,13 @@ fn a_returning_host_is_asked_once_and_then_rarely() {
     let at = |tick| (0, tick);
     assert!(!checks.tick(&members, at(0), own, &|_| true));
     assert!(checks.ask_once(false));
-    let mut tick = IDLE_STANDING_TICKS;
+    let mut tick = IDLE_REPORT_TICKS;
     for (wait, can_be_cut) in [(8, false), (24, true)] {
         assert!(checks.tick(&members, at(tick), own, &|_| false));
         assert_eq!(checks.outbox.drain(..).count(), 1);
-        assert_eq!(checks.until_due(tick), wait * IDLE_STANDING_TICKS);
+        assert_eq!(checks.until_due(tick), wait * IDLE_REPORT_TICKS);
         assert_eq!(checks.ask_once(true), can_be_cut);
-        tick += wait * IDLE_STANDING_TICKS;
+        tick += wait * IDLE_REPORT_TICKS;
     }
 }
 

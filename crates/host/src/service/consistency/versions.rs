@@ -5,7 +5,7 @@
 use almadia::{Membership, NodeId};
 
 use super::{Checks, Clocks, Schedule};
-use crate::tuning::{ELECTION_TICKS, FRESH_STANDING_TICKS, UNDONE_TICKS};
+use crate::tuning::{ELECTION_TICKS, FRESH_REPORT_TICKS, UNDONE_TICKS};
 
 /// What a host knows about the kind of a placed service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,10 +110,10 @@ impl Checks {
             && (self.is_ahead() || self.losses().is_some_and(|it| it.lacks().is_incomplete()))
     }
 
-    /// Asks the other replicas for their standings. Returns whether those on running hosts have answered, or have had time to do so.
+    /// Asks the other replicas for their reports. Returns whether those on running hosts have answered, or have had time to do so.
     pub(crate) fn inquire(&mut self, members: &Membership, clocks: &Clocks, tick: u64) -> bool {
         let inquiry = &mut self.schedule.get_or_insert_default().inquiry;
-        inquiry.take_if(|it| tick - *it >= FRESH_STANDING_TICKS);
+        inquiry.take_if(|it| tick - *it >= FRESH_REPORT_TICKS);
         let since = *inquiry.get_or_insert(tick);
         let is_awaited = |id| id != self.me && clocks.knows(id) && !self.has_heard(id, since);
         tick - since >= ELECTION_TICKS || !members.members().into_iter().any(is_awaited)
@@ -187,7 +187,7 @@ impl Checks {
                 last_entry,
             })
         });
-        // A host can have gone back after its last standing. And the last entries can be from an old program.
+        // A host can have gone back after its last report. And the last entries can be from an old program.
         let has_confirmed =
             |id: NodeId| id == self.me || self.peers.get(&id).is_some_and(|it| it.tick > rise.tick);
         let is_confirmed = match self.kind() {

@@ -93,7 +93,7 @@ impl Sending {
         (transfer.stage == Stage::Content && has_room).then_some(())?;
         let piece = self.streams.next_piece(id)?;
         self.allowance -= piece.content_bytes as i64;
-        transfer.progress.0 += piece.content_bytes;
+        transfer.done_bytes += piece.content_bytes;
         transfer.send(link, (piece.bytes, piece.content_bytes == 0), connections);
         Some(())
     }

@@ -10,40 +10,40 @@ use crate::membership::{Features, Greeting, HostId, Start};
 use crate::tuning::GREETING_INTERVAL;
 
 /// Asks each address at least once, and again until a given time has passed.
-pub(crate) struct Survey {
+pub(crate) struct Discovery {
     connections: Connections,
     duration: Duration,
-    addresses: BTreeMap<String, Question>,
+    addresses: BTreeMap<String, Probe>,
     /// The last greeting from each address.
     pub(crate) greetings: BTreeMap<String, Greeting>,
 }
 
 #[derive(Default)]
-struct Question {
+struct Probe {
     link: Option<Link>,
     next: Duration,
     /// Whether an attempt has ended. An attempt that still waits for DNS does not count, because a host may run there.
     was_asked: bool,
 }
 
-impl Survey {
+impl Discovery {
     pub(crate) fn new(addresses: impl Iterator<Item = String>, duration: Duration) -> Self {
-        let mut survey = Self {
+        let mut discovery = Self {
             connections: Connections::default(),
             duration,
-            addresses: addresses.map(|it| (it, Question::default())).collect(),
+            addresses: addresses.map(|it| (it, Probe::default())).collect(),
             greetings: BTreeMap::new(),
         };
-        survey.tick(Duration::ZERO);
-        survey
+        discovery.tick(Duration::ZERO);
+        discovery
     }
 
     pub(crate) fn tick(&mut self, elapsed: Duration) {
         self.connections.tick(elapsed);
         let now = self.connections.now;
-        for (address, question) in &mut self.addresses {
-            let is_wanted = !question.was_asked || now < self.duration;
-            if is_wanted && question.link.is_none() && now >= question.next {
+        for (address, probe) in &mut self.addresses {
+            let is_wanted = !probe.was_asked || now < self.duration;
+            if is_wanted && probe.link.is_none() && now >= probe.next {
                 let hello = Hello {
                     terms: None,
                     version: VERSION,
@@ -58,7 +58,7 @@ impl Survey {
                     fence: None,
                     is_blank: false,
                 };
-                question.link = Some(self.connections.dial(&hello, [address.clone()].into()));
+                probe.link = Some(self.connections.dial(&hello, [address.clone()].into()));
             }
         }
         self.take_notices();
@@ -80,10 +80,10 @@ impl Survey {
                 }
                 Notice::Ended(link) => {
                     let all = self.addresses.iter_mut();
-                    for (address, question) in all.filter(|it| it.1.link == Some(link)) {
-                        question.link = None;
-                        question.next = self.connections.now + GREETING_INTERVAL;
-                        question.was_asked |= !self.connections.is_resolving(address);
+                    for (address, probe) in all.filter(|it| it.1.link == Some(link)) {
+                        probe.link = None;
+                        probe.next = self.connections.now + GREETING_INTERVAL;
+                        probe.was_asked |= !self.connections.is_resolving(address);
                     }
                 }
                 Notice::Called(link, _) => self.connections.close(link),
