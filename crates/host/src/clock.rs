@@ -1,6 +1,88 @@
 //! The conversion of time into ticks.
 
+use std::fmt;
+use std::ops::{Add, AddAssign, Rem, Sub};
 use std::time::{Duration, Instant};
+
+/// A point in time, in ticks since the start of the host or since the opening of a group. A duration in ticks is a plain number.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Tick(u64);
+
+impl Tick {
+    pub(crate) const START: Self = Self(0);
+    pub(crate) const NEVER: Self = Self(u64::MAX);
+
+    pub(crate) const fn after_start(ticks: u64) -> Self {
+        Self(ticks)
+    }
+
+    pub(crate) const fn since_start(self) -> u64 {
+        self.0
+    }
+
+    /// Returns the number of ticks since `earlier`, or 0 if that is later.
+    pub(crate) const fn saturating_since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+
+    pub(crate) const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+
+    pub(crate) const fn saturating_add(self, ticks: u64) -> Self {
+        Self(self.0.saturating_add(ticks))
+    }
+
+    /// Returns the tick that is earlier by this number, but not before the start.
+    pub(crate) const fn earlier_by(self, ticks: u64) -> Self {
+        Self(self.0.saturating_sub(ticks))
+    }
+}
+
+impl Add<u64> for Tick {
+    type Output = Self;
+
+    fn add(self, ticks: u64) -> Self {
+        Self(self.0 + ticks)
+    }
+}
+
+impl AddAssign<u64> for Tick {
+    fn add_assign(&mut self, ticks: u64) {
+        self.0 += ticks;
+    }
+}
+
+impl Sub for Tick {
+    type Output = u64;
+
+    fn sub(self, earlier: Self) -> u64 {
+        self.0 - earlier.0
+    }
+}
+
+impl Sub<&Self> for Tick {
+    type Output = u64;
+
+    fn sub(self, earlier: &Self) -> u64 {
+        self - *earlier
+    }
+}
+
+/// Returns the position in a period.
+impl Rem<u64> for Tick {
+    type Output = u64;
+
+    fn rem(self, period: u64) -> u64 {
+        self.0 % period
+    }
+}
+
+impl fmt::Debug for Tick {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 pub(crate) struct Clock {
     pub(crate) tick: Duration,
@@ -41,7 +123,7 @@ impl Clock {
 }
 
 /// Returns the date and the time for milliseconds since 1970.
-pub(crate) fn calendar_time(unix_millis: u64) -> impl std::fmt::Display {
+pub(crate) fn calendar_time(unix_millis: u64) -> impl fmt::Display {
     // The formatter refuses years after 9999.
     let since = Duration::from_millis(unix_millis.min(253_000_000_000_000));
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since)

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::clock::Tick;
 use crate::journal::Journal;
 use crate::log::Options;
 use crate::membership::Features;
@@ -75,7 +76,7 @@ impl Default for Limits {
 
 impl Limits {
     /// Returns whether work for this number of groups is due. With few groups, it has this period in ticks.
-    pub(crate) const fn is_time_for(&self, groups: usize, period: u64, tick: u64) -> bool {
+    pub(crate) fn is_time_for(&self, groups: usize, period: u64, tick: Tick) -> bool {
         tick % (period * (1 + groups / self.groups_for_period) as u64) == 0
     }
 }

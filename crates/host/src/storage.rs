@@ -44,6 +44,7 @@ pub(crate) use self::host::{
 pub(crate) use self::reach::{EntryId, Reach, entries_from, later_entries, reaches, take_over};
 pub(crate) use self::writer::{LogJob, LogReport, Writer};
 use self::writer::{LogOutcome, LogState};
+use crate::clock::Tick;
 use crate::files::AnyFiles;
 use crate::flow::DiskPace;
 use crate::jobs::{Jobs, Queue, TypedJob};
@@ -129,20 +130,20 @@ pub(crate) struct Storage {
     pub(crate) is_limited: bool,
     others: Others,
     jobs: Vec<LogJob>,
-    now: u64,
+    now: Tick,
     /// The error of the last write, and the tick of the next attempt.
-    write_failure: Option<(LogError, u64)>,
+    write_failure: Option<(LogError, Tick)>,
     clean_failure: Option<LogError>,
     /// The error of the last probe. An idle host has no other sign of a broken disk.
     probe_failure: Option<LogError>,
     /// The tick at which the last job has ended, or at which the writer was last without work.
-    progressed: u64,
+    progressed: Tick,
     /// The tick at which the running read of entries has begun.
-    reading_since: Option<u64>,
+    reading_since: Option<Tick>,
     /// The last tick at which the log was not [failing](Self::is_failing).
-    worked_at: u64,
+    worked_at: Tick,
     /// The tick at which the last batch has become durable.
-    written_at: u64,
+    written_at: Tick,
     /// See [`Limits::kept_bytes`](crate::settings::Limits::kept_bytes).
     kept_bytes: u64,
     is_cleaning: bool,
@@ -155,10 +156,10 @@ pub(crate) struct Storage {
     pub(crate) brakes: bool,
     /// The files that cleaning has to replace, and the tick from which it tries to copy their entries again.
     damaged: BTreeSet<FileId>,
-    next_damaged_copy: u64,
+    next_damaged_copy: Tick,
     /// The ticks from which the next cleaning and the next check are due.
-    next_clean: u64,
-    next_check: u64,
+    next_clean: Tick,
+    next_check: Tick,
     pub(crate) journal: Journal,
     /// The time that the last write has taken.
     write_time: Duration,
@@ -194,23 +195,23 @@ impl Storage {
             is_limited: true,
             others: Others::default(),
             jobs: Vec::new(),
-            now: 0,
+            now: Tick::START,
             write_failure: None,
             clean_failure: None,
             probe_failure: None,
-            progressed: 0,
+            progressed: Tick::START,
             reading_since: None,
-            worked_at: 0,
-            written_at: 0,
+            worked_at: Tick::START,
+            written_at: Tick::START,
             is_cleaning: false,
             is_checking: false,
             is_untidy: true,
             has_cleaned: false,
             brakes: false,
             damaged: BTreeSet::new(),
-            next_damaged_copy: 0,
-            next_clean: 0,
-            next_check: LOG_CHECK_TICKS,
+            next_damaged_copy: Tick::START,
+            next_clean: Tick::START,
+            next_check: Tick::after_start(LOG_CHECK_TICKS),
             journal: settings.journal.clone(),
             write_time: Duration::ZERO,
             pace: DiskPace::new(settings.limits.window_bytes, settings.tick()),
@@ -453,7 +454,7 @@ impl Storage {
     pub(crate) const fn was_cut(&mut self, is_urgent: bool) {
         self.is_untidy = true;
         if is_urgent {
-            self.next_clean = 0;
+            self.next_clean = Tick::START;
         }
     }
 
@@ -487,7 +488,7 @@ impl Storage {
             self.worked_at = self.now;
         }
         if let Some((_, retry)) = self.write_failure.as_mut().filter(|it| self.now >= it.1) {
-            *retry = u64::MAX;
+            *retry = Tick::NEVER;
             self.jobs.push(LogJob::Write);
         }
         if !is_voter {
@@ -596,7 +597,7 @@ impl Storage {
             && !self.state.is_disk_full
             && failure.is_none();
         if self.has_cleaned && !self.is_untidy {
-            self.next_clean = 0;
+            self.next_clean = Tick::START;
         }
         if !self.is_cleaning {
             self.clean_failure = failure;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Message, Outbox};
+use crate::clock::Tick;
 use crate::membership::{Cuts, HostId, Liveness};
 use crate::tuning::{CUT_TICKS, ELECTION_TICKS, PROBE_TICKS};
 
@@ -20,8 +21,8 @@ pub(crate) struct Probe {
 
 /// The ticks of the first and of the last probe from a host, and the host that has passed the last one on.
 struct Proof {
-    first: u64,
-    last: u64,
+    first: Tick,
+    last: Tick,
     via: HostId,
 }
 
@@ -29,7 +30,7 @@ struct Proof {
 pub(crate) struct CutDetector {
     proofs: BTreeMap<HostId, Proof>,
     /// What the other hosts have announced, and at which tick.
-    announced: BTreeMap<HostId, (Vec<HostId>, u64)>,
+    announced: BTreeMap<HostId, (Vec<HostId>, Tick)>,
 }
 
 impl CutDetector {
@@ -38,7 +39,7 @@ impl CutDetector {
         (via, probe): (HostId, Probe),
         me: HostId,
         hosts: &Liveness,
-        now: u64,
+        now: Tick,
     ) -> Option<(HostId, Message)> {
         let (from, to) = (probe.from.non_zero()?, probe.to.non_zero()?);
         if probe.to != me {
@@ -55,7 +56,7 @@ impl CutDetector {
         (!probe.is_answer).then_some((via, Message::Probe(answer)))
     }
 
-    pub(crate) fn note_announcement(&mut self, from: HostId, others: Vec<HostId>, now: u64) {
+    pub(crate) fn note_announcement(&mut self, from: HostId, others: Vec<HostId>, now: Tick) {
         self.announced.insert(from, (others, now));
     }
 
@@ -65,13 +66,13 @@ impl CutDetector {
         me: HostId,
         others: &[HostId],
         hosts: &mut Liveness,
-        now: u64,
+        now: Tick,
     ) -> Outbox {
         self.proofs.retain(|_, it| now - it.last <= CUT_TICKS);
         self.announced.retain(|_, it| now - it.1 <= CUT_TICKS);
         let running = Vec::from_iter(others.iter().copied().filter(|&it| !hosts.is_lost(it)));
         // Some of the running hosts may be cut off from the silent one too.
-        let next = (now / PROBE_TICKS).checked_rem(running.len() as u64);
+        let next = (now.since_start() / PROBE_TICKS).checked_rem(running.len() as u64);
         let probe = |&to: &HostId| {
             let known = self.proofs.get(&to);
             let known = known.filter(|it| now - it.last <= PROBE_TICKS);

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use almadia::LogIndex;
 
 use super::{Message, Outbox};
+use crate::clock::Tick;
 use crate::group::GroupsView;
 use crate::membership::{CATALOG, Features, HostId, Liveness};
 use crate::placement::CatalogCopy;
@@ -17,22 +18,22 @@ use crate::tuning::{ELECTION_TICKS, SURVEY_TICKS};
 /// An index that another host has, and this one lacks.
 struct CatalogLead {
     index: u64,
-    since: u64,
+    since: Tick,
     /// The tick of the last answer. A lead expires, because its host can be lost.
-    renewed: u64,
+    renewed: Tick,
 }
 
 #[derive(Default)]
 pub(crate) struct CatalogLag {
     leads: BTreeMap<HostId, CatalogLead>,
     /// The tick since which this host has asked all others.
-    asks_since: Option<u64>,
+    asks_since: Option<Tick>,
     /// A committed entry that the replica has not applied, and the tick since which it knows this. Older releases tell no more.
-    unapplied: Option<(LogIndex, u64)>,
+    unapplied: Option<(LogIndex, Tick)>,
 }
 
 impl CatalogLag {
-    pub(crate) fn note_lead(&mut self, from: HostId, index: u64, now: u64) {
+    pub(crate) fn note_lead(&mut self, from: HostId, index: u64, now: Tick) {
         let lead = self.leads.entry(from).or_insert(CatalogLead {
             index,
             since: now,
@@ -43,7 +44,7 @@ impl CatalogLag {
     }
 
     /// Returns whether the others have had time to answer, and none of them is ahead.
-    pub(super) fn is_level(&self, now: u64) -> bool {
+    pub(super) fn is_level(&self, now: Tick) -> bool {
         self.leads.is_empty()
             && self
                 .asks_since

@@ -8,6 +8,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use super::lag::CatalogLag;
 use super::local::{Inspector, REBUILDING, UnreadyGroup};
+use crate::clock::Tick;
 use crate::error::ReadError;
 use crate::group::{Groups, RunningGroup};
 use crate::log::GroupId;
@@ -36,7 +37,7 @@ pub(crate) enum Trial {
 
 /// The result of a look.
 pub(crate) struct Look {
-    pub(crate) now: u64,
+    pub(crate) now: Tick,
     /// Why this host cannot serve, even if a group answers.
     pub(crate) obstacle: Option<UnreadyGroup>,
     /// Whether the catalog is known to be current without a read.
@@ -51,7 +52,7 @@ pub(crate) struct Sampler {
     /// The last sampled group on all hosts, and the last placed one.
     cursors: [Option<GroupId>; 2],
     /// The last group that has answered a write of this host, or has applied one beside an overloaded state machine, and the tick.
-    pub(crate) last_write: Option<(GroupId, u64)>,
+    pub(crate) last_write: Option<(GroupId, Tick)>,
 }
 
 /// The parts that a look reads and calls.

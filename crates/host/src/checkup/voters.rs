@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{Message, Outbox};
+use crate::clock::Tick;
 use crate::group::{Groups, GroupsView};
 use crate::membership::{ClusterChange, Exchange, FIRST_GROUP, HostId, Liveness};
 use crate::status::problem::Problem;
@@ -27,10 +28,10 @@ struct Seat {
 pub(crate) struct VoterKeeper {
     zones: BTreeMap<HostId, String>,
     /// The tick since which each member has not worked.
-    troubled: BTreeMap<String, u64>,
+    troubled: BTreeMap<String, Tick>,
     /// The last ticks at which the members were changing, and at which this host did not lead the first group.
-    changed_at: u64,
-    followed_at: u64,
+    changed_at: Tick,
+    followed_at: Tick,
     pub(crate) problem: Option<Problem>,
 }
 

@@ -4,6 +4,7 @@ use std::mem;
 
 use tokio::sync::oneshot::Sender;
 
+use crate::clock::Tick;
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::jobs::reply;
 use crate::tuning::HAND_OVER_TICKS;
@@ -11,7 +12,7 @@ use crate::tuning::HAND_OVER_TICKS;
 #[derive(Default)]
 pub(crate) struct HandOver {
     /// Each caller, with the tick at which it began to wait. `None` stops the host afterwards.
-    callers: Vec<(Option<Sender<()>>, u64)>,
+    callers: Vec<(Option<Sender<()>>, Tick)>,
 }
 
 impl HandOver {

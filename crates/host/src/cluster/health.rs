@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
+use crate::clock::Tick;
 use crate::group::{Groups, GroupsView};
 use crate::membership::{ALIVE_TICKS, FIRST_GROUP, HostId, Identity, Liveness};
 use crate::settings::Settings;
@@ -25,11 +26,11 @@ pub(crate) struct Neighbors {
     /// The last epoch of each other host.
     epochs: BTreeMap<HostId, u64>,
     /// The tick since which each member is heard, but has sent no keepalive.
-    unvouched: BTreeMap<HostId, u64>,
+    unvouched: BTreeMap<HostId, Tick>,
     /// The other members that were lost at the last tick.
     lost: BTreeSet<HostId>,
     /// The listed addresses at which a host of another cluster has answered, with that cluster and the tick.
-    strangers: BTreeMap<String, (u64, u64)>,
+    strangers: BTreeMap<String, (u64, Tick)>,
 }
 
 impl Neighbors {
@@ -78,7 +79,7 @@ impl Neighbors {
         &mut self,
         address: String,
         identity: Identity,
-        now: u64,
+        now: Tick,
         transport: &Transport,
     ) {
         let plan = identity.plan.filter(|_| identity.has_started);

@@ -70,7 +70,7 @@ impl Reporter {
         transport: &Transport,
     ) -> Option<Problem> {
         let first = groups.first();
-        if groups.now() < JOINING_TICKS || first.is_some_and(|it| it.was_member()) {
+        if groups.now().since_start() < JOINING_TICKS || first.is_some_and(|it| it.was_member()) {
             return None;
         }
         let State::Waiting(mut reason) = self.published.first.lock().state.clone() else {

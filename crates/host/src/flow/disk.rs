@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::window::{Sample, Window};
+use crate::clock::Tick;
 use crate::membership::HostId;
 use crate::tuning::{ELECTION_TICKS, HANGING_TICKS, REACHABLE_TICKS};
 
@@ -85,13 +86,13 @@ impl DiskPace {
 #[derive(Default)]
 pub(crate) struct PeerDisks {
     /// The announced sync times, with the ticks of their arrival.
-    times: BTreeMap<HostId, (Duration, u64)>,
+    times: BTreeMap<HostId, (Duration, Tick)>,
     /// The tick since which each disk is clearly faster than the own one.
-    faster_since: BTreeMap<HostId, u64>,
+    faster_since: BTreeMap<HostId, Tick>,
 }
 
 impl PeerDisks {
-    pub(crate) fn note(&mut self, host: HostId, sync_time: Duration, now: u64) {
+    pub(crate) fn note(&mut self, host: HostId, sync_time: Duration, now: Tick) {
         self.times.insert(host, (sync_time, now));
     }
 
@@ -108,7 +109,7 @@ impl PeerDisks {
         &mut self,
         own: Duration,
         hosts: impl FnOnce() -> Vec<HostId>,
-        now: u64,
+        now: Tick,
     ) -> Vec<HostId> {
         self.times
             .retain(|_, (_, arrival)| now - *arrival < REACHABLE_TICKS);

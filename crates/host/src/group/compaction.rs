@@ -32,6 +32,7 @@ use self::room::Room;
 use self::saves::Saves;
 use self::trials::Trials;
 use super::groups::{GroupOutput, Groups, GroupsView};
+use crate::clock::Tick;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::journal::LogLine;
 use crate::log::{GroupId, Need};
@@ -63,7 +64,7 @@ pub(crate) enum CompactionDone {
 struct Demand {
     /// The group has made progress when it has removed this entry.
     first_goal: LogIndex,
-    since: u64,
+    since: Tick,
     kept_bytes: u64,
     /// The part of `kept_bytes` that was retained for other replicas.
     retained_bytes: u64,
@@ -72,7 +73,7 @@ struct Demand {
 }
 
 impl Demand {
-    const fn is_stuck(&self, now: u64) -> bool {
+    fn is_stuck(&self, now: Tick) -> bool {
         self.is_urgent || now - self.since >= STUCK_TICKS
     }
 }
@@ -115,7 +116,7 @@ impl Compaction {
     }
 
     /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if other groups need the room.
-    pub(crate) fn stuck(&self, now: u64, can_wait: bool) -> BTreeSet<GroupId> {
+    pub(crate) fn stuck(&self, now: Tick, can_wait: bool) -> BTreeSet<GroupId> {
         let is_awaited = |id| can_wait && self.is_worth_waiting(id, now);
         let stuck = self.demands.iter().filter(|it| it.1.is_stuck(now));
         let moved = stuck.map(|it| it.0).filter(|&&id| !is_awaited(id));
@@ -411,7 +412,7 @@ impl Compaction {
         }));
     }
 
-    pub(crate) fn problems(&self, now: u64) -> impl Iterator<Item = Problem> {
+    pub(crate) fn problems(&self, now: Tick) -> impl Iterator<Item = Problem> {
         let groups = || self.demands.keys().take(16).map(|it| it.0).collect();
         let is_full = self.room.is_lacking(now);
         let full = is_full.then(|| Problem::LogFull {

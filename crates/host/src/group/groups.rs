@@ -37,6 +37,7 @@ use self::consistency::held_version;
 use self::fetching::Fetching;
 use self::timetable::Timetable;
 use self::usage::Usage;
+use crate::clock::Tick;
 
 use super::running::{Activity, Line, RunningGroup};
 
@@ -80,7 +81,7 @@ pub(crate) struct Groups {
     latest_time: u64,
     ahead: Vec<Problem>,
     /// The last group that has had requests or entries, and the tick from which it counts as the only such group.
-    busy: (GroupId, u64),
+    busy: (GroupId, Tick),
     collected: Collected,
     fetching: Fetching,
     budgets: Budgets,
@@ -105,7 +106,7 @@ pub(crate) struct Groups {
     pub(super) applied_entries: u64,
     usage: Usage,
     /// What the cluster has advised this new host, and at which tick.
-    pub(crate) advice: Option<(String, u64)>,
+    pub(crate) advice: Option<(String, Tick)>,
     pub(crate) jobs: Jobs<GroupDone>,
 }
 
@@ -125,11 +126,11 @@ impl Groups {
             has_services: false,
             latest_time: 0,
             ahead: Vec::new(),
-            busy: (FIRST_GROUP, 0),
+            busy: (FIRST_GROUP, Tick::START),
             view: GroupsView {
                 held_version: held_version(&settings, storage),
                 settings,
-                now: 0,
+                now: Tick::START,
                 instant,
                 running: IdMap::new(),
                 wanted: Wanted::default(),
@@ -225,7 +226,7 @@ impl Groups {
         let (key, id) = (group.key(), group.id());
         group.begin_at(self.view.now);
         self.has_services |= group.is_service;
-        if self.view.now == 0 {
+        if self.view.now == Tick::START {
             // The group can stamp a command before the first tick.
             let first = self
                 .view
@@ -400,7 +401,7 @@ impl Groups {
 fn current(
     running: &mut IdMap<GroupId, Box<RunningGroup>>,
     id: GroupId,
-    now: u64,
+    now: Tick,
 ) -> Option<&mut RunningGroup> {
     let group = running.get_mut(&id)?;
     group.catch_up(now);

@@ -30,6 +30,7 @@ use self::removal::{Removals, RemoveData};
 use super::groups::{Groups, GroupsView};
 use super::opener::OpenResult;
 use super::running::RunningGroup;
+use crate::clock::Tick;
 use crate::error::OUTDATED;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::journal::LogLine;
@@ -74,7 +75,7 @@ struct Ended {
     status: Arc<Mutex<GroupStatus>>,
     is_released: bool,
     /// The tick from which the state machine counts as hanging, unless it was dropped.
-    hangs_from: u64,
+    hangs_from: Tick,
 }
 
 pub(crate) struct LifeCycle {
@@ -83,7 +84,7 @@ pub(crate) struct LifeCycle {
     first_replica: Arc<dyn AnyReplica>,
     attempts: Attempts,
     /// The groups that have to be closed: the tick of the request, and the callers.
-    closing: BTreeMap<GroupId, (u64, Vec<Waiter>)>,
+    closing: BTreeMap<GroupId, (Tick, Vec<Waiter>)>,
     ended: BTreeMap<GroupId, Ended>,
     removals: Removals,
     /// The existing groups that were created before this replica has joined.
@@ -192,7 +193,7 @@ impl LifeCycle {
     }
 
     /// Returns the number of ticks for which the opening of a group has shown no progress, or 0.
-    pub(crate) fn stalled_ticks(&self, id: GroupId, now: u64) -> u64 {
+    pub(crate) fn stalled_ticks(&self, id: GroupId, now: Tick) -> u64 {
         self.attempts.stalled_ticks(id, now)
     }
 
@@ -279,9 +280,9 @@ impl LifeCycle {
             let ended = Ended {
                 status: Arc::clone(&group.status),
                 hangs_from: if group.is_machine_hanging() {
-                    0
+                    Tick::START
                 } else {
-                    u64::MAX
+                    Tick::NEVER
                 },
                 applier: group.end(state),
                 is_released: false,
@@ -409,7 +410,7 @@ impl LifeCycle {
         }
     }
 
-    pub(crate) fn tick(&mut self, now: u64, storage: &Storage, transport: &Transport) {
+    pub(crate) fn tick(&mut self, now: Tick, storage: &Storage, transport: &Transport) {
         self.drop_cancelled(now);
         self.attempts.tick(now);
         self.call_next_removal(now);
@@ -426,12 +427,12 @@ impl LifeCycle {
     }
 
     /// Returns the groups that no longer run, but whose state machines or removals hang.
-    pub(crate) fn hanging_ends(&self, now: u64) -> impl Iterator<Item = GroupId> {
+    pub(crate) fn hanging_ends(&self, now: Tick) -> impl Iterator<Item = GroupId> {
         let ended = self.ended.iter().filter(move |it| now >= it.1.hangs_from);
         ended.map(|it| *it.0).chain(self.removals.hanging(now))
     }
 
-    pub(crate) fn problems(&self, now: u64) -> impl Iterator<Item = Problem> {
+    pub(crate) fn problems(&self, now: Tick) -> impl Iterator<Item = Problem> {
         let hanging = self.attempts.hanging(now).chain(self.hanging_ends(now));
         let hanging = hanging.map(|it| Problem::MachineHanging {
             group: it.0,

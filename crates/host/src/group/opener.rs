@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::observer::GroupJournal;
 use super::raft::Group;
 use super::running::RunningGroup;
+use crate::clock::Tick;
 use crate::error::OpenError;
 use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, Summary};
 use crate::membership::Features;
@@ -91,7 +92,7 @@ impl Opener {
         if let Some(checks) = &mut group.checks {
             checks.opened_with = group.raft.node().last_log().index.0;
             if campaigns.is_some() {
-                checks.set_kind(KindVersion::UNKNOWN, 0);
+                checks.set_kind(KindVersion::UNKNOWN, Tick::START);
             }
         }
         group.set_inert(is_inert);

@@ -6,12 +6,13 @@
 //!
 //! This code does not access the Raft nodes.
 
+use crate::clock::Tick;
 use crate::tuning::{IDLE_AFTER_TICKS, IDLE_SLOWNESS};
 
 /// The clock speed of one group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    busy_until: u64,
+    busy_until: Tick,
     /// A number that differs between groups, so that the nodes of idle groups get different ticks and do not all work at the same
     /// time.
     offset: u64,
@@ -20,30 +21,30 @@ pub(crate) struct Pace {
 impl Pace {
     pub(crate) const fn new(offset: u64) -> Self {
         Self {
-            busy_until: IDLE_AFTER_TICKS,
+            busy_until: Tick::after_start(IDLE_AFTER_TICKS),
             offset,
         }
     }
 
     /// Records a request or a message, so that the group is not idle for the next ticks.
-    pub(crate) const fn wake(&mut self, now: u64) {
+    pub(crate) fn wake(&mut self, now: Tick) {
         self.busy_until = now + IDLE_AFTER_TICKS;
     }
 
     /// Returns whether the group is idle, because it has had no requests and no messages except heartbeats for some time.
-    pub(crate) const fn is_idle(&self, now: u64) -> bool {
-        now > self.busy_until
+    pub(crate) const fn is_idle(&self, now: Tick) -> bool {
+        now.since_start() > self.busy_until.since_start()
     }
 
     /// Returns whether the Raft node of this group receives the current tick. `now` is the number of this tick. An idle group
     /// skips most ticks.
-    pub(crate) const fn is_due(&self, now: u64) -> bool {
-        !self.is_idle(now) || now.wrapping_add(self.offset) % IDLE_SLOWNESS == 0
+    pub(crate) fn is_due(&self, now: Tick) -> bool {
+        !self.is_idle(now) || now.since_start().wrapping_add(self.offset) % IDLE_SLOWNESS == 0
     }
 
     /// Returns the number of ticks until the next one that an idle node receives.
-    pub(crate) const fn until_due(&self, now: u64) -> u64 {
-        IDLE_SLOWNESS - now.wrapping_add(self.offset) % IDLE_SLOWNESS
+    pub(crate) const fn until_due(&self, now: Tick) -> u64 {
+        IDLE_SLOWNESS - now.since_start().wrapping_add(self.offset) % IDLE_SLOWNESS
     }
 }
 

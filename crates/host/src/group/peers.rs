@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use almadia::{ConfState, LogIndex, NodeId};
 use litemap::LiteMap;
 
+use crate::clock::Tick;
 use crate::membership::{HostId, Member};
 use crate::small::Rare;
 use crate::tuning::DECLINE_TICKS;
@@ -17,44 +18,44 @@ use crate::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
 pub(crate) struct Peers {
     /// The tick at which the last message from each member arrived. For a member that has sent nothing yet, the tick at which the
     /// leader began to wait for it.
-    heard: LiteMap<NodeId, u64>,
-    candidates: Rare<BTreeMap<HostId, (Member, u64)>>,
+    heard: LiteMap<NodeId, Tick>,
+    candidates: Rare<BTreeMap<HostId, (Member, Tick)>>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
     /// Whether the leader has slept for longer than these ticks. Its commit index has not changed meanwhile.
     has_slept: bool,
     /// The tick at which each member has last reported a long backlog.
-    backlogs: Rare<BTreeMap<NodeId, u64>>,
+    backlogs: Rare<BTreeMap<NodeId, Tick>>,
 }
 
 impl Peers {
-    pub(crate) fn heard(&mut self, peer: NodeId, now: u64) {
+    pub(crate) fn heard(&mut self, peer: NodeId, now: Tick) {
         if let Some(heard) = self.heard.get_mut(&peer) {
             *heard = now;
         }
     }
 
     /// Records that a peer was there until the tick `until`, and has to answer again. It has been silent because it slept.
-    pub(crate) fn doubt(&mut self, peer: NodeId, until: u64) {
+    pub(crate) fn doubt(&mut self, peer: NodeId, until: Tick) {
         self.heard(peer, until);
     }
 
-    pub(super) fn note_backlog(&mut self, peer: NodeId, now: u64) {
+    pub(super) fn note_backlog(&mut self, peer: NodeId, now: Tick) {
         self.backlogs.insert(peer, now);
     }
 
-    pub(super) fn has_backlog(&self, peer: NodeId, now: u64) -> bool {
+    pub(super) fn has_backlog(&self, peer: NodeId, now: Tick) -> bool {
         self.backlogs
             .get(&peer)
             .is_some_and(|it| now - it < 2 * DECLINE_TICKS)
     }
 
-    pub(crate) fn candidate(&mut self, host: HostId, member: Member, now: u64) {
+    pub(crate) fn candidate(&mut self, host: HostId, member: Member, now: Tick) {
         self.candidates.insert(host, (member, now));
     }
 
     /// Records the commit index at the tick `now`, and updates the list of members. Only the leader calls this.
-    pub(crate) fn tick(&mut self, replicas: &ConfState, commit_index: LogIndex, now: u64) {
+    pub(crate) fn tick(&mut self, replicas: &ConfState, commit_index: LogIndex, now: Tick) {
         let voters = || replicas.voters.iter().chain(&replicas.voters_outgoing);
         let members = || voters().chain(&replicas.learners);
         self.heard.retain(|id, _| members().any(|it| it == id));
@@ -91,12 +92,12 @@ impl Peers {
 
     /// Returns whether a message from this member has arrived within the last `ticks` ticks. Right after an election, the new
     /// leader does not know this yet, and the result is false.
-    pub(crate) fn is_there(&self, peer: NodeId, now: u64, ticks: u64) -> bool {
+    pub(crate) fn is_there(&self, peer: NodeId, now: Tick, ticks: u64) -> bool {
         self.are_known() && !self.is_silent(peer, now, ticks)
     }
 
     /// Returns whether no message from this member has arrived for at least `ticks` ticks.
-    pub(crate) fn is_silent(&self, peer: NodeId, now: u64, ticks: u64) -> bool {
+    pub(crate) fn is_silent(&self, peer: NodeId, now: Tick, ticks: u64) -> bool {
         let heard = self.heard.get(&peer);
         heard.is_some_and(|heard| now - heard >= ticks)
     }
@@ -108,7 +109,7 @@ impl Peers {
     }
 
     /// Returns the replicas that have recently asked to become members.
-    pub(crate) fn candidates(&mut self, now: u64) -> BTreeMap<HostId, Member> {
+    pub(crate) fn candidates(&mut self, now: Tick) -> BTreeMap<HostId, Member> {
         self.candidates
             .reduce(|all| all.retain(|_, (_, asked)| now - *asked <= CANDIDATE_TICKS));
         let recent = self.candidates.iter();

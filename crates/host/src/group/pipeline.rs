@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use almadia::{HardState, LogIndex, Message, NodeId, Ready};
 use bytes::Bytes;
 
+use crate::clock::Tick;
 use crate::log::{Batch, GroupId};
 use crate::machine::Task;
 use crate::small::{append, grow_queue};
@@ -49,7 +50,7 @@ pub(crate) struct Pipeline {
 struct Unwritten {
     ready: Box<Ready>,
     /// The tick at which the write began.
-    since: u64,
+    since: Tick,
     /// The tasks for the state machine that have to wait until the snapshot in this `Ready` is restored. Empty if this `Ready`
     /// contains no snapshot.
     then: Vec<Task>,
@@ -76,7 +77,7 @@ impl Pipeline {
     pub(crate) fn begin(
         &mut self,
         mut ready: Box<Ready>,
-        now: u64,
+        now: Tick,
         (group, batch): (GroupId, &mut Batch),
         work: &mut Work,
     ) -> bool {
@@ -161,7 +162,7 @@ impl Pipeline {
     }
 
     /// Returns whether so much output has waited for so long that the disk may never answer.
-    pub(crate) fn is_clogged(&self, now: u64) -> bool {
+    pub(crate) fn is_clogged(&self, now: Tick) -> bool {
         self.unwritten.len() >= MAX_UNWRITTEN
             && self
                 .waits_since()
@@ -169,7 +170,7 @@ impl Pipeline {
     }
 
     /// Returns the tick at which the oldest unfinished write began, if there is one.
-    pub(crate) fn waits_since(&self) -> Option<u64> {
+    pub(crate) fn waits_since(&self) -> Option<Tick> {
         self.unwritten.front().map(|it| it.since)
     }
 }

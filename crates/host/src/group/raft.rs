@@ -35,6 +35,7 @@ use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::writes::Writes;
+use crate::clock::Tick;
 use crate::flow::Unapplied;
 use crate::journal::LogLine;
 use crate::log::{Batch, Directory, Files};
@@ -50,7 +51,7 @@ use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 #[repr(C)]
 pub struct Group<F: Files = Directory> {
     /// The number of ticks since this group was opened.
-    now: u64,
+    now: Tick,
     pace: Pace,
     /// Whether the Raft node gets fewer ticks while the group is idle.
     rests: bool,
@@ -77,17 +78,17 @@ pub struct Group<F: Files = Directory> {
     /// The number of rivals to which this replica does not yield, because it was chosen to replace a leader.
     precedence: u8,
     /// The tick at which this replica has learned of its leader.
-    led_since: u64,
+    led_since: Tick,
     /// The number of ticks that this follower has had since it has heard a leader, or has searched for one.
     unheard_ticks: u32,
     /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
     supporters: Option<Vec<NodeId>>,
     /// The tick from which leases are valid. The Raft node has missed ticks, so it would overestimate an earlier lease.
-    leases_from: u64,
+    leases_from: Tick,
     /// A leader does not sleep before this tick.
-    awake_until: u64,
+    awake_until: Tick,
     /// The tick at which the node has last fallen asleep, and whether only a single request has woken it since.
-    slept_at: u64,
+    slept_at: Tick,
     is_brief: bool,
     writes: Writes,
     forwarded: Option<Box<Forwarded>>,
@@ -112,7 +113,7 @@ pub struct Group<F: Files = Directory> {
     peers: Peers,
     /// Until this tick, the leader sends each new commit index immediately, because callers on other hosts may wait for it.
     /// Afterwards, it sends the commit index only with entries or heartbeats, which saves half of all messages.
-    requested_until: u64,
+    requested_until: Tick,
     /// The last entry in the latest snapshot that [`compact`](Self::compact) has used to shorten the log. If `compact` later
     /// receives an older snapshot, it ignores that snapshot. The group stores this entry itself, because the storage returns a
     /// new snapshot only after the snapshot is durable. [`compact_durable`](Self::compact_durable) treats its position like a
@@ -137,7 +138,7 @@ pub struct Group<F: Files = Directory> {
     /// `None` outside of an engine.
     journal: Option<Arc<GroupJournal>>,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
-    unfit_until: Rare<BTreeMap<NodeId, u64>>,
+    unfit_until: Rare<BTreeMap<NodeId, Tick>>,
     /// The last entry that compaction may remove, while another replica catches up from a snapshot.
     retained_after: Option<LogIndex>,
     /// The name and the address that this replica has to record for itself.
@@ -189,7 +190,7 @@ impl<F: Files> Group<F> {
             writes: Writes::new(origin, 0),
             chunk: BytesMut::new(),
             reads: Reads::default(),
-            now: 0,
+            now: Tick::START,
             sent_to: None,
             applied,
             members_term,
@@ -202,15 +203,15 @@ impl<F: Files> Group<F> {
             rests: false,
             news: News::ToAsk,
             precedence: 0,
-            led_since: 0,
+            led_since: Tick::START,
             unheard_ticks: 0,
             supporters: None,
-            leases_from: 0,
-            awake_until: 0,
-            slept_at: 0,
+            leases_from: Tick::START,
+            awake_until: Tick::START,
+            slept_at: Tick::START,
             is_brief: false,
             peers: Peers::default(),
-            requested_until: 0,
+            requested_until: Tick::START,
             pipeline,
             saved: saved.map_or(LogId::ZERO, |it| it.last_included),
             work: None,
@@ -268,6 +269,10 @@ impl<F: Files> Group<F> {
     /// Returns the number of ticks since this group was opened.
     #[must_use]
     pub const fn now(&self) -> u64 {
+        self.now.since_start()
+    }
+
+    pub(crate) const fn current_tick(&self) -> Tick {
         self.now
     }
 

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use self::retention::Retention;
 use self::services::{Duty, Verifying};
 use super::raft::Group;
+use crate::clock::Tick;
 use crate::error::{ReadError, WriteError};
 use crate::files::AnyFiles;
 use crate::flow::Backlog;
@@ -47,18 +48,18 @@ pub(crate) struct Failure {
     error: String,
     count: u32,
     /// The tick of the next attempt.
-    retry_at: u64,
+    retry_at: Tick,
 }
 
 /// Each tick reads the fields before `raft`, of thousands of groups. So they are small, and next to each other.
 #[repr(C)]
 pub(crate) struct RunningGroup {
     /// The tick of the engine up to which the clock of the group has advanced.
-    ticked: u64,
+    ticked: Tick,
     /// The last tick of the engine that the group has not had.
-    rested: u64,
+    rested: Tick,
     /// The next tick of the engine that the group gets while it is [steady].
-    steady_until: u64,
+    steady_until: Tick,
     /// The last entry in the log when the group has last had a tick, or has fallen asleep.
     ticked_with: LogIndex,
     /// Whether the state machine has tasks that get their job at the next tick.
@@ -79,30 +80,30 @@ pub(crate) struct RunningGroup {
     pub(crate) applied: LogIndex,
     pub(super) backlog: Backlog,
     /// The tick at which the state machine has last finished a task, or has had none.
-    progressed: u64,
+    progressed: Tick,
     /// The [steps](Applier::steps) of the state machine when it was last behind.
     steps: u64,
     /// The tick at which the group has last served a caller of this host, or has had none.
-    served: u64,
+    served: Tick,
     /// The tick since which the host has not let this replica lead.
     barred_since: Option<NonZeroU64>,
     apply_failure: Option<Box<Failure>>,
     save_failure: Option<Box<(Failure, Purpose)>>,
     /// The last error of reading the log or of a snapshot to send, and its tick.
-    read_failure: Option<Box<(String, u64)>>,
+    read_failure: Option<Box<(String, Tick)>>,
     /// The first and the last tick at which this follower has had no room for the entries of its leader.
-    refusals: Option<Box<(u64, u64)>>,
+    refusals: Option<Box<(Tick, Tick)>>,
     pause: Option<Box<Pause>>,
     /// The tick since which the disk is full.
-    full_since: Option<u64>,
+    full_since: Option<Tick>,
     /// The callers of the reads by their numbers, and the tick at which each began to wait.
-    readers: Rare<BTreeMap<u64, (Reader, u64)>>,
+    readers: Rare<BTreeMap<u64, (Reader, Tick)>>,
     /// Whether the engine reads for other hosts. It needs the answers at once, so no other thread may send them.
     pub(crate) has_guests: bool,
     /// The number of unfinished jobs that answer the queries of other hosts.
     pub(crate) queries: u32,
     /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
-    transfers: Rare<Vec<(String, Waiter, u64)>>,
+    transfers: Rare<Vec<(String, Waiter, Tick)>>,
     /// Whether the last snapshot file is missing or damaged, and must not be sent.
     pub(super) has_bad_snapshot: bool,
     /// Whether the group is in the queue of those that wait for room in the log.
@@ -153,9 +154,9 @@ impl RunningGroup {
             handed: applied,
             backlog: Backlog::new(applied),
             applied,
-            progressed: 0,
+            progressed: Tick::START,
             steps: 0,
-            served: 0,
+            served: Tick::START,
             barred_since: None,
             apply_failure: None,
             save_failure: None,
@@ -169,9 +170,9 @@ impl RunningGroup {
             checks: None,
             shown: Cell::default(),
             collected_as: Default::default(),
-            ticked: 0,
-            rested: 0,
-            steady_until: 0,
+            ticked: Tick::START,
+            rested: Tick::START,
+            steady_until: Tick::START,
             ticked_with,
             has_late_tasks: false,
             recent_calls: 0,
@@ -285,13 +286,14 @@ impl RunningGroup {
             true => self.raft.read_confirmed(),
             false => self.raft.read(),
         };
-        self.readers.insert(number, (reader, self.raft.now()));
+        self.readers
+            .insert(number, (reader, self.raft.current_tick()));
     }
 
     pub(super) fn answer_reads(&mut self, reads: &[u64]) {
         let mut taken = Vec::with_capacity(reads.len());
         for (reader, _) in reads.iter().filter_map(|read| self.readers.remove(read)) {
-            self.served = self.raft.now();
+            self.served = self.raft.current_tick();
             match self.has_guests {
                 true => reply(reader, Ok(Delivery::default())),
                 false => taken.push((reader, None)),
@@ -303,7 +305,7 @@ impl RunningGroup {
     /// Begins to transfer leadership to the member with this name.
     pub(crate) fn transfer(&mut self, to: String, caller: Waiter) {
         if !self.raft.is_removed() {
-            self.transfers.push((to, caller, self.raft.now()));
+            self.transfers.push((to, caller, self.raft.current_tick()));
             self.continue_transfers(&Cuts::default());
         }
     }
@@ -336,7 +338,7 @@ impl RunningGroup {
             self.raft.wake();
         }
         self.raft.set_disk_full(is_full);
-        self.full_since = is_full.then(|| self.raft.now());
+        self.full_since = is_full.then(|| self.raft.current_tick());
         self.retry_waiting();
     }
 
@@ -371,14 +373,15 @@ impl RunningGroup {
 
     /// Records that the state machine has applied all entries up to `index`.
     pub(crate) fn applied(&mut self, index: LogIndex) {
-        (self.applied, self.progressed, self.apply_failure) = (index, self.raft.now(), None);
+        (self.applied, self.progressed, self.apply_failure) =
+            (index, self.raft.current_tick(), None);
         self.served = self.progressed;
         self.retry_waiting();
     }
 
     pub(super) fn apply_failed(&mut self, operation: Operation, error: String) {
-        self.progressed = self.raft.now();
-        let retry_at = self.raft.now() + APPLY_RETRY_TICKS;
+        self.progressed = self.raft.current_tick();
+        let retry_at = self.raft.current_tick() + APPLY_RETRY_TICKS;
         self.apply_failure = Some(Box::new(Failure {
             operation,
             error,
@@ -390,8 +393,8 @@ impl RunningGroup {
     /// Returns whether a state machine whose disk has failed has to get its task again now.
     pub(super) fn takes_retry(&mut self) -> bool {
         let failure = self.apply_failure.as_mut();
-        let due = failure.filter(|it| self.raft.now() >= it.retry_at);
-        due.map(|failure| failure.retry_at = u64::MAX).is_some()
+        let due = failure.filter(|it| self.raft.current_tick() >= it.retry_at);
+        due.map(|failure| failure.retry_at = Tick::NEVER).is_some()
     }
 
     pub(super) fn save_succeeded(&mut self, is_file: bool) {
@@ -409,7 +412,7 @@ impl RunningGroup {
         let last = self.save_failure.as_deref();
         let (count, earlier) = last.map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
         // The first attempts follow at once, because the log grows meanwhile.
-        let retry_at = self.raft.now() + ((1 << count.min(9)) / 8);
+        let retry_at = self.raft.current_tick() + ((1 << count.min(9)) / 8);
         let failure = Failure {
             operation,
             error,
@@ -422,7 +425,7 @@ impl RunningGroup {
     /// Returns whether the state may be saved now. After a failure, there is a pause.
     pub(super) fn may_save(&self) -> bool {
         let failure = self.save_failure.as_deref();
-        !self.is_sealed() && failure.is_none_or(|(it, _)| self.raft.now() >= it.retry_at)
+        !self.is_sealed() && failure.is_none_or(|(it, _)| self.raft.current_tick() >= it.retry_at)
     }
 
     /// Returns the purpose for which an earlier attempt has left the state unsaved.
@@ -435,7 +438,7 @@ impl RunningGroup {
     ///
     /// `may_lead` is false if the engine knows another reason why this replica cannot do the work of a leader.
     pub(super) fn supervise(&mut self, may_lead: bool, cuts: &Cuts) {
-        let now = self.raft.now();
+        let now = self.raft.current_tick();
         if self.readers.is_empty() && !self.raft.has_writes() || self.is_machine_stuck() {
             self.served = now;
         }
@@ -446,7 +449,7 @@ impl RunningGroup {
             self.applier.callers.fail(WriteError::DiskHasFilled);
         }
         let lacks_entries = full_for(ELECTION_TICKS) && self.other_leader().is_some();
-        let is_over = |(reader, since): &(Reader, u64)| {
+        let is_over = |(reader, since): &(Reader, Tick)| {
             reader.is_closed() || lacks_entries && now - since >= 2 * ELECTION_TICKS
         };
         if !self.readers.is_empty() && self.readers.values().any(is_over) {
@@ -475,7 +478,7 @@ impl RunningGroup {
         self.refusals.take_if(|it| now - it.1 > REFUSAL_TICKS);
         let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
         self.raft.set_unfit(is_unfit || !may_lead);
-        let since = self.barred_since.or(NonZeroU64::new(now));
+        let since = self.barred_since.or(NonZeroU64::new(now.since_start()));
         self.barred_since = since.filter(|_| !may_lead);
         if self.is_machine_stuck() {
             self.raft.follow_without_machine(self.handed);
@@ -492,16 +495,16 @@ impl RunningGroup {
     }
 
     pub(super) fn read_failed(&mut self, error: String) {
-        self.read_failure = Some(Box::new((error, self.raft.now())));
+        self.read_failure = Some(Box::new((error, self.raft.current_tick())));
     }
 
-    pub(crate) const fn is_machine_stuck(&self) -> bool {
+    pub(crate) fn is_machine_stuck(&self) -> bool {
         self.apply_failure.is_some() || self.is_paused() || self.is_machine_hanging()
     }
 
     /// Records that the state machine is reading a state.
     pub(super) const fn note_progress(&mut self) {
-        self.progressed = self.raft.now();
+        self.progressed = self.raft.current_tick();
     }
 
     pub(crate) const fn note_answers(&mut self) {
@@ -510,7 +513,7 @@ impl RunningGroup {
     }
 
     pub(super) fn note_refusal(&mut self) {
-        let now = self.raft.now();
+        let now = self.raft.current_tick();
         self.refusals.get_or_insert_with(|| Box::new((now, now))).1 = now;
     }
 
@@ -526,8 +529,8 @@ impl RunningGroup {
     }
 
     /// Returns whether the state machine may have begun to hang.
-    pub(crate) const fn is_machine_slow(&self) -> bool {
-        self.raft.now() - self.progressed > ELECTION_TICKS
+    pub(crate) fn is_machine_slow(&self) -> bool {
+        self.raft.current_tick() - self.progressed > ELECTION_TICKS
     }
 
     /// Returns whether only a new replica can help, if this lasts. A replica that needs an upgrade gets one. A restore can be slow, and so
@@ -535,15 +538,15 @@ impl RunningGroup {
     pub(crate) fn is_broken(&self) -> bool {
         let is_restoring = self.applied.0 < self.raft.log_start();
         let hangs = self.is_machine_hanging()
-            && (!is_restoring || self.raft.now() - self.progressed > LOADING_TICKS);
+            && (!is_restoring || self.raft.current_tick() - self.progressed > LOADING_TICKS);
         let has_failed =
             self.is_sealed() || self.apply_failure.is_some() || self.read_failure.is_some();
         // Such a learner gets no vote, so its move would never end. A full log refuses nothing while the group is idle.
-        let (node, now) = (self.raft.node(), self.raft.now());
+        let (node, now) = (self.raft.node(), self.raft.current_tick());
         let is_barred = self.id() != CATALOG
             && self
                 .barred_since
-                .is_some_and(|it| now - it.get() > LOADING_TICKS);
+                .is_some_and(|it| now.since_start() - it.get() > LOADING_TICKS);
         let stays_learner =
             (self.cannot_save() || is_barred) && !node.membership().is_voter(node.id());
         situation(
@@ -556,8 +559,8 @@ impl RunningGroup {
             || !self.is_paused() && self.refused_ticks() > LOADING_TICKS
     }
 
-    pub(super) const fn is_machine_hanging(&self) -> bool {
-        !self.is_paused() && self.raft.now() - self.progressed > HANGING_TICKS
+    pub(super) fn is_machine_hanging(&self) -> bool {
+        !self.is_paused() && self.raft.current_tick() - self.progressed > HANGING_TICKS
     }
 
     /// Returns the names of the other voters for which the callers of this host wait.
@@ -575,7 +578,7 @@ impl RunningGroup {
     }
 
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let (group, now) = (self.id().0, self.raft.now());
+        let (group, now) = (self.id().0, self.raft.current_tick());
         let mut problems = self.problems_of_checks();
         let save_failure = self.save_failure.as_deref().map(|it| &it.0);
         let failures = [self.apply_failure.as_deref(), save_failure];
@@ -588,7 +591,7 @@ impl RunningGroup {
         if let Some((error, _)) = self.read_failure.as_deref().cloned() {
             problems.push(Problem::Log { error });
         }
-        let is_long = |since: u64| now - since > 2 * ELECTION_TICKS;
+        let is_long = |since: Tick| now - since > 2 * ELECTION_TICKS;
         let slow = self.transfers.iter().filter(|it| is_long(it.2));
         for to in slow.map(|it| it.0.clone()) {
             problems.push(Problem::LeadershipWaits {

@@ -22,6 +22,7 @@ use metrics::counter;
 use self::walk::{Stop, Subject, Walk};
 use super::groups::{Groups, GroupsView};
 use super::running::RunningGroup;
+use crate::clock::Tick;
 use crate::jobs::{Jobs, TypedJob};
 use crate::machine::GroupFile;
 use crate::membership::ReplicaKey;
@@ -52,10 +53,10 @@ pub(crate) struct Scrubber {
     /// `None` while a job runs, and if the check is turned off.
     walk: Option<Box<Walk>>,
     /// The tick of the next job, or of the running one.
-    next: u64,
+    next: Tick,
     /// The number of the current pass over all files, and the tick at which it has begun.
     pass: u64,
-    pass_began: u64,
+    pass_began: Tick,
     damaged: BTreeMap<Subject, Damage>,
     /// The error of the last job, if it could read no file at all.
     failure: Option<String>,
@@ -69,16 +70,16 @@ impl Scrubber {
             bytes_per_tick: rate as f64 * settings.tick().as_secs_f64(),
             step_bytes,
             walk: (rate > 0).then(|| Box::new(Walk::new(storage, group_file, step_bytes))),
-            next: u64::MAX,
+            next: Tick::NEVER,
             pass: 0,
-            pass_began: 0,
+            pass_began: Tick::START,
             damaged: BTreeMap::new(),
             failure: None,
             jobs: Jobs::new(),
         };
         if rate > 0 {
             // The start has just read the files.
-            scrubber.begin_pass(0);
+            scrubber.begin_pass(Tick::START);
         }
         scrubber
     }
@@ -87,7 +88,7 @@ impl Scrubber {
         (bytes as f64 / self.bytes_per_tick).ceil() as u64
     }
 
-    fn begin_pass(&mut self, not_before: u64) {
+    fn begin_pass(&mut self, not_before: Tick) {
         let shortest = self.ticks_for(SCRUB_PASS_STEPS * self.step_bytes);
         self.next = not_before.max(self.pass_began.saturating_add(shortest));
         (self.pass, self.pass_began) = (self.pass + 1, self.next);
@@ -182,13 +183,13 @@ impl Scrubber {
         storage.replace_files(files.collect());
     }
 
-    pub(crate) fn problems(&self, now: u64, storage: &Storage) -> impl Iterator<Item = Problem> {
+    pub(crate) fn problems(&self, now: Tick, storage: &Storage) -> impl Iterator<Item = Problem> {
         let first = self.damaged.iter().take(MAX_GROUP_PROBLEMS);
         let damaged = first.map(|(subject, it)| Problem::DamagedFile {
             file: subject.name(),
             error: it.error.clone(),
         });
-        let hangs = self.walk.is_none() && now.saturating_sub(self.next) > LOADING_TICKS;
+        let hangs = self.walk.is_none() && now.saturating_since(self.next) > LOADING_TICKS;
         let hanging = (hangs && !storage.is_hanging()).then_some(Problem::DiskHanging);
         let failure = self.failure.clone().map(|error| Problem::Log { error });
         damaged.chain(hanging).chain(failure)

@@ -3,6 +3,7 @@
 use std::mem;
 use std::sync::Arc;
 
+use crate::clock::Tick;
 use crate::machine::Inspection;
 use crate::tuning::HANGING_TICKS;
 
@@ -10,15 +11,15 @@ pub(super) struct Watchdog {
     pub(super) inspection: Arc<Inspection>,
     /// The number of the steps of the encoding, and the tick at which it was read.
     steps: u64,
-    looked: u64,
+    looked: Tick,
     /// The last tick with progress.
-    pub(super) progressed: u64,
+    pub(super) progressed: Tick,
     /// The number of ticks in which the encoding has made steps.
     pub(super) encoding_ticks: u64,
 }
 
 impl Watchdog {
-    pub(super) const fn new(inspection: Arc<Inspection>, now: u64) -> Self {
+    pub(super) const fn new(inspection: Arc<Inspection>, now: Tick) -> Self {
         Self {
             inspection,
             steps: 0,
@@ -29,7 +30,7 @@ impl Watchdog {
     }
 
     /// Call this regularly while the job runs.
-    pub(super) fn look(&mut self, now: u64) {
+    pub(super) fn look(&mut self, now: Tick) {
         let (steps, last) = (
             self.inspection.steps.get(),
             mem::replace(&mut self.looked, now),
@@ -40,7 +41,7 @@ impl Watchdog {
         }
     }
 
-    pub(super) const fn is_hanging(&self, now: u64) -> bool {
+    pub(super) fn is_hanging(&self, now: Tick) -> bool {
         // The decoding that follows an encoding shows no progress.
         now - self.progressed > HANGING_TICKS + 2 * self.encoding_ticks
     }

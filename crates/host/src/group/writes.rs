@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::clock::Tick;
 use crate::flow::reliable_delay_ticks;
 use crate::machine::{MAX_UNFINISHED, Origin, RequestId, is_write, written_data};
 use crate::small::grow_queue;
@@ -28,7 +29,7 @@ pub(crate) struct Writes<T = Bytes> {
     overtaken: u64,
     /// The tick at which the oldest write began to wait. The waiting time begins again when the write is sent again, or when
     /// another write becomes the oldest.
-    since: u64,
+    since: Tick,
     patience: u64,
 }
 
@@ -41,7 +42,7 @@ impl<T> Writes<T> {
             commands: VecDeque::new(),
             next: first,
             overtaken: 0,
-            since: 0,
+            since: Tick::START,
             patience: FIRST_PATIENCE,
         }
     }
@@ -68,7 +69,7 @@ impl<T> Writes<T> {
         self.next < self.numbers().end
     }
 
-    pub(crate) fn push(&mut self, write: T, now: u64) {
+    pub(crate) fn push(&mut self, write: T, now: Tick) {
         if self.commands.is_empty() {
             self.since = now;
         }
@@ -76,7 +77,7 @@ impl<T> Writes<T> {
     }
 
     /// Records that a write has a result. Returns the write if it belongs to this host and had no result before.
-    pub(crate) fn finish(&mut self, id: RequestId, now: u64) -> Option<T> {
+    pub(crate) fn finish(&mut self, id: RequestId, now: Tick) -> Option<T> {
         let position = id
             .number
             .checked_sub(self.oldest)
@@ -136,7 +137,7 @@ impl Writes {
     pub(super) fn add(
         &mut self,
         encode: impl FnOnce(RequestId, u64) -> Bytes,
-        now: u64,
+        now: Tick,
     ) -> Option<u64> {
         let Range {
             start: mut oldest,
@@ -152,7 +153,7 @@ impl Writes {
     }
 
     /// Sends all unfinished writes again, because there is a new leader. The waiting time for an answer begins again.
-    pub(super) const fn begin_again(&mut self, now: u64) {
+    pub(super) const fn begin_again(&mut self, now: Tick) {
         self.rewind();
         (self.overtaken, self.since, self.patience) = (0, now, FIRST_PATIENCE);
     }
@@ -165,7 +166,7 @@ impl Writes {
     }
 
     /// Drops the writes of users for which `is_dropped` returns true, if the oldest write has waited for an election timeout.
-    pub(super) fn drop_late(&mut self, now: u64, is_dropped: impl Fn(u64, &[u8]) -> bool) {
+    pub(super) fn drop_late(&mut self, now: Tick, is_dropped: impl Fn(u64, &[u8]) -> bool) {
         if now - self.since < ELECTION_TICKS {
             return;
         }
@@ -179,7 +180,7 @@ impl Writes {
     }
 
     /// Sends all unfinished writes again if the oldest one has waited for too long.
-    pub(super) fn tick(&mut self, now: u64, is_reliable: bool) {
+    pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
         let delay = self
             .get(self.oldest)
             .filter(|it| is_reliable && is_write(it))

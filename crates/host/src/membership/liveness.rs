@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::NodeId;
 
 use super::ids::{HostId, ReplicaId, known_host};
+use crate::clock::Tick;
 use crate::tuning::{ELECTION_TICKS, GO_BETWEEN_TICKS, SILENCE_TICKS};
 
 /// The number of ticks between two keepalive messages of a host with several groups.
@@ -15,8 +16,8 @@ pub const ALIVE_TICKS: u32 = 2;
 /// The information of a host about the other hosts: when the last message from each host arrived, and which disks are full.
 #[derive(Clone, Debug, Default)]
 pub struct Liveness {
-    now: u64,
-    heard: BTreeMap<HostId, u64>,
+    now: Tick,
+    heard: BTreeMap<HostId, Tick>,
     /// The hosts whose disks are full.
     full: BTreeSet<HostId>,
     /// The hosts that must not become leaders, because they are about to stop or their log does not work.
@@ -72,7 +73,7 @@ impl Liveness {
 
     /// Advances the clock by one tick.
     pub const fn tick(&mut self) {
-        self.now += 1;
+        self.now = self.now.next();
     }
 
     /// Records whether the disk of a host is full.
@@ -148,7 +149,7 @@ impl Liveness {
             return Some(known);
         }
         let count = self.is_lost(host).then(|| self.running().count())?;
-        let turn = (self.now / GO_BETWEEN_TICKS).checked_rem(count as u64)?;
+        let turn = (self.now.since_start() / GO_BETWEEN_TICKS).checked_rem(count as u64)?;
         self.running().nth(turn as usize)
     }
 
@@ -164,7 +165,11 @@ impl Liveness {
 
     /// Returns the number of ticks since the last message of a host, or since the start.
     pub(crate) fn silence(&self, host: HostId) -> u64 {
-        self.now - self.heard.get(&self.known(host.member())).unwrap_or(&0)
+        self.now
+            - self
+                .heard
+                .get(&self.known(host.member()))
+                .unwrap_or(&Tick::START)
     }
 
     fn host_of(&self, replica: NodeId) -> HostId {

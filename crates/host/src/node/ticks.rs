@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::Engine;
+use crate::clock::Tick;
 use crate::cluster::Bootstrap;
 use crate::group::RunningGroup;
 use crate::jobs::reply;
@@ -45,7 +46,7 @@ impl Engine {
     /// Without this message, a frozen machine would look like a broken network.
     fn note_pause(&self, now: Instant) {
         let late = now - self.clock.next;
-        if late >= LOGGED_PAUSE && self.groups.now() > 0 {
+        if late >= LOGGED_PAUSE && self.groups.now() > Tick::START {
             metrics::counter!("almadia_pauses").increment(1);
             let line = LogLine::warn("this host has paused")
                 .because("its process was suspended, or has lacked processor time or memory");
@@ -93,7 +94,7 @@ impl Engine {
         if now % DETAILS_TICKS == 1 {
             self.publish_host();
         }
-        if now == 1 || self.groups.is_time_for_all(DETAILS_TICKS) {
+        if now == Tick::after_start(1) || self.groups.is_time_for_all(DETAILS_TICKS) {
             self.groups.record_leaders();
         }
     }

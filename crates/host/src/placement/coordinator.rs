@@ -14,6 +14,7 @@ use super::reconciler::Reconciler;
 use super::record::Record;
 use super::view::ClusterView;
 use super::weight::room;
+use crate::clock::Tick;
 use crate::group::GroupsView;
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::GroupId;
@@ -39,14 +40,14 @@ pub(crate) struct Coordinator {
     is_nearly_full: Option<bool>,
     /// `None` if the free space is unknown.
     room_bytes: Option<u64>,
-    next_measurement: u64,
+    next_measurement: Tick,
     is_planning: bool,
     /// The input of the last plan: the index of the catalog, the health of the hosts, and its scope.
     planned: Option<(u64, Health, Scope)>,
     /// The ticks since which all plans have found uneven sizes, and uneven loads.
-    uneven_since: [Option<u64>; 2],
+    uneven_since: [Option<Tick>; 2],
     /// The tick from which the planner may balance.
-    calm_from: u64,
+    calm_from: Tick,
     observations: Observations,
     drains: Drains,
     /// The groups that lack replicas, and some of those that the planner cannot repair.
@@ -125,7 +126,7 @@ impl Coordinator {
     ) -> Vec<ClusterChange> {
         let (now, settings) = (groups.now(), &groups.settings);
         if now >= self.next_measurement {
-            self.next_measurement = u64::MAX;
+            self.next_measurement = Tick::NEVER;
             let snapshots = Arc::clone(&storage.snapshots);
             self.jobs.push(TypedJob::background(move || {
                 Some(CoordinatorDone::Space(snapshots.space()))
@@ -191,7 +192,7 @@ impl Coordinator {
         self.drains.tick(catalog, groups)
     }
 
-    pub(crate) fn record_changed(&mut self, id: GroupId, catalog: &CatalogCopy, now: u64) {
+    pub(crate) fn record_changed(&mut self, id: GroupId, catalog: &CatalogCopy, now: Tick) {
         if let Some(record) = catalog.record(id).filter(|_| catalog.is_usable()) {
             self.observations.record_changed(id, record, now);
             if self.problems.is_empty() && catalog.view.missing(record, &[]) > 0 {
@@ -229,7 +230,7 @@ impl Coordinator {
         }
     }
 
-    fn start_plan(&mut self, catalog: &CatalogCopy, settings: &Settings, now: u64) {
+    fn start_plan(&mut self, catalog: &CatalogCopy, settings: &Settings, now: Tick) {
         let (patience, max_moves) = (
             UNEVEN_PERIODS * settings.limits.meter_ticks,
             settings.max_moves,
@@ -259,7 +260,7 @@ impl Coordinator {
         done: CoordinatorDone,
         catalog: &mut CatalogCopy,
         settings: &Settings,
-        now: u64,
+        now: Tick,
     ) {
         match done {
             CoordinatorDone::Space(space) => {

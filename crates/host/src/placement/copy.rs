@@ -21,6 +21,7 @@ use super::request::{Orderer, Outlook, Watcher};
 use super::steps::log_change;
 use super::view::ClusterView;
 use super::weight::Weight;
+use crate::clock::Tick;
 use crate::cluster::PlacedGroups;
 use crate::error::OpenError;
 use crate::group::{
@@ -67,12 +68,12 @@ pub(crate) struct CatalogCopy {
     journal: Journal,
     updates: Arc<Mutex<Updates>>,
     opening: Option<Receiver<Result<Opened, OpenError>>>,
-    next_opening: u64,
+    next_opening: Tick,
     error: Option<String>,
     proposals: Proposals<Proposal>,
     pub(super) authors: BTreeSet<Author>,
     /// Each watcher, with the tick at which it has begun.
-    watchers: Vec<(Watcher, u64)>,
+    watchers: Vec<(Watcher, Tick)>,
     /// The groups whose records have changed since the engine has last taken this list.
     pub(crate) changed: Vec<GroupId>,
     /// Whether the orders of splits wait for a backup.
@@ -99,7 +100,7 @@ impl CatalogCopy {
             updates: Arc::default(),
             opening: None,
             journal: storage.journal.clone(),
-            next_opening: 0,
+            next_opening: Tick::START,
             error: None,
             proposals: Proposals::new(),
             authors: BTreeSet::new(),
@@ -212,12 +213,12 @@ impl CatalogCopy {
     }
 
     /// Returns the request that opens the replica of the catalog, if an attempt is due.
-    pub(crate) fn next_opening(&mut self, now: u64) -> Option<OpenRequest> {
+    pub(crate) fn next_opening(&mut self, now: Tick) -> Option<OpenRequest> {
         match self.opening.as_mut().map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => {}
             Some(opened) => {
                 let error = opened.unwrap_or(Err(OpenError::Stopped)).err();
-                self.next_opening = error.as_ref().map_or(u64::MAX, |_| now + ELECTION_TICKS);
+                self.next_opening = error.as_ref().map_or(Tick::NEVER, |_| now + ELECTION_TICKS);
                 (self.opening, self.error) = (None, error.map(|it| it.to_string()));
             }
             None if now >= self.next_opening => {
@@ -338,7 +339,7 @@ impl CatalogCopy {
     }
 
     /// Runs a watcher that has begun at the tick `since`, and keeps it unless it is done.
-    pub(crate) fn watch(&mut self, mut watcher: Watcher, since: u64, groups: &GroupsView) {
+    pub(crate) fn watch(&mut self, mut watcher: Watcher, since: Tick, groups: &GroupsView) {
         let replica = groups.get(CATALOG);
         let outlook = Outlook {
             view: &self.view,

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::Catalog;
 use super::record::Record;
+use crate::clock::Tick;
 use crate::log::GroupId;
 use crate::membership::{Cuts, HostId, ReplicaId};
 use crate::tuning::{ELECTION_TICKS, MAX_RESTARTS, MAX_SETBACKS, STEADY_TICKS};
@@ -45,7 +46,7 @@ impl Health {
 struct Setback {
     /// The last replica that has failed, and the tick at which this host has learned of it.
     replica: ReplicaId,
-    tick: u64,
+    tick: Tick,
     count: u32,
 }
 
@@ -54,21 +55,21 @@ struct Restarts {
     starts: u32,
     in_row: u32,
     /// The tick since which the host has neither restarted nor been silent.
-    steady_from: u64,
+    steady_from: Tick,
 }
 
 /// What a host has to remember to judge the [`Health`].
 #[derive(Default)]
 pub(super) struct Observations {
     restarts: BTreeMap<HostId, Restarts>,
-    unfit_since: BTreeMap<HostId, u64>,
-    moving_since: BTreeMap<GroupId, u64>,
+    unfit_since: BTreeMap<HostId, Tick>,
+    moving_since: BTreeMap<GroupId, Tick>,
     /// By the group and the host.
     setbacks: BTreeMap<(GroupId, HostId), Setback>,
 }
 
 /// Keeps the tick since which each key has been among the `current` ones.
-fn follow<K: Ord + Copy>(since: &mut BTreeMap<K, u64>, current: &BTreeSet<K>, now: u64) {
+fn follow<K: Ord + Copy>(since: &mut BTreeMap<K, Tick>, current: &BTreeSet<K>, now: Tick) {
     since.retain(|key, _| current.contains(key));
     for &key in current {
         since.entry(key).or_insert(now);
@@ -76,7 +77,7 @@ fn follow<K: Ord + Copy>(since: &mut BTreeMap<K, u64>, current: &BTreeSet<K>, no
 }
 
 /// Returns the keys that have been there for at least this number of ticks.
-fn lasting<K: Ord + Copy>(since: &BTreeMap<K, u64>, ticks: u64, now: u64) -> BTreeSet<K> {
+fn lasting<K: Ord + Copy>(since: &BTreeMap<K, Tick>, ticks: u64, now: Tick) -> BTreeSet<K> {
     let mut keys = BTreeSet::new();
     keys.extend(
         since
@@ -88,7 +89,7 @@ fn lasting<K: Ord + Copy>(since: &BTreeMap<K, u64>, ticks: u64, now: u64) -> BTr
 }
 
 impl Observations {
-    pub(super) fn record_changed(&mut self, id: GroupId, record: &Record, now: u64) {
+    pub(super) fn record_changed(&mut self, id: GroupId, record: &Record, now: Tick) {
         for &replica in &record.broken {
             let last = self.setbacks.entry((id, replica.host())).or_default();
             if last.replica != replica {
@@ -103,7 +104,7 @@ impl Observations {
         &mut self,
         starts: &BTreeMap<HostId, u32>,
         health: &mut Health,
-        now: u64,
+        now: Tick,
     ) {
         self.restarts.retain(|host, _| starts.contains_key(host));
         for (&host, &starts) in starts {
@@ -130,7 +131,7 @@ impl Observations {
         mut health: Health,
         catalog: &Catalog,
         repair_ticks: u64,
-        now: u64,
+        now: Tick,
     ) -> Health {
         follow(&mut self.unfit_since, &health.unfit, now);
         follow(&mut self.moving_since, &catalog.moving, now);

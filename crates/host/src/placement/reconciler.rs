@@ -37,6 +37,7 @@ use super::kinds::{Kind, Kinds};
 use super::machine::{decode, encode};
 use super::record::Record;
 use super::{GroupInfo, PlacementError};
+use crate::clock::Tick;
 use crate::files::AnyFiles;
 use crate::group::{Groups, GroupsView, LifeCycle, LifeDone, RunningGroup};
 use crate::journal::LogLine;
@@ -117,19 +118,19 @@ struct Incarnation {
     /// Whether the writes that a recovery has dropped are safe.
     is_set_aside: bool,
     /// The tick from which the time limit of a split counts.
-    frozen_since: Option<u64>,
+    frozen_since: Option<Tick>,
     refusals: Option<Refusals>,
     /// The group on this host that was last seen frozen with the first state of this one.
     parent: Option<GroupId>,
     /// The tick since which the next incarnation has waited for the end of this one.
-    blocks_since: Option<u64>,
+    blocks_since: Option<Tick>,
 }
 
 /// Why a replica does not work, since which tick, and the tick of the next attempt.
 struct Failure {
     error: Option<String>,
-    since: u64,
-    retry_at: u64,
+    since: Tick,
+    retry_at: Tick,
 }
 
 #[derive(Default)]
@@ -141,14 +142,14 @@ pub(crate) struct Reconciler {
     incarnations: IdMap<GroupId, Box<Incarnation>>,
     failures: BTreeMap<GroupId, Failure>,
     /// The replicas that have just begun to work after a failure: the tick of that failure, and the tick from which it is forgotten.
-    on_probation: BTreeMap<GroupId, (u64, u64)>,
+    on_probation: BTreeMap<GroupId, (Tick, Tick)>,
     /// The groups that have to be reviewed in this round, and at the next tick.
     pub(crate) due: BTreeSet<GroupId>,
     waiting: BTreeSet<GroupId>,
     /// The groups whose openings wait for their turns. There can be very many, so they are rarely reviewed before they end.
     queued: BTreeSet<GroupId>,
     /// The groups that may be frozen for a child, and the tick since which their commands wait for it.
-    parents: BTreeMap<GroupId, Option<u64>>,
+    parents: BTreeMap<GroupId, Option<Tick>>,
     /// The backups from which groups will begin, by their tickets.
     backups: BTreeMap<u64, (Backup, Sender<String>)>,
     /// The notices about the last replicas that were set aside.
@@ -256,7 +257,7 @@ impl Reconciler {
     }
 
     /// Records that a replica does not work. Without an error, it runs and reports its problem itself.
-    pub(crate) fn fail(&mut self, id: GroupId, error: Option<String>, now: u64) {
+    pub(crate) fn fail(&mut self, id: GroupId, error: Option<String>, now: Tick) {
         if self.incarnations.contains_key(&id) {
             let earlier = self.on_probation.remove(&id).map_or(now, |it| it.0);
             let since = self.failures.get(&id).map_or(earlier, |it| it.since);
@@ -286,7 +287,7 @@ impl Reconciler {
         self.opens.iter().filter(|it| !it.1).map(|it| it.0.clone())
     }
 
-    fn may_retry(&self, id: GroupId, now: u64) -> bool {
+    fn may_retry(&self, id: GroupId, now: Tick) -> bool {
         self.failures.get(&id).is_none_or(|it| now >= it.retry_at)
     }
 
@@ -485,7 +486,7 @@ impl Reconciler {
         &mut self,
         id: GroupId,
         result: Result<(), String>,
-        now: u64,
+        now: Tick,
         storage: &mut Storage,
     ) {
         if self.end_setting_aside(id, &result, now).is_some() {

@@ -9,6 +9,7 @@ use tokio::sync::oneshot::Sender;
 use super::copy::CatalogCopy;
 use super::reconciler::Local;
 use super::relay::{Outbox, Relay, Ticket};
+use crate::clock::Tick;
 use crate::cluster::roll_calls::RollCalls;
 use crate::jobs::reply;
 use crate::log::GroupId;
@@ -21,7 +22,7 @@ use crate::tuning::SURVEY_TICKS;
 pub(crate) struct Retirements {
     calls: RollCalls<(GroupId, u64), (), Sender<()>>,
     /// The requests for this host, each with its group and the tick of its arrival.
-    asked: BTreeMap<Retirement, (GroupId, u64)>,
+    asked: BTreeMap<Retirement, (GroupId, Tick)>,
 }
 
 /// A request to stop serving a group.
@@ -55,7 +56,7 @@ impl Retirements {
         &mut self,
         (from, ticket): (HostId, Ticket),
         (id, index): (GroupId, u64),
-        now: u64,
+        now: Tick,
     ) {
         self.asked.insert(
             Retirement {
@@ -71,7 +72,7 @@ impl Retirements {
         self.calls.receive(ticket, (), |_| true);
     }
 
-    pub(crate) fn tick(&mut self, now: u64) {
+    pub(crate) fn tick(&mut self, now: Tick) {
         self.calls.tick();
         self.asked.retain(|_, it| now - it.1 <= SURVEY_TICKS);
     }

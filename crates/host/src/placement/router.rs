@@ -12,6 +12,7 @@ use super::copy::CatalogCopy;
 use super::record::Record;
 use super::relay::{Outbox, ReadRequest, Relay};
 use super::request::Asker;
+use crate::clock::Tick;
 use crate::error::WriteError;
 use crate::flow::{GroupState, Priority, Sender};
 use crate::group::{GroupsView, Writes};
@@ -67,7 +68,7 @@ impl Router {
         !self.touched.is_empty()
     }
 
-    fn route(&mut self, id: GroupId, catalog: &CatalogCopy, now: u64) -> &mut Route {
+    fn route(&mut self, id: GroupId, catalog: &CatalogCopy, now: Tick) -> &mut Route {
         self.calls += 1;
         self.touched.insert(id);
         let route = self.routes.get_or_insert_with(id, || {
@@ -91,7 +92,7 @@ impl Router {
         command: Bytes,
         caller: Caller,
         catalog: &CatalogCopy,
-        now: u64,
+        now: Tick,
     ) -> u64 {
         let writes = &mut self.route(id, catalog, now).writes;
         writes.push((command, caller), now);
@@ -123,7 +124,7 @@ impl Router {
         question: ReadRequest,
         caller: Asker,
         catalog: &CatalogCopy,
-        now: u64,
+        now: Tick,
     ) {
         let number = self.calls;
         self.route(id, catalog, now).ask(number, question, caller);
@@ -142,7 +143,7 @@ impl Router {
         )
     }
 
-    pub(crate) fn quit(&mut self, id: GroupId, now: u64) {
+    pub(crate) fn quit(&mut self, id: GroupId, now: Tick) {
         if let Some(route) = self.routes.get_mut(&id).filter(|it| it.has_held()) {
             route.has_quitters = true;
             self.active.extend(route.resume(now).then_some(id));
@@ -202,7 +203,7 @@ impl Router {
         }
     }
 
-    pub(crate) fn receive(&mut self, id: GroupId, relay: Relay, now: u64) {
+    pub(crate) fn receive(&mut self, id: GroupId, relay: Relay, now: Tick) {
         let (Some(route), start) = (self.routes.get_mut(&id), self.origin.start) else {
             return;
         };
@@ -258,7 +259,7 @@ impl Router {
         catalog: &CatalogCopy,
         is_full: impl Fn(HostId) -> bool,
         transport: &Transport,
-        now: u64,
+        now: Tick,
     ) {
         let lacks_space = |it: &Record| {
             let with_space = it.voters.iter().filter(|&&it| !is_full(it.host()));
@@ -302,7 +303,7 @@ impl Router {
     pub(crate) fn problems(
         &self,
         catalog: &CatalogCopy,
-        now: u64,
+        now: Tick,
     ) -> impl Iterator<Item = Problem> {
         let routes = self
             .active

@@ -24,6 +24,7 @@ use self::watches::{Asked, Changes, Watched, Watches};
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
 use super::relay::{CHECKS_PIECES, Outbox, ReadRequest, Relay, Ticket};
+use crate::clock::Tick;
 
 use crate::error::{MAX_WRITE_BYTES, ReadError};
 use crate::group::{Groups, GroupsView, RunningGroup};
@@ -69,8 +70,8 @@ struct Guests {
     /// The term in which the hosts take this replica for the leader.
     term: Option<Term>,
     /// The hosts that have called, and the copies, each with the tick of its last use.
-    hosts: LiteMap<HostId, u64>,
-    copies: BTreeMap<u64, (Arc<Mutex<Fetch>>, u64)>,
+    hosts: LiteMap<HostId, Tick>,
+    copies: BTreeMap<u64, (Arc<Mutex<Fetch>>, Tick)>,
     waiting: Vec<Waiting>,
     watches: Option<Box<Watches>>,
 }

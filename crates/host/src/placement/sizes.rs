@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::kinds::Kind;
+use crate::clock::Tick;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::machine::AnyReplica;
@@ -29,7 +30,7 @@ struct Measurement<T> {
     /// The group that the job is measuring.
     current: Arc<AtomicU64>,
     /// The value at the last tick, and the tick since which it has stayed.
-    seen: (GroupId, u64),
+    seen: (GroupId, Tick),
 }
 
 pub(super) struct Sizes<T> {
@@ -63,7 +64,7 @@ impl<T> Sizes<T> {
     pub(super) fn start<R>(
         &mut self,
         subjects: impl Iterator<Item = Subject>,
-        now: u64,
+        now: Tick,
         wrap: fn(Measured) -> R,
     ) -> Option<TypedJob<R>>
     where
@@ -99,7 +100,7 @@ impl<T> Sizes<T> {
     }
 
     /// Returns the surveys that have to be answered without sizes.
-    pub(super) fn tick(&mut self, now: u64) -> Vec<T> {
+    pub(super) fn tick(&mut self, now: Tick) -> Vec<T> {
         let has_room = self.hanging.len() < MAX_HANGING_CALLS;
         let Some(running) = &mut self.running else {
             return Vec::new();

@@ -25,6 +25,7 @@ use super::protocol::{
     AddressedRequest, CopyRequest, Failure, Inventory, Outcome, Pausing, Positions, Reply, Request,
     Step, decode_outcome, encode, failed,
 };
+use crate::clock::Tick;
 use crate::cluster::roll_calls::{RollCalls, Ticket};
 use crate::group::{Groups, GroupsView, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
@@ -86,9 +87,9 @@ pub(crate) struct Agent {
     calls: RollCalls<(Option<Member>, Request), Outcome, Sender<Vec<Outcome>>>,
     sent: BTreeMap<Link, Ticket>,
     /// Each pause, with the tick at which it ends.
-    pauses: Vec<(u64, Sender<()>)>,
+    pauses: Vec<(Tick, Sender<()>)>,
     /// The state that each caller is fetching, by its ticket, and the tick at which it is given up.
-    fetches: BTreeMap<u64, (SharedFetch, u64)>,
+    fetches: BTreeMap<u64, (SharedFetch, Tick)>,
     pub(crate) backups: Pauses,
     /// The index from which the catalog is usable again, after a change has emptied its copy.
     pub(crate) emptied_catalog: Option<u64>,
@@ -114,7 +115,7 @@ impl Agent {
     pub(crate) fn call(
         &mut self,
         call: RecoveryCall,
-        now: u64,
+        now: Tick,
         storage: &Storage,
         transport: &mut Transport,
     ) {

@@ -34,6 +34,7 @@ use self::stream::{Answer, Doubts, ItemRequest, Offer, Span, Stream, Verdict};
 pub(crate) use self::versions::{KindVersion, Progress};
 use super::format::decode_own;
 use super::value::Value;
+use crate::clock::Tick;
 use crate::machine::{Agenda, CheckKind, IsSame, Items, Losses, Rules};
 use crate::membership::{Features, HostId, ReplicaId};
 use crate::settings::{Divergence, Settings};
@@ -124,11 +125,11 @@ struct Peer {
     last_state: u64,
     /// The indexes up to which the peer agrees with each third replica. Zero after a difference.
     agreed: Box<[(ReplicaId, [u64; 2])]>,
-    tick: u64,
+    tick: Tick,
 }
 
 impl Peer {
-    fn new(report: &DigestReport, more: Option<Supplement>, me: NodeId, tick: u64) -> Self {
+    fn new(report: &DigestReport, more: Option<Supplement>, me: NodeId, tick: Tick) -> Self {
         let thirds = report
             .verdicts
             .iter()
@@ -231,9 +232,9 @@ struct Schedule {
     kind: Option<KindVersion>,
     rise: Option<Box<versions::Rise>>,
     /// The last tick at which a host may have run a newer program.
-    newer_seen: u64,
+    newer_seen: Tick,
     /// The tick since which this leader has asked the other replicas about their programs.
-    inquiry: Option<u64>,
+    inquiry: Option<Tick>,
     lacks_clocks: bool,
     holds_timers: bool,
 }
@@ -257,13 +258,13 @@ pub(crate) struct Checks {
     /// Exists while a call of `verify` waits, or a checksum is computed.
     checksums: Option<Box<Checksums>>,
     /// The tick of the last reports.
-    sent: Option<u64>,
+    sent: Option<Tick>,
     /// The number of ticks from the last reports to the next ones.
     period: u64,
     /// The number of reports since the last note or item.
     unanswered: u8,
     /// The tick since which this replica has asked all others for their reports.
-    asks_since: Option<u64>,
+    asks_since: Option<Tick>,
     /// The notes that have to be sent.
     pub(crate) outbox: Vec<(NodeId, Bytes)>,
 }
@@ -316,7 +317,7 @@ impl Checks {
     }
 
     /// Returns whether neither this replica nor one that it has heard lacks values.
-    pub(crate) fn are_complete(&self, tick: u64) -> bool {
+    pub(crate) fn are_complete(&self, tick: Tick) -> bool {
         let mut peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
         peers.all(|it| !it.is_incomplete)
             && self.losses().is_none_or(|it| !it.lacks().is_incomplete())
@@ -340,7 +341,7 @@ impl Checks {
         self.rules.as_ref().map_or(0, |it| it.version)
     }
 
-    fn fresh(&self, id: NodeId, tick: u64) -> Option<&Peer> {
+    fn fresh(&self, id: NodeId, tick: Tick) -> Option<&Peer> {
         let peer = self.peers.get(&id)?;
         (tick - peer.tick <= FRESH_REPORT_TICKS).then_some(peer)
     }
@@ -364,7 +365,7 @@ impl Checks {
     }
 
     /// Adds the items up to the index `last`. `None` if this replica lacks them.
-    pub(crate) fn add(&mut self, kind: CheckKind, items: Option<Items>, last: u64, tick: u64) {
+    pub(crate) fn add(&mut self, kind: CheckKind, items: Option<Items>, last: u64, tick: Tick) {
         self.ask_soon();
         let stream = &mut self.streams[kind as usize];
         match items {
@@ -411,7 +412,7 @@ impl Checks {
     pub(crate) fn tick(
         &mut self,
         members: &Membership,
-        (clock, tick): (u64, u64),
+        (clock, tick): (u64, Tick),
         own: Condition,
         is_lost: &dyn Fn(NodeId) -> bool,
     ) -> bool {
@@ -419,7 +420,7 @@ impl Checks {
         let (asks_all, inquiry) = (self.asks_all(own), self.running_inquiry(tick));
         self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(tick));
         if asks_all || inquiry.is_some() {
-            (self.unanswered, self.settling.until) = (0, 0);
+            (self.unanswered, self.settling.until) = (0, Tick::START);
         } else if self.is_calm() {
             return false;
         }
@@ -430,7 +431,7 @@ impl Checks {
         let period = |unanswered| usual.max(UNANSWERED_TICKS[usize::from(unanswered)]);
         self.period = period(self.unanswered);
         // Writes wait for the first reports, and these are lost if another host opens the group later.
-        let is_new = self.is_service() && asks_all && tick < ELECTION_TICKS;
+        let is_new = self.is_service() && asks_all && tick.since_start() < ELECTION_TICKS;
         if tick < self.due() && !is_new {
             return true;
         }
@@ -487,14 +488,14 @@ impl Checks {
     }
 
     /// Returns the tick of the next reports.
-    fn due(&self) -> u64 {
-        let due = self.sent.map_or(0, |it| it + self.period);
+    fn due(&self) -> Tick {
+        let due = self.sent.map_or(Tick::START, |it| it + self.period);
         due.max(self.settling.until)
     }
 
     /// Returns the number of ticks until the next reports.
-    pub(crate) fn until_due(&self, tick: u64) -> u64 {
-        self.due().saturating_sub(tick).max(1)
+    pub(crate) fn until_due(&self, tick: Tick) -> u64 {
+        self.due().saturating_since(tick).max(1)
     }
 
     /// Forgets the other replicas if everything is compared with them. Their next reports contain all that is needed.
@@ -506,7 +507,7 @@ impl Checks {
         }
     }
 
-    fn advance(&mut self, with: NodeId, tick: u64) {
+    fn advance(&mut self, with: NodeId, tick: Tick) {
         for kind in KINDS {
             if let Some(question) = self.streams[kind as usize].advance(with, tick) {
                 self.send(with, &Note::Question(kind, question));
@@ -519,7 +520,7 @@ impl Checks {
         &mut self,
         (from, note): (NodeId, &[u8]),
         members: &Membership,
-        (tick, is_busy): (u64, bool),
+        (tick, is_busy): (Tick, bool),
         note_clock: impl FnOnce(u64),
     ) -> Option<DecodedCheck> {
         let mut check = None;
@@ -535,7 +536,7 @@ impl Checks {
                 {
                     return None;
                 }
-                self.settling.until = 0;
+                self.settling.until = Tick::START;
                 let is_new = self.start_of(from) != Some(report.start);
 
                 let peer = Peer::new(&report, more, self.me, tick);
@@ -596,7 +597,7 @@ impl Checks {
         self.peers.get(&peer).map(|it| it.start)
     }
 
-    pub(crate) fn checked(&mut self, result: CheckResult, tick: u64) {
+    pub(crate) fn checked(&mut self, result: CheckResult, tick: Tick) {
         let case = result.case;
         if self.start_of(case.peer) == Some(case.start) {
             let stream = &mut self.streams[case.kind as usize];
@@ -665,8 +666,8 @@ impl Checks {
     }
 
     /// Returns whether a replica is silent, or will not reach an index.
-    fn is_away(&self, id: NodeId, index: u64, tick: u64) -> bool {
-        let is_overdue = |since: u64| tick - since > FRESH_REPORT_TICKS;
+    fn is_away(&self, id: NodeId, index: u64, tick: Tick) -> bool {
+        let is_overdue = |since: Tick| tick - since > FRESH_REPORT_TICKS;
         match self.fresh(id, tick) {
             // A replica pauses as soon as it knows that it differs, and this one may need longer.
             Some(peer) => peer.is_paused && peer.last_state < index,
@@ -675,7 +676,7 @@ impl Checks {
     }
 
     /// Returns how the state of a replica compares at an index. `None` while the comparison continues.
-    pub(crate) fn likeness(&self, id: NodeId, index: u64, tick: u64) -> Option<Likeness> {
+    pub(crate) fn likeness(&self, id: NodeId, index: u64, tick: Tick) -> Option<Likeness> {
         if let Some(own) = self.checksum(self.me, index) {
             return self.likeness_to(own, id, index, tick);
         }

@@ -8,6 +8,7 @@ use rand::{Rng, SeedableRng};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::clock::Tick;
 use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId, GroupLog, Log, LogError};
@@ -205,7 +206,7 @@ fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
 #[derive(Default)]
 pub(super) struct Others {
     written: [Vec<u8>; 2],
-    next_tick: u64,
+    next_tick: Tick,
     /// Whether a change waits for a later tick.
     pub(super) is_due: bool,
 }
@@ -214,7 +215,7 @@ impl Others {
     /// Adds only what has changed, and at most once in a tick.
     pub(super) fn write(
         &mut self,
-        (batch, now): (&mut Batch, u64),
+        (batch, now): (&mut Batch, Tick),
         starts: &Starts,
         features: &BTreeMap<HostId, Features>,
     ) {

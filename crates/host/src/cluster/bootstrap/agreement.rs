@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use crate::clock::Tick;
 use crate::membership::{ClusterId, Greeting, HostId, Identity, Member, Plan};
 use crate::tuning::GREETING_TICKS;
 
@@ -82,11 +83,11 @@ pub struct Formation {
     /// The id that the new cluster gets if this host plans it.
     random: ClusterId,
     /// The last greeting from each address, and the tick at which it arrived.
-    greetings: BTreeMap<String, (Greeting, u64)>,
+    greetings: BTreeMap<String, (Greeting, Tick)>,
     /// The addresses at which the same replica has answered as at another one, until it answers there again. Either a host has two
     /// addresses, or it has moved. In the second case, a plan would lack the host that has the old address now.
     doubtful: BTreeSet<String>,
-    now: u64,
+    now: Tick,
     /// Whether the host may only join an existing cluster, and not form a new one.
     only_joins: bool,
     /// Whether hosts of an existing cluster call this one. The listed hosts may be members that have all lost their directories.
@@ -105,7 +106,7 @@ impl Formation {
             random,
             greetings: BTreeMap::new(),
             doubtful: BTreeSet::new(),
-            now: 0,
+            now: Tick::START,
             only_joins: false,
             is_expected: false,
         }
@@ -135,7 +136,7 @@ impl Formation {
 
     /// Advances the clock by one tick.
     pub const fn tick(&mut self) {
-        self.now += 1;
+        self.now = self.now.next();
     }
 
     /// Records a greeting from the host at this address.
@@ -262,7 +263,7 @@ impl Formation {
     /// Returns the addresses and the greetings of the hosts that have answered recently.
     fn hosts(&self) -> impl Iterator<Item = (&str, &Greeting)> {
         let is_fresh =
-            |&(_, (_, at)): &(&String, &(Greeting, u64))| self.now - at <= GREETING_TICKS;
+            |&(_, (_, at)): &(&String, &(Greeting, Tick))| self.now - at <= GREETING_TICKS;
         let fresh = self.greetings.iter().filter(is_fresh);
         fresh.map(|(address, (greeting, _))| (&**address, greeting))
     }

@@ -34,7 +34,7 @@ impl Compaction {
     pub(super) fn leave_of(&self, group: &RunningGroup) -> Leave {
         let is_undone = group
             .service()
-            .is_some_and(|it| it.is_upgrade_undone(group.raft.now()));
+            .is_some_and(|it| it.is_upgrade_undone(group.raft.current_tick()));
         Leave {
             is_upgrade_undone: is_undone,
             is_over_limit: self.is_over_limit(),

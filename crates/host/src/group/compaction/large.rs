@@ -10,6 +10,7 @@ use std::sync::Arc;
 use almadia::Membership;
 
 use super::{Compaction, CompactionDone};
+use crate::clock::Tick;
 use crate::group::groups::GroupsView;
 use crate::group::running::RunningGroup;
 use crate::jobs::TypedJob;
@@ -30,7 +31,7 @@ struct Size {
     /// The duration of the last save.
     ticks: u64,
     /// The tick from which a trial may save the state again, and whether one is wanted.
-    next_trial: u64,
+    next_trial: Tick,
     is_untried: bool,
     /// The value of [`Storage::appended_bytes`] when the size was measured.
     appended_bytes: u64,
@@ -38,14 +39,14 @@ struct Size {
 
 /// A save that waits for those of other replicas.
 struct Wait {
-    since: u64,
+    since: Tick,
     /// The last tick at which another replica was saving.
-    free_from: u64,
+    free_from: Tick,
 }
 
 /// The last news of another host that is saving a large state.
 struct PeerSave {
-    heard_at: u64,
+    heard_at: Tick,
     /// The bytes that the host accepts in a tick.
     allowance: u64,
 }
@@ -57,7 +58,7 @@ pub(super) struct Large {
     total_bytes: u64,
     has_large: bool,
     space: Option<DiskSpace>,
-    next_measurement: u64,
+    next_measurement: Tick,
     waiting: BTreeMap<GroupId, Wait>,
     /// The hosts that are saving each group.
     others: BTreeMap<GroupId, BTreeMap<HostId, PeerSave>>,
@@ -85,7 +86,7 @@ impl Large {
         self.waiting.contains_key(&id)
     }
 
-    pub(super) const fn measured(&mut self, space: Option<DiskSpace>, now: u64) {
+    pub(super) fn measured(&mut self, space: Option<DiskSpace>, now: Tick) {
         (self.space, self.next_measurement) = (space, now + SPACE_TICKS);
     }
 }
@@ -113,7 +114,7 @@ impl Compaction {
         &mut self,
         id: GroupId,
         bytes: u64,
-        ticks: Option<(u64, u64)>,
+        ticks: Option<(Tick, Tick)>,
         storage: &Storage,
     ) {
         let size = self.large.sizes.entry(id).or_default();
@@ -132,7 +133,7 @@ impl Compaction {
     }
 
     /// Saves a large state that has changed, now or after the pause that follows its last snapshot.
-    pub(super) fn try_large(&mut self, group: &RunningGroup, now: u64) {
+    pub(super) fn try_large(&mut self, group: &RunningGroup, now: Tick) {
         if let Some(size) = self.large.sizes.get_mut(&group.id()) {
             size.is_untried = now < size.next_trial;
             if !size.is_untried && !self.keeps_entries(group) {
@@ -157,7 +158,7 @@ impl Compaction {
     }
 
     /// Requests a save that makes room in the log. A large one waits for its turn.
-    pub(super) fn want_in_turn(&mut self, group: &RunningGroup, now: u64) {
+    pub(super) fn want_in_turn(&mut self, group: &RunningGroup, now: Tick) {
         let id = group.id();
         if !self.is_large(id) || self.saves.is_under_way(id) || planted!(SavesAtOnce) {
             return self.want(group, Purpose::Log);
@@ -169,7 +170,7 @@ impl Compaction {
     }
 
     /// Records that another host is saving a large state, and accepts this number of bytes in a tick.
-    pub(crate) fn note_saving(&mut self, id: GroupId, host: HostId, allowance: u64, now: u64) {
+    pub(crate) fn note_saving(&mut self, id: GroupId, host: HostId, allowance: u64, now: Tick) {
         let saving = self.large.others.entry(id).or_default();
         saving.insert(
             host,
@@ -210,14 +211,14 @@ impl Compaction {
     }
 
     /// The log can reach twice its limit, so it takes at most half of the space that the next snapshots leave.
-    fn wanted_limit(&mut self, now: u64, storage: &Storage) -> u64 {
+    fn wanted_limit(&mut self, now: Tick, storage: &Storage) -> u64 {
         let (large, settings) = (&mut self.large, &self.settings);
         let wanted = large.total_bytes.saturating_mul(LOG_GROWTH);
         if !settings.may_log_grow || wanted <= settings.max_log_bytes {
             return 0;
         }
         if now >= large.next_measurement {
-            large.next_measurement = u64::MAX;
+            large.next_measurement = Tick::NEVER;
             let snapshots = Arc::clone(&storage.snapshots);
             self.jobs.push(TypedJob::background(move || {
                 Some(CompactionDone::Space(snapshots.space()))

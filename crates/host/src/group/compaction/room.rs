@@ -6,6 +6,7 @@ use std::mem;
 use almadia::Message;
 
 use super::Compaction;
+use crate::clock::Tick;
 use crate::group::groups::{Groups, GroupsView};
 use crate::group::raft::write_bytes;
 use crate::group::running::RunningGroup;
@@ -23,7 +24,7 @@ pub(super) struct Room {
     /// remove the cause of the failure, for example by deleting data.
     pub(super) probes: BTreeSet<GroupId>,
     /// The ticks at which writes began to wait for room, and at which they last had to.
-    waits: Option<(u64, u64)>,
+    waits: Option<(Tick, Tick)>,
     /// Whether no leader may append writes, because a backup chooses its cut.
     is_paused: bool,
 }
@@ -42,11 +43,11 @@ impl Room {
         }
     }
 
-    fn note_wait(&mut self, now: u64) {
+    fn note_wait(&mut self, now: Tick) {
         self.waits = Some((self.waits.map_or(now, |it| it.0), now));
     }
 
-    pub(super) fn is_lacking(&self, now: u64) -> bool {
+    pub(super) fn is_lacking(&self, now: Tick) -> bool {
         self.waits.is_some_and(|it| now - it.0 > ELECTION_TICKS)
     }
 

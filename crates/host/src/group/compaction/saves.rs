@@ -13,6 +13,7 @@ use almadia::LogId;
 use metrics::{counter, histogram};
 
 use super::{Compaction, CompactionDone};
+use crate::clock::Tick;
 use crate::error::replica::ReplicaError;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
@@ -31,7 +32,7 @@ struct Save {
     purpose: Purpose,
     /// The place of its steps, except for those after a pause.
     queue: Queue,
-    since: u64,
+    since: Tick,
     watchdog: Watchdog,
     /// The number of fsyncs of the file, and the time of the steps since the last one.
     syncs: u64,
@@ -70,13 +71,13 @@ impl Saves {
     }
 
     /// Returns whether a save that works occupies [`Queue::Save`].
-    pub(super) fn uses_thread(&self, now: u64) -> bool {
+    pub(super) fn uses_thread(&self, now: Tick) -> bool {
         self.working(now)
             .any(|id| self.running[&id].queue == Queue::Save)
     }
 
     /// Returns the groups whose saves are running, and do not hang.
-    pub(super) fn working(&self, now: u64) -> impl Iterator<Item = GroupId> {
+    pub(super) fn working(&self, now: Tick) -> impl Iterator<Item = GroupId> {
         let working = self
             .running
             .iter()
@@ -85,14 +86,14 @@ impl Saves {
     }
 
     /// Returns those that have taken more than a tick, with their ticks.
-    pub(super) fn lasting(&self, now: u64) -> impl Iterator<Item = (GroupId, u64)> {
+    pub(super) fn lasting(&self, now: Tick) -> impl Iterator<Item = (GroupId, u64)> {
         let all = self
             .working(now)
             .map(move |id| (id, now - self.running[&id].since));
         all.filter(|it| it.1 > 1)
     }
 
-    pub(super) fn hanging(&self, now: u64) -> impl Iterator<Item = GroupId> {
+    pub(super) fn hanging(&self, now: Tick) -> impl Iterator<Item = GroupId> {
         let hanging = self
             .running
             .iter()
@@ -101,7 +102,7 @@ impl Saves {
     }
 
     /// Removes and returns the next group that may begin to save.
-    fn next(&mut self, now: u64) -> Option<GroupId> {
+    fn next(&mut self, now: Tick) -> Option<GroupId> {
         let running = &self.running;
         let position = self
             .order
@@ -144,7 +145,7 @@ fn report(save: Option<&Save>, saved: Option<&Saved>, groups: &Groups) {
 }
 
 impl Compaction {
-    pub(super) fn tick_saves(&mut self, now: u64, storage: &Storage) {
+    pub(super) fn tick_saves(&mut self, now: Tick, storage: &Storage) {
         for (&id, save) in &self.saves.running {
             let yields = self.yields(id, storage);
             save.watchdog
@@ -181,7 +182,7 @@ impl Compaction {
 
     /// Returns whether a group writes a large snapshot that makes progress, or waits for its turn. Moving its entries instead would delay
     /// all writers.
-    pub(super) fn is_worth_waiting(&self, id: GroupId, now: u64) -> bool {
+    pub(super) fn is_worth_waiting(&self, id: GroupId, now: Tick) -> bool {
         let Some(save) = self.saves.running.get(&id) else {
             return self.large.is_waiting(id);
         };
@@ -194,7 +195,7 @@ impl Compaction {
         }
     }
 
-    pub(crate) fn is_hanging(&self, id: GroupId, now: u64) -> bool {
+    pub(crate) fn is_hanging(&self, id: GroupId, now: Tick) -> bool {
         let save = self.saves.running.get(&id);
         save.is_some_and(|it| it.watchdog.is_hanging(now))
     }
@@ -251,7 +252,7 @@ impl Compaction {
         &mut self,
         key: ReplicaKey,
         (saving, took): (Box<Saving>, Duration),
-        now: u64,
+        now: Tick,
         storage: &Storage,
     ) {
         let yields = self.yields(key.group, storage);

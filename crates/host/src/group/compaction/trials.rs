@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Compaction, CompactionDone};
+use crate::clock::Tick;
 use crate::group::groups::Groups;
 use crate::jobs::{Queue, TypedJob};
 use crate::log::GroupId;
@@ -23,18 +24,18 @@ use crate::tuning::{
 #[derive(Default)]
 pub(super) struct Trials {
     /// The tick of the next job.
-    next: u64,
+    next: Tick,
     /// The busy ticks that have to pass before a job may begin in such a tick. Idle ones do not count, so a burst of writes ends first.
     busy_ticks_left: u64,
     /// The tick since which a job occupies [`Queue::Save`].
-    pub(super) thread_since: Option<u64>,
+    pub(super) thread_since: Option<Tick>,
     /// The replicas whose last encoding has changed their state, with the description.
     mismatches: BTreeMap<GroupId, (ReplicaKey, String)>,
 }
 
 impl Trials {
     /// Returns whether a job that does not hang occupies [`Queue::Save`].
-    pub(super) fn uses_thread(&self, now: u64) -> bool {
+    pub(super) fn uses_thread(&self, now: Tick) -> bool {
         self.thread_since
             .is_some_and(|since| now - since <= HANGING_TICKS)
     }
@@ -66,7 +67,8 @@ impl Compaction {
             return;
         }
         let now = groups.now();
-        if now < self.trials.next.max(TRIAL_TICKS) || self.saves.uses_thread(now) {
+        if now < self.trials.next.max(Tick::after_start(TRIAL_TICKS)) || self.saves.uses_thread(now)
+        {
             return;
         }
         self.trials.next = groups.now() + TRIAL_TICKS;

@@ -131,7 +131,10 @@ impl Groups {
             }
             GroupDone::Checked(key, result) => {
                 let group = self.touch_run(key)?;
-                group.checks.as_mut()?.checked(result, group.raft.now());
+                group
+                    .checks
+                    .as_mut()?
+                    .checked(result, group.raft.current_tick());
                 self.conclude(key.group, storage, transport);
             }
             GroupDone::Fetched(key, request, result) => {

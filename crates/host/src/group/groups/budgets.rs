@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use almadia::{AppendEntriesResponse, Body, LogIndex, Message, NodeId, Progress, ProgressState};
 
+use crate::clock::Tick;
 use crate::flow::{Priority, Sender};
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
@@ -19,13 +20,13 @@ use crate::tuning::{ELECTION_TICKS, FUTILE_REPEAT_TICKS, REPEAT_TICKS};
 struct Rejections {
     stored: LogIndex,
     /// The ticks of the first and of the last one.
-    since: u64,
-    last: u64,
+    since: Tick,
+    last: Tick,
 }
 
 #[derive(Default)]
 pub(super) struct Budgets {
-    now: u64,
+    now: Tick,
     rejections: BTreeMap<(GroupId, NodeId), Rejections>,
     /// The sizes of the entries that were just read from the disk. They have had their turn.
     fetched: BTreeMap<GroupId, Vec<(NodeId, u64)>>,
@@ -47,7 +48,7 @@ fn priority(group: &RunningGroup, to: NodeId) -> Priority {
 }
 
 impl Budgets {
-    pub(super) fn tick(&mut self, now: u64) {
+    pub(super) fn tick(&mut self, now: Tick) {
         self.now = now;
         if now % ELECTION_TICKS == 0 {
             self.rejections

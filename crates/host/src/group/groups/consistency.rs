@@ -94,7 +94,10 @@ impl Groups {
     /// Passes on what the catalog knows about the kind of a placed service.
     pub(crate) fn set_kind(&mut self, id: GroupId, kind: KindVersion) -> Option<()> {
         let group = current(&mut self.view.running, id, self.view.now)?;
-        let is_news = group.checks.as_mut()?.set_kind(kind, group.raft.now());
+        let is_news = group
+            .checks
+            .as_mut()?
+            .set_kind(kind, group.raft.current_tick());
         if is_news && group.is_leader() {
             situation(
                 "a kind rises before its leader sleeps",
@@ -128,7 +131,7 @@ impl Groups {
         };
         group.is_checking = true;
         self.timetable.wake(group);
-        let (members, tick) = (group.raft.node().membership(), group.raft.now());
+        let (members, tick) = (group.raft.node().membership(), group.raft.current_tick());
         let mut checks = group.checks.iter_mut();
         checks.all(|it| it.inquire(members, &self.clocks, tick))
     }
@@ -145,7 +148,7 @@ impl Groups {
         let Some(group) = current(&mut self.view.running, id, self.view.now) else {
             return;
         };
-        let (tick, from) = (group.raft.now(), group.raft.replica_on(host));
+        let (tick, from) = (group.raft.current_tick(), group.raft.replica_on(host));
         let mut needs_plan = group.activity == Activity::Asleep;
         if let Some(checks) = &mut group.checks {
             let (members, due) = (group.raft.node().membership(), checks.until_due(tick));
@@ -180,7 +183,7 @@ impl Groups {
         let group = self.view.running.get_mut(&id);
         let group = group.filter(|it| it.is_checking && it.is_at_rest())?;
         let (leader, checks) = (group.other_leader()?, group.checks.as_mut()?);
-        checks.offer_results(leader, group.raft.now());
+        checks.offer_results(leader, group.raft.current_tick());
         send_notes(id, checks, transport);
         Some(())
     }
@@ -206,7 +209,7 @@ impl Groups {
                 .extend((!mem::replace(&mut group.is_untried, true)).then_some(id));
         }
         if self.timetable.may_be_quiet(id) && self.timetable.may_sleep(id) {
-            let tick = group.raft.now();
+            let tick = group.raft.current_tick();
             group
                 .checks
                 .iter_mut()
@@ -235,7 +238,7 @@ impl Groups {
         }
 
         self.latest_time = self.latest_time.max(agenda.time);
-        checks.set_agenda(agenda, group.raft.now());
+        checks.set_agenda(agenda, group.raft.current_tick());
         self.timetable.set_timer(group, self.clocks.horizon());
         self.read_for_comparison((key, last), findings.copy?, findings.is_chosen)
     }

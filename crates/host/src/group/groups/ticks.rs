@@ -207,7 +207,7 @@ impl Groups {
             let pause = group
                 .checks
                 .as_ref()
-                .and_then(|it| it.pause_end(group.raft.now()));
+                .and_then(|it| it.pause_end(group.raft.current_tick()));
             if pause.is_some() {
                 self.offer_results(id, transport);
             }

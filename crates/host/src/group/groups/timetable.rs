@@ -10,6 +10,7 @@ use std::num::NonZeroU64;
 use almadia::{Membership, NodeId};
 
 use super::turns::{Load, Turns};
+use crate::clock::Tick;
 use crate::group::running::{Activity, Line, Rest, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Liveness};
@@ -20,7 +21,7 @@ use crate::transport::Lull;
 pub(super) struct Timetable {
     pub(super) awake: BTreeSet<GroupId>,
     /// The resting groups, by their next tick. Some of them may have woken up or ended.
-    pub(super) resting: BTreeMap<u64, Vec<GroupId>>,
+    pub(super) resting: BTreeMap<Tick, Vec<GroupId>>,
     pub(super) turns: Turns,
     /// The number of the groups that have rested right after their work. Each tick halves it.
     pub(super) served: usize,
@@ -163,7 +164,7 @@ impl Timetable {
     }
 
     /// Plans the next tick of a group. Returns whether it does not get the tick after `now`.
-    pub(super) fn plan(&mut self, group: &mut RunningGroup, hosts: &Liveness, now: u64) -> bool {
+    pub(super) fn plan(&mut self, group: &mut RunningGroup, hosts: &Liveness, now: Tick) -> bool {
         let activity = match group.rest(hosts) {
             None => {
                 self.wake_for_work(group);

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::clock::Tick;
 use crate::group::running::Line;
 use crate::log::GroupId;
 use crate::tuning::TURN_TICKS;
@@ -22,7 +23,7 @@ struct Queue {
     /// Some of these groups may have woken up or ended.
     waiting: VecDeque<GroupId>,
     /// The tick at which each turn has begun.
-    running: BTreeMap<GroupId, u64>,
+    running: BTreeMap<GroupId, Tick>,
 }
 
 /// The number of turns in a line of a host that is not crowded, and the number of the groups that are awake.
@@ -73,7 +74,7 @@ impl Turns {
     pub(crate) fn begin(
         &mut self,
         mut load: Load,
-        tick: u64,
+        tick: Tick,
         mut wake: impl FnMut(GroupId) -> bool,
     ) {
         for queue in &mut self.0 {
@@ -92,7 +93,7 @@ impl Turns {
         }
     }
 
-    pub(crate) fn tick(&mut self, tick: u64) {
+    pub(crate) fn tick(&mut self, tick: Tick) {
         for queue in &mut self.0 {
             queue.running.retain(|_, since| tick - *since < TURN_TICKS);
             if queue.waiting.is_empty() {

@@ -7,6 +7,7 @@ use almadia::LogIndex;
 use metrics::{counter, gauge, histogram};
 
 use super::Groups;
+use crate::clock::Tick;
 use crate::group::pipeline::Work;
 use crate::group::running::RunningGroup;
 use crate::journal::LogLine;
@@ -37,7 +38,7 @@ pub(super) struct Usage {
     hot: Option<u64>,
     sample: Option<Sample>,
     /// There is at most one sample in a tick.
-    sampled_tick: u64,
+    sampled_tick: Tick,
 }
 
 impl Usage {
@@ -52,7 +53,7 @@ impl Usage {
     }
 
     /// Call this after the output of a group was collected.
-    pub(super) fn note(&mut self, group: &mut RunningGroup, work: &Work, tick: u64, now: Instant) {
+    pub(super) fn note(&mut self, group: &mut RunningGroup, work: &Work, tick: Tick, now: Instant) {
         self.count(group, work.reads.len() as u64);
         let has_ended = |it: &mut Sample| {
             it.group == group.id() && (group.committed() >= it.index || !group.is_leader())

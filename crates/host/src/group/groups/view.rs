@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use almadia::NodeId;
 
+use crate::clock::Tick;
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, Features, HostId, Wanted};
@@ -17,7 +18,7 @@ use crate::transport::Transport;
 pub(crate) struct GroupsView {
     pub(crate) settings: Arc<Settings>,
     /// The number of ticks since the start.
-    pub(super) now: u64,
+    pub(super) now: Tick,
     /// The time of the current event or round.
     pub(crate) instant: Instant,
     /// With the boxes, the map itself stays in the cache of the processor.
@@ -29,7 +30,7 @@ pub(crate) struct GroupsView {
 }
 
 impl GroupsView {
-    pub(crate) const fn now(&self) -> u64 {
+    pub(crate) const fn now(&self) -> Tick {
         self.now
     }
 

@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::oneshot::{self, Sender};
 
 use super::{LifeCycle, LifeDone, LifeEvent};
+use crate::clock::Tick;
 use crate::error::OpenError;
 use crate::group::groups::{Groups, GroupsView};
 use crate::group::opener::{OpenResult, Opener};
@@ -58,7 +59,7 @@ struct Work {
     /// Zero if the attempt hangs, and has made room for others.
     weight: usize,
     /// The tick at which the job was last seen to read or write a state. `None` before the first tick.
-    progressed: Option<u64>,
+    progressed: Option<Tick>,
 }
 
 /// An opening that ends with an error.
@@ -114,12 +115,12 @@ impl Attempts {
     }
 
     /// Returns the number of ticks for which the job of an attempt has shown no progress.
-    pub(super) fn stalled_ticks(&self, id: GroupId, now: u64) -> u64 {
+    pub(super) fn stalled_ticks(&self, id: GroupId, now: Tick) -> u64 {
         let progressed = self.work.get(&id).and_then(|it| it.progressed);
         progressed.map_or(0, |it| now - it)
     }
 
-    pub(super) fn hanging(&self, now: u64) -> impl Iterator<Item = GroupId> {
+    pub(super) fn hanging(&self, now: Tick) -> impl Iterator<Item = GroupId> {
         let ids = self.work.keys().copied();
         ids.filter(move |&it| self.stalled_ticks(it, now) > HANGING_TICKS)
     }
@@ -129,7 +130,7 @@ impl Attempts {
     }
 
     /// Lets other attempts take the place of those that hang.
-    pub(super) fn tick(&mut self, now: u64) {
+    pub(super) fn tick(&mut self, now: Tick) {
         let mut count = self.work.values().filter(|it| it.weight == 0).count();
         for work in self.work.values_mut() {
             let hangs = now - *work.progressed.get_or_insert(now) > HANGING_TICKS;
@@ -370,7 +371,7 @@ impl LifeCycle {
     }
 
     /// Drops the state machines whose callers have given up. Without a leader, their requests could wait for a long time.
-    pub(super) fn drop_cancelled(&mut self, now: u64) {
+    pub(super) fn drop_cancelled(&mut self, now: Tick) {
         let Attempts { all, deferred, .. } = &mut self.attempts;
         if !self.settings.limits.is_time_for(all.len(), 1, now) {
             return;

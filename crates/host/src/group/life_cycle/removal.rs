@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::{LifeCycle, LifeDone, LifeEvent};
+use crate::clock::Tick;
 use crate::jobs::{TypedJob, reply};
 use crate::log::GroupId;
 use crate::machine::Waiter;
@@ -28,7 +29,7 @@ pub(super) struct Removals {
     is_removing_files: bool,
     /// The functions that have to be called, each with the result for the files. The tick at which each running call has begun.
     uncalled: VecDeque<(GroupId, RemoveData, Result<(), String>)>,
-    calls: BTreeMap<GroupId, u64>,
+    calls: BTreeMap<GroupId, Tick>,
 }
 
 impl Removals {
@@ -36,7 +37,7 @@ impl Removals {
         self.callers.contains_key(&id)
     }
 
-    pub(super) fn hanging(&self, now: u64) -> impl Iterator<Item = GroupId> {
+    pub(super) fn hanging(&self, now: Tick) -> impl Iterator<Item = GroupId> {
         let calls = self
             .calls
             .iter()
@@ -76,7 +77,7 @@ impl LifeCycle {
     }
 
     /// Runs work that has to precede the removal of a placed replica, and that can hang like it. [`LifeEvent::FilesRemoved`] has its result.
-    pub(crate) fn prepare_removal(&mut self, id: GroupId, work: RemoveData, now: u64) {
+    pub(crate) fn prepare_removal(&mut self, id: GroupId, work: RemoveData, now: Tick) {
         self.removals.uncalled.push_back((id, work, Ok(())));
         self.call_next_removal(now);
     }
@@ -109,7 +110,7 @@ impl LifeCycle {
         &mut self,
         groups: Vec<(GroupId, Option<RemoveData>)>,
         result: &Result<(), String>,
-        now: u64,
+        now: Tick,
     ) {
         self.removals.is_removing_files = false;
         for (id, remove) in groups {
@@ -130,7 +131,7 @@ impl LifeCycle {
     }
 
     /// Calls one function of the user at a time. Those that take long do not count.
-    pub(super) fn call_next_removal(&mut self, now: u64) {
+    pub(super) fn call_next_removal(&mut self, now: Tick) {
         let Removals {
             uncalled, calls, ..
         } = &mut self.removals;
@@ -146,7 +147,7 @@ impl LifeCycle {
         }
     }
 
-    pub(super) fn data_removed(&mut self, id: GroupId, result: Result<(), String>, now: u64) {
+    pub(super) fn data_removed(&mut self, id: GroupId, result: Result<(), String>, now: Tick) {
         self.removals.calls.remove(&id);
         self.events.push_back(LifeEvent::FilesRemoved(id, result));
         self.call_next_removal(now);

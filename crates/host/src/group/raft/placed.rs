@@ -9,6 +9,7 @@ use almadia::{LogId, NodeId, RoleKind};
 use bytes::Bytes;
 
 use super::Group;
+use crate::clock::Tick;
 use crate::log::{Files, GroupId};
 use crate::machine::LogCommand;
 use crate::membership::{
@@ -25,7 +26,7 @@ pub(super) struct Placed {
     /// Whether the wanted leader reaches fewer replicas than this one, has a clearly slower disk, or its host has to catch up first.
     leader_waits: bool,
     last_directive: LogId,
-    next_transfer: u64,
+    next_transfer: Tick,
     /// The command that waits for the stamp of a service.
     thaw: Option<Box<Bytes>>,
 }

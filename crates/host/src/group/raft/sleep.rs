@@ -50,7 +50,7 @@ impl<F: Files> Group<F> {
             self.peers.slept(self.now - self.slept_at);
         }
         for supporter in self.supporters.take().into_iter().flatten() {
-            self.peers.doubt(supporter, self.now.saturating_sub(MOMENT));
+            self.peers.doubt(supporter, self.now.earlier_by(MOMENT));
         }
     }
 
@@ -264,7 +264,7 @@ impl<F: Files> Group<F> {
         };
         if let Some(at) = supporters.iter().position(|&it| it == host) {
             supporters.remove(at);
-            self.peers.doubt(host, self.now.saturating_sub(MOMENT));
+            self.peers.doubt(host, self.now.earlier_by(MOMENT));
         }
         let wakes = match self.node.role() == RoleKind::Leader {
             true => !self.has_quorum(self.supporters()),

@@ -6,6 +6,7 @@
 use almadia::{LogIndex, NodeId, RoleKind};
 
 use super::Group;
+use crate::clock::Tick;
 use crate::journal::LogLine;
 use crate::log::Files;
 use crate::membership::{HostId, Liveness};
@@ -22,7 +23,7 @@ const ABSTENTION_TICKS: u64 = 4 * ELECTION_TICKS;
 #[derive(Debug)]
 pub(super) struct Stall {
     committed: LogIndex,
-    since: u64,
+    since: Tick,
 }
 
 impl<F: Files> Group<F> {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::RunningGroup;
+use crate::clock::Tick;
 use crate::membership::Liveness;
 use crate::service::Checks;
 use crate::tuning::WOKEN_TICKS;
@@ -52,9 +53,9 @@ impl RunningGroup {
     }
 
     fn until_checks(&self, checks: &Checks) -> u64 {
-        let now = self.raft.now();
+        let now = self.raft.current_tick();
         match checks.pause_end(now).filter(|_| !self.is_leader()) {
-            Some(end) => end.saturating_sub(now).max(1),
+            Some(end) => end.saturating_since(now).max(1),
             None => checks.until_due(now),
         }
     }
@@ -63,7 +64,7 @@ impl RunningGroup {
     pub(crate) fn is_settling(&self) -> bool {
         self.checks
             .as_ref()
-            .is_some_and(|it| it.is_settling(self.raft.now()))
+            .is_some_and(|it| it.is_settling(self.raft.current_tick()))
     }
 
     /// Returns whether the next tick of this group would only let it rest.
@@ -116,7 +117,7 @@ impl RunningGroup {
     }
 
     /// Returns whether the group has rested a moment ago, and so probably gets no further work soon.
-    pub(crate) const fn has_just_woken(&self) -> bool {
+    pub(crate) fn has_just_woken(&self) -> bool {
         self.ticked - self.rested <= WOKEN_TICKS
     }
 
@@ -137,8 +138,8 @@ impl RunningGroup {
     /// Like [`fall_asleep`](Self::fall_asleep), while results wait for their comparison. A group that is used again and again keeps its
     /// buffers until then.
     pub(crate) fn doze(&mut self) {
-        (self.steady_until, self.ticked_with) = (0, self.last_entry().index);
-        let (checks, now) = (self.checks.as_ref(), self.raft.now());
+        (self.steady_until, self.ticked_with) = (Tick::START, self.last_entry().index);
+        let (checks, now) = (self.checks.as_ref(), self.raft.current_tick());
         if !(self.is_checking && checks.is_some_and(|it| it.is_gathering(now))) {
             self.free_buffers();
             self.readers.clear();
@@ -146,22 +147,23 @@ impl RunningGroup {
     }
 
     /// Starts the clock of a group at this tick of the engine.
-    pub(crate) const fn begin_at(&mut self, tick: u64) {
+    pub(crate) const fn begin_at(&mut self, tick: Tick) {
         (self.ticked, self.rested) = (tick, tick);
     }
 
     /// Counts the ticks for which the group has rested, up to this tick of the engine.
-    pub(crate) fn catch_up(&mut self, tick: u64) {
+    pub(crate) fn catch_up(&mut self, tick: Tick) {
         if tick > self.ticked {
             self.raft.skip(tick - self.ticked);
             self.rested = tick;
-            (self.ticked, self.served, self.progressed) = (tick, self.raft.now(), self.raft.now());
+            (self.ticked, self.served, self.progressed) =
+                (tick, self.raft.current_tick(), self.raft.current_tick());
         }
     }
 
     /// Returns false if the group has had this tick of the engine.
-    pub(crate) fn begin_tick(&mut self, tick: u64) -> bool {
-        self.catch_up(tick - 1);
+    pub(crate) fn begin_tick(&mut self, tick: Tick) -> bool {
+        self.catch_up(tick.earlier_by(1));
         self.needs_tick = false;
         std::mem::replace(&mut self.ticked, tick) < tick
     }

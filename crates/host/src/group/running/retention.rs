@@ -6,6 +6,7 @@
 use almadia::{LogIndex, NodeId};
 
 use super::RunningGroup;
+use crate::clock::Tick;
 use crate::settings::Settings;
 use crate::status::SnapshotTransfer;
 use crate::tuning::RETENTION_TICKS;
@@ -17,7 +18,7 @@ pub(super) struct Retention {
     size_bytes: u64,
     done_bytes: u64,
     /// The tick of the last progress.
-    progressed: u64,
+    progressed: Tick,
     /// The commit index at the last tick.
     committed: LogIndex,
 }
@@ -41,7 +42,7 @@ impl RunningGroup {
             after,
             size_bytes: 0,
             done_bytes: 0,
-            progressed: self.raft.now(),
+            progressed: self.raft.current_tick(),
             committed: self.committed(),
         };
         let retention = self.retentions.entry(to).or_insert(new);
@@ -68,14 +69,14 @@ impl RunningGroup {
         if has_progressed {
             let known_bytes = transfer.size_bytes.max(transfer.done_bytes);
             retention.size_bytes = retention.size_bytes.max(known_bytes);
-            retention.progressed = self.raft.now();
+            retention.progressed = self.raft.current_tick();
         }
         has_progressed
     }
 
     /// Ends the retentions that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
     pub(crate) fn review_retentions(&mut self, kept_bytes: u64, max_log_bytes: u64) {
-        let (node, now) = (self.raft.node(), self.raft.now());
+        let (node, now) = (self.raft.node(), self.raft.current_tick());
         self.retentions.reduce(|all| {
             all.retain(|&to, retention| {
                 let Some(stored) = node.progress(to).map(almadia::Progress::match_index) else {

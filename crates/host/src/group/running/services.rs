@@ -9,6 +9,7 @@ use bytes::{Buf, Bytes};
 use tokio::sync::oneshot::Sender;
 
 use super::RunningGroup;
+use crate::clock::Tick;
 use crate::error::{ReadError, WriteError};
 use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
@@ -29,7 +30,7 @@ pub(crate) enum Pause {
 /// The last command that the leader of a service has added by itself.
 pub(super) struct Duty {
     due: Due,
-    tick: u64,
+    tick: Tick,
     /// The numbers of the commands that have followed each other without a break, and of the last ones with the same time.
     in_row: u64,
     equal: u64,
@@ -53,7 +54,7 @@ pub(super) struct Encoding {
 
 impl RunningGroup {
     pub(crate) fn begin_encoding(&mut self, index: u64, inspection: Arc<Inspection>) {
-        let watchdog = Watchdog::new(inspection, self.raft.now());
+        let watchdog = Watchdog::new(inspection, self.raft.current_tick());
         self.encoding = Some(Box::new(Encoding { index, watchdog }));
     }
 
@@ -76,7 +77,7 @@ impl RunningGroup {
 
     fn is_encoding_hanging(&self) -> bool {
         let encoding = self.encoding.as_ref();
-        encoding.is_some_and(|it| it.watchdog.is_hanging(self.raft.now()))
+        encoding.is_some_and(|it| it.watchdog.is_hanging(self.raft.current_tick()))
     }
 
     /// Returns the checks if the state machine is a service.
@@ -94,7 +95,7 @@ impl RunningGroup {
 
     /// Returns whether all replicas that this one has heard could give a complete copy of their state, which every allowed program reads.
     pub(crate) fn can_be_copied(&self) -> bool {
-        let now = self.raft.now();
+        let now = self.raft.current_tick();
         self.service()
             .is_none_or(|it| it.are_complete(now) && !it.has_trial(now))
     }
@@ -111,7 +112,7 @@ impl RunningGroup {
             it.awaited(
                 self.raft.node().membership(),
                 self.has_read(),
-                self.raft.now(),
+                self.raft.current_tick(),
             )
         };
         let ids = self.service().filter(|it| it.is_ahead()).map(awaited);
@@ -147,7 +148,7 @@ impl RunningGroup {
         if !(is_ahead || self.raft.needs_stamp() || self.duty.is_some() || self.has_duty()) {
             return;
         }
-        let tick = self.raft.now();
+        let tick = self.raft.current_tick();
         let own = is_ahead.then(|| Progress {
             // An adopted group can shrink before its host has taken it over, and so before it follows its kind.
             is_complete: !self.raft.is_placed() && self.raft.is_complete(),
@@ -187,7 +188,7 @@ impl RunningGroup {
 
     pub(crate) fn tick_checks(&mut self, clock: u64, may_be_quiet: bool, hosts: &Liveness) {
         if let Some(encoding) = &mut self.encoding {
-            encoding.watchdog.look(self.raft.now());
+            encoding.watchdog.look(self.raft.current_tick());
         }
         let own = Condition {
             is_placed: self.is_placed(),
@@ -199,7 +200,10 @@ impl RunningGroup {
         };
         let is_leader = self.is_leader();
         if let Some(checks) = self.checks.as_mut().filter(|_| !self.raft.is_removed()) {
-            let (members, now) = (self.raft.node().membership(), (clock, self.raft.now()));
+            let (members, now) = (
+                self.raft.node().membership(),
+                (clock, self.raft.current_tick()),
+            );
             // A sleeping replica with a full disk gets no entries, so further digest reports would bring nothing.
             let rests = self.raft.is_asleep() && !own.is_verifying;
             let is_absent = |id| {
@@ -214,7 +218,7 @@ impl RunningGroup {
     pub(crate) fn add_to_checks(&mut self, kind: CheckKind, items: Option<Items>, last: u64) {
         if let Some(checks) = &mut self.checks {
             self.is_checking |= items.as_ref().is_some_and(|it| !it.list.is_empty());
-            checks.add(kind, items, last, self.raft.now());
+            checks.add(kind, items, last, self.raft.current_tick());
         }
     }
 
@@ -283,7 +287,10 @@ impl RunningGroup {
                 None => {}
             }
             if id != node.id() {
-                let names = match checks.likeness(id, index, self.raft.now()).or(at_once)? {
+                let names = match checks
+                    .likeness(id, index, self.raft.current_tick())
+                    .or(at_once)?
+                {
                     Likeness::Same => &mut found.same,
                     Likeness::Different => &mut found.different,
                     Likeness::Unknown => &mut found.unknown,
@@ -348,7 +355,7 @@ impl RunningGroup {
     /// Overdue timers fire in growing batches: a replica ignores the commands that find no due timer. But a timer may never be removed. So
     /// after `max_equal` ones with the same time, and for those that are not overdue, the same command comes at most once in a tick.
     fn do_duty(&mut self, due: Due, max_equal: u64) {
-        let (tick, last) = (self.raft.now(), self.duty.as_deref());
+        let (tick, last) = (self.raft.current_tick(), self.duty.as_deref());
         let equal = last
             .filter(|it| it.due.overdue == due.overdue)
             .map_or(0, |it| it.equal);

@@ -8,6 +8,7 @@ use std::mem;
 use almadia::{Body, Message, Token};
 
 use super::{Activity, RunningGroup};
+use crate::clock::Tick;
 
 /// A steady replica gets one of this number of ticks. After its last write, it has all ticks again within two such periods. A leader can
 /// be silent for so long, which must stay well below an election timeout.
@@ -31,7 +32,7 @@ impl RunningGroup {
         self.steady_until = match is_steady {
             true if self.is_leader() => self.ticked + LEADER_PERIOD,
             true => self.ticked + FOLLOWER_PERIOD,
-            false => 0,
+            false => Tick::START,
         };
     }
 
@@ -43,7 +44,7 @@ impl RunningGroup {
     }
 
     /// Returns whether the group does without this tick of the engine. Only its clock advances then.
-    pub(crate) fn skips_tick(&mut self, tick: u64) -> bool {
+    pub(crate) fn skips_tick(&mut self, tick: Tick) -> bool {
         let skips = tick < self.steady_until && self.is_steady();
         if skips {
             self.raft.skip(tick - self.ticked);

@@ -9,6 +9,7 @@
 //! It does the same if its child is deleted while no other replica of the parent runs.
 
 use super::{Local, Reconciler, Stage};
+use crate::clock::Tick;
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::RESERVED;
@@ -21,7 +22,7 @@ use crate::tuning::{ELECTION_TICKS, SPLIT_TICKS};
 /// The snapshots that a replica has refused since it has last had all its children.
 #[derive(Clone, Copy)]
 pub(super) struct Refusals {
-    last_tick: u64,
+    last_tick: Tick,
     waited: u64,
 }
 

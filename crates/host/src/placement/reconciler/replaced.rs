@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use almadia::LogId;
 
 use super::{Local, Reconciler, Stage};
+use crate::clock::Tick;
 use crate::log::GroupId;
 use crate::machine::Replaced;
 use crate::placement::error::PlacementError;
@@ -67,7 +68,7 @@ impl Reconciler {
         &mut self,
         id: GroupId,
         result: &Result<(), String>,
-        now: u64,
+        now: Tick,
     ) -> Option<()> {
         let incarnation = self.incarnations.get_mut(&id)?;
         let Stage::SettingAside(file, is_condemned) = &incarnation.stage else {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::clock::Tick;
 use crate::error::WriteError;
 use crate::flow::reliable_delay_ticks;
 use crate::group::Writes;
@@ -39,7 +40,7 @@ pub(super) struct Room {
 pub(super) struct Route {
     /// The replica that receives the calls. `None` during a search.
     pub(super) leader: Option<ReplicaId>,
-    next_search: u64,
+    next_search: Tick,
     pause: u64,
     pub(super) writes: Writes<(Bytes, Caller)>,
 
@@ -51,26 +52,26 @@ pub(super) struct Route {
     unasked: u64,
     /// The questions that the leader holds, and the tick since which it has had the oldest one.
     held: BTreeMap<u64, (ReadRequest, Asker)>,
-    held_since: u64,
+    held_since: Tick,
     /// Whether a caller may have given up a held question, and the numbers of such questions that the leader still has.
     pub(super) has_quitters: bool,
     quit: Vec<u64>,
     /// The numbers of the oldest write and of the oldest question, and the ticks since which they have been the oldest.
-    fronts: [(Option<u64>, u64); 2],
+    fronts: [(Option<u64>, Tick); 2],
     /// The tick from which the leader has had time for the calls.
-    sent_at: u64,
+    sent_at: Tick,
     /// Whether the route gets ticks, and the tick at which it has last looked for callers that have given up.
     pub(super) is_active: bool,
-    swept_at: u64,
+    swept_at: Tick,
     /// The last tick with calls.
-    pub(super) used: u64,
+    pub(super) used: Tick,
 }
 
 impl Route {
     pub(super) const fn new(
         writes: Writes<(Bytes, Caller)>,
         leader: Option<ReplicaId>,
-        now: u64,
+        now: Tick,
     ) -> Self {
         Self {
             leader,
@@ -95,7 +96,7 @@ impl Route {
     }
 
     /// Call this before a new call. Returns whether the route has had no ticks, and needs some now.
-    pub(super) fn resume(&mut self, now: u64) -> bool {
+    pub(super) fn resume(&mut self, now: Tick) -> bool {
         if self.is_empty() {
             self.fronts = [(None, now); 2];
         }
@@ -103,7 +104,7 @@ impl Route {
     }
 
     /// Gives the leader more time, because this number of other groups may get their turns first. Repeated calls would only delay it.
-    pub(super) fn queue_behind(&mut self, routes: usize, now: u64) {
+    pub(super) fn queue_behind(&mut self, routes: usize, now: Tick) {
         self.sent_at = now + (routes as u64 / SLOWEST_RATE).min(MAX_ROUTE_PATIENCE);
     }
 
@@ -128,7 +129,7 @@ impl Route {
     }
 
     /// Records that a replica holds a question.
-    pub(super) fn hold(&mut self, replica: ReplicaId, number: u64, now: u64) {
+    pub(super) fn hold(&mut self, replica: ReplicaId, number: u64, now: Tick) {
         if self.leader != Some(replica) || self.held.contains_key(&number) {
             return;
         }
@@ -147,7 +148,7 @@ impl Route {
     }
 
     /// Lets the route send its held questions again.
-    fn recall_held(&mut self, now: u64) {
+    fn recall_held(&mut self, now: Tick) {
         if self.has_held() {
             if self.is_empty() {
                 self.fronts = [(None, now); 2];
@@ -158,7 +159,7 @@ impl Route {
     }
 
     /// Returns whether the held questions are due for their renewal.
-    pub(super) fn renew(&mut self, now: u64) -> bool {
+    pub(super) fn renew(&mut self, now: Tick) -> bool {
         let is_due = self.has_held() && now - self.held_since >= RENEWAL_TICKS;
         if is_due {
             self.recall_held(now);
@@ -167,11 +168,11 @@ impl Route {
     }
 
     /// Returns the number of ticks for which the oldest call has waited.
-    pub(super) fn waited(&self, now: u64) -> u64 {
+    pub(super) fn waited(&self, now: Tick) -> u64 {
         now - self.fronts[0].1.min(self.fronts[1].1)
     }
 
-    pub(super) fn follow(&mut self, leader: ReplicaId, now: u64) {
+    pub(super) fn follow(&mut self, leader: ReplicaId, now: Tick) {
         if self.leader.replace(leader) != Some(leader) {
             self.recall_held(now);
             self.writes.rewind();
@@ -232,7 +233,7 @@ impl Route {
     }
 
     /// Drops the calls whose callers have given up, and doubts a leader that does not answer.
-    pub(super) fn tick(&mut self, now: u64, is_reliable: bool) {
+    pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
         if std::mem::take(&mut self.has_quitters) {
             self.held.retain(|&number, (_, caller)| {
                 let is_closed = caller.is_closed();
@@ -268,7 +269,7 @@ impl Route {
         let delay = oldest.map_or(0, |(command, _)| reliable_delay_ticks(command.len()));
         let waited = self
             .waited(now)
-            .min(now.saturating_sub(self.sent_at))
+            .min(now.saturating_since(self.sent_at))
             .saturating_sub(delay);
         self.leader
             .take_if(|_| self.writes.is_overdue(waited, MAX_ROUTE_PATIENCE));
@@ -279,7 +280,7 @@ impl Route {
         &mut self,
         replicas: &[ReplicaId],
         room: &mut Room,
-        now: u64,
+        now: Tick,
         mut send: impl FnMut(ReplicaId, Relay),
     ) {
         self.leader.take_if(|it| !replicas.contains(it));
@@ -302,7 +303,7 @@ impl Route {
             }
         } else if now >= self.next_search {
             self.pause = (2 * self.pause).clamp(1, MAX_SEARCH_PAUSE);
-            self.next_search = now + self.pause + self.sent_at.saturating_sub(now) / 4;
+            self.next_search = now + self.pause + self.sent_at.saturating_since(now) / 4;
             for &replica in replicas {
                 send(replica, Relay::Calls(replica, Vec::new(), Vec::new()));
             }

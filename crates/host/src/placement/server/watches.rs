@@ -8,6 +8,7 @@ use std::mem;
 
 use bytes::Bytes;
 
+use crate::clock::Tick;
 use crate::machine::AnyReplica;
 use crate::membership::HostId;
 use crate::placement::kinds::Kind;
@@ -31,7 +32,7 @@ pub(super) type Changes = Vec<(Asked, Option<Result<Bytes, String>>)>;
 #[derive(Default)]
 pub(super) struct Watches {
     /// Each watch, with the tick of its last renewal.
-    held: BTreeMap<Asked, (Watched, u64)>,
+    held: BTreeMap<Asked, (Watched, Tick)>,
     is_reviewing: bool,
     /// Whether the state has changed since the last review was ordered.
     is_outdated: bool,
@@ -59,12 +60,12 @@ pub(super) fn review(
 }
 
 impl Watches {
-    pub(super) fn hold(&mut self, asked: Asked, watched: Watched, now: u64) {
+    pub(super) fn hold(&mut self, asked: Asked, watched: Watched, now: Tick) {
         self.held.insert(asked, (watched, now));
     }
 
     /// Returns false if this watch is not held.
-    pub(super) fn renew(&mut self, asked: Asked, now: u64) -> bool {
+    pub(super) fn renew(&mut self, asked: Asked, now: Tick) -> bool {
         self.held.get_mut(&asked).map(|it| it.1 = now).is_some()
     }
 
@@ -82,7 +83,7 @@ impl Watches {
     }
 
     /// Drops the watches of hosts that have stopped. Returns whether nothing remains.
-    pub(super) fn expire(&mut self, now: u64) -> bool {
+    pub(super) fn expire(&mut self, now: Tick) -> bool {
         self.held.retain(|_, it| now - it.1 < 2 * RENEWAL_TICKS);
         self.held.is_empty() && !self.is_reviewing
     }

@@ -5,6 +5,7 @@ use std::mem;
 use almadia::{LogId, Term};
 
 use super::{AgentDone, Finding, Replicas};
+use crate::clock::Tick;
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::{Batch, GroupId};
 use crate::membership::{CATALOG, Fence, HostId, Liveness, RESERVED};
@@ -22,7 +23,7 @@ pub(super) struct Changing {
     changes_logs: bool,
     needs_write: bool,
     is_waiting: bool,
-    since: u64,
+    since: Tick,
     /// The other steps continue after a failure.
     failure: Option<Failure>,
 }
@@ -61,7 +62,7 @@ impl Replicas<'_> {
 }
 
 impl Changing {
-    pub(super) fn new(steps: Vec<Step>, now: u64) -> Self {
+    pub(super) fn new(steps: Vec<Step>, now: Tick) -> Self {
         Self {
             changes_logs: steps.iter().any(Step::changes_log),
             pending: steps,
@@ -78,7 +79,7 @@ impl Changing {
         self.changes_logs
     }
 
-    pub(super) const fn is_late(&self, now: u64) -> bool {
+    pub(super) fn is_late(&self, now: Tick) -> bool {
         now - self.since > REQUEST_TICKS
     }
 

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use almadia::{LogId, Term};
 
+use crate::clock::Tick;
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{HostId, Liveness};
@@ -17,9 +18,9 @@ pub(crate) struct Pauses {
     /// Each has the time at which it ends by itself, and the terms of the groups that this host has led since.
     writes: BTreeMap<u64, (Instant, BTreeMap<GroupId, Term>)>,
     /// Each has the tick at which it ends by itself.
-    splits: BTreeMap<u64, u64>,
+    splits: BTreeMap<u64, Tick>,
     /// The last tick at which no backup has delayed the splits.
-    splits_free_at: u64,
+    splits_free_at: Tick,
 }
 
 fn position(group: &RunningGroup, led: Option<&BTreeMap<GroupId, Term>>) -> ReplicaPosition {
@@ -92,7 +93,7 @@ impl Pauses {
     }
 
     /// Backups that overlap must not keep the groups from splitting.
-    pub(crate) fn delays_splits(&self, now: u64) -> bool {
+    pub(crate) fn delays_splits(&self, now: Tick) -> bool {
         !self.splits.is_empty() && now - self.splits_free_at <= BACKUP_SPLIT_TICKS
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use almadia::{Membership, NodeId};
 
 use super::{Checks, Likeness, Note};
+use crate::clock::Tick;
 use crate::machine::{CheckKind, Inspection};
 use crate::tuning::MAX_FAILURE_CHARS;
 
@@ -127,7 +128,7 @@ impl Checks {
         own: &Checksum,
         id: NodeId,
         index: u64,
-        tick: u64,
+        tick: Tick,
     ) -> Option<Likeness> {
         match (own, self.checksum(id, index)) {
             (Ok(own), Some(Ok(other)))

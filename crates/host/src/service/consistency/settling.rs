@@ -9,6 +9,7 @@ use almadia::{Membership, NodeId};
 
 use super::stream::Offer;
 use super::{Checks, Note};
+use crate::clock::Tick;
 use crate::machine::CheckKind;
 use crate::tuning::{ELECTION_TICKS, SETTLING_TICKS};
 
@@ -20,9 +21,9 @@ const GATHERED_BYTES: usize = 2048;
 #[derive(Default)]
 pub(super) struct Settling {
     /// No reports are sent before this tick, unless another replica begins.
-    pub(super) until: u64,
+    pub(super) until: Tick,
     /// The end of the pause, or 0.
-    pause_end: u64,
+    pause_end: Tick,
     /// The last applied entry of the leader.
     last: u64,
     /// The followers that have the results up to `last`, as bits in the order of the members.
@@ -31,40 +32,40 @@ pub(super) struct Settling {
 
 impl Checks {
     /// Lets the reports wait for the short way, unless they have begun. Call this before new results are added.
-    pub(crate) fn begin_settling(&mut self, tick: u64) {
+    pub(crate) fn begin_settling(&mut self, tick: Tick) {
         if self.peers.is_empty() && self.is_done() {
             self.settling.until = tick.max(self.settling.pause_end) + SETTLING_TICKS;
         }
     }
 
     /// Call this after new results were added.
-    pub(super) fn limit_pause(&mut self, tick: u64) {
+    pub(super) fn limit_pause(&mut self, tick: Tick) {
         if tick < self.settling.pause_end && self.streams[RESULTS].size_bytes() > GATHERED_BYTES {
-            self.settling.pause_end = 0;
+            self.settling.pause_end = Tick::START;
             self.settling.until = self.settling.until.min(tick + SETTLING_TICKS);
         }
     }
 
-    pub(crate) const fn is_settling(&self, tick: u64) -> bool {
+    pub(crate) fn is_settling(&self, tick: Tick) -> bool {
         tick < self.settling.until
     }
 
     /// Returns the tick at which the gathered results have to be offered.
-    pub(crate) fn pause_end(&self, tick: u64) -> Option<u64> {
-        Some(self.settling.pause_end).filter(|&it| it > 0 && self.is_settling(tick))
+    pub(crate) fn pause_end(&self, tick: Tick) -> Option<Tick> {
+        Some(self.settling.pause_end).filter(|&it| it > Tick::START && self.is_settling(tick))
     }
 
     /// Returns whether several results have gathered in the current pause. Further ones are then likely.
-    pub(crate) fn is_gathering(&self, tick: u64) -> bool {
+    pub(crate) fn is_gathering(&self, tick: Tick) -> bool {
         tick < self.settling.pause_end && self.streams[RESULTS].len() > 1
     }
 
     /// Sends the digest of a follower that has applied its whole log.
-    pub(crate) fn offer_results(&mut self, leader: NodeId, tick: u64) {
+    pub(crate) fn offer_results(&mut self, leader: NodeId, tick: Tick) {
         if tick < self.settling.pause_end {
             return;
         }
-        self.settling.pause_end = 0;
+        self.settling.pause_end = Tick::START;
         let offer = self.streams[RESULTS].offer_of_all();
         if let Some(offer) = offer.filter(|_| self.is_settling(tick)) {
             self.send_with(leader, &Note::Digest(offer), None, offer.second.as_slice());
@@ -76,7 +77,7 @@ impl Checks {
         from: NodeId,
         offer: Offer,
         members: &Membership,
-        (tick, is_busy): (u64, bool),
+        (tick, is_busy): (Tick, bool),
     ) {
         let (stream, me) = (&mut self.streams[RESULTS], self.me);
         let all = members.incoming().iter().chain(members.learners());
@@ -104,7 +105,7 @@ impl Checks {
         }
     }
 
-    pub(super) fn settle(&mut self, last: u64, pauses: bool, tick: u64) {
+    pub(super) fn settle(&mut self, last: u64, pauses: bool, tick: Tick) {
         self.streams[RESULTS].settle(last);
         if pauses && self.is_settling(tick) {
             self.settling.pause_end = tick + PAUSE_TICKS;

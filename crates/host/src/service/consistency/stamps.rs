@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::versions::Progress;
 use super::{Checks, Clocks, Moment};
+use crate::clock::Tick;
 use crate::machine::{Agenda, Stamp};
 use crate::tuning::OVERDUE_TICKS;
 
@@ -19,8 +20,8 @@ pub(crate) struct Due {
 pub(super) struct Overdue {
     time: u64,
     /// The ticks of the first and of the last of these commands.
-    first: u64,
-    last: u64,
+    first: Tick,
+    last: Tick,
 }
 
 impl Checks {
@@ -35,7 +36,7 @@ impl Checks {
         self.schedule.as_ref().map_or(&EMPTY, |it| &it.agenda)
     }
 
-    pub(crate) fn set_agenda(&mut self, agenda: Agenda, tick: u64) {
+    pub(crate) fn set_agenda(&mut self, agenda: Agenda, tick: Tick) {
         if !self.is_service() {
             return;
         }
@@ -111,7 +112,7 @@ impl Checks {
     pub(crate) fn stamp(
         &mut self,
         members: &Membership,
-        (clocks, now, tick): (&Clocks, Moment, u64),
+        (clocks, now, tick): (&Clocks, Moment, Tick),
         own: Option<Progress>,
     ) -> Option<Stamp> {
         let time = clocks.time(members, self.me, now);

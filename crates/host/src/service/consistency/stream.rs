@@ -10,6 +10,7 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
+use crate::clock::Tick;
 use crate::machine::{Contents, Hashes, Items};
 use crate::small::{Rare, grow_map};
 use crate::tuning::QUESTION_TICKS;
@@ -108,7 +109,7 @@ struct Inquiry {
     /// The beginning of a large item.
     pieces: Vec<u8>,
     /// The tick of the next question. `None` while a job checks the doubts.
-    asks_at: Option<u64>,
+    asks_at: Option<Tick>,
 }
 
 impl Peer {
@@ -129,7 +130,7 @@ pub(super) struct Stream {
     /// The content of each item, or nothing if the replicas cannot decode it.
     contents: Option<Box<Contents>>,
     /// The ticks at which items have arrived, and the last index at each.
-    arrivals: Rare<VecDeque<(u64, u64)>>,
+    arrivals: Rare<VecDeque<(Tick, u64)>>,
     span: Span,
     /// The sum before the first item.
     base: Hashes,
@@ -155,7 +156,7 @@ impl Stream {
     }
 
     /// Adds all items up to the index `last`.
-    pub(super) fn extend(&mut self, items: Items, last: u64, tick: u64) {
+    pub(super) fn extend(&mut self, items: Items, last: u64, tick: Tick) {
         if last <= self.span.last {
             return;
         }
@@ -228,7 +229,7 @@ impl Stream {
     }
 
     /// Forgets former members, and the items that are old or that no member needs.
-    pub(super) fn trim(&mut self, others: &[NodeId], tick: u64) {
+    pub(super) fn trim(&mut self, others: &[NodeId], tick: Tick) {
         self.peers.retain(|id, _| others.contains(id));
         let needed = others.iter().map(|&id| self.needed_after(id));
         let mut after = needed.min().unwrap_or(u64::MAX);
@@ -342,7 +343,7 @@ impl Stream {
     }
 
     /// Compares the waiting offer of a peer, and returns the question that is due.
-    pub(super) fn advance(&mut self, with: NodeId, tick: u64) -> Option<ItemRequest> {
+    pub(super) fn advance(&mut self, with: NodeId, tick: Tick) -> Option<ItemRequest> {
         let Span {
             after: start,
             last: end,
@@ -415,7 +416,7 @@ impl Stream {
         &mut self,
         from: NodeId,
         mut answer: Answer,
-        tick: u64,
+        tick: Tick,
     ) -> Option<Doubts> {
         let peer = self.peers.get_mut(&from);
         let peer = peer.filter(|it| it.question() == Some(answer.question))?;
@@ -460,7 +461,7 @@ impl Stream {
         with: NodeId,
         last: u64,
         (difference, is_compared): (Option<u64>, bool),
-        tick: u64,
+        tick: Tick,
     ) {
         let is_checked =
             |it: &&mut Peer| it.inquiry.as_ref().is_some_and(|it| it.asks_at.is_none());
@@ -473,7 +474,7 @@ impl Stream {
         }
     }
 
-    fn conclude(&mut self, with: NodeId, last: u64, is_compared: bool, tick: u64) {
+    fn conclude(&mut self, with: NodeId, last: u64, is_compared: bool, tick: Tick) {
         if let Some(peer) = self.peers.get_mut(&with) {
             let (verdict, inquiry) = (&mut peer.verdict, &mut peer.inquiry);
             verdict.done = verdict.done.max(last);

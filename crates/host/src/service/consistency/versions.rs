@@ -5,6 +5,7 @@
 use almadia::{Membership, NodeId};
 
 use super::{Checks, Clocks, Schedule};
+use crate::clock::Tick;
 use crate::tuning::{ELECTION_TICKS, FRESH_REPORT_TICKS, UNDONE_TICKS};
 
 /// What a host knows about the kind of a placed service.
@@ -41,7 +42,7 @@ pub(crate) struct Progress {
 #[derive(Clone, Copy)]
 pub(super) struct Rise {
     version: u32,
-    tick: u64,
+    tick: Tick,
     last_entry: u64,
 }
 
@@ -62,7 +63,7 @@ impl Checks {
     }
 
     /// Returns whether this replica, or one that it has heard, may go back. A group without commands may only await its first version.
-    pub(crate) fn has_trial(&self, tick: u64) -> bool {
+    pub(crate) fn has_trial(&self, tick: Tick) -> bool {
         let peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
         let mut programs = peers.map(|it| it.version).chain([self.version()]);
         self.agenda().time > 0 && programs.any(|it| self.is_on_trial(it))
@@ -83,7 +84,7 @@ impl Checks {
     }
 
     /// Returns whether this is news for a leader.
-    pub(crate) fn set_kind(&mut self, kind: KindVersion, tick: u64) -> bool {
+    pub(crate) fn set_kind(&mut self, kind: KindVersion, tick: Tick) -> bool {
         // An earlier release does not know the versions of kinds.
         if !self.is_service() || !self.knows_versions() {
             return false;
@@ -111,7 +112,7 @@ impl Checks {
     }
 
     /// Asks the other replicas for their reports. Returns whether those on running hosts have answered, or have had time to do so.
-    pub(crate) fn inquire(&mut self, members: &Membership, clocks: &Clocks, tick: u64) -> bool {
+    pub(crate) fn inquire(&mut self, members: &Membership, clocks: &Clocks, tick: Tick) -> bool {
         let inquiry = &mut self.schedule.get_or_insert_default().inquiry;
         inquiry.take_if(|it| tick - *it >= FRESH_REPORT_TICKS);
         let since = *inquiry.get_or_insert(tick);
@@ -120,7 +121,7 @@ impl Checks {
     }
 
     /// Returns the tick at which an inquiry has begun, while answers can still count.
-    pub(super) fn running_inquiry(&self, tick: u64) -> Option<u64> {
+    pub(super) fn running_inquiry(&self, tick: Tick) -> Option<Tick> {
         let since = self.schedule.as_ref()?.inquiry;
         since.filter(|it| tick - it < ELECTION_TICKS)
     }
@@ -129,7 +130,7 @@ impl Checks {
         self.schedule.iter_mut().for_each(|it| it.inquiry = None);
     }
 
-    pub(super) fn has_heard(&self, id: NodeId, since: u64) -> bool {
+    pub(super) fn has_heard(&self, id: NodeId, since: Tick) -> bool {
         self.peers.get(&id).is_some_and(|it| it.tick >= since)
     }
 
@@ -141,7 +142,7 @@ impl Checks {
     }
 
     /// Returns the version that everything allows now, and whether it may be higher in a moment.
-    fn allowed(&self, members: &Membership, own: Progress, tick: u64) -> (u32, bool) {
+    fn allowed(&self, members: &Membership, own: Progress, tick: Tick) -> (u32, bool) {
         let others = members.members().into_iter().filter(|&it| it != self.me);
         let peers = Vec::from_iter(others.map(|id| self.fresh(id, tick)));
         let known = peers.iter().flatten();
@@ -170,14 +171,15 @@ impl Checks {
         members: &Membership,
         own: Progress,
         clocks: &Clocks,
-        tick: u64,
+        tick: Tick,
     ) -> Option<u32> {
         let (current, is_new) = (self.agenda().version, self.agenda().time == 0);
         let (version, may_rise_soon) = self.allowed(members, own, tick);
         let schedule = self.schedule.get_or_insert_default();
         schedule.rise.take_if(|it| it.version != version);
         if version <= current {
-            return (!(is_new && may_rise_soon && tick < ELECTION_TICKS)).then_some(current);
+            return (!(is_new && may_rise_soon && tick.since_start() < ELECTION_TICKS))
+                .then_some(current);
         }
         let last_entry = own.last_entry;
         let rise = **schedule.rise.get_or_insert_with(|| {
@@ -199,7 +201,7 @@ impl Checks {
     }
 
     /// Returns the members for which the version of a group on all hosts waits.
-    pub(crate) fn awaited(&self, members: &Membership, has_read: bool, tick: u64) -> Vec<NodeId> {
+    pub(crate) fn awaited(&self, members: &Membership, has_read: bool, tick: Tick) -> Vec<NodeId> {
         let allows = |id| match id == self.me {
             true => self.allows(has_read),
             false => self.fresh(id, tick).map_or(0, |it| it.allows),
@@ -210,14 +212,14 @@ impl Checks {
     }
 
     /// Notes whether any member of a group on all hosts may run a newer program than this one.
-    pub(super) fn watch_programs(&mut self, others: &[NodeId], tick: u64) {
+    pub(super) fn watch_programs(&mut self, others: &[NodeId], tick: Tick) {
         let of = |&id: &NodeId| self.fresh(id, tick).map_or(u32::MAX, |it| it.version);
         if self.kind().is_none() && others.iter().map(of).max() > Some(self.version()) {
             self.schedule.get_or_insert_default().newer_seen = tick;
         }
     }
 
-    pub(crate) fn is_upgrade_undone(&self, tick: u64) -> bool {
+    pub(crate) fn is_upgrade_undone(&self, tick: Tick) -> bool {
         let is_long_ago = |it: &Schedule| tick - it.newer_seen > UNDONE_TICKS;
         self.kind().is_none_or(|it| it.newest <= self.version())
             && self.schedule.as_deref().is_some_and(is_long_ago)
