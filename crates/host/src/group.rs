@@ -31,7 +31,7 @@ mod writes;
 pub(crate) use self::compaction::{Compaction, CompactionDone};
 pub(crate) use self::groups::{GroupDone, Groups, GroupsView};
 pub(crate) use self::life_cycle::{LifeCycle, LifeDone, LifeEvent, OpenRequest, Opened};
-pub(crate) use self::proposals::Proposals;
+pub(crate) use self::proposals::{Proposals, WriteNumber, WriteResult};
 pub(crate) use self::running::{OwnCommand, RunningGroup};
 pub(crate) use self::scrubber::{Scrubbed, Scrubber};
 pub(crate) use self::writes::Writes;

@@ -74,7 +74,7 @@ pub(crate) use self::local_reads::LocalRead;
 pub(crate) use self::meter::Meter;
 pub(crate) use self::orders::{GroupOrder, Order};
 pub(crate) use self::reconciler::{Local, Mark, Reconciler, read_mark, write_mark};
-pub(crate) use self::record::{Continuation, Description, Origin, Record};
+pub(crate) use self::record::{BackupTicket, Continuation, Description, Origin, Record};
 pub(crate) use self::relay::{Outbox, ReadRequest, Relay};
 pub(crate) use self::report::PlacementReport;
 pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest};

@@ -36,6 +36,6 @@ pub(crate) use self::procedure::{apply, plan};
 pub(crate) use self::protocol::ReplicaPosition;
 pub(crate) use self::protocol::{
     AddressedRequest, Copied, CopyRequest, EntryRange, Failure, Hosts, LeaderPosition, Outcome,
-    Pausing, Positions, Reply, Request,
+    Pausing, Positions, Reply, Request, SessionId,
 };
 pub(crate) use self::single::recover_group;

@@ -85,12 +85,16 @@ pub(crate) enum Written {
     /// A step in the life of a placed replica.
     Incarnation(GroupId),
     /// A step of the request of a recovery with this number.
-    Recovery(u64),
+    Recovery(RequestNumber),
     /// A change of [`About`] for which a caller waits.
     About,
     /// No work waits, but the batch has to be written.
     Nothing,
 }
+
+/// The number under which this host serves a request of a recovery or of a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RequestNumber(pub(crate) u64);
 
 /// What the engine has to do after a [`LogReport`].
 pub(crate) enum Consequence {

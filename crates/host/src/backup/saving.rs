@@ -15,7 +15,7 @@ use crate::membership::HostId;
 use crate::placement::Description;
 use crate::recovery::{
     AddressedRequest, Copied, CopyRequest, EntryRange, Failure, Hosts, Pausing, Positions, Reply,
-    Request, is_last_piece,
+    Request, SessionId, is_last_piece,
 };
 use crate::storage::EntryId;
 use crate::tuning::{
@@ -207,7 +207,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         let question = |&to: &HostId| AddressedRequest {
             to,
             member: None,
-            request: Request::Positions(Pausing::Splits(self.id, waits)),
+            request: Request::Positions(Pausing::Splits(SessionId(self.id), waits)),
         };
         let questions = self.positions.keys().map(question).collect();
         self.hosts.ask(questions).await;
@@ -318,7 +318,10 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         queue: &mut VecDeque<CopyRequest>,
     ) -> Vec<(CopyRequest, Copied)> {
         let wanted = Vec::from_iter(queue.iter().take(BACKUP_BATCH).copied());
-        match self.ask(host, Request::Copies(self.id, wanted)).await {
+        match self
+            .ask(host, Request::Copies(SessionId(self.id), wanted))
+            .await
+        {
             Some(Reply::Copies(copies)) if !copies.is_empty() => queue
                 .drain(..copies.len().min(queue.len()))
                 .zip(copies)
@@ -392,7 +395,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
             }
             self.keep_up().await?;
             let Some(Reply::Data(_, next)) = self
-                .ask(host, Request::State(self.id, group, number))
+                .ask(host, Request::State(SessionId(self.id), group, number))
                 .await
                 .filter(|_| self.saved.contains_key(&group))
             else {
@@ -463,14 +466,14 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         self.catch_up(&sources).await?;
         let before = self.list().await?;
         // A silent host would use up the time for which writes may wait.
-        let (hosts, ticket) = (
+        let (hosts, session) = (
             Vec::from_iter(self.positions.keys().copied()),
-            self.positions[&self.hosts.me()].nonce,
+            SessionId(self.positions[&self.hosts.me()].nonce),
         );
-        self.collect(hosts, Pausing::Begin(ticket)).await?;
+        self.collect(hosts, Pausing::Begin(session)).await?;
         self.collect(
             self.positions.keys().copied().collect(),
-            Pausing::End(ticket),
+            Pausing::End(session),
         )
         .await?;
         let (mut cut, leaders) = (

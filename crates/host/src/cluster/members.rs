@@ -11,12 +11,12 @@ mod pending;
 use std::collections::BTreeSet;
 use std::mem;
 
-use bytes::Bytes;
-
 use self::completion::MemberCall;
 use self::naming::Naming;
 use crate::error::WriteError;
-use crate::group::{Groups, GroupsView, LifeCycle, OwnCommand, Proposals, RunningGroup};
+use crate::group::{
+    Groups, GroupsView, LifeCycle, OwnCommand, Proposals, RunningGroup, WriteNumber, WriteResult,
+};
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Output, Waiter};
@@ -60,7 +60,7 @@ pub(crate) enum OwnRequest {
 
 impl OwnRequest {
     /// Returns the number of the write.
-    fn send_to(&self, first: &mut RunningGroup) -> Option<u64> {
+    fn send_to(&self, first: &mut RunningGroup) -> Option<WriteNumber> {
         match self {
             Self::Change(change, _) => first.propose(OwnCommand::Names(change)),
             Self::Recheck(..) => first.propose(OwnCommand::Names(&NamesChange::default())),
@@ -262,13 +262,13 @@ impl MemberChanges {
     /// Takes the results of the engine's own requests from the results of the first group.
     pub(crate) fn finished(
         &mut self,
-        results: Vec<(u64, Option<Bytes>)>,
+        results: Vec<WriteResult>,
         groups: &GroupsView,
         life_cycle: &mut LifeCycle,
         placed: &dyn PlacedGroups,
     ) {
         let (wanted, roles) = (groups.wanted(), groups.wanted().roles());
-        for (number, result) in results {
+        for WriteResult { number, result } in results {
             let Some(request) = self.requests.finish(number) else {
                 continue;
             };

@@ -1,12 +1,25 @@
 //! The commands that a part of the engine sends to a group, until they have their results.
 
 use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
 use std::mem;
 
 pub(crate) struct Proposals<T> {
     unsent: VecDeque<T>,
     /// By the numbers of their writes.
-    sent: BTreeMap<u64, T>,
+    sent: BTreeMap<WriteNumber, T>,
+}
+
+/// The number of a write of this host to one group, as in [`RequestId`](crate::machine::results::RequestId).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WriteNumber(pub(super) u64);
+
+/// An applied write of this host.
+pub(crate) struct WriteResult {
+    pub(crate) number: WriteNumber,
+    /// `None` if the group no longer has the result.
+    pub(crate) result: Option<Bytes>,
 }
 
 impl<T> Proposals<T> {
@@ -27,7 +40,7 @@ impl<T> Proposals<T> {
 
     /// Passes proposals to `write`, until `limit` of them wait for their results. `write` returns the number of the write, or `None`
     /// if the group accepts none now.
-    pub(crate) fn send(&mut self, limit: usize, mut write: impl FnMut(&T) -> Option<u64>) {
+    pub(crate) fn send(&mut self, limit: usize, mut write: impl FnMut(&T) -> Option<WriteNumber>) {
         while self.sent.len() < limit {
             let Some(proposal) = self.unsent.pop_front() else {
                 return self.unsent.shrink_to_fit();
@@ -39,7 +52,7 @@ impl<T> Proposals<T> {
         }
     }
 
-    pub(crate) fn finish(&mut self, number: u64) -> Option<T> {
+    pub(crate) fn finish(&mut self, number: WriteNumber) -> Option<T> {
         self.sent.remove(&number)
     }
 

@@ -13,8 +13,8 @@ use crate::membership::{CATALOG, Features, HostId};
 use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
 use crate::placement::{
-    Announcer, CatalogCopy, Coordinator, Kinds, Leaderships, Local, LocalRead, Meter, Order,
-    Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Retirements,
+    Announcer, BackupTicket, CatalogCopy, Coordinator, Kinds, Leaderships, Local, LocalRead, Meter,
+    Order, Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Retirements,
     Router, Server, Surveys, Transactions, local_replicas, read_mark, surveys,
 };
 use crate::status::published::Published;
@@ -152,7 +152,7 @@ impl Engine {
             }
             PlacementRequest::Order(order, caller) => catalog.order(order, caller),
             PlacementRequest::Restore(order, backup, restorer, caller) => {
-                let ticket = self.random.id();
+                let ticket = BackupTicket(self.random.id());
                 reconciler.keep_backup(ticket, backup, restorer);
                 catalog.order(order(self.storage.me(), ticket), caller);
             }

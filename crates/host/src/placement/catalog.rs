@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::amendment::{Amendment, Orphan};
 pub(crate) use self::reservations::{Purpose, Reservation};
 
-use super::record::{Description, Record, Seed, hosts_of};
+use super::record::{BackupTicket, Description, Record, Seed, hosts_of};
 use super::trailing::serialize_trailing;
 use super::weight::Weight;
 use super::{MoveReason, Policy};
@@ -222,14 +222,14 @@ pub(crate) enum Change {
     Register(HostId, Profile),
     Pause(bool),
     /// Creates a group. With the ticket of a backup, it begins only on the first host.
-    Create(Description, Vec<HostId>, Option<u64>),
+    Create(Description, Vec<HostId>, Option<BackupTicket>),
     /// Takes over a group on all hosts, with its target.
     Adopt(Description, GroupId, Adoption),
     /// Changes a group, unless an epoch is given and the group has another one.
     Group(GroupId, Option<u64>, GroupChange),
     Amend(Amendment),
     /// Creates a group for these hosts. It begins on the further host, which has the backup with this ticket.
-    Restore(Description, Vec<HostId>, HostId, u64),
+    Restore(Description, Vec<HostId>, HostId, BackupTicket),
     /// Reserves names for the groups of a backup.
     Reserve(Vec<(String, Reservation)>),
     /// Gives up all unfinished restores.

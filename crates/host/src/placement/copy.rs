@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
@@ -26,6 +25,7 @@ use crate::cluster::PlacedGroups;
 use crate::error::OpenError;
 use crate::group::{
     Groups, GroupsView, LifeCycle, OpenRequest, Opened, OwnCommand, Proposals, RunningGroup,
+    WriteResult,
 };
 use crate::jobs::reply;
 use crate::journal::Journal;
@@ -238,7 +238,7 @@ impl CatalogCopy {
     }
 
     /// Takes the changes of the catalog, and the results of the commands of this host.
-    pub(crate) fn follow(&mut self, results: Vec<(u64, Option<Bytes>)>) {
+    pub(crate) fn follow(&mut self, results: Vec<WriteResult>) {
         if !self.is_running {
             return;
         }
@@ -252,7 +252,7 @@ impl CatalogCopy {
         updates.apply_to(&mut self.view.catalog);
         self.view.catalog.changed_names.clear();
         self.changed.extend(self.view.catalog.changed.drain(..));
-        for (number, result) in results {
+        for WriteResult { number, result } in results {
             if let Some(proposal) = self.proposals.finish(number) {
                 let result = result.as_deref().map(decode_result);
                 self.conclude(proposal, result.ok_or(PlacementError::Stopped));

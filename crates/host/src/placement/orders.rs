@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::catalog::{Adoption, Amendment, Change, GroupChange};
 use super::choice::Choice;
 use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
-use super::record::{Description, Record, hosts_of};
+use super::record::{BackupTicket, Description, Record, hosts_of};
 use super::view::ClusterView;
 use super::weight::Weight;
 use super::{MoveReason, Policy};
@@ -22,9 +22,9 @@ const UNUSABLE: &str =
 pub(crate) enum Order {
     Create(Description),
     /// Creates a group on this host from the backup with this ticket.
-    Restore(Description, HostId, u64),
+    Restore(Description, HostId, BackupTicket),
     /// Like `Restore`, for a reserved name. The group leaves this host unless it belongs there, and need not meet its policy.
-    RestoreSaved(Description, HostId, u64),
+    RestoreSaved(Description, HostId, BackupTicket),
     /// Adopts a group with these first voters, whose current voters are on these hosts.
     Adopt(Description, GroupId, Vec<ReplicaId>, Vec<HostId>),
     Pause(bool),

@@ -35,7 +35,7 @@ use super::catalog::GroupChange;
 use super::copy::CatalogCopy;
 use super::kinds::{Kind, Kinds};
 use super::machine::{decode, encode};
-use super::record::Record;
+use super::record::{BackupTicket, Record};
 use super::{GroupInfo, PlacementError};
 use crate::clock::Tick;
 use crate::files::AnyFiles;
@@ -151,7 +151,7 @@ pub(crate) struct Reconciler {
     /// The groups that may be frozen for a child, and the tick since which their commands wait for it.
     parents: BTreeMap<GroupId, Option<Tick>>,
     /// The backups from which groups will begin, by their tickets.
-    backups: BTreeMap<u64, (Backup, Sender<String>)>,
+    backups: BTreeMap<BackupTicket, (Backup, Sender<String>)>,
     /// The notices about the last replicas that were set aside.
     pub(crate) set_aside: Vec<Notice>,
     /// The commands for the first group.

@@ -31,6 +31,11 @@ pub(crate) struct Origin {
     pub(crate) is_inert: bool,
 }
 
+/// A random number under which a host keeps a backup, until the catalog has created the group for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct BackupTicket(pub(crate) u64);
+
 impl Origin {
     /// The origin of an inert group that names no backup.
     pub(crate) const INERT: Self = Self {
@@ -114,7 +119,7 @@ pub(crate) struct Move {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Seed {
     /// The only founder has a backup under this ticket.
-    Backup(u64),
+    Backup(BackupTicket),
     /// The parent until it has completed the split, and the commands for the parent and for the child.
     Split(Option<GroupId>, [Bytes; 2]),
     /// A split that cannot end, because its commands or its parent are lost. The child keeps all data of the parent.

@@ -9,7 +9,7 @@ use tokio::sync::oneshot::Sender;
 
 use super::inbox::Inbox;
 use super::orders::Order;
-use super::record::Description;
+use super::record::{BackupTicket, Description};
 use super::relay::ReadRequest;
 use super::report::PlacementReport;
 use super::view::{ClusterView, Findings};
@@ -58,7 +58,7 @@ pub(crate) enum PlacementRequest {
     IsInert(Backup, Sender<bool>),
     /// The function gets this host and the ticket of the backup. The first sender receives the reason if the backup cannot be restored.
     Restore(
-        Box<dyn FnOnce(HostId, u64) -> Order + Send>,
+        Box<dyn FnOnce(HostId, BackupTicket) -> Order + Send>,
         Backup,
         Sender<String>,
         Orderer,

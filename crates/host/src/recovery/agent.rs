@@ -23,7 +23,7 @@ use super::copies::Fetch;
 use super::inventory::Disk;
 use super::protocol::{
     AddressedRequest, CopyRequest, Failure, Inventory, Outcome, Pausing, Positions, Reply, Request,
-    Step, decode_outcome, encode, failed,
+    SessionId, Step, decode_outcome, encode, failed,
 };
 use crate::clock::Tick;
 use crate::cluster::roll_calls::{RollCalls, Ticket};
@@ -34,7 +34,7 @@ use crate::membership::{CATALOG, FIRST_GROUP, Fence, Liveness, Member};
 use crate::placement::Reconciler;
 use crate::service::format::decode_own;
 use crate::status::State;
-use crate::storage::Storage;
+use crate::storage::{RequestNumber, Storage};
 use crate::transport::{Link, NoReply, Transport, report_undecodable};
 use crate::tuning::REQUEST_TICKS;
 
@@ -60,7 +60,7 @@ pub(crate) enum Errand {
 }
 
 /// The result of a job for the request with this number.
-pub(crate) struct AgentDone(u64, Finding);
+pub(crate) struct AgentDone(RequestNumber, Finding);
 
 enum Finding {
     Read(Outcome),
@@ -80,16 +80,16 @@ pub(crate) struct Agent {
     inbox: VecDeque<(Asker, Request)>,
     outbox: Vec<(Link, Outcome)>,
     /// The requests that this host serves, by their numbers.
-    askers: BTreeMap<u64, Asker>,
-    changes: BTreeMap<u64, Changing>,
+    askers: BTreeMap<RequestNumber, Asker>,
+    changes: BTreeMap<RequestNumber, Changing>,
     requests: u64,
     /// The requests that this host has sent, and their links.
     calls: RollCalls<(Option<Member>, Request), Outcome, Sender<Vec<Outcome>>>,
     sent: BTreeMap<Link, Ticket>,
     /// Each pause, with the tick at which it ends.
     pauses: Vec<(Tick, Sender<()>)>,
-    /// The state that each caller is fetching, by its ticket, and the tick at which it is given up.
-    fetches: BTreeMap<u64, (SharedFetch, Tick)>,
+    /// The state that each caller is fetching, by its session, and the tick at which it is given up.
+    fetches: BTreeMap<SessionId, (SharedFetch, Tick)>,
     pub(crate) backups: Pauses,
     /// The index from which the catalog is usable again, after a change has emptied its copy.
     pub(crate) emptied_catalog: Option<u64>,
@@ -184,11 +184,11 @@ impl Agent {
         &mut self,
         has_cluster: bool,
         host: &Replicas<'_>,
-    ) -> Option<(u64, Errand)> {
+    ) -> Option<(RequestNumber, Errand)> {
         loop {
             let (asker, request) = self.inbox.pop_front()?;
             self.requests += 1;
-            let number = self.requests;
+            let number = RequestNumber(self.requests);
             self.askers.insert(number, asker);
             if !has_cluster || host.life_cycle.failure() == Some(&State::Outdated) {
                 self.answer(number, Err(Failure::Silence));
@@ -198,7 +198,12 @@ impl Agent {
         }
     }
 
-    fn serve(&mut self, number: u64, request: Request, host: &Replicas<'_>) -> Option<Errand> {
+    fn serve(
+        &mut self,
+        number: RequestNumber,
+        request: Request,
+        host: &Replicas<'_>,
+    ) -> Option<Errand> {
         let disk = host.disk();
         let open = |id| {
             host.groups
@@ -212,11 +217,11 @@ impl Agent {
             }
             Request::Entries(id, after) => Box::new(move || disk.entries(id, LogIndex(after))),
             Request::File(name, offset) => Box::new(move || disk.piece_of_file(&name, offset)),
-            Request::State(ticket, id, piece) => {
-                let (fetch, replica) = (self.fetch(ticket, host.groups), open(id));
+            Request::State(session, id, piece) => {
+                let (fetch, replica) = (self.fetch(session, host.groups), open(id));
                 Box::new(move || disk.piece_of_state(&mut fetch.lock(), (id, piece), replica))
             }
-            Request::Copies(ticket, wanted) => {
+            Request::Copies(session, wanted) => {
                 // The read of a state would wait for a state machine that hangs.
                 let working = |it: &CopyRequest| {
                     host.groups
@@ -228,7 +233,7 @@ impl Agent {
                         .into_iter()
                         .map(|it| (it, working(&it).and_then(|it| open(it.id())))),
                 );
-                let fetch = self.fetch(ticket, host.groups);
+                let fetch = self.fetch(session, host.groups);
                 Box::new(move || Ok(Reply::Copies(disk.copies(&mut fetch.lock(), wanted))))
             }
             Request::Survey(only) => return Some(Errand::Survey(only)),
@@ -239,7 +244,7 @@ impl Agent {
         None
     }
 
-    fn read(&mut self, number: u64, read: Box<dyn FnOnce() -> Outcome + Send>) {
+    fn read(&mut self, number: RequestNumber, read: Box<dyn FnOnce() -> Outcome + Send>) {
         self.jobs.push(TypedJob::background(move || {
             Some(AgentDone(number, Finding::Read(read())))
         }));
@@ -248,7 +253,7 @@ impl Agent {
     /// Adds the replicas to what this host knows about its cluster.
     pub(crate) fn survey(
         &mut self,
-        number: u64,
+        number: RequestNumber,
         only: Option<GroupId>,
         cluster: Inventory,
         host: &Replicas<'_>,
@@ -262,7 +267,7 @@ impl Agent {
 
     pub(crate) fn positions(
         &mut self,
-        number: u64,
+        number: RequestNumber,
         pausing: Pausing,
         nonce: u64,
         hosts: &Liveness,
@@ -279,7 +284,7 @@ impl Agent {
 
     pub(crate) fn change(
         &mut self,
-        number: u64,
+        number: RequestNumber,
         (fence, steps): (Option<Fence>, Vec<Step>),
         hosts: &Liveness,
         transport: &mut Transport,
@@ -301,13 +306,13 @@ impl Agent {
         }
     }
 
-    fn fetch(&mut self, ticket: u64, groups: &GroupsView) -> SharedFetch {
-        let (fetch, until) = self.fetches.entry(ticket).or_default();
+    fn fetch(&mut self, session: SessionId, groups: &GroupsView) -> SharedFetch {
+        let (fetch, until) = self.fetches.entry(session).or_default();
         *until = groups.now() + 10 * REQUEST_TICKS;
         Arc::clone(fetch)
     }
 
-    fn answer(&mut self, number: u64, outcome: Outcome) {
+    fn answer(&mut self, number: RequestNumber, outcome: Outcome) {
         match self.askers.remove(&number) {
             Some(Asker::Other(link)) => self.outbox.push((link, outcome)),
             Some(Asker::Own(ticket)) => self.collect(ticket, outcome),
@@ -316,7 +321,7 @@ impl Agent {
     }
 
     /// Takes the next steps of a change, unless it waits for the log or for a job.
-    fn advance(&mut self, number: u64, host: &mut Replicas<'_>) {
+    fn advance(&mut self, number: RequestNumber, host: &mut Replicas<'_>) {
         let outcome = self
             .changes
             .get_mut(&number)
@@ -329,7 +334,7 @@ impl Agent {
     }
 
     /// Continues a request whose changes have become durable.
-    pub(crate) fn written(&mut self, number: u64, host: &mut Replicas<'_>) {
+    pub(crate) fn written(&mut self, number: RequestNumber, host: &mut Replicas<'_>) {
         self.changes.get_mut(&number).map(Changing::written);
         self.advance(number, host);
     }

@@ -18,7 +18,7 @@ use super::copies::{PIECE_BYTES, is_last_piece};
 use super::decision::{Fate, case_of};
 use super::plan::RecoveryOutcome;
 use super::procedure::{LogCopy, Recovery, Steps};
-use super::protocol::{Action, Hosts, Request, StoredReplica};
+use super::protocol::{Action, Hosts, Request, SessionId, StoredReplica};
 use super::survey::{Lost, Survey};
 use crate::cluster::Network;
 use crate::error::OpenError;
@@ -279,8 +279,13 @@ impl Offline<'_, '_> {
     }
 
     fn fetch_state(&mut self, source: &StoredReplica) -> Result<Snapshot, OpenError> {
-        let (group, host, ticket) = (source.group(), source.host, self.survey.hosts.me().0);
-        let (position, first) = complete(self.survey.read(host, Request::State(ticket, group, 0)))?;
+        let (group, host, session) = (
+            source.group(),
+            source.host,
+            SessionId(self.survey.hosts.me().0),
+        );
+        let (position, first) =
+            complete(self.survey.read(host, Request::State(session, group, 0)))?;
         let snapshot = Snapshot::decode(position)
             .map_err(|_| RecoveryError::NeedsUpgrade(self.survey.name(host)))?;
         let (snapshots, mut number) = (self.survey.hosts.disk.snapshots.clone(), 0);
@@ -290,7 +295,7 @@ impl Offline<'_, '_> {
             number += 1;
             let piece = complete(
                 self.survey
-                    .read(host, Request::State(ticket, group, number)),
+                    .read(host, Request::State(session, group, number)),
             );
             let piece = piece.map(|it| it.1);
             Some(piece.map_err(|it| io::Error::other(failure.insert(it).to_string())))

@@ -23,11 +23,11 @@ pub(crate) enum Request {
     Catalog,
     /// Asks for entries of a group after this index. The reply is [`Reply::Done`] if the log no longer has them.
     Entries(GroupId, u64),
-    /// Asks for a piece of a state: the ticket of the caller, the group, and the number of the piece. Piece 0 takes a new copy.
-    State(u64, GroupId, u64),
+    /// Asks for a piece of a state: the session of the caller, the group, and the number of the piece. Piece 0 takes a new copy.
+    State(SessionId, GroupId, u64),
     Positions(Pausing),
-    /// Asks for the data of groups, with the ticket of the caller. The reply covers as many of them as fit into about one piece.
-    Copies(u64, Vec<CopyRequest>),
+    /// Asks for the data of groups, with the session of the caller. The reply covers as many of them as fit into about one piece.
+    Copies(SessionId, Vec<CopyRequest>),
     /// Asks for a piece of a file that was set aside, from this offset on.
     File(String, u64),
     /// Stores the fence, and takes the steps. The reply follows when all this is durable.
@@ -72,17 +72,17 @@ pub(crate) enum Reply {
     Done,
 }
 
-/// What a request for positions does with the writes of a host. A number is the ticket of the caller.
+/// What a request for positions does with the writes of a host. A number is the session of the caller.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Pausing {
     /// Nothing, and the reply lists no replicas.
     OnlyMembers,
     No,
     /// The leaders append no further writes. The reply lists no replicas.
-    Begin(u64),
-    End(u64),
+    Begin(SessionId),
+    End(SessionId),
     /// Whether new splits wait. The reply lists no replicas. An earlier release answers with [`Failure::OldRelease`].
-    Splits(u64, bool),
+    Splits(SessionId, bool),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -149,6 +149,11 @@ pub(crate) enum Failure {
 }
 
 pub(crate) type Outcome = Result<Reply, Failure>;
+
+/// Connects the requests of one backup or recovery, for which a host keeps a copy of a state or a pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct SessionId(pub(crate) u64);
 
 /// A request, and the host for it.
 pub(crate) struct AddressedRequest {

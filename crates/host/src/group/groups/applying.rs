@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use almadia::Entries;
-use bytes::Bytes;
+
 use metrics::counter;
 
 use super::{GroupDone, Groups};
+use crate::group::proposals::{WriteNumber, WriteResult};
 use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::journal::LogLine;
@@ -33,8 +34,7 @@ pub(super) struct Collected {
 pub(crate) struct Finished {
     pub(crate) id: GroupId,
     pub(crate) summary: Summary,
-    /// The numbers and the results of the writes of this host.
-    pub(crate) results: Vec<(u64, Option<Bytes>)>,
+    pub(crate) results: Vec<WriteResult>,
     /// Whether a split has reached another stage.
     pub(crate) has_split_changed: bool,
 }
@@ -164,7 +164,12 @@ impl Groups {
     ) -> Option<Finished> {
         let (group, index) = (self.touch_run(key)?, summary.last_applied.index);
         let results = match group.raft.applied(index, writes, &summary.members) {
-            Ok(results) => results,
+            Ok(results) => {
+                Vec::from_iter(results.into_iter().map(|(number, result)| WriteResult {
+                    number: WriteNumber(number),
+                    result,
+                }))
+            }
             Err(error) => return self.check(key.group, Err(error)),
         };
         let count = index.0.saturating_sub(group.applied.0);

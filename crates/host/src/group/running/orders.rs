@@ -4,6 +4,7 @@ use almadia::Term;
 use bytes::Bytes;
 
 use super::RunningGroup;
+use crate::group::proposals::WriteNumber;
 use crate::log::GroupId;
 use crate::machine::RequestId;
 use crate::membership::{
@@ -23,14 +24,15 @@ pub(crate) enum OwnCommand<'a> {
 
 impl RunningGroup {
     /// Returns the number of the write, or `None` if too many earlier ones are unfinished.
-    pub(crate) fn propose(&mut self, command: OwnCommand<'_>) -> Option<u64> {
-        match command {
+    pub(crate) fn propose(&mut self, command: OwnCommand<'_>) -> Option<WriteNumber> {
+        let number = match command {
             OwnCommand::Write(data) => self.raft.write(data),
             OwnCommand::Names(change) => self.raft.change_names(change),
             OwnCommand::Cluster(change) => self.raft.change_cluster(change),
             OwnCommand::Create(group) => self.raft.create_group(group),
             OwnCommand::Delete(group) => self.raft.delete_group(group),
-        }
+        };
+        number.map(WriteNumber)
     }
 
     /// Takes commands from another host, which repeats them if necessary.

@@ -5,12 +5,14 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use tokio::sync::oneshot::Sender;
 
 use super::RunningGroup;
+use super::orders::OwnCommand;
 use crate::clock::Tick;
 use crate::error::{ReadError, WriteError};
+use crate::group::proposals::{WriteNumber, WriteResult};
 use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
 use crate::machine::{CheckKind, Inspection, Items, Lacks, Stamp};
@@ -35,12 +37,12 @@ pub(super) struct Duty {
     in_row: u64,
     equal: u64,
     /// The number of the write, until it has a result.
-    number: Option<u64>,
+    number: Option<WriteNumber>,
 }
 
 /// A call of `verify`.
 pub(crate) struct Verifying {
-    pub(crate) number: u64,
+    pub(crate) number: WriteNumber,
     /// The index of the comparison, as soon as this replica has reached it.
     pub(crate) index: Option<u64>,
     pub(crate) caller: Sender<Result<Verification, WriteError>>,
@@ -233,18 +235,20 @@ impl RunningGroup {
             None | Some(Divergence::Ignore) => WriteError::NotCompared,
             Some(_) if self.is_paused() => WriteError::Paused,
             Some(_) if !is_known => WriteError::NeedsUpgrade,
-            Some(Divergence::Report | Divergence::Stop) => match self.raft.verify() {
-                Some(number) => {
-                    self.is_checking = true;
-                    self.verifying.push(Verifying {
-                        number,
-                        index: None,
-                        caller,
-                    });
-                    return self.keep_checksums();
+            Some(Divergence::Report | Divergence::Stop) => {
+                match self.raft.verify().map(WriteNumber) {
+                    Some(number) => {
+                        self.is_checking = true;
+                        self.verifying.push(Verifying {
+                            number,
+                            index: None,
+                            caller,
+                        });
+                        return self.keep_checksums();
+                    }
+                    None => WriteError::Busy,
                 }
-                None => WriteError::Busy,
-            },
+            }
         };
         reply(caller, Err(error));
     }
@@ -369,7 +373,7 @@ impl RunningGroup {
         let in_row = last.filter(|_| is_fast).map_or(0, |it| it.in_row);
         let count = (1 + in_row / 2).min(MAX_TIMERS);
         let number = (0..count)
-            .filter_map(|_| self.raft.write(&due.command))
+            .filter_map(|_| self.propose(OwnCommand::Write(&due.command)))
             .last();
         self.duty = Some(Box::new(Duty {
             due,
@@ -381,14 +385,14 @@ impl RunningGroup {
     }
 
     /// Takes the results of the requests of duties and of `verify`.
-    pub(crate) fn services_finished(&mut self, results: &[(u64, Option<Bytes>)]) {
-        let result = |number| results.iter().find(|it| it.0 == number);
+    pub(crate) fn services_finished(&mut self, results: &[WriteResult]) {
+        let result = |number| results.iter().find(|it| it.number == number);
         if let Some(duty) = &mut self.duty {
             duty.number.take_if(|it| result(*it).is_some());
         }
         self.verifying.reduce(|all| {
             all.retain_mut(|call| {
-                let Some((_, index)) = result(call.number) else {
+                let Some(WriteResult { result: index, .. }) = result(call.number) else {
                     return true;
                 };
                 call.index = index.as_deref().and_then(|mut it| it.try_get_u64_le().ok());

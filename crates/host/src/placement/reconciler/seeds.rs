@@ -19,7 +19,7 @@ use crate::membership::{ReplicaId, Split, SplitStage};
 use crate::placement::GroupInfo;
 use crate::placement::catalog::GroupChange;
 use crate::placement::error::PlacementError;
-use crate::placement::record::{Record, Seed};
+use crate::placement::record::{BackupTicket, Record, Seed};
 use crate::situations::situation;
 use crate::tuning::HANGING_TICKS;
 
@@ -46,7 +46,12 @@ fn cause(error: &OpenError) -> String {
 
 impl Reconciler {
     /// Keeps a backup for the group that the catalog creates with this ticket. `restorer` receives the reason if it cannot be restored.
-    pub(crate) fn keep_backup(&mut self, ticket: u64, backup: Backup, restorer: Sender<String>) {
+    pub(crate) fn keep_backup(
+        &mut self,
+        ticket: BackupTicket,
+        backup: Backup,
+        restorer: Sender<String>,
+    ) {
         self.backups.retain(|_, it| !it.1.is_closed());
         self.backups.insert(ticket, (backup, restorer));
     }

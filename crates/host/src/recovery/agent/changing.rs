@@ -10,7 +10,7 @@ use crate::jobs::{Jobs, TypedJob};
 use crate::log::{Batch, GroupId};
 use crate::membership::{CATALOG, Fence, HostId, Liveness, RESERVED};
 use crate::recovery::protocol::{Action, Failure, Outcome, Reply, Step, failed};
-use crate::storage::{Written, write_diverged, write_fence};
+use crate::storage::{RequestNumber, Written, write_diverged, write_fence};
 use crate::transport::Transport;
 use crate::tuning::REQUEST_TICKS;
 
@@ -94,7 +94,7 @@ impl Changing {
     /// Returns the outcome when the request is complete.
     pub(super) fn advance(
         &mut self,
-        number: u64,
+        number: RequestNumber,
         host: &mut Replicas<'_>,
         jobs: &mut Jobs<AgentDone>,
     ) -> Option<Outcome> {
@@ -191,7 +191,7 @@ impl Changing {
     /// Writes the changes of closed replicas, unless another recovery has come first. Returns the first usable index of an emptied catalog.
     pub(super) fn prepared(
         &mut self,
-        number: u64,
+        number: RequestNumber,
         batches: Vec<(Step, Result<Batch, Failure>)>,
         host: &mut Replicas<'_>,
     ) -> Option<u64> {

@@ -9,16 +9,16 @@ use crate::clock::Tick;
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{HostId, Liveness};
-use crate::recovery::protocol::{LeaderPosition, Pausing, ReplicaPosition};
+use crate::recovery::protocol::{LeaderPosition, Pausing, ReplicaPosition, SessionId};
 use crate::tuning::{BACKUP_SPLIT_TICKS, MAX_WRITE_PAUSE, SPLIT_DELAY_TICKS};
 
 /// The pauses by their tickets.
 #[derive(Default)]
 pub(crate) struct Pauses {
     /// Each has the time at which it ends by itself, and the terms of the groups that this host has led since.
-    writes: BTreeMap<u64, (Instant, BTreeMap<GroupId, Term>)>,
+    writes: BTreeMap<SessionId, (Instant, BTreeMap<GroupId, Term>)>,
     /// Each has the tick at which it ends by itself.
-    splits: BTreeMap<u64, Tick>,
+    splits: BTreeMap<SessionId, Tick>,
     /// The last tick at which no backup has delayed the splits.
     splits_free_at: Tick,
 }
@@ -63,25 +63,27 @@ impl Pauses {
         match pausing {
             Pausing::OnlyMembers => Vec::new(),
             Pausing::No => positions(None),
-            Pausing::Begin(ticket) => {
+            Pausing::Begin(session) => {
                 let led = groups.all().filter(|it| it.is_leader());
                 let terms = led.map(|it| (it.id(), it.term())).collect();
                 // Backups that follow each other must not add up their pauses.
                 let until = self.writes.values().map(|it| it.0).min().unwrap_or(
                     groups.instant + MAX_WRITE_PAUSE.mul_f64(groups.settings.slowness()),
                 );
-                self.writes.insert(ticket, (until, terms));
+                self.writes.insert(session, (until, terms));
                 Vec::new()
             }
-            Pausing::End(ticket) => {
-                let replicas = positions(self.writes.get(&ticket).map(|it| &it.1));
-                self.writes.remove(&ticket);
+            Pausing::End(session) => {
+                let replicas = positions(self.writes.get(&session).map(|it| &it.1));
+                self.writes.remove(&session);
                 replicas
             }
-            Pausing::Splits(ticket, waits) => {
+            Pausing::Splits(session, waits) => {
                 match waits {
-                    true => self.splits.insert(ticket, groups.now() + SPLIT_DELAY_TICKS),
-                    false => self.splits.remove(&ticket),
+                    true => self
+                        .splits
+                        .insert(session, groups.now() + SPLIT_DELAY_TICKS),
+                    false => self.splits.remove(&session),
                 };
                 Vec::new()
             }
