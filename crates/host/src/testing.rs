@@ -186,7 +186,11 @@ impl Parts {
                 self.events.push(event);
                 continue;
             };
-            life_cycle.created(id, Some(storage.me().to_le_bytes().to_vec().into()), groups);
+            life_cycle.created(
+                id,
+                Some(storage.me().0.to_le_bytes().to_vec().into()),
+                groups,
+            );
         }
         life_cycle.start_openings(groups.instant, storage, &mut self.random);
         groups.begin_turns();

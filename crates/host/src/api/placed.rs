@@ -66,7 +66,7 @@ impl<M: Machine + Placeable> Placed<M> {
     pub(super) fn new(client: &Client, id: GroupId, name: &str) -> Self {
         Self {
             client: client.clone(),
-            id: id,
+            id,
             name: name.into(),
             writes: WritePath::placed(id),
             last_leader: AtomicU64::new(0),

@@ -73,20 +73,20 @@ mod tests {
     use super::*;
     use crate::recovery::ReplicaPosition;
 
-    fn host(replica: u64, term: u64, is_steady: Option<bool>) -> (u64, Positions) {
+    fn host(replica: u64, term: u64, is_steady: Option<bool>) -> (HostId, Positions) {
         let lead = is_steady.map(|is_steady| LeaderPosition {
-            commit: (term, 9),
-            voters: [vec![1, 2, 3], Vec::new()],
+            commit: EntryId { term, index: 9 },
+            voters: [[1, 2, 3].map(ReplicaId).to_vec(), Vec::new()],
             is_steady,
         });
         let replicas = vec![ReplicaPosition {
-            group: 5,
-            replica,
+            group: GroupId(5),
+            replica: ReplicaId(replica),
             term,
             lead,
         }];
         (
-            replica,
+            HostId(replica),
             Positions {
                 replicas,
                 ..Positions::default()
@@ -96,10 +96,10 @@ mod tests {
 
     #[test]
     fn a_cut_needs_a_steady_leader_with_a_majority() {
-        let leader = |hosts: &[(u64, Positions)], is_cut| {
+        let leader = |hosts: &[(HostId, Positions)], is_cut| {
             sources(&hosts.iter().cloned().collect(), is_cut)
-                .get(&5)
-                .map(|it| it.host)
+                .get(&GroupId(5))
+                .map(|it| it.host.0)
         };
         assert_eq!(
             leader(&[host(1, 4, Some(true)), host(2, 4, None)], true),

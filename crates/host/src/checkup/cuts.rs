@@ -79,7 +79,7 @@ impl CutDetector {
             let via = known.map(|it| it.via).or(Some(running[next? as usize]))?;
             let probe = Probe {
                 from: me,
-                to: to,
+                to,
                 is_answer: false,
             };
             Some((via, Message::Probe(probe)))
@@ -108,34 +108,31 @@ impl CutDetector {
 mod tests {
     use super::*;
 
-    fn id(host: u64) -> NodeId {
-        NodeId::new(host).unwrap()
-    }
-
     /// Runs the hosts 1 to 4, and returns for each whether it knows a cut between the first two.
     fn run(ticks: u64, arrives: impl Fn(u64, u64, u64) -> bool) -> Vec<bool> {
         let mut all = Vec::from_iter((1..=4).map(|_| <(CutDetector, Liveness)>::default()));
         for now in 1..=ticks {
+            let tick = Tick::after_start(now);
             let mut queue = Vec::new();
             for (me, (detector, hosts)) in (1..).zip(&mut all) {
-                let others = Vec::from_iter((1..=4).filter(|&it| it != me).map(id));
+                let others = Vec::from_iter((1..=4).filter(|&it| it != me).map(HostId));
                 hosts.tick();
-                let heard = others.iter().filter(|it| arrives(it.get(), me, now));
-                heard.for_each(|&it| hosts.heard(it));
+                let heard = others.iter().filter(|it| arrives(it.0, me, now));
+                heard.for_each(|&it| hosts.note_heard(it));
                 if now % PROBE_TICKS == 0 {
-                    let sent = detector.tick(me, &others, hosts, now);
+                    let sent = detector.tick(HostId(me), &others, hosts, tick);
                     queue.extend(sent.into_iter().map(|it| (me, it)));
                 }
             }
             while let Some((from, (to, message))) = queue.pop() {
-                let (me, (detector, hosts)) = (to.get(), &mut all[to.get() as usize - 1]);
+                let (me, (detector, hosts)) = (to.0, &mut all[to.0 as usize - 1]);
                 match message {
                     _ if !arrives(from, me, now) => {}
                     Message::Probe(it) => {
-                        let next = detector.probed((id(from), it), me, hosts, now);
+                        let next = detector.probed((HostId(from), it), to, hosts, tick);
                         queue.extend(next.map(|it| (me, it)));
                     }
-                    Message::Cuts(it) => detector.note_announcement(id(from), it, now),
+                    Message::Cuts(it) => detector.note_announcement(HostId(from), it, tick),
                     Message::Zone(_)
                     | Message::Vacancies(..)
                     | Message::Blocked(_)
@@ -147,7 +144,7 @@ mod tests {
             }
         }
         all.iter()
-            .map(|it| it.1.cuts().misses(1, [2]) > 0)
+            .map(|it| it.1.cuts().misses(HostId(1), [HostId(2)]) > 0)
             .collect()
     }
 

@@ -299,7 +299,8 @@ mod tests {
     use super::*;
 
     fn lead(term: u64, voters: [&[u64]; 2], caught_up: &[u64]) -> Option<Box<LeaderReport>> {
-        let (voters, caught_up) = (voters.map(<[u64]>::to_vec), caught_up.to_vec());
+        let ids = |it: &[u64]| Vec::from_iter(it.iter().copied().map(ReplicaId));
+        let (voters, caught_up) = (voters.map(ids), ids(caught_up));
         Some(Box::new(LeaderReport {
             term,
             voters,
@@ -310,17 +311,17 @@ mod tests {
     /// Returns those of the hosts 1 to 4 that can be stopped. Each answer has a host, and whether its replica works.
     fn stoppable<const N: usize>(answers: [(u64, bool, Option<Box<LeaderReport>>); N]) -> Vec<u64> {
         let answer = |(replica, works, lead)| {
-            let standing = ReplicaReport {
-                group: 1,
-                replica,
+            let report = ReplicaReport {
+                group: GroupId(1),
+                replica: ReplicaId(replica),
                 works,
                 lead,
             };
-            (replica, vec![standing])
+            (HostId(replica), vec![report])
         };
         let roll = Roll {
             answers: answers.map(answer).into(),
-            members: (1..=4).map(|it| (it, it.to_string())).collect(),
+            members: (1..=4).map(|it| (HostId(it), it.to_string())).collect(),
             ..Roll::default()
         };
         assert_eq!(

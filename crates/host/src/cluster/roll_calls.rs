@@ -187,15 +187,15 @@ mod tests {
     #[test]
     fn a_repetition_asks_only_silent_hosts_and_mixes_no_parts() {
         let mut calls = RollCalls::default();
-        calls.begin(7, [1, 2, 3].map(|it| (it, ())), ());
+        calls.begin(7, [1, 2, 3].map(|it| (HostId(it), ())), ());
         let [first, second, third] = [(); 3].map(|()| calls.next_question().unwrap().1);
         calls.receive(first, 'a', |_| true);
         calls.receive(second, 'b', |it| it == 2);
         calls.receive(third, 'c', |it| it == 2);
-        calls.receive((6, third.1), 'x', |_| true);
+        calls.receive(Ticket { start: 6, ..third }, 'x', |_| true);
         (0..ELECTION_TICKS).for_each(|_| calls.tick());
         let again = Vec::from_iter(std::iter::from_fn(|| calls.next_question()));
-        assert!(again.iter().map(|it| it.0).eq([2, 3]));
+        assert!(again.iter().map(|it| it.0).eq([2, 3].map(HostId)));
         "de".chars()
             .for_each(|part| calls.receive(again[0].1, part, |it| it == 2));
         (ELECTION_TICKS..SURVEY_TICKS).for_each(|_| calls.tick());

@@ -55,8 +55,12 @@ mod tests {
     #[test]
     fn an_idle_group_gets_few_ticks() {
         let mut pace = Pace::new(3);
-        pace.wake(100);
-        let due = |from: u64| (from..from + 50).filter(|&now| pace.is_due(now)).count();
+        pace.wake(Tick::after_start(100));
+        let due = |from: u64| {
+            (from..from + 50)
+                .filter(|&now| pace.is_due(Tick::after_start(now)))
+                .count()
+        };
         assert_eq!(due(100), 50);
         assert_eq!(due(1000), 5);
     }

@@ -125,8 +125,8 @@ mod tests {
     fn the_sleep_of_a_leader_counts_as_time_to_know_its_peers() {
         let replicas = ConfState::of_voters([1, 2].into_iter().filter_map(NodeId::new));
         let mut peers = Peers::default();
-        peers.tick(&replicas, LogIndex(4), 1);
-        peers.tick(&replicas, LogIndex(5), 2);
+        peers.tick(&replicas, LogIndex(4), Tick::after_start(1));
+        peers.tick(&replicas, LogIndex(5), Tick::after_start(2));
         peers.slept(CAUGHT_UP_TICKS as u64);
         assert!(!peers.are_known());
         peers.slept(CAUGHT_UP_TICKS as u64 + 1);

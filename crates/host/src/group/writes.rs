@@ -243,26 +243,29 @@ mod tests {
     fn unfinished_writes_are_sent_again() {
         let mut writes = Writes::new(ORIGIN, 0);
         for number in 0..4 {
-            assert_eq!(writes.add(write, 0), Some(number));
+            assert_eq!(writes.add(write, Tick::START), Some(number));
         }
         assert_eq!(sent(&mut writes), [0, 1, 2, 3]);
         assert!(sent(&mut writes).is_empty());
-        assert!(writes.finish(id(1), 0).is_some());
-        assert!(writes.finish(id(1), 0).is_none(), "it has its result");
-        writes.begin_again(0);
+        assert!(writes.finish(id(1), Tick::START).is_some());
+        assert!(
+            writes.finish(id(1), Tick::START).is_none(),
+            "it has its result"
+        );
+        writes.begin_again(Tick::START);
         assert_eq!(sent(&mut writes), [0, 2, 3]);
-        assert!(writes.finish(id(0), 0).is_some());
+        assert!(writes.finish(id(0), Tick::START).is_some());
         assert_eq!(writes.oldest, 2);
     }
 
     #[test]
     fn a_write_that_was_lost_is_sent_again() {
         let mut writes = Writes::new(ORIGIN, 0);
-        writes.add(write, 100);
+        writes.add(write, Tick::after_start(100));
         assert_eq!(sent(&mut writes), [0]);
         let times: Vec<u64> = (100..1000)
             .filter(|&now| {
-                writes.tick(now, false);
+                writes.tick(Tick::after_start(now), false);
                 !sent(&mut writes).is_empty()
             })
             .collect();
@@ -273,10 +276,10 @@ mod tests {
     fn too_many_writes_must_wait() {
         let mut writes = Writes::new(ORIGIN, 0);
         for _ in 0..MAX_UNFINISHED {
-            writes.add(write, 0).unwrap();
+            writes.add(write, Tick::START).unwrap();
         }
-        assert_eq!(writes.add(write, 0), None);
-        writes.finish(id(0), 0);
-        assert_eq!(writes.add(write, 0), Some(MAX_UNFINISHED));
+        assert_eq!(writes.add(write, Tick::START), None);
+        writes.finish(id(0), Tick::START);
+        assert_eq!(writes.add(write, Tick::START), Some(MAX_UNFINISHED));
     }
 }

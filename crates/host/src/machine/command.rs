@@ -460,8 +460,8 @@ fn the_released_bytes_stay() {
         LogCommand::delete_group(id, 3, GroupId(5)),
         LogCommand::verify(id, 3),
         LogCommand::change_cluster(id, 3, &ClusterChange::EnablePlacement),
-        LogCommand::directive(&Directive::Freeze(5)),
-        LogCommand::thaw(5, b"data"),
+        LogCommand::directive(&Directive::Freeze(GroupId(5))),
+        LogCommand::thaw(GroupId(5), b"data"),
         LogCommand::reset(&Reset::default()),
         LogCommand::write_of_recovery(5, b"data"),
     ];

@@ -691,12 +691,12 @@ mod tests {
             let mut replica = Replica::new(());
             replica.state.replicas = ConfState::of_voters(NodeId::new(1));
             (2..4).for_each(|id| drop(replica.state.create_group(GroupId(id))));
-            replica.take_group_news(1);
+            replica.take_group_news(ReplicaId(1));
             replica
         });
-        ahead.state.groups.forget(2);
+        ahead.state.groups.forget(GroupId(2));
         let (snapshot, content) = ahead.snapshot().unwrap();
         behind.restore(&snapshot, content).unwrap();
-        assert_eq!(behind.take_group_news(1).forgotten, [2]);
+        assert_eq!(behind.take_group_news(ReplicaId(1)).forgotten, [GroupId(2)]);
     }
 }

@@ -55,12 +55,12 @@ mod tests {
     use super::*;
 
     fn fence(id: u64, earlier: &[u64], remaining: &[u64], lost: &[u64]) -> Fence {
-        let set = |it: &[u64]| it.iter().copied().collect();
+        let hosts = |it: &[u64]| it.iter().copied().map(HostId).collect();
         Fence {
             id,
-            earlier: set(earlier),
-            remaining: set(remaining),
-            lost: set(lost),
+            earlier: earlier.iter().copied().collect(),
+            remaining: hosts(remaining),
+            lost: hosts(lost),
         }
     }
 
@@ -78,18 +78,18 @@ mod tests {
             })
         };
         assert!(
-            !excludes(&first, 2, None, false),
+            !excludes(&first, HostId(2), None, false),
             "it has not stored the fence yet"
         );
-        assert!(excludes(&first, 3, None, true));
+        assert!(excludes(&first, HostId(3), None, true));
         assert!(
-            excludes(&first, 9, None, false),
+            excludes(&first, HostId(9), None, false),
             "only the lost hosts knew it"
         );
-        assert!(!excludes(&first, 4, None, true));
-        assert!(!excludes(&first, 4, Some(&first), false));
-        assert!(!excludes(&first, 4, Some(&second), false));
-        assert!(excludes(&second, 2, Some(&first), false));
+        assert!(!excludes(&first, HostId(4), None, true));
+        assert!(!excludes(&first, HostId(4), Some(&first), false));
+        assert!(!excludes(&first, HostId(4), Some(&second), false));
+        assert!(excludes(&second, HostId(2), Some(&first), false));
     }
 
     #[test]

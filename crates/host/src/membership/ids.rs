@@ -18,7 +18,7 @@ const HOST_BITS: u32 = 54;
 pub(crate) const ROUTE: u16 = 1023;
 
 /// The id of a host with its data directory, from 1 to 2^53. Usually, the id is a random number that is created together with the
-/// directory.
+/// directory. The API calls this id that of a *replica*.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct HostId(pub u64);

@@ -88,8 +88,8 @@ mod tests {
         for old in [joint, ConfState::of_voters(ids(&[1]))] {
             for (voter, learners) in [(1, vec![]), (5, vec![3, 1]), (9, vec![2])] {
                 let reset = Reset {
-                    voter,
-                    learners,
+                    voter: ReplicaId(voter),
+                    learners: learners.into_iter().map(ReplicaId).collect(),
                     ..Reset::default()
                 };
                 let old = Membership::try_from(&old).unwrap();

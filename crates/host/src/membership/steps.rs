@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn a_leader_that_has_to_leave_passes_its_leadership_first() {
         let goal = Goal {
-            leader: 3,
+            leader: ReplicaId(3),
             ..goal(&[2, 3], false)
         };
         assert_eq!(

@@ -11,8 +11,7 @@ use crate::group::{CompactionDone, GroupDone, LifeDone, OpenRequest, Scrubbed};
 use crate::jobs::{Queue, TypedJob, Worker};
 use crate::log::GroupId;
 use crate::machine::{Caller, Reader, Waiter};
-use crate::membership::FIRST_GROUP;
-use crate::membership::{CallTarget, NamesChange, ReplicaKey, RoleChange};
+use crate::membership::{CallTarget, FIRST_GROUP, NamesChange, ReplicaKey, RoleChange};
 use crate::placement::{
     Answered, CoordinatorDone, Evaluated, Listener, LocalRead, Measured, PlacementRequest,
     SurveyDone,

@@ -251,7 +251,7 @@ impl CatalogCopy {
         }
         updates.apply_to(&mut self.view.catalog);
         self.view.catalog.changed_names.clear();
-        self.changed.extend(self.view.catalog.changed.drain(..));
+        self.changed.append(&mut self.view.catalog.changed);
         for WriteResult { number, result } in results {
             if let Some(proposal) = self.proposals.finish(number) {
                 let result = result.as_deref().map(decode_result);

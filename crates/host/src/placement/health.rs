@@ -161,7 +161,7 @@ impl Observations {
 mod tests {
     use super::*;
     use crate::Policy;
-    use crate::membership::replica_id;
+
     use crate::placement::Description;
 
     const REPAIR: u64 = 100;
@@ -171,10 +171,10 @@ mod tests {
         let mut seen = Observations::default();
         let mut judge = |is_unfit: bool, now| {
             let health = Health {
-                unfit: is_unfit.then_some(7).into_iter().collect(),
+                unfit: is_unfit.then_some(HostId(7)).into_iter().collect(),
                 ..Health::default()
             };
-            let health = seen.judge(health, &Catalog::default(), REPAIR, now);
+            let health = seen.judge(health, &Catalog::default(), REPAIR, Tick::after_start(now));
             (health.sick.len(), health.given_up.len())
         };
         assert_eq!(judge(true, 0), (0, 0));
@@ -192,20 +192,33 @@ mod tests {
             policy: Policy::replicas(1),
             origin: None,
         };
-        let mut record = Record::new(about, &[7], false).unwrap();
+        let mut record = Record::new(about, &[HostId(7)], false).unwrap();
         let (mut seen, mut now) = (Observations::default(), 0);
         for (incarnation, pause) in (1..).zip([2, 4, 8, 16, 16]) {
-            record.broken = vec![replica_id(7, incarnation)];
-            (0..2).for_each(|_| seen.record_changed(1, &record, now));
+            record.broken = vec![HostId(7).replica(incarnation)];
+            (0..2).for_each(|_| seen.record_changed(GroupId(1), &record, Tick::after_start(now)));
             let mut judge = |now| {
-                let health = seen.judge(Health::default(), &Catalog::default(), REPAIR, now);
-                (health.avoided.contains(&7), health.barred.contains(&(1, 7)))
+                let health = seen.judge(
+                    Health::default(),
+                    &Catalog::default(),
+                    REPAIR,
+                    Tick::after_start(now),
+                );
+                (
+                    health.avoided.contains(&HostId(7)),
+                    health.barred.contains(&(GroupId(1), HostId(7))),
+                )
             };
             now += pause * REPAIR;
             assert_eq!(judge(now - 1), (true, incarnation > 1));
             assert_eq!(judge(now), (false, false));
         }
-        seen.judge(Health::default(), &Catalog::default(), REPAIR, 3 * now);
+        seen.judge(
+            Health::default(),
+            &Catalog::default(),
+            REPAIR,
+            Tick::after_start(3 * now),
+        );
         assert!(seen.setbacks.is_empty());
     }
 }

@@ -160,7 +160,7 @@ mod tests {
                 name: None,
                 term,
             });
-            listener.lists.lock().set(group, led)
+            listener.lists.lock().set(GroupId(group), led)
         };
         let mut next = || pollster::block_on(events.next()).map(|it| (it.group, it.term));
         assert!(set(1, Some(4)) && set(2, Some(7)) && !set(1, None));

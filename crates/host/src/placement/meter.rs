@@ -146,7 +146,7 @@ impl Meter {
     pub(crate) fn done(&mut self, Measured { job, sizes }: Measured) {
         self.sizes.finish(job);
         for (id, it) in self.active.iter_mut().filter(|it| it.1.job == Some(job)) {
-            (it.job, it.size_bytes) = (None, sizes.get(&id).copied());
+            (it.job, it.size_bytes) = (None, sizes.get(id).copied());
         }
     }
 }

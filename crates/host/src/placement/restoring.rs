@@ -248,14 +248,16 @@ impl ClusterView {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::placement::BackupTicket;
     use crate::placement::catalog::Roster;
+    use crate::placement::catalog::RosterVersion;
     use crate::placement::{Origin, Policy, Purpose, Reservation};
 
     /// Returns a cluster with one host, which has reserved the name of a group of the backup 7. Also returns this group.
     fn reserved() -> (ClusterView, Description) {
         let origin = Origin {
             backup: 7,
-            group: 1,
+            group: GroupId(1),
             is_inert: false,
         };
         let about = Description {
@@ -265,8 +267,11 @@ mod tests {
             origin: Some(origin),
         };
         let roster = Roster {
-            version: (1, 1),
-            names: [(1, "1".to_owned())].into(),
+            version: RosterVersion {
+                cluster: 1,
+                index: 1,
+            },
+            names: [(HostId(1), "1".to_owned())].into(),
             ..Roster::default()
         };
         let reservation = Reservation::new(origin, 1000, Purpose::Cluster);
@@ -281,7 +286,7 @@ mod tests {
     fn a_restore_waits_until_a_new_catalog_knows_its_hosts() {
         let (without_profiles, about) = reserved();
         for view in [ClusterView::default(), without_profiles] {
-            assert_eq!(view.restoring_hosts(&about, Some(1)), Ok(None));
+            assert_eq!(view.restoring_hosts(&about, Some(HostId(1))), Ok(None));
         }
     }
 
@@ -289,7 +294,7 @@ mod tests {
     #[test]
     fn a_group_whose_name_is_still_reserved_is_not_reported() {
         let (mut view, about) = reserved();
-        let begin = Change::Restore(about.clone(), vec![1], 1, 0);
+        let begin = Change::Restore(about.clone(), vec![HostId(1)], HostId(1), BackupTicket(0));
         view.catalog.apply(begin).unwrap();
         let (groups, skipped) = ([about], BTreeSet::new());
         let unfinished = PlacementError::Restoring("a".to_owned());

@@ -72,7 +72,7 @@ pub(crate) enum Reply {
     Done,
 }
 
-/// What a request for positions does with the writes of a host. A number is the session of the caller.
+/// What a request for positions does with the writes of a host. Each pause belongs to the session of a caller.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Pausing {
     /// Nothing, and the reply lists no replicas.

@@ -6,31 +6,32 @@ use super::protocol::{
     AddressedRequest, Failure, Hosts, Inventory, Lineup, Outcome, Reply, StoredReplica,
 };
 use crate::error::recovery::RecoveryError;
-use crate::membership::{FIRST_GROUP, Member, next_era};
+use crate::log::GroupId;
+use crate::membership::{FIRST_GROUP, HostId, Member, ReplicaId, next_era};
 use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Policy};
 use crate::runtime::block_on;
-use crate::storage::Reach;
+use crate::storage::{EntryId, Reach};
 
 const GROUP: u64 = 7;
 
 /// Returns an intact replica of a group with the voters 1, 2 and 3. All its entries have this term.
 fn copy(host: u64, term: u64, index: u64) -> StoredReplica {
     StoredReplica {
-        host,
-        replica: host,
+        host: HostId(host),
+        replica: ReplicaId(host),
         mark: None,
         is_inert: false,
-        first_voters: vec![1, 2, 3],
+        first_voters: [1, 2, 3].map(ReplicaId).to_vec(),
         reach: Reach {
             group: GROUP,
             committed: 1,
             index,
             terms: vec![(1, 1), (term, 2)],
         },
-        begins_after: (0, 0),
+        begins_after: EntryId::ZERO,
         era: 0,
         lineups: vec![Lineup {
-            voters: vec![1, 2, 3],
+            voters: [1, 2, 3].map(ReplicaId).to_vec(),
             ..Lineup::default()
         }],
         children: Vec::new(),
@@ -64,15 +65,15 @@ fn fate_in(
         )
     };
     let hosts: Inventories = copies.into_iter().map(inventory).collect();
-    decide(&hosts, &cases(&hosts, catalog), gatherer)
-        .remove(&GROUP)
+    decide(&hosts, &cases(&hosts, catalog), gatherer.map(HostId))
+        .remove(&GroupId(GROUP))
         .unwrap()
 }
 
 /// Returns the hosts of the survivor and of the donor.
 fn chosen(copies: impl IntoIterator<Item = StoredReplica>, gatherer: Option<u64>) -> (u64, u64) {
     match fate(copies, gatherer) {
-        Fate::Continues(choice) => (choice.survivor.host, choice.donor.host),
+        Fate::Continues(choice) => (choice.survivor.host.0, choice.donor.host.0),
         other @ (Fate::Unaffected | Fate::NoCopy(_)) => panic!("{other:?}"),
     }
 }
@@ -93,8 +94,8 @@ fn a_failed_replica_counts_for_the_majority() {
 #[test]
 fn a_joint_membership_needs_both_majorities() {
     let lineups = vec![Lineup {
-        voters: vec![1, 2, 3],
-        outgoing: vec![1, 4, 5],
+        voters: [1, 2, 3].map(ReplicaId).to_vec(),
+        outgoing: [1, 4, 5].map(ReplicaId).to_vec(),
         learners: Vec::new(),
     }];
     assert_eq!(
@@ -142,7 +143,7 @@ fn a_log_that_no_state_reaches_is_not_used() {
     let later = StoredReplica {
         has_state: false,
         reach,
-        begins_after: (2, 8),
+        begins_after: EntryId { term: 2, index: 8 },
         ..copy(2, 2, 9)
     };
     assert!(later.is_later_than(&copy(1, 2, 5).reach));
@@ -155,7 +156,7 @@ fn only_damaged_copies_are_reported() {
         has_log: false,
         ..copy(1, 2, 9)
     };
-    assert!(matches!(fate([damaged], None), Fate::NoCopy(hosts) if hosts == [1]));
+    assert!(matches!(fate([damaged], None), Fate::NoCopy(hosts) if hosts == [HostId(1)]));
 }
 
 #[test]
@@ -183,10 +184,10 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
     };
     catalog.apply(Change::Amend(Amendment {
         groups: vec![Continuation {
-            id: GROUP,
+            id: GroupId(GROUP),
             term,
             about: Some(about),
-            target: vec![1, 2],
+            target: [1, 2].map(ReplicaId).to_vec(),
             unreadable: Vec::new(),
             barred: Vec::new(),
             kept: None,
@@ -199,15 +200,15 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
         other @ (Fate::Unaffected | Fate::NoCopy(_)) => panic!("{other:?}"),
     };
     let (follower, given_up) = (copy(2, 2, 5), copy(3, 2, 9));
-    assert_eq!(survivor(vec![follower, given_up.clone()]), 2);
-    assert_eq!(survivor(vec![given_up]), 3);
+    assert_eq!(survivor(vec![follower, given_up.clone()]), HostId(2));
+    assert_eq!(survivor(vec![given_up]), HostId(3));
 }
 
 /// A host that reaches no other one.
 struct Alone(Inventory);
 
 impl Hosts for Alone {
-    fn me(&self) -> u64 {
+    fn me(&self) -> HostId {
         self.0.replicas[0].host
     }
 
@@ -235,7 +236,7 @@ fn a_host_that_waits_to_join_makes_no_plan() {
             address: String::new(),
         };
         let mut hosts = Alone(Inventory {
-            names: (1..=4).map(|id| (id, member(id))).collect(),
+            names: (1..=4).map(|id| (HostId(id), member(id))).collect(),
             replicas: vec![StoredReplica {
                 reach,
                 ..copy(host, 2, 5)

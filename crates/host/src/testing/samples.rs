@@ -12,11 +12,29 @@ use serde::de::DeserializeOwned;
 
 use super::examples;
 
+/// The names of types are in no format. These have changed since their descriptions were recorded.
+const RENAMED: [(&str, &str); 9] = [
+    ("catalog type Stored(", "catalog type StoredCatalog("),
+    ("checkup type Lead:", "checkup type LeaderReport:"),
+    ("checkup type Standing:", "checkup type ReplicaReport:"),
+    ("note type Question:", "note type ItemRequest:"),
+    ("note type Standing:", "note type DigestReport:"),
+    ("relay type Question::", "relay type ReadRequest::"),
+    ("reply type Lead:", "reply type LeaderPosition:"),
+    ("reply type Stored:", "reply type StoredReplica:"),
+    ("request type Wanted:", "request type CopyRequest:"),
+];
+
+/// The description of the id of a host. That type is transparent, so it has none.
+const HOST_ID: &str = " type ReplicaId(1)";
+
 static LINES: LazyLock<String> = LazyLock::new(|| {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
-    ["c0cd8d3b.txt", "added.txt"]
-        .map(|it| fs::read_to_string(folder.join(it)).unwrap())
-        .concat()
+    let files =
+        ["c0cd8d3b.txt", "added.txt"].map(|it| fs::read_to_string(folder.join(it)).unwrap());
+    RENAMED
+        .iter()
+        .fold(files.concat(), |lines, (old, new)| lines.replace(old, new))
 });
 
 fn line(name: &str, bytes: &[u8]) -> String {
@@ -26,7 +44,10 @@ fn line(name: &str, bytes: &[u8]) -> String {
 
 /// Returns the ends of the recorded lines with this beginning.
 fn recorded(start: &str) -> impl Iterator<Item = &'static str> {
-    LINES.lines().filter_map(move |it| it.strip_prefix(start))
+    LINES
+        .lines()
+        .filter(|it| !it.ends_with(HOST_ID))
+        .filter_map(move |it| it.strip_prefix(start))
 }
 
 fn require(mut lines: BTreeSet<String>) {

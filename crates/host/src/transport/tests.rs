@@ -1,4 +1,3 @@
-use almadia::NodeId;
 use bytes::Bytes;
 use tempfile::TempDir;
 
@@ -6,14 +5,14 @@ use super::net::{ConnectionId, NetEffect, NetEvent};
 use super::wire::{Frame, Sign};
 use super::{Report, Transport};
 use crate::log::GroupId;
-use crate::membership::{ClusterId, Features, Fence, Member, Members};
+use crate::membership::{ClusterId, Features, Fence, HostId, Member, Members};
 use crate::testing::directory;
 use crate::tuning::MAX_TRANSPORT_TICK;
 
 /// Two transports, and the connections between them.
 struct Pair {
     ends: [Transport; 2],
-    ids: [NodeId; 2],
+    ids: [HostId; 2],
     /// The id of each connection at both ends.
     connections: Vec<[ConnectionId; 2]>,
     accepted: u64,
@@ -45,9 +44,7 @@ impl Pair {
         });
         ends.iter_mut().for_each(|it| it.learn(&members));
         Self {
-            ids: ends
-                .each_ref()
-                .map(|it| NodeId::new(it.identity().replica).unwrap()),
+            ids: ends.each_ref().map(|it| it.identity().replica),
             ends,
             connections: Vec::new(),
             accepted: 0,
@@ -148,8 +145,8 @@ fn a_host_that_a_recovery_has_excluded_is_refused_and_learns_it() {
     pair.ends[1].set_fence(Fence {
         id: 7,
         earlier: [].into(),
-        remaining: [pair.ids[1].get()].into(),
-        lost: [pair.ids[0].get()].into(),
+        remaining: [pair.ids[1]].into(),
+        lost: [pair.ids[0]].into(),
     });
     // Without an address, the remaining host cannot pass its fence on.
     pair.ends[1].peers.clear();

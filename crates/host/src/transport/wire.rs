@@ -446,6 +446,8 @@ pub(crate) fn in_parts<T>(
 
 #[cfg(test)]
 mod tests {
+    use almadia::NodeId;
+
     use super::*;
 
     fn frames() -> [Frame; 21] {

@@ -47,7 +47,7 @@ impl Outlet<u8, Command> for InFlight {
 
     fn state(&self, key: u8) -> Option<GroupState> {
         Some(GroupState {
-            leader: NodeId::new(1),
+            leader: Some(HostId(1)),
             oldest: self[usize::from(key)].start,
         })
     }

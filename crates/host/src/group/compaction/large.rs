@@ -296,7 +296,7 @@ impl Compaction {
 
 #[cfg(test)]
 mod tests {
-    use almadia::ConfState;
+    use almadia::{ConfState, NodeId};
 
     use super::*;
 
@@ -305,7 +305,14 @@ mod tests {
         let ids = [1, 2, 3].map(|it| NodeId::new(it).unwrap());
         let members = Membership::try_from(&ConfState::of_voters(ids)).unwrap();
         let with = |allowances: &[u64]| {
-            let saving = ids.into_iter().zip(allowances.iter().map(|&it| (0, it)));
+            let save = |&allowance| PeerSave {
+                heard_at: Tick::START,
+                allowance,
+            };
+            let saving = ids
+                .map(HostId::of_member)
+                .into_iter()
+                .zip(allowances.iter().map(save));
             allowance_of_majority(&members, &saving.collect())
         };
         assert_eq!(with(&[10]), u64::MAX);

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 use super::Compaction;
+use crate::clock::Tick;
 use crate::log::{GroupId, Need};
 use crate::testing::{Parts, Probe, run};
 use crate::tuning::STUCK_TICKS;
@@ -104,7 +105,11 @@ fn the_entries_of_a_closed_group_are_moved_only_if_all_members_know_kept_files()
     (0..STUCK_TICKS).for_each(|_| parts.tick());
 
     clean(&mut parts, &mut compaction, &IDS[..1]);
-    assert!(compaction.stuck(STUCK_TICKS, true).is_empty());
+    assert!(
+        compaction
+            .stuck(Tick::after_start(STUCK_TICKS), true)
+            .is_empty()
+    );
     assert!(
         !parts.storage.is_limited,
         "the writes of the other group would wait forever"
@@ -112,8 +117,15 @@ fn the_entries_of_a_closed_group_are_moved_only_if_all_members_know_kept_files()
 
     compaction.may_keep = true;
     clean(&mut parts, &mut compaction, &IDS[..1]);
-    assert!(compaction.stuck(STUCK_TICKS - 1, true).is_empty());
-    assert_eq!(compaction.stuck(STUCK_TICKS, true), [IDS[0]].into());
+    assert!(
+        compaction
+            .stuck(Tick::after_start(STUCK_TICKS - 1), true)
+            .is_empty()
+    );
+    assert_eq!(
+        compaction.stuck(Tick::after_start(STUCK_TICKS), true),
+        [IDS[0]].into()
+    );
     assert!(parts.storage.is_limited);
 }
 
@@ -132,7 +144,10 @@ fn retentions_that_end_at_once_do_not_keep_entries_in_the_log() {
         compaction.tick_retentions(&mut parts.groups, 0, &parts.transport);
     }
     assert!(compaction.retaining.is_empty());
-    assert_eq!(compaction.stuck(STUCK_TICKS, true), [IDS[0]].into());
+    assert_eq!(
+        compaction.stuck(Tick::after_start(STUCK_TICKS), true),
+        [IDS[0]].into()
+    );
 }
 
 #[test]

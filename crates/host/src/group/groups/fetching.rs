@@ -5,8 +5,7 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use almadia::Purpose;
-use almadia::{Entries, EntriesRequest, StorageError};
+use almadia::{Entries, EntriesRequest, Purpose, StorageError};
 
 use super::{GroupDone, Groups};
 use crate::files::AnyFiles;

@@ -114,7 +114,7 @@ mod tests {
             for line in [Line::Callers, Line::Host] {
                 (0..1000).for_each(|id| turns.add(line, GroupId(id)));
             }
-            turns.begin(Load { turns: 256, awake }, 0, |_| true);
+            turns.begin(Load { turns: 256, awake }, Tick::START, |_| true);
             assert_eq!(turns.0.map(|it| it.running.len()), expected);
         }
     }

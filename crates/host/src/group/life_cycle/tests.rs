@@ -3,6 +3,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
+use crate::clock::Tick;
 use crate::log::GroupId;
 use crate::machine::GroupNews;
 use crate::testing::{Parts, Probe};
@@ -75,15 +76,20 @@ fn a_failed_group_is_a_problem_until_it_is_closed() {
         .life_cycle
         .fail(ID, State::Failed(error.clone()), &mut parts.groups);
     parts.work();
-    assert!(parts.life_cycle.problems(0).eq([Problem::GroupFailed {
-        group: 2,
-        error,
-        group_name: None
-    }]));
+    assert!(
+        parts
+            .life_cycle
+            .problems(Tick::START)
+            .eq([Problem::GroupFailed {
+                group: 2,
+                error,
+                group_name: None
+            }])
+    );
 
     parts.life_cycle.close_at_once(ID, &mut parts.groups);
     parts.work();
-    assert_eq!(parts.life_cycle.problems(0).count(), 0);
+    assert_eq!(parts.life_cycle.problems(Tick::START).count(), 0);
 }
 
 #[test]
@@ -95,7 +101,7 @@ fn a_deleted_group_leaves_the_log_and_is_never_opened_again() {
     assert!(parts.storage.has_entries(ID));
 
     parts.life_cycle.learn(GroupNews {
-        deleted: [ID.0].into(),
+        deleted: [ID].into(),
         ..GroupNews::default()
     });
     let (caller, mut removed) = oneshot::channel();

@@ -177,7 +177,7 @@ mod tests {
         replica.machine.0.can_flush = true;
         assert!(is_short(&mut replica));
         let content = std::fs::read(&path).unwrap();
-        replica.state.groups.forget(3);
+        replica.state.groups.forget(GroupId(3));
         assert!(!is_short(&mut replica));
         assert!(
             std::fs::read(&path).unwrap() == content,

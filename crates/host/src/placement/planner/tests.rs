@@ -3,8 +3,9 @@ mod weights;
 use std::collections::BTreeSet;
 
 use super::Scope;
-use crate::membership::{Cuts, host_of};
-use crate::placement::catalog::{Change, GroupChange, Profile, Roster};
+use crate::log::GroupId;
+use crate::membership::{Cuts, HostId};
+use crate::placement::catalog::{Change, GroupChange, Profile, Roster, RosterVersion};
 use crate::placement::record::{Description, hosts_of};
 use crate::placement::view::ClusterView;
 use crate::{MoveReason, Policy};
@@ -25,10 +26,13 @@ fn plan(view: ClusterView, max_moves: usize, is_calm: bool) -> Vec<Change> {
 fn cluster(zones: &str, groups: usize) -> ClusterView {
     let mut view = ClusterView::default();
     let names = (1..=zones.len() as u64)
-        .map(|it| (it, it.to_string()))
+        .map(|it| (HostId(it), it.to_string()))
         .collect();
     let mut changes = vec![Change::Roster(Roster {
-        version: (1, 1),
+        version: RosterVersion {
+            cluster: 1,
+            index: 1,
+        },
         names,
         ..Roster::default()
     })];
@@ -38,7 +42,7 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
             kinds: ["kind".to_owned()].into(),
             ..Profile::default()
         };
-        changes.push(Change::Register(host, profile));
+        changes.push(Change::Register(HostId(host), profile));
     }
     for name in 0..groups {
         let about = Description {
@@ -47,7 +51,7 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
             policy: Policy::replicas(3),
             origin: None,
         };
-        changes.push(Change::Create(about, vec![1, 2, 3], None));
+        changes.push(Change::Create(about, [1, 2, 3].map(HostId).to_vec(), None));
     }
     changes
         .into_iter()
@@ -56,8 +60,8 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
 }
 
 fn lose(view: &mut ClusterView, hosts: &[u64]) {
-    view.health.silent.extend(hosts);
-    view.health.lost.extend(hosts);
+    view.health.silent.extend(hosts.iter().copied().map(HostId));
+    view.health.lost.extend(hosts.iter().copied().map(HostId));
 }
 
 /// Carries out all plans, until the planner comes to rest. Returns the reasons of the moves.
@@ -70,7 +74,7 @@ fn settle(view: &mut ClusterView, may_balance: bool) -> Vec<MoveReason> {
         }
         for change in changes {
             let id = view.catalog.apply(change).expect("the plan is valid");
-            let Some(moving) = view.catalog.records[&id].moving.clone() else {
+            let Some(moving) = view.catalog.records[&GroupId(id)].moving.clone() else {
                 continue;
             };
             reasons.push(moving.reason);
@@ -82,7 +86,8 @@ fn settle(view: &mut ClusterView, may_balance: bool) -> Vec<MoveReason> {
                 .filter(|&it| !lost.contains(&it.host()))
             {
                 let confirm = GroupChange::Confirm(voter, moving.target.epoch);
-                view.catalog.apply(Change::Group(id, None, confirm));
+                view.catalog
+                    .apply(Change::Group(GroupId(id), None, confirm));
             }
         }
     }
@@ -95,7 +100,7 @@ fn replicas_and_leaders_spread_evenly_but_only_when_the_cluster_is_calm() {
     assert_eq!(settle(&mut view, false), []);
     assert_eq!(settle(&mut view, true), [MoveReason::Balance; 18]);
     for host in 1..=6 {
-        let load = view.catalog.loads.of(host);
+        let load = view.catalog.loads.of(HostId(host));
         assert!(
             load.replicas == 6 && (1..=3).contains(&load.leaders),
             "{load:?}"
@@ -116,14 +121,14 @@ fn replicas_spread_over_all_zones() {
 #[test]
 fn a_lost_host_is_replaced_but_a_silent_one_is_not() {
     let mut view = cluster("abcc", 5);
-    view.health.silent.insert(3);
+    view.health.silent.insert(HostId(3));
     assert_eq!(settle(&mut view, false), []);
     lose(&mut view, &[3]);
     assert_eq!(settle(&mut view, false), [MoveReason::Repair; 5]);
     assert!(
         view.catalog
             .groups()
-            .all(|it| !hosts_of(&it.1.replicas).contains(&3))
+            .all(|it| !hosts_of(&it.1.replicas).contains(&HostId(3)))
     );
 }
 
@@ -146,10 +151,10 @@ fn a_host_takes_part_in_a_limited_number_of_moves() {
 fn a_sick_host_is_replaced_only_after_the_time_for_repairs_and_only_by_a_spare_host() {
     for (zones, moves) in [("aaaa", 2), ("aaa", 0)] {
         let mut view = cluster(zones, 2);
-        view.health.unfit.insert(3);
-        view.health.sick.insert(3);
+        view.health.unfit.insert(HostId(3));
+        view.health.sick.insert(HostId(3));
         assert_eq!(settle(&mut view, false), []);
-        view.health.given_up.insert(3);
+        view.health.given_up.insert(HostId(3));
         assert_eq!(settle(&mut view, false), vec![MoveReason::Repair; moves]);
     }
 }
@@ -172,15 +177,15 @@ fn moves_that_do_not_end_block_no_repair() {
 #[test]
 fn a_host_on_which_replicas_have_failed_is_the_last_choice() {
     let mut view = cluster("aaaaa", 6);
-    view.health.avoided.insert(4);
+    view.health.avoided.insert(HostId(4));
     lose(&mut view, &[3]);
     settle(&mut view, true);
-    assert_eq!(view.replicas(4), 0);
+    assert_eq!(view.replicas(HostId(4)), 0);
     let barred = view.catalog.groups().next().unwrap().0;
-    view.health.barred.insert((barred, 4));
+    view.health.barred.insert((barred, HostId(4)));
     lose(&mut view, &[5]);
     settle(&mut view, true);
-    assert_eq!(view.replicas(4), 5);
+    assert_eq!(view.replicas(HostId(4)), 5);
 }
 
 #[test]
@@ -191,7 +196,7 @@ fn a_move_ends_without_a_lost_voter_that_a_majority_can_do_without() {
     change(&mut view, GroupChange::Policy(Policy::replicas(5)));
     settle(&mut view, false);
     let hosts = hosts_of(&view.catalog.records[&id].voters);
-    lose(&mut view, &hosts[3..]);
+    lose(&mut view, &[hosts[3].0, hosts[4].0]);
     settle(&mut view, false);
     let record = &view.catalog.records[&id];
     assert!(record.is_at_rest() && record.voters.len() == 4 && view.missing(record, &[]) == 1);
@@ -208,7 +213,10 @@ fn a_move_that_drops_no_replica_keeps_a_lost_voter() {
         .unwrap();
     lose(&mut view, &[3]);
     let mut change = |it| view.catalog.apply(Change::Group(id, None, it));
-    change(GroupChange::Retarget(vec![2, 1, 3], MoveReason::Operator));
+    change(GroupChange::Retarget(
+        [2, 1, 3].map(HostId).to_vec(),
+        MoveReason::Operator,
+    ));
     voters[..2]
         .iter()
         .for_each(|&it| _ = change(GroupChange::Confirm(it, 1)));
@@ -221,11 +229,11 @@ fn a_move_that_drops_no_replica_keeps_a_lost_voter() {
 fn the_successor_of_a_lost_directory_keeps_its_vote_while_it_is_absent() {
     let mut view = cluster("aaaa", 2);
     let id = *view.catalog.records.keys().next().unwrap();
-    let moved = GroupChange::Retarget(vec![1, 2, 4], MoveReason::Repair);
+    let moved = GroupChange::Retarget([1, 2, 4].map(HostId).to_vec(), MoveReason::Repair);
     view.catalog.apply(Change::Group(id, None, moved)).unwrap();
     let record = view.catalog.records[&id].clone();
-    assert!(record.replica_on(3).is_some());
-    for &voter in record.target().iter().filter(|&&it| it.host() != 4) {
+    assert!(record.replica_on(HostId(3)).is_some());
+    for &voter in record.target().iter().filter(|&&it| it.host() != HostId(4)) {
         view.catalog.apply(Change::Group(
             id,
             None,
@@ -234,9 +242,9 @@ fn the_successor_of_a_lost_directory_keeps_its_vote_while_it_is_absent() {
     }
     std::sync::Arc::make_mut(&mut view.catalog.head.roster)
         .names
-        .remove(&3);
+        .remove(&HostId(3));
     lose(&mut view, &[4]);
-    let absent = record.replica_on(4).unwrap();
+    let absent = record.replica_on(HostId(4)).unwrap();
     let is_confirmed = |it: &Change| matches!(it, Change::Group(_, _, GroupChange::Confirm(it, _)) if *it == absent);
     assert!(plan(view, 16, false).iter().any(is_confirmed));
 }
@@ -250,8 +258,10 @@ fn the_letter_case_of_a_zone_makes_no_difference() {
         zone: "a ".to_owned(),
         ..Profile::default()
     };
-    view.catalog.apply(Change::Register(3, profile)).unwrap();
-    assert!((1..=3).all(|it| view.is_in_zone(it, "a")));
+    view.catalog
+        .apply(Change::Register(HostId(3), profile))
+        .unwrap();
+    assert!((1..=3).all(|it| view.is_in_zone(HostId(it), "a")));
 }
 
 #[test]
@@ -259,19 +269,19 @@ fn a_paused_planner_ends_moves_without_new_replicas() {
     for (lost, remaining) in [(4, [1, 2, 3]), (2, [1, 3, 4])] {
         let mut view = cluster("aaaaa", 2);
         let id = *view.catalog.records.keys().next().unwrap();
-        let moved = GroupChange::Retarget(vec![1, 2, 4], MoveReason::Operator);
+        let moved = GroupChange::Retarget([1, 2, 4].map(HostId).to_vec(), MoveReason::Operator);
         for change in [Change::Pause(true), Change::Group(id, None, moved)] {
             view.catalog.apply(change).unwrap();
         }
         let epoch = view.catalog.records[&id].epoch;
         for voter in view.catalog.records[&id].target().to_vec() {
             let confirm = Change::Group(id, None, GroupChange::Confirm(voter, epoch));
-            (lost == 2 && voter.host() != 2).then(|| view.catalog.apply(confirm));
+            (lost == 2 && voter.host() != HostId(2)).then(|| view.catalog.apply(confirm));
         }
         lose(&mut view, &[lost]);
         assert_eq!(settle(&mut view, true), [MoveReason::Operator]);
         let hosts = BTreeSet::from_iter(hosts_of(&view.catalog.records[&id].replicas));
-        assert_eq!(hosts, remaining.into());
+        assert_eq!(hosts, remaining.map(HostId).into());
     }
 }
 
@@ -287,14 +297,21 @@ fn a_group_does_not_shrink_to_the_ends_of_a_cut() {
         change(GroupChange::Policy(Policy::replicas(2)));
         if !is_known_in_time {
             change(GroupChange::Retarget(
-                vec![ends.0, ends.1],
+                [ends.0, ends.1].map(HostId).to_vec(),
                 MoveReason::Policy,
             ));
             view.health.overdue.insert(id);
         }
-        view.health.cuts = Cuts::new([ends]);
+        view.health.cuts = Cuts::new([(HostId(ends.0), HostId(ends.1))]);
         assert_eq!(settle(&mut view, false).len(), 1);
         let voters = &view.catalog.records[&id].voters;
-        assert!(voters.len() == 2 && view.health.cuts.misses(voters[0], [voters[1]]) == 0);
+        assert!(
+            voters.len() == 2
+                && view
+                    .health
+                    .cuts
+                    .misses(voters[0].host(), [voters[1].host()])
+                    == 0
+        );
     }
 }

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use tempfile::TempDir;
 
 use super::{Local, Reconciler};
+use crate::clock::Tick;
 use crate::group::LifeEvent;
 use crate::log::GroupId;
-use crate::membership::{Directed, Split, SplitStage, next_era, replica_id};
-use crate::placement::catalog::{Change, GroupChange, Roster};
+use crate::membership::{Directed, HostId, Split, SplitStage, next_era};
+use crate::placement::catalog::{Change, GroupChange, Roster, RosterVersion};
 use crate::placement::copy::{Author, CatalogCopy};
 use crate::placement::record::{Continuation, Description};
 use crate::placement::{Amendment, Orphan};
@@ -47,7 +48,7 @@ impl Subject {
         let mut catalog = CatalogCopy::new(&parts.storage, Arc::clone(&parts.published));
         catalog.enable(&mut parts.storage);
         reconciler.resume(&mut parts.life_cycle, &parts.storage);
-        let request = catalog.next_opening(0).unwrap();
+        let request = catalog.next_opening(Tick::START).unwrap();
         parts
             .life_cycle
             .open(request, &parts.groups, &mut parts.storage);
@@ -72,7 +73,10 @@ impl Subject {
     fn join(&mut self) {
         let names = [(self.parts.storage.me(), "a".to_owned())].into();
         self.apply(Change::Roster(Roster {
-            version: (1, 1),
+            version: RosterVersion {
+                cluster: 1,
+                index: 1,
+            },
             names,
             ..Roster::default()
         }));
@@ -166,7 +170,7 @@ fn the_mark_of_a_deleted_replica_stays_until_its_data_is_removed() {
     let id = subject.create();
     subject.run(3);
     subject.removals.1.store(true, Relaxed);
-    subject.apply(Change::Group(id.0, None, GroupChange::Delete));
+    subject.apply(Change::Group(id, None, GroupChange::Delete));
     subject.run(20);
     assert!(subject.removals() > 1 && subject.is_marked(id));
     let error = "its data cannot be removed: it is busy".to_owned();
@@ -214,10 +218,10 @@ fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
     let id = subject.create();
     subject.run(3);
     let groups = vec![Continuation {
-        id: id.0,
+        id,
         term: next_era(0),
         about: None,
-        target: vec![7.replica(1)],
+        target: vec![HostId(7).replica(1)],
         unreadable: Vec::new(),
         barred: Vec::new(),
         has_lost_parent: false,
@@ -233,7 +237,7 @@ fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
     subject.run(30);
     assert!(subject.removals() == 0 && subject.is_marked(id) && !subject.parts.groups.contains(id));
 
-    subject.apply(Change::Group(id.0, None, GroupChange::Delete));
+    subject.apply(Change::Group(id, None, GroupChange::Delete));
     subject.run(30);
     assert_eq!(subject.removals(), 1);
 }
@@ -247,7 +251,7 @@ fn a_lost_split_is_deleted_only_if_its_parent_has_dropped_the_data() {
     subject.run(3);
     let child = GroupId(parent.0 + 1);
     let orphans = vec![Orphan {
-        id: child.0,
+        id: child,
         about: subject.catalog.record(parent).unwrap().about.clone(),
         host: subject.parts.storage.me(),
     }];
@@ -261,7 +265,7 @@ fn a_lost_split_is_deleted_only_if_its_parent_has_dropped_the_data() {
     assert!(!has_command(&subject) && !subject.parts.groups.contains(child));
 
     let split = Some(Split {
-        child: child.0,
+        child,
         index: 1,
         stage: SplitStage::Done,
     });

@@ -367,14 +367,14 @@ mod tests {
                     },
                     0,
                 ),
-                Some(2),
-                0,
+                Some(ReplicaId(2)),
+                Tick::START,
             );
             let (caller, _answer) = tokio::sync::oneshot::channel();
-            route.queue_behind(routes, 0);
+            route.queue_behind(routes, Tick::START);
             route.ask(0, ReadRequest::Ready, caller);
             (0..1000).find(|&now| {
-                route.tick(now, false);
+                route.tick(Tick::after_start(now), false);
                 route.leader.is_none()
             })
         };

@@ -20,7 +20,7 @@ use crate::tuning::RENEWAL_TICKS;
 pub(super) type Asked = (HostId, Ticket);
 
 /// A question, and the digest of the answer that its watcher has.
-#[derive(Clone)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Watched {
     pub(super) question: Bytes,
     pub(super) digest: u64,
@@ -110,14 +110,20 @@ impl Watches {
 mod tests {
     use super::*;
 
+    const TICKET: Ticket = Ticket {
+        start: 1,
+        number: 1,
+    };
+    const ASKED: [Asked; 2] = [(HostId(1), TICKET), (HostId(2), TICKET)];
+
     #[test]
     fn a_change_during_a_review_causes_another_one() {
-        let (mut watches, [early, late]) = (Watches::default(), [(1, (1, 1)), (2, (1, 1))]);
-        watches.hold(early, Watched::default(), 0);
+        let (mut watches, [early, late]) = (Watches::default(), ASKED);
+        watches.hold(early, Watched::default(), Tick::START);
         assert_eq!(watches.begin_review(), None);
         watches.note_change();
         assert_eq!(watches.begin_review().unwrap().len(), 1);
-        watches.hold(late, Watched::default(), 0);
+        watches.hold(late, Watched::default(), Tick::START);
         watches.note_change();
         assert_eq!(watches.begin_review(), None);
         watches.end_review(&vec![(early, None)]);
@@ -126,12 +132,12 @@ mod tests {
 
     #[test]
     fn only_a_renewed_watch_stays() {
-        let (mut watches, [renewed, other]) = (Watches::default(), [(1, (1, 1)), (2, (1, 1))]);
+        let (mut watches, [renewed, other]) = (Watches::default(), ASKED);
         for asked in [renewed, other] {
-            watches.hold(asked, Watched::default(), 0);
+            watches.hold(asked, Watched::default(), Tick::START);
         }
-        assert!(watches.renew(renewed, RENEWAL_TICKS));
-        assert!(!watches.expire(2 * RENEWAL_TICKS));
-        assert!(watches.has_host(1) && !watches.has_host(2));
+        assert!(watches.renew(renewed, Tick::after_start(RENEWAL_TICKS)));
+        assert!(!watches.expire(Tick::after_start(2 * RENEWAL_TICKS)));
+        assert!(watches.has_host(HostId(1)) && !watches.has_host(HostId(2)));
     }
 }

@@ -214,7 +214,7 @@ mod tests {
     fn timers_come_near_with_a_majority_but_not_with_one_wrong_clock() {
         let (mut clocks, instant) = (Clocks::new(Duration::from_millis(10)), Instant::now());
         for (host, horizon) in [(2, 100), (3, 990)] {
-            clocks.note(NodeId::new(host).unwrap(), 1000, instant);
+            clocks.note(HostId(host), 1000, instant);
             clocks.tick(
                 None,
                 Moment {

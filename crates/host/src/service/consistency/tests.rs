@@ -31,7 +31,7 @@ fn with_state(at: usize, start: u32, byte: u8) -> Checks {
         CheckKind::States,
         Some(Items::single(1, vec![byte; 150])),
         1,
-        0,
+        Tick::START,
     );
     checks
 }
@@ -42,7 +42,7 @@ fn members() -> Membership {
 
 fn deliver(from: &mut Checks, to: &mut Checks) -> Option<DecodedCheck> {
     let (_, note) = from.outbox.pop().expect("there is a note");
-    to.receive((from.me, &note), &members(), (0, false), drop)
+    to.receive((from.me, &note), &members(), (Tick::START, false), drop)
 }
 
 #[test]
@@ -61,14 +61,14 @@ fn pieces_from_two_starts_of_a_replica_are_not_joined() {
         with_state(1, 1, 1),
         with_state(1, 2, 2),
     );
-    first.tick(&members, (0, 0), own, &|_| false);
+    first.tick(&members, (0, Tick::START), own, &|_| false);
     deliver(&mut first, &mut asking);
     deliver(&mut asking, &mut first);
     deliver(&mut first, &mut asking);
     deliver(&mut asking, &mut second);
     assert!(deliver(&mut second, &mut asking).is_none());
 
-    second.tick(&members, (0, 0), own, &|_| false);
+    second.tick(&members, (0, Tick::START), own, &|_| false);
     let mut check = deliver(&mut second, &mut asking);
     while check.is_none() {
         deliver(&mut asking, &mut second);
@@ -82,7 +82,7 @@ fn only_a_service_needs_memory_for_its_agenda() {
     for is_service in [false, true] {
         let mut checks = with_state(0, 1, 7);
         checks.rules.take_if(|_| !is_service);
-        checks.set_agenda(crate::machine::Agenda::default(), 0);
+        checks.set_agenda(crate::machine::Agenda::default(), Tick::START);
         assert_eq!(checks.schedule.is_some(), is_service);
     }
 }
@@ -100,20 +100,24 @@ fn a_returning_host_is_asked_once_and_then_rarely() {
         may_be_quiet: true,
         has_read: true,
     };
-    let at = |tick| (0, tick);
+    let at = |tick| (0, Tick::after_start(tick));
     assert!(!checks.tick(&members, at(0), own, &|_| true));
     assert!(checks.ask_once(false));
     let mut tick = IDLE_REPORT_TICKS;
     for (wait, can_be_cut) in [(8, false), (24, true)] {
         assert!(checks.tick(&members, at(tick), own, &|_| false));
         assert_eq!(checks.outbox.drain(..).count(), 1);
-        assert_eq!(checks.until_due(tick), wait * IDLE_REPORT_TICKS);
+        assert_eq!(
+            checks.until_due(Tick::after_start(tick)),
+            wait * IDLE_REPORT_TICKS
+        );
         assert_eq!(checks.ask_once(true), can_be_cut);
         tick += wait * IDLE_REPORT_TICKS;
     }
 }
 
 fn apply(checks: &mut Checks, index: u64, result: &[u8], tick: u64) {
+    let tick = Tick::after_start(tick);
     checks.begin_settling(tick);
     checks.add(
         CheckKind::Results,
@@ -124,7 +128,7 @@ fn apply(checks: &mut Checks, index: u64, result: &[u8], tick: u64) {
 }
 
 /// Returns whether the follower has offered its results to a leader on a busy host.
-fn settle([leader, follower]: &mut [Checks; 2], tick: u64) -> bool {
+fn settle([leader, follower]: &mut [Checks; 2], tick: Tick) -> bool {
     follower.offer_results(leader.me, tick);
     let Some((_, digest)) = follower.outbox.pop() else {
         return false;
@@ -139,11 +143,11 @@ fn settle([leader, follower]: &mut [Checks; 2], tick: u64) -> bool {
 fn in_pause() -> [Checks; 2] {
     let mut both = [0, 1].map(|at| {
         let mut checks = with_state(at, 1, 0);
-        checks.add(CheckKind::States, None, 2, 0);
+        checks.add(CheckKind::States, None, 2, Tick::START);
         apply(&mut checks, 1, b"first", 0);
         checks
     });
-    assert!(settle(&mut both, 0) && both.iter().all(Checks::is_done));
+    assert!(settle(&mut both, Tick::START) && both.iter().all(Checks::is_done));
     both
 }
 
@@ -154,8 +158,8 @@ fn results_from_a_pause_are_compared_at_its_end() {
         apply(&mut both[0], 2, b"a", 1);
         apply(&mut both[1], 2, other, 1);
         both.iter_mut().for_each(|it| apply(it, 3, b"c", 50));
-        let end = both[1].pause_end(50).unwrap();
-        assert!(!settle(&mut both, end - 1) && settle(&mut both, end));
+        let end = both[1].pause_end(Tick::after_start(50)).unwrap();
+        assert!(!settle(&mut both, end.earlier_by(1)) && settle(&mut both, end));
         for checks in both {
             assert_eq!(checks.is_done(), other == b"a");
             assert!(checks.is_done() || checks.until_due(end) <= ELECTION_TICKS);
@@ -167,5 +171,5 @@ fn results_from_a_pause_are_compared_at_its_end() {
 fn large_results_end_a_pause() {
     let mut both = in_pause();
     both.iter_mut().for_each(|it| apply(it, 2, &[0; 4096], 1));
-    assert!(settle(&mut both, 1) && both.iter().all(Checks::is_done));
+    assert!(settle(&mut both, Tick::START + 1) && both.iter().all(Checks::is_done));
 }

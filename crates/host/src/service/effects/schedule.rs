@@ -219,24 +219,24 @@ mod tests {
     #[test]
     fn groups_take_turns_within_the_limits() {
         let (mut schedule, now) = (Schedule::new(LIMITS), Instant::now());
-        schedule.found(7, 7, &ids(0..9), WINDOW);
+        schedule.found(GroupId(7), 7, &ids(0..9), WINDOW);
         assert_eq!(begun(&mut schedule, now), [(7, 0), (7, 1)]);
-        schedule.found(8, 8, &ids(10..19), WINDOW);
+        schedule.found(GroupId(8), 8, &ids(10..19), WINDOW);
         assert_eq!(begun(&mut schedule, now), [(8, 10)]);
-        schedule.end(7, *ids([0]).first().unwrap(), now);
+        schedule.end(GroupId(7), *ids([0]).first().unwrap(), now);
         assert_eq!(begun(&mut schedule, now), [(8, 11)]);
     }
 
     #[test]
     fn the_pauses_double_up_to_their_limit() {
         let (mut schedule, start) = (Schedule::new(LIMITS), Instant::now());
-        schedule.found(7, 7, &ids([1]), WINDOW);
+        schedule.found(GroupId(7), 7, &ids([1]), WINDOW);
         let mut times = Vec::new();
         for passed in 0..1800 {
             let now = start + Duration::from_millis(passed);
             if let Some((_, effect, _)) = schedule.begin(now) {
-                schedule.end(7, effect, now);
-                schedule.found(7, 7, &ids([1]), WINDOW);
+                schedule.end(GroupId(7), effect, now);
+                schedule.found(GroupId(7), 7, &ids([1]), WINDOW);
                 times.push(passed);
             }
         }
@@ -247,16 +247,16 @@ mod tests {
     fn effects_that_keep_failing_block_no_later_one() {
         let (mut schedule, mut now) = (Schedule::new(LIMITS), Instant::now());
         let list = |schedule: &mut Schedule<u64>| {
-            let window = schedule.window(7);
-            schedule.found(7, 7, &ids((0..=1000).take(window)), window);
+            let window = schedule.window(GroupId(7));
+            schedule.found(GroupId(7), 7, &ids((0..=1000).take(window)), window);
         };
         list(&mut schedule);
         let has_begun = (0..10_000).any(|_| {
             let (_, effect, _) = schedule.begin(now).unwrap();
             // Each attempt takes longer than a pause.
             now += 2 * LIMITS.max_pause;
-            schedule.end(7, effect, now);
-            if schedule.outgrown(7).is_some() {
+            schedule.end(GroupId(7), effect, now);
+            if schedule.outgrown(GroupId(7)).is_some() {
                 list(&mut schedule);
             }
             effect.index == 1000
@@ -268,11 +268,11 @@ mod tests {
     fn nothing_remains_of_removed_effects() {
         let (mut schedule, now) = (Schedule::new(LIMITS), Instant::now());
         let [paused, running] = [0, 1].map(|it| *ids([it]).first().unwrap());
-        schedule.found(7, 7, &ids(0..3), WINDOW);
+        schedule.found(GroupId(7), 7, &ids(0..3), WINDOW);
         begun(&mut schedule, now);
-        schedule.end(7, paused, now);
-        schedule.found(7, 7, &ids([]), WINDOW);
-        schedule.end(7, running, now);
+        schedule.end(GroupId(7), paused, now);
+        schedule.found(GroupId(7), 7, &ids([]), WINDOW);
+        schedule.end(GroupId(7), running, now);
         assert_eq!(begun(&mut schedule, now + LIMITS.max_pause), []);
         assert!(schedule.groups.is_empty() && !schedule.has_pauses() && schedule.running == 0);
     }

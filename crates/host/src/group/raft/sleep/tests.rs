@@ -5,8 +5,10 @@ use std::sync::Arc;
 use almadia::{ConfState, Config, LogIndex};
 
 use super::*;
+use crate::clock::Tick;
 use crate::log::{Batch, Directory, GroupId, Log, Options};
 use crate::machine::results::Origin;
+use crate::membership::{HostId, ReplicaId};
 use crate::storage::group::GroupStorage;
 
 fn open(me: NodeId, members: ConfState) -> Group {
@@ -75,7 +77,7 @@ fn the_groups_of_a_leaving_host_choose_different_successors() {
         }
         let members = ConfState::of_voters(ids);
         while !groups[0].peers.are_known() {
-            groups[0].peers.tick(&members, LogIndex::ZERO, 0);
+            groups[0].peers.tick(&members, LogIndex::ZERO, Tick::START);
         }
         groups[0].leave();
         groups[0].yield_leadership();
@@ -221,9 +223,12 @@ fn a_host_gets_its_leaders_back_only_when_it_has_caught_up() {
     let wanted = wanted.node.id();
     (0..ABSENT_TICKS).for_each(|_| hosts.tick());
     hosts.heard(wanted);
-    leader.set_goal(None, wanted.get());
+    leader.set_goal(None, ReplicaId::of(wanted));
     for is_behind in [true, false] {
-        assert_eq!(hosts.set_behind(wanted, is_behind), !is_behind);
+        assert_eq!(
+            hosts.set_behind(HostId::of_node(wanted), is_behind),
+            !is_behind
+        );
         leader.wake();
         leader.skip(2);
         assert_eq!(leader.sleep_as_leader(&hosts, true).is_some(), is_behind);

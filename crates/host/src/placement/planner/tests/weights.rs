@@ -5,7 +5,8 @@ use rand::{RngExt, SeedableRng};
 
 use super::{cluster, lose, settle};
 use crate::MoveReason::{Drain, Load, Repair, Size, Space};
-use crate::placement::catalog::{Change, GroupChange, Head};
+use crate::membership::HostId;
+use crate::placement::catalog::{Change, GroupChange, GroupWeight, Head};
 use crate::placement::machine::{decode, encode};
 use crate::placement::planner::{Imbalance, Scope, plan};
 use crate::placement::record::Record;
@@ -23,7 +24,11 @@ fn balanced(zones: &str, groups: usize) -> ClusterView {
 fn weigh(view: &mut ClusterView, mut weight: impl FnMut(usize, &Record) -> (u64, u32)) {
     let weights = view.catalog.groups().enumerate().map(|(at, (id, it))| {
         let (bytes, calls) = weight(at, it);
-        (id, bytes, calls)
+        GroupWeight {
+            group: id,
+            bytes,
+            calls,
+        }
     });
     view.catalog
         .apply(Change::Weigh(weights.collect()))
@@ -34,13 +39,13 @@ fn weigh(view: &mut ClusterView, mut weight: impl FnMut(usize, &Record) -> (u64,
 fn lopsided() -> ClusterView {
     let mut view = balanced("aaaa", 24);
     weigh(&mut view, |_, it| match it.leader {
-        1 => (1000 * MIB, 50),
+        HostId(1) => (1000 * MIB, 50),
         _ => (100 * MIB, 0),
     });
     view
 }
 
-fn leaders(view: &ClusterView) -> Vec<u64> {
+fn leaders(view: &ClusterView) -> Vec<HostId> {
     view.catalog.groups().map(|it| it.1.leader).collect()
 }
 
@@ -53,8 +58,8 @@ fn large_replicas_and_busy_leaders_spread() {
         "{reasons:?}"
     );
     for host in 1..=4 {
-        assert!(view.calls(host) <= 100);
-        assert!((1..=4).all(|it| view.bytes(host) - view.bytes(it) <= 1000 << 20));
+        assert!(view.calls(HostId(host)) <= 100);
+        assert!((1..=4).all(|it| view.bytes(HostId(host)) - view.bytes(HostId(it)) <= 1000 << 20));
     }
 }
 
@@ -78,12 +83,12 @@ fn leaders_stay_when_their_load_ends() {
     settle(&mut view, true);
     assert_eq!(leaders(&view), before);
     // A host that was lost gets leaders again.
-    let host = (1..=3).max_by_key(|&it| view.leaders(it)).unwrap();
+    let host = (1..=3).max_by_key(|&it| view.leaders(HostId(it))).unwrap();
     lose(&mut view, &[host]);
     settle(&mut view, true);
     view.health = Default::default();
     settle(&mut view, true);
-    assert!(view.leaders(host) >= 2);
+    assert!(view.leaders(HostId(host)) >= 2);
 }
 
 #[test]
@@ -96,7 +101,10 @@ fn weights_do_not_override_zones() {
     settle(&mut view, true);
     weigh(&mut view, |_, _| (100 * MIB, 100));
     set_free(&mut view, 1, 0);
-    assert_eq!((settle(&mut view, true), view.leaders(1)), (vec![], 8));
+    assert_eq!(
+        (settle(&mut view, true), view.leaders(HostId(1))),
+        (vec![], 8)
+    );
 }
 
 #[test]
@@ -106,7 +114,10 @@ fn without_balancing_repairs_and_drains_continue() {
     let (mut planned, _) = plan(view.for_job(), 4, Scope::ALL);
     view.catalog.apply(Change::Balance(false)).unwrap();
     assert_eq!(view.catalog.apply(planned.remove(0)), None);
-    assert_eq!((settle(&mut view, true), view.leaders(1)), (vec![], 6));
+    assert_eq!(
+        (settle(&mut view, true), view.leaders(HostId(1))),
+        (vec![], 6)
+    );
     lose(&mut view, &[1]);
     assert_eq!(settle(&mut view, true), [Repair; 6]);
     let roster = std::sync::Arc::make_mut(&mut view.catalog.head.roster);
@@ -116,10 +127,12 @@ fn without_balancing_repairs_and_drains_continue() {
 
 /// The host wants to keep 200 MiB free.
 fn set_free(view: &mut ClusterView, host: u64, free: u64) {
-    let mut profile = view.profile(host).unwrap().clone();
+    let mut profile = view.profile(HostId(host)).unwrap().clone();
     profile.is_nearly_full = free < 200 * MIB;
     profile.room_bytes = Some(room(profile.room_bytes, free, 200 * MIB));
-    view.catalog.apply(Change::Register(host, profile)).unwrap();
+    view.catalog
+        .apply(Change::Register(HostId(host), profile))
+        .unwrap();
 }
 
 #[test]
@@ -204,7 +217,12 @@ fn only_a_catalog_with_weights_has_further_fields() {
             (copy.is_balancing(), &copy.profiles),
             (head.is_balancing(), &head.profiles)
         );
-        [encode(head), encode(record), encode(&head.profiles[&1])].map(|it| it[1] - 0x90)
+        [
+            encode(head),
+            encode(record),
+            encode(&head.profiles[&HostId(1)]),
+        ]
+        .map(|it| it[1] - 0x90)
     };
     let mut view = cluster("aaa", 1);
     assert_eq!(fields(&view), [5, 13, 3]);
