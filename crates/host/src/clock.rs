@@ -1,7 +1,8 @@
-//! The conversion of time into ticks.
+//! The conversion of time into ticks, and the clock of the machine.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Rem, Sub};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A point in time, in ticks since the start of the host or since the opening of a group. A duration in ticks is a plain number.
@@ -119,6 +120,16 @@ impl Clock {
         let ticks = (late.div_duration_f64(self.tick) as u32).saturating_add(1);
         self.next += self.tick * ticks;
         ticks
+    }
+}
+
+/// Returns the milliseconds since 1970 that the clock of the machine shows. The argument is the current time of the engine.
+#[derive(Clone)]
+pub struct WallClock(pub Arc<dyn Fn(Instant) -> u64 + Send + Sync>);
+
+impl fmt::Debug for WallClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("WallClock")
     }
 }
 

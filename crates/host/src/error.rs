@@ -169,7 +169,7 @@ pub enum OpenError {
         "`cluster` has only empty addresses. List the addresses of all hosts. For a single host, remove the setting"
     )]
     BlankAddresses,
-    /// [`compatible_with`](crate::HostBuilder::compatible_with) names no release to which a cluster can keep the way back.
+    /// [`compatible_with`](crate::HostBuilder::compatible_with) names no release to which a cluster can be downgraded.
     #[error(
         "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"c0cd8d3b\". To allow a downgrade to an earlier release, do not upgrade the last member"
     )]

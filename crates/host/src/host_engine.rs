@@ -3,6 +3,7 @@
 
 pub use crate::api::effects::Errands;
 pub use crate::backup::archive::{Archive, Source};
+pub use crate::clock::WallClock;
 pub use crate::cluster::inquiry::{Conversation, Network};
 pub use crate::cluster::start::find_cluster;
 pub use crate::files::AnyFiles;
@@ -22,7 +23,7 @@ pub use crate::placement::request::PlacedReplica;
 pub use crate::recovery::offline::{RecoveredGroup, recover};
 pub use crate::runtime::mailbox::Mailbox;
 pub use crate::service::{Bounds, Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
-pub use crate::settings::{Divergence, Limits, Settings, WallClock};
+pub use crate::settings::{Divergence, Limits, Settings};
 pub use crate::situations::{situation, with_situations};
 pub use crate::transport::net::{ConnectionId, NetEffect, NetEvent};
 

@@ -113,6 +113,7 @@ impl Engine {
             storage.me(),
             settings.key_limits,
             settings.journal.clone(),
+            settings.clock.clone(),
             now,
         ));
         let (settings, shown) = (Arc::new(settings), Arc::clone(&published));

@@ -1,12 +1,11 @@
 //! The settings of a host, as the engine needs them.
 
 use core::net::SocketAddr;
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::clock::Tick;
+use crate::clock::{Tick, WallClock};
 use crate::journal::Journal;
 use crate::log::Options;
 use crate::membership::Features;
@@ -100,16 +99,6 @@ pub enum Divergence {
 impl Divergence {
     pub(crate) fn chosen(setting: Option<Self>, is_service: bool) -> Self {
         setting.unwrap_or(if is_service { Self::Stop } else { Self::Report })
-    }
-}
-
-/// Returns the milliseconds since 1970 that the clock of the machine shows. The argument is the current time of the engine.
-#[derive(Clone)]
-pub struct WallClock(pub Arc<dyn Fn(Instant) -> u64 + Send + Sync>);
-
-impl fmt::Debug for WallClock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WallClock")
     }
 }
 

@@ -104,6 +104,7 @@ impl Parts {
             storage.me(),
             settings.key_limits,
             settings.journal.clone(),
+            settings.clock.clone(),
             now,
         ));
         let (settings, first) = (

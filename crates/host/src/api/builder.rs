@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::Host;
 use super::replicated::Replicated;
+use crate::clock::WallClock;
 use crate::cluster::start;
 use crate::error::OpenError;
 use crate::files::AnyFiles;
@@ -20,7 +21,7 @@ use crate::placement::transactional::{Transactional, evaluate};
 use crate::placement::{GroupInfo, Kinds, Placeable};
 use crate::runtime::tls::{self, Tls};
 use crate::runtime::{self, Blocking};
-use crate::settings::{Divergence, Settings, WallClock};
+use crate::settings::{Divergence, Settings};
 use crate::storage::HostDirectory;
 
 /// The shortest and the longest election timeout that a host accepts.

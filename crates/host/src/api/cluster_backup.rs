@@ -4,7 +4,6 @@ use std::fmt;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::pin::pin;
-use std::time::SystemTime;
 
 use super::Admin;
 use super::backup::NewBackup;
@@ -151,9 +150,7 @@ impl Lister for Client {
                 splitting,
                 is_current,
                 has_placement,
-                unix_millis: SystemTime::UNIX_EPOCH
-                    .elapsed()
-                    .map_or(0, |it| it.as_millis() as u64),
+                unix_millis: self.host.published.unix_millis(),
             })
             .ok()?;
         for id in listed

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{BusyGroup, PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
+use crate::clock::WallClock;
 use crate::journal::Journal;
 use crate::log::GroupId;
 use crate::membership::{HostId, Members, ReplicaId};
@@ -276,6 +277,7 @@ pub(crate) struct Published {
     pub(crate) ticked: Notify,
     pub(crate) journal: Journal,
     pub(crate) key_limits: (Duration, u64),
+    clock: WallClock,
     /// Whether placement is enabled. Then `groups` contains the catalog, which users do not see.
     has_placement: AtomicBool,
     /// Whether calls with keys may have bounds.
@@ -287,6 +289,7 @@ impl Published {
         replica: HostId,
         key_limits: (Duration, u64),
         journal: Journal,
+        clock: WallClock,
         now: Instant,
     ) -> Self {
         Self {
@@ -297,9 +300,15 @@ impl Published {
             ticked: Notify::new(),
             journal,
             key_limits,
+            clock,
             has_placement: AtomicBool::new(false),
             has_bounds: AtomicBool::new(false),
         }
+    }
+
+    /// Returns the time of the machine, which the simulator can replace.
+    pub(crate) fn unix_millis(&self) -> u64 {
+        (self.clock.0)(self.hosts.lock().updated)
     }
 
     pub(crate) fn has_placement(&self) -> bool {
