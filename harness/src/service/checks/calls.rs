@@ -81,14 +81,9 @@ impl Calls {
         self.begun[&ticket.number].is_none()
     }
 
-    /// Returns `None` if the call is outside of the history, because its host has been left behind or was made to deviate.
-    fn end(&mut self, view: View<'_, '_>, ticket: Ticket) -> Option<Before> {
-        let skew = view.cluster.machines[ticket.at]
-            .breakdown
-            .skew_in(ticket.group);
-        let before = self.begun.remove(&ticket.number).flatten();
-        // Only the recovery of its group takes the call of such a machine out of the history.
-        if self.left_behind.contains(&ticket.at)
+    /// Returns whether a recovery of its group has given up the host of a call. Replicas that are set aside can then answer it.
+    fn is_left_behind(&self, view: View<'_, '_>, ticket: Ticket) -> bool {
+        self.left_behind.contains(&ticket.at)
             && view.operator.placed.known.contains_key(&ticket.group)
             && view
                 .cluster
@@ -96,7 +91,15 @@ impl Calls {
                 .lock()
                 .group(ticket.group)
                 .is_recovered()
-        {
+    }
+
+    /// Returns `None` if the call is outside of the history, because its host has been left behind or was made to deviate.
+    fn end(&mut self, view: View<'_, '_>, ticket: Ticket) -> Option<Before> {
+        let skew = view.cluster.machines[ticket.at]
+            .breakdown
+            .skew_in(ticket.group);
+        let before = self.begun.remove(&ticket.number).flatten();
+        if self.is_left_behind(view, ticket) {
             return None;
         }
         before.filter(|_| !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State))
@@ -125,7 +128,9 @@ impl Calls {
 
     pub(super) fn declined(&mut self, view: View<'_, '_>, ticket: Ticket, read: Option<Point>) {
         read.inspect(|&it| self.read(view, ticket, it));
-        self.refused.push(ticket);
+        if !self.is_left_behind(view, ticket) {
+            self.refused.push(ticket);
+        }
     }
 
     pub(super) fn failed(
