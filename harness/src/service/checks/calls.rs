@@ -23,6 +23,8 @@ pub(crate) struct Calls {
     snapshots_before: BTreeMap<u64, Option<u64>>,
     /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
+    /// The numbers of the transactions whose refusals these machines have received.
+    refused_behind: BTreeSet<u64>,
     pub(crate) endangered: Vec<Ticket>,
 }
 
@@ -81,9 +83,14 @@ impl Calls {
         self.begun[&ticket.number].is_none()
     }
 
-    /// Returns whether a recovery of its group has given up the host of a call. Replicas that are set aside can then answer it.
-    fn is_left_behind(&self, view: View<'_, '_>, ticket: Ticket) -> bool {
-        self.left_behind.contains(&ticket.at)
+    /// Returns `None` if the call is outside of the history, because its host has been left behind or was made to deviate.
+    fn end(&mut self, view: View<'_, '_>, ticket: Ticket) -> Option<Before> {
+        let skew = view.cluster.machines[ticket.at]
+            .breakdown
+            .skew_in(ticket.group);
+        let before = self.begun.remove(&ticket.number).flatten();
+        // Only the recovery of its group takes the call of such a machine out of the history.
+        if self.left_behind.contains(&ticket.at)
             && view.operator.placed.known.contains_key(&ticket.group)
             && view
                 .cluster
@@ -91,15 +98,7 @@ impl Calls {
                 .lock()
                 .group(ticket.group)
                 .is_recovered()
-    }
-
-    /// Returns `None` if the call is outside of the history, because its host has been left behind or was made to deviate.
-    fn end(&mut self, view: View<'_, '_>, ticket: Ticket) -> Option<Before> {
-        let skew = view.cluster.machines[ticket.at]
-            .breakdown
-            .skew_in(ticket.group);
-        let before = self.begun.remove(&ticket.number).flatten();
-        if self.is_left_behind(view, ticket) {
+        {
             return None;
         }
         before.filter(|_| !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State))
@@ -128,9 +127,12 @@ impl Calls {
 
     pub(super) fn declined(&mut self, view: View<'_, '_>, ticket: Ticket, read: Option<Point>) {
         read.inspect(|&it| self.read(view, ticket, it));
-        if !self.is_left_behind(view, ticket) {
-            self.refused.push(ticket);
-        }
+        self.refused.push(ticket);
+        self.refused_behind.extend(
+            self.left_behind
+                .contains(&ticket.at)
+                .then_some(ticket.number),
+        );
     }
 
     pub(super) fn failed(
@@ -210,7 +212,12 @@ impl Calls {
                 true => order.contains(order.before().seen, number),
                 false => order.after(number).is_some(),
             };
-            assert!(!is_applied, "a write that was refused was applied");
+            // It can also drop the refusal that a lost host has received. A delayed duplicate is then evaluated again.
+            let is_dropped = self.refused_behind.remove(&number) && order.is_recovering();
+            assert!(
+                !is_applied || is_dropped,
+                "a write that was refused was applied"
+            );
         }
     }
 }
