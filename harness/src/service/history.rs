@@ -253,7 +253,7 @@ impl Facts {
     }
 
     /// Returns whether a copy has reached this state with an entry in its backup. The copy then begins with this state at the earliest.
-    fn inherits(&mut self, group: u64, point: Point) -> bool {
+    pub(crate) fn inherits(&mut self, group: u64, point: Point) -> bool {
         let order = self.group(group);
         let first = &order.branches[0];
         let (is_later, is_unused) = (point.count > first.base.count, first.steps.is_empty());

@@ -229,7 +229,10 @@ impl Observed {
             for ((command, &number), result) in whole.iter().zip(&numbers).zip(&results) {
                 let after = point.after([number, command.index.0, self.time]);
                 if is_correct {
-                    if facts.transactions.contains_key(&number) {
+                    // A copy applies the entries of its backup again, which the original has checked.
+                    if facts.transactions.contains_key(&number)
+                        && !facts.inherits(self.group, after)
+                    {
                         let read = point_in(&command.data[command.data.len() - POINT_BYTES..]);
                         facts.check_transaction(self.group, number, read..point, result);
                     }
