@@ -23,8 +23,8 @@ pub(crate) struct Calls {
     snapshots_before: BTreeMap<u64, Option<u64>>,
     /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
-    /// The numbers of the transactions whose refusals these machines have received.
-    refused_behind: BTreeSet<u64>,
+    /// The numbers of the calls whose refusals only these machines may have logged.
+    endangered_refusals: BTreeSet<u64>,
     pub(crate) endangered: Vec<Ticket>,
 }
 
@@ -127,12 +127,15 @@ impl Calls {
 
     pub(super) fn declined(&mut self, view: View<'_, '_>, ticket: Ticket, read: Option<Point>) {
         read.inspect(|&it| self.read(view, ticket, it));
+        self.refuse(ticket, true);
+    }
+
+    /// `is_logged` is true if a log entry has decided the refusal.
+    fn refuse(&mut self, ticket: Ticket, is_logged: bool) {
         self.refused.push(ticket);
-        self.refused_behind.extend(
-            self.left_behind
-                .contains(&ticket.at)
-                .then_some(ticket.number),
-        );
+        if is_logged && !self.left_behind.is_empty() {
+            self.endangered_refusals.insert(ticket.number);
+        }
     }
 
     pub(super) fn failed(
@@ -186,8 +189,9 @@ impl Calls {
             name(ticket.at)
         );
         self.begun.remove(&ticket.number);
-        self.refused
-            .extend((!error.may_be_applied()).then_some(ticket));
+        if !error.may_be_applied() {
+            self.refuse(ticket, error == WriteError::Fenced);
+        }
     }
 
     pub(super) fn copied(&mut self, view: View<'_, '_>, ticket: Ticket, group: u64) {
@@ -212,8 +216,8 @@ impl Calls {
                 true => order.contains(order.before().seen, number),
                 false => order.after(number).is_some(),
             };
-            // It can also drop the refusal that a lost host has received. A delayed duplicate is then evaluated again.
-            let is_dropped = self.refused_behind.remove(&number) && order.is_recovering();
+            // It can also drop a refusal that only the lost hosts have logged, and keep or receive another copy of the call.
+            let is_dropped = self.endangered_refusals.remove(&number) && order.is_recovering();
             assert!(
                 !is_applied || is_dropped,
                 "a write that was refused was applied"
