@@ -23,9 +23,9 @@ pub(crate) struct Calls {
     snapshots_before: BTreeMap<u64, Option<u64>>,
     /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
+    pub(crate) endangered: Vec<Ticket>,
     /// The numbers of the calls whose refusals only these machines may have logged.
     endangered_refusals: BTreeSet<u64>,
-    pub(crate) endangered: Vec<Ticket>,
 }
 
 /// A split that was requested.
