@@ -19,6 +19,7 @@ use axum::http::Method;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::response::{AppendHeaders, IntoResponse};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -166,11 +167,25 @@ fn object_schema(fields: &[(&str, bool, Value)]) -> Value {
     schema
 }
 
+/// Decodes the body of a request, and returns the work of its route with the input as a text for the log.
+type Begin = Arc<
+    dyn Fn(Arc<Admin>, String, Encoded) -> Result<(BoxFuture<'static, Replied>, String), Error>
+        + Send
+        + Sync,
+>;
+
+/// Returns the input of a route, also as JSON. All routes with this type of input share this code.
+fn decode<I: Input>(body: Encoded) -> Result<(I, String), Error> {
+    let input: I = body.decode_unmetered()?;
+    let text = json!(input).to_string();
+    Ok((input, text))
+}
+
 /// Logs a change before it begins, because it can continue after its connection has broken. Then logs its result.
 async fn logged(
     (operation, group, input): (&str, &str, Option<String>),
     request: &Parts,
-    change: impl Future<Output = Replied>,
+    change: BoxFuture<'_, Replied>,
 ) -> Replied {
     let group = Some(group).filter(|it| !it.is_empty()).map(shortened);
     let input = input
@@ -207,47 +222,57 @@ impl Admin {
     /// `work` gets the name of the group in the path, if there is one, and the body.
     fn route<I: Input, F: Future<Output = Replied> + Send + 'static>(
         self: &Arc<Self>,
-        (method, path): (Method, &'static str),
+        place: (Method, &'static str),
         about: (&'static str, &str),
         work: fn(Arc<Self>, String, I) -> F,
     ) -> Route {
-        let (admin, is_change) = (Arc::clone(self), !changes_nothing(&method, about.0));
-        let (role, id) = (
-            if method == Method::GET {
-                Role::Monitor
-            } else {
-                Role::Operator
-            },
-            about.0,
-        );
+        let begin: Begin = Arc::new(move |admin, name, body| {
+            let (input, text) = decode(body)?;
+            Ok((work(admin, name, input).boxed(), text))
+        });
+        self.route_with(place, about, I::schema(), begin)
+    }
+
+    /// This is not generic, so all routes share its code. `schema` is `None` for a route without a body.
+    fn route_with(
+        self: &Arc<Self>,
+        (method, path): (Method, &'static str),
+        (id, summary): (&'static str, &str),
+        schema: Option<Value>,
+        begin: Begin,
+    ) -> Route {
+        let (admin, has_body) = (Arc::clone(self), schema.is_some());
+        let is_change = !changes_nothing(&method, id);
+        let role = match method == Method::GET {
+            true => Role::Monitor,
+            false => Role::Operator,
+        };
         let handler = move |mut request: Parts, body: Body| {
-            let admin = Arc::clone(&admin);
+            let (admin, begin) = (Arc::clone(&admin), Arc::clone(&begin));
             async move {
                 let name = group_name(&mut request).await?;
                 let limits = Limits {
                     body_bytes: MAX_BODY_BYTES,
                     ..admin.gate.limits
                 };
-                let input = match I::schema() {
-                    Some(_) => {
+                let input = match has_body {
+                    true => {
                         Encoded::read(Format::of(&request.headers)?, body, &limits, None).await?
                     }
-                    None => body::receive_nothing(body, &limits)
+                    false => body::receive_nothing(body, &limits)
                         .await
                         .map(|()| Encoded::nothing())?,
                 };
-                let input: I = input.decode().await?.0;
-                let text = (is_change && I::schema().is_some()).then(|| json!(input).to_string());
-                let work = work(admin, name.clone(), input);
+                let (work, text) = begin(admin, name.clone(), input)?;
                 match is_change {
-                    true => logged((id, &name, text), &request, work).await,
+                    true => logged((id, &name, has_body.then_some(text)), &request, work).await,
                     false => work.await,
                 }?
                 .respond(&request)
             }
         };
-        let route = Route::new((method, path, role), about, handler);
-        match I::schema() {
+        let route = Route::new((method, path, role), (id, summary), handler);
+        match schema {
             Some(schema) => route.takes(JSON, schema),
             None => route,
         }

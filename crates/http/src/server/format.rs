@@ -167,6 +167,14 @@ impl Encoded {
         }
     }
 
+    /// Like [`decode`](Self::decode), for a body that does not count in the memory of callers.
+    pub(super) fn decode_unmetered<T: Serialize + DeserializeOwned>(self) -> Result<T, Error> {
+        let (notes, invalid) = (Notes::new(usize::MAX), |it| Error::invalid(shortened(it)));
+        let value = self.format.parse(&self.bytes, &notes).map_err(invalid)?;
+        let checked = self.format.check(&self.bytes, &value, notes.risk.get());
+        checked.map(|()| value).map_err(invalid)
+    }
+
     /// Refuses input that the value would not contain, such as unknown fields. Keep the permit while the host works on the value.
     pub(super) async fn decode<T: Serialize + DeserializeOwned>(
         &self,

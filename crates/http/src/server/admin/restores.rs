@@ -141,7 +141,7 @@ async fn restore(admin: Arc<Admin>, request: Parts, body: Body) -> Outcome {
         (old, new) => new.iter().try_for_each(|it| check_name(it, old == new))?,
     }
     let change = restore_all(admin, given, body);
-    logged(("restore", "", None), &request, change)
+    logged(("restore", "", None), &request, Box::pin(change))
         .await?
         .respond(&request)
 }
@@ -201,7 +201,7 @@ async fn restore_group(admin: Arc<Admin>, mut request: Parts, body: Body) -> Out
         .await?;
         Reply::done(format!("{name:?} is restored"))
     };
-    logged(("restoreGroup", &name, None), &request, change)
+    logged(("restoreGroup", &name, None), &request, Box::pin(change))
         .await?
         .respond(&request)
 }
