@@ -75,7 +75,7 @@ pub use self::watch::Watch;
 use crate::error::WriteError;
 use crate::membership::CATALOG;
 use crate::node::Engine;
-use crate::node::event::{Call, Event, Request};
+use crate::node::event::{Call, CallerRequest, Event};
 use crate::placement::Kinds;
 use crate::runtime::mailbox::{Address, Mailbox};
 use crate::service::Bounds;
@@ -129,12 +129,12 @@ impl Host {
         *self.thread.lock() = Some(thread);
     }
 
-    fn send(&self, request: Request) {
+    fn send(&self, request: CallerRequest) {
         self.engine.send(Event::Call(Call(request)));
     }
 
     /// Sends a request that has a result. The receiver returns an error if the host or the group stops first.
-    fn ask<T>(&self, request: impl FnOnce(Sender<T>) -> Request) -> Receiver<T> {
+    fn ask<T>(&self, request: impl FnOnce(Sender<T>) -> CallerRequest) -> Receiver<T> {
         let (caller, result) = oneshot::channel();
         self.send(request(caller));
         result
@@ -143,7 +143,7 @@ impl Host {
     /// Sends a request to the engine at once, and returns the future of its answer.
     fn request<T>(
         &self,
-        request: impl FnOnce(Sender<Result<T, WriteError>>) -> Request,
+        request: impl FnOnce(Sender<Result<T, WriteError>>) -> CallerRequest,
     ) -> impl Future<Output = Result<T, WriteError>> {
         let answer = self.ask(request);
         async { answer.await.unwrap_or(Err(WriteError::Stopped)) }
@@ -167,7 +167,7 @@ impl fmt::Debug for Host {
 /// Stops the host when it is dropped. Waits until all threads of the host have ended, so that its directory can be opened again.
 impl Drop for Host {
     fn drop(&mut self) {
-        self.send(Request::Stop(false));
+        self.send(CallerRequest::Stop(false));
         // A state machine can own the last handle. A thread of the host must not wait for its own end.
         let other = self
             .thread

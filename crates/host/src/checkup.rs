@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::Sender;
 
 pub(crate) use self::cuts::CutDetector;
-use self::local::{Inspected, Scope, UnreadyGroup};
-use self::serving::{Look, Sample, Sampler};
+use self::local::{Inspected, InspectionScope, UnreadyGroup};
+use self::serving::{Look, ProbedGroups, Sampler};
 use self::stopping::{ReplicaReport, Roll, StopChecks};
 pub(crate) use self::voters::VoterKeeper;
 use crate::cluster::roll_calls::Ticket;
@@ -56,14 +56,18 @@ pub(crate) enum Message {
 }
 
 /// Messages with their receivers.
-pub(crate) type Outbox = Vec<(HostId, Message)>;
+pub(crate) type CheckupOutbox = Vec<(HostId, Message)>;
 
 /// A call of a handle.
 pub(crate) enum CheckupRequest {
     RollCall(Sender<Result<Roll, WriteError>>),
-    Inspect(Scope, Sender<Vec<Inspected>>),
+    Inspect(InspectionScope, Sender<Vec<Inspected>>),
     /// One look of a probe, and the group that has answered this probe.
-    Look(Sample, Option<GroupId>, Sender<Result<Look, UnreadyGroup>>),
+    Look(
+        ProbedGroups,
+        Option<GroupId>,
+        Sender<Result<Look, UnreadyGroup>>,
+    ),
     Verify(GroupId, Sender<Result<Verification, WriteError>>),
     MayCompareChecksums(Sender<Result<(), String>>),
 }
@@ -85,7 +89,7 @@ pub(crate) fn announce_blocked(peer: HostId, members: Vec<HostId>, transport: &m
     }
 }
 
-pub(crate) fn send(messages: Outbox, transport: &mut Transport) {
+pub(crate) fn send(messages: CheckupOutbox, transport: &mut Transport) {
     for (to, message) in messages {
         transport.send(to, Frame::Checkup(encode(&message).into()));
     }

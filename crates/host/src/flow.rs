@@ -30,7 +30,7 @@ mod disk;
 mod unapplied;
 mod window;
 
-pub(crate) use self::admission::{Admission, GroupState, Outlet, Patience, Write};
+pub(crate) use self::admission::{AdmissionControl, GroupState, Outlet, Patience, QueuedWrite};
 pub(crate) use self::backlog::Backlog;
 pub(crate) use self::bottlenecks::{Bottlenecks, Resource};
 pub(crate) use self::budget::{Budget, Priority, Sender};

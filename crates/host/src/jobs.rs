@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-pub(crate) use self::schedule::Schedule;
+pub(crate) use self::schedule::JobSchedule;
 
 /// The place of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,10 +39,10 @@ pub(crate) struct TypedJob<R> {
     pub(crate) queue: Queue,
     /// Whether the job will probably end soon.
     pub(crate) is_inline: bool,
-    pub(crate) work: Work<R>,
+    pub(crate) work: TypedWork<R>,
 }
 
-type Work<R> = Box<dyn FnOnce(Worker<'_, R>) + Send>;
+type TypedWork<R> = Box<dyn FnOnce(Worker<'_, R>) + Send>;
 
 impl<R> TypedJob<R> {
     pub(crate) fn new(queue: Queue, work: impl FnOnce(Worker<'_, R>) + Send + 'static) -> Self {

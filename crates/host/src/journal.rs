@@ -5,7 +5,6 @@
 //! Thousands of groups can do the same at once. So in each period, only the first lines with the same text, peer and reason keep their
 //! level. The others get the level `DEBUG`, and one summary counts them. No line contains a command, a result or a state.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,6 +15,7 @@ use tracing::Level;
 
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, HostId, ReplicaId};
+use crate::small::SortedMap;
 
 const PERIOD: Duration = Duration::from_secs(10);
 const LINES_PER_PERIOD: u64 = 3;
@@ -97,7 +97,7 @@ impl LogLine {
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingLine {
     line: LogLine,
     details: Option<String>,
     /// For a summary, the number of its lines.
@@ -111,25 +111,25 @@ struct Tally {
 }
 
 #[derive(Debug, Default)]
-struct State {
-    pending: Vec<Pending>,
-    tallies: BTreeMap<LogLine, Tally>,
+struct JournalState {
+    pending: Vec<PendingLine>,
+    tallies: SortedMap<LogLine, Tally>,
     period_end: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
-    state: Mutex<State>,
+struct SharedJournal {
+    state: Mutex<JournalState>,
     /// False if the state is empty. Most rounds then need no lock.
     is_used: AtomicBool,
 }
 
 /// All clones belong to one engine.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Journal(Arc<Shared>);
+pub(crate) struct Journal(Arc<SharedJournal>);
 
 impl Journal {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, JournalState> {
         let state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
         self.0.is_used.store(true, Relaxed);
         state
@@ -149,7 +149,7 @@ impl Journal {
         }
         if line.level != Level::DEBUG || tracing::enabled!(target: "almadia_host", Level::DEBUG) {
             let details = details.map(ToString::to_string);
-            self.state().pending.push(Pending {
+            self.state().pending.push(PendingLine {
                 line,
                 details,
                 more: None,
@@ -170,7 +170,7 @@ impl Journal {
     }
 
     /// Returns the new lines, and the summaries if their period has ended. `now` is `None` at the end of the engine.
-    fn take(&self, now: Option<Instant>) -> Vec<Pending> {
+    fn take(&self, now: Option<Instant>) -> Vec<PendingLine> {
         if !self.0.is_used.load(Relaxed) {
             return Vec::new();
         }
@@ -182,7 +182,7 @@ impl Journal {
             let crowded = mem::take(&mut state.tallies)
                 .into_values()
                 .filter(|it| it.count > LINES_PER_PERIOD);
-            state.pending.extend(crowded.map(|it| Pending {
+            state.pending.extend(crowded.map(|it| PendingLine {
                 line: it.summary,
                 details: None,
                 more: Some(it.count - LINES_PER_PERIOD),
@@ -199,7 +199,7 @@ impl Journal {
         group_name: &dyn Fn(GroupId) -> Option<String>,
         host_name: &dyn Fn(HostId) -> Option<String>,
     ) {
-        for Pending {
+        for PendingLine {
             line,
             details,
             more,

@@ -37,8 +37,7 @@ mod reserve;
 mod reuse;
 mod segment;
 
-use crate::small::{Id, IdMap};
-use std::collections::BTreeMap;
+use crate::small::{Id, IdMap, SortedMap};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,12 +50,12 @@ use thiserror::Error;
 use self::end::{End, Extent};
 pub use self::group::GroupLog;
 use self::index::{GroupIndex, Place};
-use self::kept::Kept;
+use self::kept::KeptFile;
 pub use self::record::Batch;
 use self::record::read_batch;
 use self::reuse::Reuse;
 use self::segment::{
-    FRAME_HEADER_BYTES, HEADER_BYTES, Header, VERSION, VERSION_WITH_KEPT, frame_bytes,
+    FRAME_HEADER_BYTES, HEADER_BYTES, SegmentHeader, VERSION, VERSION_WITH_KEPT, frame_bytes,
 };
 pub use crate::files::directory::{Directory, sync_name};
 pub use crate::files::{File, Files};
@@ -222,15 +221,15 @@ pub(crate) struct Need {
 }
 
 /// The data that the writer shares with the readers.
-struct Shared<F> {
+struct SharedLog<F> {
     groups: RwLock<IdMap<GroupId, Arc<RwLock<GroupIndex>>>>,
-    segments: RwLock<BTreeMap<u64, Arc<F>>>,
+    segments: RwLock<SortedMap<u64, Arc<F>>>,
     /// The number of the last durable write.
     last_write: AtomicU64,
 }
 
-impl<F> Shared<F> {
-    fn new(segments: BTreeMap<u64, Arc<F>>) -> Self {
+impl<F> SharedLog<F> {
+    fn new(segments: SortedMap<u64, Arc<F>>) -> Self {
         Self {
             groups: RwLock::default(),
             segments: RwLock::new(segments),
@@ -288,8 +287,8 @@ impl Id for GroupId {
 }
 
 /// The log file to which new batches are written.
-struct Open<F> {
-    header: Header,
+struct ActiveSegment<F> {
+    header: SegmentHeader,
     file: Arc<F>,
     /// The offset of the next frame.
     end: u64,
@@ -304,13 +303,13 @@ struct Open<F> {
 pub struct Log<F: Files = Directory> {
     files: F,
     options: Options,
-    shared: Arc<Shared<F::File>>,
+    shared: Arc<SharedLog<F::File>>,
     /// The current log file. If this field is `None`, the next write begins a new file.
     ///
     /// A failed write sets this field to `None`, because the file may not be usable any more. But if the disk is full, there is no
     /// space for a new file, so the next write replaces the failed one. The field can also be `None` after the log was opened, and
     /// after a reserve file was created.
-    open: Option<Open<F::File>>,
+    open: Option<ActiveSegment<F::File>>,
     /// The number of the next log file.
     next_number: u64,
     /// The sequence number of the next frame.
@@ -320,9 +319,9 @@ pub struct Log<F: Files = Directory> {
     /// Whether there is a reserve file. The log uses its space when the disk is full.
     has_reserve: bool,
     /// The size of each log file in bytes, by its number.
-    sizes: BTreeMap<u64, u64>,
+    sizes: SortedMap<u64, u64>,
     /// The sequence number of the first frame of each log file, by its number.
-    first_sequences: BTreeMap<u64, u64>,
+    first_sequences: SortedMap<u64, u64>,
     /// The number of the oldest log file that must exist.
     first_number: u64,
     /// The format version of the newest log file.
@@ -332,7 +331,7 @@ pub struct Log<F: Files = Directory> {
     /// A higher limit, because of large snapshots.
     pub(crate) grown_bytes: u64,
     end: End<F::File>,
-    kept: BTreeMap<u64, Kept>,
+    kept: SortedMap<u64, KeptFile>,
     /// How often a kept file was read.
     kept_loads: u64,
     reuse: Reuse<F::File>,
@@ -391,7 +390,7 @@ impl<F: Files> Log<F> {
 
     /// Checks that all files of the log still exist. Writes to a deleted file succeed, but are lost at the next start.
     pub(crate) fn check_files(&self) -> Result<(), LogError> {
-        let logs = self.sizes.range(self.first_number..).map(|it| *it.0);
+        let logs = self.sizes.iter_from(&self.first_number).map(|it| *it.0);
         let is_missing = |&number: &u64| {
             let file = self.files.open(&name_of(number));
             file.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -437,7 +436,7 @@ impl<F: Files> Log<F> {
             return Ok(());
         }
         let size = frame_bytes(batch.size_bytes());
-        let has_room = |open: &Open<F::File>| {
+        let has_room = |open: &ActiveSegment<F::File>| {
             // On a full disk, no other file can be created.
             open.end == HEADER_BYTES as u64
                 || open.end + size <= self.options.segment_bytes.max(2 * self.values_bytes)
@@ -475,7 +474,11 @@ impl<F: Files> Log<F> {
     }
 
     /// Writes a frame with this batch to the end of the file, and makes it durable. Returns the position of the batch.
-    fn write_frame(&mut self, open: &mut Open<F::File>, batch: &[u8]) -> Result<Place, LogError> {
+    fn write_frame(
+        &mut self,
+        open: &mut ActiveSegment<F::File>,
+        batch: &[u8],
+    ) -> Result<Place, LogError> {
         let header = open.header;
         self.buffer.clear();
         let framed = header.frame(self.next_sequence, batch, &mut self.buffer);
@@ -523,7 +526,7 @@ impl<F: Files> Log<F> {
     /// The file begins with a copy of the hard state and the other small values of each group. So older files are needed only for
     /// their log entries. Usually, `repeated` is empty. But after a restart, it can be unknown whether the last batch of the
     /// previous file is durable. Then `repeated` is this batch, and the new file contains it too.
-    fn begin_segment(&mut self, repeated: &[u8]) -> Result<Open<F::File>, LogError> {
+    fn begin_segment(&mut self, repeated: &[u8]) -> Result<ActiveSegment<F::File>, LogError> {
         let first_sequence = self.next_sequence;
         let segment = self.create_segment(repeated);
         if segment.is_err() {
@@ -533,7 +536,7 @@ impl<F: Files> Log<F> {
         segment
     }
 
-    fn create_segment(&mut self, repeated: &[u8]) -> Result<Open<F::File>, LogError> {
+    fn create_segment(&mut self, repeated: &[u8]) -> Result<ActiveSegment<F::File>, LogError> {
         let first_sequence = self.next_sequence;
         let created = match self.take_unused() {
             Some(unused) => Ok(unused),
@@ -557,8 +560,8 @@ impl<F: Files> Log<F> {
         file: F::File,
         allocated: u64,
         repeated: &[u8],
-    ) -> Result<Open<F::File>, LogError> {
-        let header = Header {
+    ) -> Result<ActiveSegment<F::File>, LogError> {
+        let header = SegmentHeader {
             version: match self.kept.is_empty() {
                 true => VERSION,
                 false => VERSION_WITH_KEPT,
@@ -570,7 +573,7 @@ impl<F: Files> Log<F> {
         let error = || io_error(header.number);
         let file = Arc::new(file);
         file.write_at(&header.to_bytes(), 0).map_err(error())?;
-        let mut open = Open {
+        let mut open = ActiveSegment {
             header,
             file,
             end: HEADER_BYTES as u64,

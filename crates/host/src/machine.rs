@@ -36,7 +36,7 @@ use std::io::{self, Read};
 
 use almadia::LogIndex;
 
-pub(crate) use self::applier::{Applier, MachineReport, Purpose, SaveReport, Trial};
+pub(crate) use self::applier::{Applier, MachineReport, SaveReason, SaveReport, TrialEncoding};
 pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,
 };
@@ -60,12 +60,12 @@ pub(crate) use self::replica::{Applied, Replica, ReplicaBackup, Task, first_vote
 pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
 pub(crate) use self::saving::{Saved, Saving};
 pub use self::service::{Agenda, CheckKind, Inspection, IsSame, Rules, Stamp};
-pub(crate) use self::service::{Flaw, HasKey, Mismatch, NeedsVersion, Spool, Steps};
+pub(crate) use self::service::{Flaw, HasKey, Mismatch, NeedsVersion, Spool, StepCounter};
 pub(crate) use self::shared::{
-    AnyReplica, ComparedCopy, SharedReplica, Summary, guarded, while_opening,
+    AnyReplica, ComparedCopy, SharedReplica, StateSummary, guarded, while_opening,
 };
 pub(crate) use self::state::Owner;
-pub(crate) use self::streaming::{Pace, pause_after};
+pub(crate) use self::streaming::{SnapshotPacer, pause_after};
 
 /// A state machine that keeps its state in memory.
 ///

@@ -39,7 +39,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot::Sender;
 
-use self::event::{Call, Done, Effect, Event, Job, Outcome, Process, Request};
+use self::event::{Call, CallerRequest, Done, Effect, Event, Job, JobOutcome, Process};
 use self::flow::FlowParts;
 use self::linger::Linger;
 use self::placement::PlacementParts;
@@ -78,12 +78,12 @@ pub struct Engine {
     /// `None` as soon as this host belongs to a cluster.
     bootstrap: Option<Bootstrap>,
     /// The calls that wait until the first group runs. `None` afterwards.
-    backlog: Option<Vec<Request>>,
+    backlog: Option<Vec<CallerRequest>>,
     neighbors: Neighbors,
     members: MemberChanges,
     hand_over: HandOver,
     promise: OldPromise,
-    upgrade: upgrade::Record,
+    upgrade: upgrade::UpgradeRecord,
     /// The calls that wait until their changes of [`About`](crate::storage::About) are durable.
     storers: Vec<Sender<()>>,
     reporter: Reporter,
@@ -134,7 +134,7 @@ impl Engine {
             members: MemberChanges::new(),
             hand_over: HandOver::default(),
             promise: OldPromise::new(&settings, &storage, now),
-            upgrade: upgrade::Record::default(),
+            upgrade: upgrade::UpgradeRecord::default(),
             storers: Vec::new(),
             placement: PlacementParts::new(&storage, Arc::clone(&published)),
             reporter: Reporter::new(published),
@@ -216,7 +216,7 @@ impl Engine {
         if self.transport.starts.is_behind_by(1) {
             self.storage.store_last_starts(&self.transport.starts);
         }
-        jobs.push(Job::of(self.storage.job(LogJob::Close), Outcome::Log));
+        jobs.push(Job::of(self.storage.job(LogJob::Close), JobOutcome::Log));
         self.effects.extend(jobs.into_iter().map(Effect::Run));
         self.placement = PlacementParts::new(&self.storage, self.published());
         self.checkup = Checkup::default();
@@ -263,7 +263,7 @@ impl Process for Engine {
         // The most frequent events leave nothing for other parts.
         let is_data = matches!(
             event,
-            Event::Call(Call(Request::Read(..) | Request::Write(..)))
+            Event::Call(Call(CallerRequest::Read(..) | CallerRequest::Write(..)))
         );
         match event {
             Event::Call(Call(request)) => self.call(request),

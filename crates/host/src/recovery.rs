@@ -29,13 +29,15 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::agent::{Agent, AgentDone, Errand, RecoveryCall, Replicas, describe_cluster};
+pub(crate) use self::agent::{
+    Agent, AgentDone, Errand, LocalReplicas, RecoveryCall, describe_cluster,
+};
 pub(crate) use self::copies::is_last_piece;
 pub(crate) use self::procedure::{apply, plan};
 #[cfg(test)]
 pub(crate) use self::protocol::ReplicaPosition;
 pub(crate) use self::protocol::{
-    AddressedRequest, Copied, CopyRequest, EntryRange, Failure, Hosts, LeaderPosition, Outcome,
-    Pausing, Positions, Reply, Request, SessionId,
+    AddressedRequest, Copied, CopyRequest, EntryRange, Failure, HostClient, LeaderPosition,
+    Outcome, Pausing, Positions, RecoveryRequest, Reply, SessionId,
 };
 pub(crate) use self::single::recover_group;

@@ -23,7 +23,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::driver::Driver;
 use self::mailbox::Mailbox;
-use self::network::Network;
+use self::network::Sockets;
 use self::standby::Standby;
 use self::tls::Tls;
 use self::workers::{APPLY_THREAD, SAVE_THREAD, STACK_BYTES, Workers};
@@ -95,7 +95,7 @@ pub(crate) fn start(
         let parts = new_runtime().and_then(|runtime| {
             let (events, appliers) = (mailbox.sender.clone(), engine.apply_threads());
             let workers = Workers::start(runtime.handle().clone(), events, appliers)?;
-            let network = Network::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
+            let network = Sockets::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
             listener.map(|it| network.listen(it)).transpose()?;
             Ok((runtime, workers, network))
         });
@@ -130,7 +130,7 @@ impl Environment for Blocking {
         let tls = self.0.clone();
         let run = move || {
             let (runtime, mut mailbox) = (new_runtime()?, Mailbox::new());
-            let network = Network::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
+            let network = Sockets::new(runtime.handle().clone(), mailbox.sender.clone(), tls);
             let mut driver = Driver::new(process, &mut mailbox.events, &network, &runtime);
             runtime.block_on(driver.drive(|_| None::<()>, None));
             Ok(())

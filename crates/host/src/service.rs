@@ -10,7 +10,7 @@
 //! 5. `consistency` compares the replies with those of the other replicas, with the help of `equality`. It also provides the stamps.
 //!
 //! `snapshot` encodes the whole state, and checks that it comes back. For a large one, it compares only a `fingerprint`.
-//! `effects` is the work that follows a command outside of the state.
+//! `effects` is the work that follows a command outside of the state. `own_types` decodes the messages of the host itself.
 
 mod bounds;
 pub(crate) mod consistency;
@@ -21,6 +21,7 @@ mod equality;
 mod fingerprint;
 pub(crate) mod format;
 mod keys;
+pub(crate) mod own_types;
 pub(crate) mod reading;
 mod served;
 pub(crate) mod sets;
@@ -36,7 +37,8 @@ use serde::de::DeserializeOwned;
 
 pub use self::bounds::Bounds;
 pub(crate) use self::consistency::{
-    CheckResult, Checks, Checksum, Clocks, Condition, Due, KindVersion, Likeness, Moment, Progress,
+    CheckResult, Checks, Checksum, Clocks, Condition, Due, KindVersion, LeaderProgress, Likeness,
+    Moment,
 };
 pub use self::effects::{EffectId, Effects, Work};
 pub use self::envelope::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};

@@ -1,9 +1,12 @@
-//! Collections of which each group has some. Most of them stay tiny, and the usual room for four elements would waste memory.
+//! Collections that need little memory, or little machine code.
 //!
-//! `id_map` is for the collections that have an element for each group.
+//! Each group has some collections. Most of them stay tiny, and the usual room for four elements would waste memory. `id_map` is for the
+//! collections that have an element for each group. `sorted_map` and `sort` keep the build short.
 
 mod id_map;
 mod rare;
+mod sort;
+mod sorted_map;
 
 use std::collections::VecDeque;
 
@@ -11,6 +14,8 @@ use litemap::LiteMap;
 
 pub(crate) use self::id_map::{Id, IdMap, IdSet};
 pub(crate) use self::rare::Rare;
+pub(crate) use self::sort::{sort_by, sort_by_key};
+pub(crate) use self::sorted_map::SortedMap;
 
 /// Up to this number of elements, a collection has no unused room.
 const FEW: usize = 4;

@@ -21,7 +21,7 @@ pub(crate) mod pieces;
 pub(crate) mod reach;
 mod writer;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,13 +36,13 @@ pub(crate) use self::group::{
     write_version,
 };
 pub(crate) use self::hold::{Hold, read_hold, write_hold};
-use self::host::Others;
+use self::host::PeerRecordWriter;
 pub(crate) use self::host::{
     About, HostDirectory, Random, RestoreStage, read_about, read_acted, write_acted, write_fence,
     write_outdated,
 };
 pub(crate) use self::reach::{EntryId, Reach, entries_from, later_entries, reaches, take_over};
-pub(crate) use self::writer::{LogJob, LogReport, Writer};
+pub(crate) use self::writer::{LogJob, LogReport, LogWriter};
 use self::writer::{LogOutcome, LogState};
 use crate::clock::Tick;
 use crate::files::AnyFiles;
@@ -52,6 +52,7 @@ use crate::journal::{Journal, LogLine};
 use crate::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, HostId, ReplicaKey, Starts};
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::snapshots::Snapshots;
 use crate::status::problem::Problem;
 use crate::tuning::LOGGED_WRITE;
@@ -111,12 +112,12 @@ pub(crate) struct Storage {
     pub(crate) about: About,
     log: GroupLog<AnyFiles>,
     pub(crate) snapshots: Arc<Snapshots<AnyFiles>>,
-    pub(crate) writer: Arc<Writer>,
+    pub(crate) writer: Arc<LogWriter>,
     /// The changes of the current round.
     pub(crate) batch: Batch,
     reports: Vec<Written>,
     /// The holds that are not durable yet.
-    holds: BTreeMap<GroupId, Hold>,
+    holds: SortedMap<GroupId, Hold>,
     /// The size and the reports of each batch that the writer has received and not written yet.
     unwritten: VecDeque<(u64, Vec<Written>)>,
     unwritten_bytes: u64,
@@ -132,7 +133,7 @@ pub(crate) struct Storage {
     cleans_early: bool,
     /// Whether writes wait for room. False if they would wait forever, because the entries of stuck groups cannot be moved.
     pub(crate) is_limited: bool,
-    others: Others,
+    others: PeerRecordWriter,
     jobs: Vec<LogJob>,
     now: Tick,
     /// The error of the last write, and the tick of the next attempt.
@@ -184,7 +185,7 @@ impl Storage {
             snapshots: Arc::new(snapshots.clone()),
             state: LogState::of(&log),
             scarce_bytes: None,
-            writer: Arc::new(Writer::new(log, snapshots)),
+            writer: Arc::new(LogWriter::new(log, snapshots)),
             // The last run may have had a higher limit.
             grown_bytes: u64::from(settings.may_log_grow) * (size_bytes / 10 * 9),
             cleans_early: false,
@@ -192,12 +193,12 @@ impl Storage {
             kept_bytes: settings.limits.kept_bytes,
             batch: Batch::default(),
             reports: Vec::new(),
-            holds: BTreeMap::new(),
+            holds: SortedMap::new(),
             unwritten: VecDeque::new(),
             unwritten_bytes: 0,
             accepted_bytes: 0,
             is_limited: true,
-            others: Others::default(),
+            others: PeerRecordWriter::default(),
             jobs: Vec::new(),
             now: Tick::START,
             write_failure: None,
@@ -307,7 +308,7 @@ impl Storage {
         }
     }
 
-    pub(crate) fn store_others(&mut self, starts: &Starts, features: &BTreeMap<HostId, Features>) {
+    pub(crate) fn store_others(&mut self, starts: &Starts, features: &SortedMap<HostId, Features>) {
         // Otherwise each restart of another host would add to the writes that wait for a sick disk.
         if self.is_hanging() || self.write_failure.is_some() {
             self.others.is_due = true;

@@ -13,7 +13,7 @@
 //!   of an earlier release.
 //! * `discovery` asks other hosts for their greetings before this host runs.
 //!
-//! The engine passes frames to [`Transport::send`] and events of the network to [`Transport::handle`]. It then collects [`Report`]s, and
+//! The engine passes frames to [`Transport::send`] and events of the network to [`Transport::handle`]. It then collects [`TransportEvent`]s, and
 //! finally the effects and jobs.
 
 mod admission;
@@ -38,7 +38,7 @@ mod tests;
 mod traffic;
 pub(crate) mod wire;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use std::time::Instant;
 
@@ -46,14 +46,14 @@ use almadia::{LogId, Message, NodeId};
 use bytes::Bytes;
 
 use self::admission::Inbound;
-use self::asking::Exchange;
-use self::comparing::{Compared, Comparing};
-use self::connections::{Connections, Notice};
-use self::lane::{Kind, Lane};
+use self::asking::RequestStream;
+use self::comparing::{Comparing, ComparisonStep};
+use self::connections::{Connections, LinkEvent};
+use self::lane::{Lane, LaneKind};
 use self::one_way::OneWay;
 use self::paths::PathTest;
 use self::receiving::{Appended, Receiving};
-use self::sending::{Offer, Piece, Sending};
+use self::sending::{OutgoingSnapshot, Piece, Sending};
 use self::streams::{Capture, Produced};
 use self::terms::AllTerms;
 use self::traffic::Measurements;
@@ -63,10 +63,11 @@ use crate::jobs::TypedJob;
 use crate::journal::Journal;
 use crate::log::GroupId;
 use crate::membership::{
-    ClusterId, FIRST_GROUP, Features, Fence, Greeting, HostId, Identity, Member, Members,
+    ClusterId, FIRST_GROUP, Features, Greeting, HostFence, HostId, Identity, Member, Members,
     ReplicaId, ReplicaKey, Start, Starts, known_host,
 };
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::status::SnapshotTransfer;
 use crate::status::problem::Problem;
 use crate::storage::HostDirectory;
@@ -85,7 +86,7 @@ pub(crate) use self::wire::{
 };
 
 /// Something that the engine has to process.
-pub(crate) enum Report {
+pub(crate) enum TransportEvent {
     Frame(HostId, Frame),
     /// The host at this address has answered with its greeting.
     Greeted(String, Box<Greeting>),
@@ -115,29 +116,29 @@ pub(crate) enum Report {
 }
 
 /// The result of a job.
-pub(crate) struct TransportResult(Done);
+pub(crate) struct TransportResult(TransferJobResult);
 
-enum Done {
+enum TransferJobResult {
     Read(Piece),
     Produced(Produced),
     StreamDropped(GroupId),
     Appended(Appended),
-    Compared(Compared),
+    Compared(ComparisonStep),
 }
 
-type Job = TypedJob<TransportResult>;
+type TransportJob = TypedJob<TransportResult>;
 
-fn job(work: impl FnOnce() -> Option<Done> + Send + 'static) -> Job {
+fn job(work: impl FnOnce() -> Option<TransferJobResult> + Send + 'static) -> TransportJob {
     TypedJob::background(|| work().map(TransportResult))
 }
 
 /// The part that serves a link.
 enum Role {
     Greeting(String),
-    Lane(HostId, Kind),
+    Lane(HostId, LaneKind),
     Sending(HostId),
-    Asking(HostId, Exchange),
-    Asked(Exchange),
+    Asking(HostId, RequestStream),
+    Asked(RequestStream),
     Inbound(Inbound),
     Receiving,
     Comparing,
@@ -170,10 +171,10 @@ pub(crate) struct Transport {
     /// The last start of each other host. From it, this host notices if a host starts with an old copy of its directory.
     pub(crate) starts: Starts,
     /// The features that each other host has announced last.
-    pub(crate) features: BTreeMap<HostId, Features>,
+    pub(crate) features: SortedMap<HostId, Features>,
     own_features: Features,
     terms: AllTerms,
-    fence: Option<Fence>,
+    fence: Option<HostFence>,
     start: Start,
     /// The address at which other hosts reach this host. If the host reaches itself at a listed address, it is that one.
     address: Option<String>,
@@ -181,11 +182,11 @@ pub(crate) struct Transport {
     /// name no other host.
     callers: Option<BTreeSet<String>>,
     /// The hosts of other clusters that have called this one: their addresses, their clusters and the times.
-    strangers: BTreeMap<String, (ClusterId, Duration)>,
-    path_tests: BTreeMap<HostId, PathTest>,
+    strangers: SortedMap<String, (ClusterId, Duration)>,
+    path_tests: SortedMap<HostId, PathTest>,
     connections: Connections,
-    roles: BTreeMap<Link, Role>,
-    peers: BTreeMap<HostId, Peer>,
+    roles: SortedMap<Link, Role>,
+    peers: SortedMap<HostId, Peer>,
     /// The peers whose lanes have new frames.
     written: Vec<HostId>,
     /// The links on which marks wait for their receipts.
@@ -198,10 +199,10 @@ pub(crate) struct Transport {
     /// The failed transfers that were not reported yet, and the time for their report.
     failed: VecDeque<(Duration, Transferred)>,
     /// The last error of the transfers with each replica, and its time.
-    transfer_errors: BTreeMap<(GroupId, ReplicaId), (String, Duration)>,
+    transfer_errors: SortedMap<(GroupId, ReplicaId), (String, Duration)>,
     /// The time of the next check of the TLS files. `None` without TLS, and during a check.
     next_reload: Option<Duration>,
-    reports: VecDeque<Report>,
+    reports: VecDeque<TransportEvent>,
     journal: Journal,
 }
 
@@ -227,11 +228,11 @@ impl Transport {
             start: directory.start,
             address: settings.address(),
             callers: takes_calls.then(BTreeSet::new),
-            strangers: BTreeMap::new(),
-            path_tests: BTreeMap::new(),
+            strangers: SortedMap::new(),
+            path_tests: SortedMap::new(),
             connections: Connections::new(settings),
-            roles: BTreeMap::new(),
-            peers: BTreeMap::new(),
+            roles: SortedMap::new(),
+            peers: SortedMap::new(),
             written: Vec::new(),
             marked: Vec::new(),
             instant: None,
@@ -244,7 +245,7 @@ impl Transport {
             receiving: Receiving::new(snapshots(), buffer_bytes, settings.limits.receiving),
             comparing: Comparing::new(directory.log.group(FIRST_GROUP)),
             failed: VecDeque::new(),
-            transfer_errors: BTreeMap::new(),
+            transfer_errors: SortedMap::new(),
             next_reload: settings.has_tls.then_some(RELOAD_INTERVAL),
             reports: VecDeque::new(),
             journal: settings.journal.clone(),
@@ -324,13 +325,13 @@ impl Transport {
         {
             return;
         }
-        let kind = Kind::of(&frame);
+        let kind = LaneKind::of(&frame);
         self.continue_test(to);
         if self.is_blocked(to) {
             return self.lose(to, kind);
         }
         let peer = self.peers.entry(to).or_default();
-        let instant = self.instant.filter(|_| kind == Kind::Data);
+        let instant = self.instant.filter(|_| kind == LaneKind::Data);
         peer.mark(instant, Budget::takes_probe);
         let lane = &mut peer.lanes[kind as usize];
         // The next link can lead to an earlier release, which would close it.
@@ -360,10 +361,10 @@ impl Transport {
     pub(crate) fn room(&mut self, to: HostId) -> u64 {
         let peer = self.peers.entry(self.known(to.member())).or_default();
         // The other half is for their encoding.
-        peer.lanes[Kind::Data as usize].room(&self.connections) / 2
+        peer.lanes[LaneKind::Data as usize].room(&self.connections) / 2
     }
 
-    fn lane(&mut self, to: HostId, kind: Kind) -> &mut Lane {
+    fn lane(&mut self, to: HostId, kind: LaneKind) -> &mut Lane {
         &mut self.peers.entry(to).or_default().lanes[kind as usize]
     }
 
@@ -376,26 +377,26 @@ impl Transport {
         u64::from(self.start.count) << 32 | u64::from(losses)
     }
 
-    fn lose(&mut self, to: HostId, kind: Kind) {
+    fn lose(&mut self, to: HostId, kind: LaneKind) {
         self.peers.entry(to).or_default().has_lost = true;
-        if !std::mem::replace(&mut self.lane(to, kind).is_lost, true) && kind == Kind::Data {
-            self.reports.push_back(Report::Unreachable(to));
+        if !std::mem::replace(&mut self.lane(to, kind).is_lost, true) && kind == LaneKind::Data {
+            self.reports.push_back(TransportEvent::Unreachable(to));
         }
     }
 
-    fn regain(&mut self, to: HostId, kind: Kind) {
+    fn regain(&mut self, to: HostId, kind: LaneKind) {
         if !self.is_blocked(to)
             && std::mem::take(&mut self.lane(to, kind).is_lost)
-            && kind == Kind::Data
+            && kind == LaneKind::Data
         {
-            self.reports.push_back(Report::Reachable(to));
+            self.reports.push_back(TransportEvent::Reachable(to));
         }
     }
 
-    /// Sends an `InstallSnapshot` message together with the snapshot file. A [`Report::SnapshotSent`] follows. The receiver gets
+    /// Sends an `InstallSnapshot` message together with the snapshot file. A [`TransportEvent::SnapshotSent`] follows. The receiver gets
     /// `last_child` in its [`Announcement`].
     pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message, last_child: GroupId) {
-        self.offer(Offer {
+        self.offer(OutgoingSnapshot {
             key,
             message,
             last_child,
@@ -404,7 +405,7 @@ impl Transport {
     }
 
     /// Like [`send_snapshot`](Self::send_snapshot), but replaces the snapshot in the message by the result of `capture`. Returns false if the
-    /// transfer continues an earlier stream. Otherwise a [`Report::StreamDropped`] follows too.
+    /// transfer continues an earlier stream. Otherwise a [`TransportEvent::StreamDropped`] follows too.
     pub(crate) fn stream_snapshot(
         &mut self,
         key: ReplicaKey,
@@ -412,7 +413,7 @@ impl Transport {
         capture: Capture,
     ) -> bool {
         let (id, is_new) = self.sending.streams.open(key.group, &message, capture);
-        self.offer(Offer {
+        self.offer(OutgoingSnapshot {
             key,
             message,
             last_child: GroupId::NONE,
@@ -421,7 +422,7 @@ impl Transport {
         is_new
     }
 
-    fn offer(&mut self, offer: Offer) {
+    fn offer(&mut self, offer: OutgoingSnapshot) {
         self.failed
             .retain(|(_, it)| (it.key, it.to) != (offer.key, offer.message.to));
         self.sending.offer(offer, &mut self.connections);
@@ -430,7 +431,7 @@ impl Transport {
     /// Ends the streams of a group whose replica has another role or term. Its state could soon contain entries that a later leader has
     /// committed, and these must not travel with the old term.
     pub(crate) fn cancel_streams(&mut self, group: GroupId) {
-        let is_stream = |it: &Offer| it.key.group == group && it.stream.is_some();
+        let is_stream = |it: &OutgoingSnapshot| it.key.group == group && it.stream.is_some();
         if self.sending.streams.close_group(group) {
             self.sending.cancel(is_stream, &mut self.connections);
         }
@@ -452,11 +453,19 @@ impl Transport {
 
     pub(crate) fn finished(&mut self, TransportResult(done): TransportResult) {
         match done {
-            Done::Read(piece) => self.sending.was_read(piece, &mut self.connections),
-            Done::Produced(produced) => self.sending.was_produced(produced, &mut self.connections),
-            Done::StreamDropped(group) => self.reports.push_back(Report::StreamDropped(group)),
-            Done::Appended(appended) => self.receiving.was_written(appended, &mut self.connections),
-            Done::Compared(compared) => self.comparing.was_read(compared, &mut self.connections),
+            TransferJobResult::Read(piece) => self.sending.was_read(piece, &mut self.connections),
+            TransferJobResult::Produced(produced) => {
+                self.sending.was_produced(produced, &mut self.connections)
+            }
+            TransferJobResult::StreamDropped(group) => {
+                self.reports.push_back(TransportEvent::StreamDropped(group))
+            }
+            TransferJobResult::Appended(appended) => {
+                self.receiving.was_written(appended, &mut self.connections)
+            }
+            TransferJobResult::Compared(compared) => {
+                self.comparing.was_read(compared, &mut self.connections)
+            }
         }
     }
 
@@ -490,8 +499,11 @@ impl Transport {
         self.receiving.tick(is_open, &mut self.connections);
         self.comparing.tick(&mut self.connections);
         while self.failed.front().is_some_and(|it| it.0 <= now) {
-            self.reports
-                .extend(self.failed.pop_front().map(|it| Report::SnapshotSent(it.1)));
+            self.reports.extend(
+                self.failed
+                    .pop_front()
+                    .map(|it| TransportEvent::SnapshotSent(it.1)),
+            );
         }
         self.transfer_errors
             .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
@@ -502,18 +514,18 @@ impl Transport {
     }
 
     /// Returns the next report.
-    pub(crate) fn next_report(&mut self, accepts: Accepts<'_>) -> Option<Report> {
+    pub(crate) fn next_report(&mut self, accepts: Accepts<'_>) -> Option<TransportEvent> {
         loop {
             self.collect_outcomes();
             if let Some(report) = self.reports.pop_front() {
                 return Some(report);
             }
             match self.connections.notices.pop_front()? {
-                Notice::Called(link, hello) => self.called(link, &hello),
-                Notice::Answered(link, address, answer) => self.answered(link, address, *answer),
-                Notice::Received(link) => self.received(link, accepts),
-                Notice::Sent(link) => self.sent(link),
-                Notice::Ended(link) => self.ended(link),
+                LinkEvent::Called(link, hello) => self.called(link, &hello),
+                LinkEvent::Answered(link, address, answer) => self.answered(link, address, *answer),
+                LinkEvent::Received(link) => self.received(link, accepts),
+                LinkEvent::Sent(link) => self.sent(link),
+                LinkEvent::Ended(link) => self.ended(link),
             }
         }
     }
@@ -527,7 +539,8 @@ impl Transport {
                 self.failed.push_back((now + TRANSFER_BACKOFF, outcome));
             } else {
                 self.transfer_errors.remove(&name);
-                self.reports.push_back(Report::SnapshotSent(outcome));
+                self.reports
+                    .push_back(TransportEvent::SnapshotSent(outcome));
             }
         }
         while let Some((group, from, result)) = self.receiving.outcomes.pop() {
@@ -535,12 +548,13 @@ impl Transport {
                 Ok(message) => {
                     self.transfer_errors.remove(&(group, from.member()));
                     self.reports
-                        .push_back(Report::Frame(from, Frame::Message(group, message)));
+                        .push_back(TransportEvent::Frame(from, Frame::Message(group, message)));
                 }
                 Err(error) => {
                     let failure = (error.to_string(), now);
                     self.transfer_errors.insert((group, from.member()), failure);
-                    self.reports.push_back(Report::SnapshotRefused(group));
+                    self.reports
+                        .push_back(TransportEvent::SnapshotRefused(group));
                 }
             }
         }
@@ -602,7 +616,7 @@ impl Transport {
             Some(Role::Asking(_, exchange)) if exchange.is_spare => {}
             Some(Role::Asking(..)) => self
                 .reports
-                .push_back(Report::Replied(link, Err(NoReply::Silence))),
+                .push_back(TransportEvent::Replied(link, Err(NoReply::Silence))),
             Some(Role::Lane(..) | Role::Greeting(_) | Role::Inbound(_) | Role::Asked(_)) | None => {
             }
         }
@@ -616,10 +630,10 @@ impl Transport {
             peer.mark(self.instant, Budget::takes_mark);
             let is_tested =
                 peer.one_way.is_heard && peer.one_way.since.is_some_and(|it| peer.heard > it);
-            for kind in [Kind::Data, Kind::Control] {
+            for kind in [LaneKind::Data, LaneKind::Control] {
                 if self
                     .lane(to, kind)
-                    .wants_link(now, is_tested && kind == Kind::Control)
+                    .wants_link(now, is_tested && kind == LaneKind::Control)
                 {
                     self.lane(to, kind).link =
                         Some(self.dial(to, Purpose::Frames, Role::Lane(to, kind)));

@@ -8,7 +8,7 @@ use super::Admin;
 use super::placement::Placement;
 use super::replicated::Replicated;
 use crate::machine::Machine;
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::status::Status;
 use crate::storage::About;
 
@@ -63,7 +63,7 @@ impl Admin {
         let change = Box::new(|it: &mut About| drop(sender.send(change(it))));
         self.0
             .host
-            .ask(|it| Request::Store(change, it))
+            .ask(|it| CallerRequest::Store(change, it))
             .await
             .ok()?;
         result.await.ok()

@@ -24,9 +24,9 @@ pub struct BackupFile {
 }
 
 /// A reader with a position of its own. The file stays the same, even if a later backup takes its name.
-struct Shared(Arc<File>, u64);
+struct SharedFileReader(Arc<File>, u64);
 
-impl Read for Shared {
+impl Read for SharedFileReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0
             .read_at(buffer, self.1)
@@ -34,7 +34,7 @@ impl Read for Shared {
     }
 }
 
-impl Seek for Shared {
+impl Seek for SharedFileReader {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let SeekFrom::Start(offset) = to else {
             return Err(io::ErrorKind::Unsupported.into());
@@ -120,7 +120,7 @@ impl BackupFile {
 
     fn scan(file: File) -> Result<Self, BackupError> {
         let file = Arc::new(file);
-        Archive::new(move || Ok(Box::new(Shared(Arc::clone(&file), 0)))).map(Self::from)
+        Archive::new(move || Ok(Box::new(SharedFileReader(Arc::clone(&file), 0)))).map(Self::from)
     }
 
     /// Writes the backup into a stream. With the [id](crate::GroupBackup::id) of a group, writes a partial backup with only this group.

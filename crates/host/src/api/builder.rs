@@ -34,7 +34,7 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 pub struct HostBuilder {
     settings: Settings,
     listener: Option<io::Result<TcpListener>>,
-    tls: Option<tls::Files>,
+    tls: Option<tls::TlsFiles>,
     is_insecure: bool,
     has_incomplete_tls: bool,
     /// Whether a `Config` lists addresses that are all empty.
@@ -348,7 +348,7 @@ impl HostBuilder {
         key: impl Into<PathBuf>,
         authority: impl Into<PathBuf>,
     ) -> Self {
-        let files = tls::Files {
+        let files = tls::TlsFiles {
             certificate: certificate.into(),
             key: key.into(),
             authority: authority.into(),

@@ -6,7 +6,7 @@ use std::pin::pin;
 use super::Admin;
 use super::timeout::{race, within};
 use crate::checkup::CheckupRequest;
-use crate::checkup::local::{Scope, UnreadyGroup};
+use crate::checkup::local::{InspectionScope, UnreadyGroup};
 use crate::log::GroupId;
 use crate::placement::ReadRequest;
 use crate::status::Verification;
@@ -17,7 +17,7 @@ const LATE: &str = "its comparison has not ended in time. Try again";
 
 /// The group to compare: through its replica on this host, or through its leader.
 #[derive(Clone, Copy)]
-pub(super) enum Compared<'a> {
+pub(super) enum ComparedGroup<'a> {
     Local(GroupId),
     Placed(GroupId, &'a str),
 }
@@ -50,8 +50,8 @@ impl Admin {
             });
             group_name = name.await.map_err(|it| it.to_string())?;
             self.compare_if_possible(match &group_name {
-                Some(name) => Compared::Placed(GroupId(group), name),
-                None => Compared::Local(GroupId(group)),
+                Some(name) => ComparedGroup::Placed(GroupId(group), name),
+                None => ComparedGroup::Local(GroupId(group)),
             })
             .await
         };
@@ -63,7 +63,7 @@ impl Admin {
         })
     }
 
-    async fn compare_if_possible(&self, group: Compared<'_>) -> Result<Verification, String> {
+    async fn compare_if_possible(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
         let obstacle = self.check_up(CheckupRequest::MayCompareChecksums).await;
         obstacle.map_err(|_| "this host has stopped")??;
         let found = race(self.compare(group), async {
@@ -77,7 +77,7 @@ impl Admin {
     }
 
     /// Returns the reason when a group has answered no read for some time. A comparison would wait forever then.
-    pub(super) async fn failure_of(&self, group: Compared<'_>) -> String {
+    pub(super) async fn failure_of(&self, group: ComparedGroup<'_>) -> String {
         loop {
             self.sleep(ELECTION_TICKS).await;
             if let Err(reason) = self.wait_for_read(group).await {
@@ -86,12 +86,12 @@ impl Admin {
         }
     }
 
-    async fn compare(&self, group: Compared<'_>) -> Result<Verification, String> {
+    async fn compare(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
         match group {
-            Compared::Placed(id, name) => {
+            ComparedGroup::Placed(id, name) => {
                 self.0.verify(id, name).await.map_err(|it| it.to_string())
             }
-            Compared::Local(id) => {
+            ComparedGroup::Local(id) => {
                 let found = self.check_up(|it| CheckupRequest::Verify(id, it)).await;
                 let found = found.map_err(|_| "it does not exist, or does not run on this host")?;
                 let (mut found, status) = (found.map_err(|it| it.to_string())?, self.status());
@@ -103,9 +103,9 @@ impl Admin {
     }
 
     /// Waits for a limited time until the group answers a read.
-    async fn wait_for_read(&self, group: Compared<'_>) -> Result<(), String> {
+    async fn wait_for_read(&self, group: ComparedGroup<'_>) -> Result<(), String> {
         match group {
-            Compared::Placed(id, name) => {
+            ComparedGroup::Placed(id, name) => {
                 let patience = async {
                     self.sleep(VERIFY_PATIENCE).await;
                     Err("this host reaches no leader with a majority".to_owned())
@@ -117,10 +117,14 @@ impl Admin {
                 )
                 .await
             }
-            Compared::Local(id) => {
+            ComparedGroup::Local(id) => {
                 let mut waiting = [].into();
                 let ready = self
-                    .wait_for_groups(Scope::Only(vec![id]), &mut waiting, VERIFY_PATIENCE)
+                    .wait_for_groups(
+                        InspectionScope::Only(vec![id]),
+                        &mut waiting,
+                        VERIFY_PATIENCE,
+                    )
                     .await;
                 ready.map_err(|error| {
                     waiting

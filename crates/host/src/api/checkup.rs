@@ -8,19 +8,21 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{Receiver, Sender};
 
 use super::Admin;
-use super::checksums::Compared;
+use super::checksums::ComparedGroup;
 use super::timeout::{race, within};
 use crate::checkup::CheckupRequest;
-use crate::checkup::local::{GroupVerification, HostVerification, Inspected, NotReady, Scope};
+use crate::checkup::local::{
+    GroupVerification, HostVerification, Inspected, InspectionScope, NotReady,
+};
 use crate::checkup::stopping::StopCheck;
 use crate::error::WriteError;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP};
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::status::Verification;
 use crate::tuning::{MAX_INSPECTED, MAX_VERIFYING, VERIFY_PATIENCE};
 
-type Verified = Receiver<Result<Verification, WriteError>>;
+type PendingVerification = Receiver<Result<Verification, WriteError>>;
 
 /// Removes the groups whose reads succeed. Does not return while other groups remain.
 async fn complete_reads(waiting: &mut VecDeque<Inspected>) {
@@ -40,11 +42,11 @@ impl Admin {
         &self,
         request: impl FnOnce(Sender<T>) -> CheckupRequest,
     ) -> Receiver<T> {
-        let request = |caller| Request::CheckUp(Box::new(request(caller)));
+        let request = |caller| CallerRequest::CheckUp(Box::new(request(caller)));
         self.0.host.ask(request)
     }
 
-    async fn inspect(&self, scope: Scope) -> Result<Vec<Inspected>, WriteError> {
+    async fn inspect(&self, scope: InspectionScope) -> Result<Vec<Inspected>, WriteError> {
         let found = self.check_up(|it| CheckupRequest::Inspect(scope, it)).await;
         found.map_err(|_| WriteError::Stopped)
     }
@@ -67,7 +69,7 @@ impl Admin {
         let roll = self
             .0
             .host
-            .request(|it| Request::CheckUp(Box::new(CheckupRequest::RollCall(it))));
+            .request(|it| CallerRequest::CheckUp(Box::new(CheckupRequest::RollCall(it))));
         let roll = within(self.0.timeout, pin!(roll), WriteError::TimedOut).await;
         roll?.judge(&members)
     }
@@ -107,16 +109,17 @@ impl Admin {
         ticks: u64,
     ) -> Result<(), WriteError> {
         for id in [FIRST_GROUP, CATALOG] {
-            self.wait_for_groups(Scope::Only(vec![id]), waiting, ticks)
+            self.wait_for_groups(InspectionScope::Only(vec![id]), waiting, ticks)
                 .await?;
         }
-        self.wait_for_groups(Scope::Further, waiting, ticks).await
+        self.wait_for_groups(InspectionScope::Further, waiting, ticks)
+            .await
     }
 
     /// Gives up after this number of ticks in which no group has become ready. `waiting` then has the remaining ones.
     pub(super) async fn wait_for_groups(
         &self,
-        scope: Scope,
+        scope: InspectionScope,
         waiting: &mut VecDeque<Inspected>,
         ticks: u64,
     ) -> Result<(), WriteError> {
@@ -143,7 +146,7 @@ impl Admin {
             let kept = turn.len();
             waiting.extend(turn);
             ticked = published.ticked.notified();
-            let again = self.inspect(Scope::Only(stuck)).await?;
+            let again = self.inspect(InspectionScope::Only(stuck)).await?;
             let turn = waiting.split_off(waiting.len() - kept).into_iter();
             waiting.extend(turn.filter(|it| it.read.is_some()).chain(again));
             waited = if waiting.len() < before {
@@ -176,7 +179,7 @@ impl Admin {
         }
         let failed: BTreeSet<GroupId> = unready.iter().map(|it| it.id).collect();
         found.unready = unready.into_iter().map(Inspected::unready).collect();
-        let mut groups = self.inspect(Scope::List).await?;
+        let mut groups = self.inspect(InspectionScope::List).await?;
         groups.retain(|it| !failed.contains(&it.id));
         if failed.contains(&FIRST_GROUP) || failed.contains(&CATALOG) {
             groups.clear();
@@ -206,13 +209,13 @@ impl Admin {
     async fn conclude(
         &self,
         mut group: Inspected,
-        verified: Verified,
+        verified: PendingVerification,
         found: &mut HostVerification,
     ) -> Result<(), WriteError> {
         let id = group.id;
         let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
         let call = race(verified, async {
-            self.failure_of(Compared::Local(id)).await;
+            self.failure_of(ComparedGroup::Local(id)).await;
             Err(WriteError::TimedOut)
         });
         match within(self.0.timeout, pin!(call), WriteError::TimedOut).await {
@@ -223,7 +226,7 @@ impl Admin {
             }),
             Err(WriteError::NotCompared) => {}
             Err(WriteError::NeedsUpgrade) => return Err(WriteError::NeedsUpgrade),
-            Err(error) => match self.inspect(Scope::Only(vec![id])).await?.pop() {
+            Err(error) => match self.inspect(InspectionScope::Only(vec![id])).await?.pop() {
                 Some(now) if now.read.is_none() => found.unready.push(now.unready()),
                 // The group was deleted, or has moved.
                 None if error == WriteError::Stopped => {}

@@ -12,7 +12,7 @@ use super::Host;
 use super::timeout::{race, within};
 use crate::log::GroupId;
 use crate::machine::Backup;
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::placement::{
     Description, Order, Orderer, Outlook, PlacementError, PlacementReport, PlacementRequest,
     ReadRequest, Record, decode_verification,
@@ -20,7 +20,7 @@ use crate::placement::{
 use crate::status::Verification;
 use crate::tuning::{ELECTION_TICKS, RISE_TICKS};
 
-pub(super) type Outcome<T> = Result<T, PlacementError>;
+pub(super) type PlacementResult<T> = Result<T, PlacementError>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Client {
@@ -34,7 +34,9 @@ struct Quit<'a>(&'a Host, GroupId);
 impl Drop for Quit<'_> {
     fn drop(&mut self) {
         self.0
-            .send(Request::Place(Box::new(PlacementRequest::Quit(self.1))));
+            .send(CallerRequest::Place(Box::new(PlacementRequest::Quit(
+                self.1,
+            ))));
     }
 }
 
@@ -46,15 +48,18 @@ impl Client {
         }
     }
 
-    pub(super) async fn in_time<T>(&self, call: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    pub(super) async fn in_time<T>(
+        &self,
+        call: impl Future<Output = PlacementResult<T>>,
+    ) -> PlacementResult<T> {
         within(self.timeout, pin!(call), PlacementError::TimedOut).await
     }
 
     pub(super) async fn ask<T>(
         &self,
         request: impl FnOnce(Sender<T>) -> PlacementRequest,
-    ) -> Outcome<T> {
-        let request = |caller| Request::Place(Box::new(request(caller)));
+    ) -> PlacementResult<T> {
+        let request = |caller| CallerRequest::Place(Box::new(request(caller)));
         let answer = self.host.ask(request).await;
         answer.map_err(|_| PlacementError::Stopped)
     }
@@ -64,7 +69,7 @@ impl Client {
         id: GroupId,
         name: &str,
         question: ReadRequest,
-    ) -> Outcome<Bytes> {
+    ) -> PlacementResult<Bytes> {
         let request = |caller| PlacementRequest::Ask(id, question, caller);
         let answer = self.in_time(self.ask(request)).await?;
         let answer = answer.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))?;
@@ -77,14 +82,14 @@ impl Client {
         id: GroupId,
         name: &str,
         question: ReadRequest,
-    ) -> Outcome<Bytes> {
+    ) -> PlacementResult<Bytes> {
         let quit = Quit(&self.host, id);
         let answer = self.ask_leader(id, name, question).await?;
         mem::forget(quit);
         Ok(answer)
     }
 
-    pub(super) async fn verify(&self, id: GroupId, name: &str) -> Outcome<Verification> {
+    pub(super) async fn verify(&self, id: GroupId, name: &str) -> PlacementResult<Verification> {
         let answer = self.ask_patiently(id, name, ReadRequest::Verify).await?;
         let unknown = || PlacementError::Machine("the result has an unknown format".to_owned());
         decode_verification(&answer).ok_or_else(unknown)
@@ -94,7 +99,7 @@ impl Client {
     pub(super) async fn watch<T: Send + 'static>(
         &self,
         condition: impl Fn(&Outlook<'_>) -> Option<T> + Send + 'static,
-    ) -> Outcome<T> {
+    ) -> PlacementResult<T> {
         self.ask(|caller| {
             let mut caller = Some(caller);
             PlacementRequest::Watch(Box::new(move |outlook| {
@@ -113,7 +118,7 @@ impl Client {
         &self,
         id: GroupId,
         condition: fn(&Record) -> bool,
-    ) -> Outcome<bool> {
+    ) -> PlacementResult<bool> {
         self.watch(move |it| match it.view.catalog.get(id) {
             Some(record) => condition(record).then_some(true),
             None => Some(false),
@@ -121,19 +126,21 @@ impl Client {
         .await
     }
 
-    pub(super) async fn is_enabled(&self) -> Outcome<bool> {
+    pub(super) async fn is_enabled(&self) -> PlacementResult<bool> {
         self.watch(|it| Some(it.is_enabled)).await
     }
 
     /// Waits until this host has applied all changes of the first group that have returned.
-    pub(super) async fn read_first_group(&self) -> Outcome<()> {
-        let read = self.host.ask(|reader| Request::Read(None, true, reader));
+    pub(super) async fn read_first_group(&self) -> PlacementResult<()> {
+        let read = self
+            .host
+            .ask(|reader| CallerRequest::Read(None, true, reader));
         let read = read.await.ok().and_then(Result::ok).map(drop);
         read.ok_or(PlacementError::Stopped)
     }
 
     /// Waits until the copy of the catalog contains all changes that have returned.
-    pub(super) async fn read(&self) -> Outcome<()> {
+    pub(super) async fn read(&self) -> PlacementResult<()> {
         if !self.is_enabled().await? {
             self.read_first_group().await?;
             if !self.is_enabled().await? {
@@ -145,7 +152,7 @@ impl Client {
     }
 
     /// Like [`read`](Self::read), but returns false if the catalog has no leader, or does not answer soon.
-    pub(super) async fn try_read(&self) -> Outcome<bool> {
+    pub(super) async fn try_read(&self) -> PlacementResult<bool> {
         let gives_up = self.watch(|it| {
             (it.is_enabled && (!it.has_leader || it.waited > ELECTION_TICKS)).then_some(false)
         });
@@ -153,7 +160,11 @@ impl Client {
     }
 
     /// Asks the hosts about one placed group. For the catalog, asks about all.
-    pub(super) async fn report(&self, of: GroupId, is_current: bool) -> Outcome<PlacementReport> {
+    pub(super) async fn report(
+        &self,
+        of: GroupId,
+        is_current: bool,
+    ) -> PlacementResult<PlacementReport> {
         let findings = self.ask(|it| PlacementRequest::Survey(of, it)).await?;
         let request = |caller| PlacementRequest::Report((of, findings, is_current), caller);
         self.ask(request).await
@@ -163,7 +174,7 @@ impl Client {
     pub(super) async fn attempt(
         &self,
         request: impl FnOnce(Orderer) -> PlacementRequest,
-    ) -> Outcome<Option<u64>> {
+    ) -> PlacementResult<Option<u64>> {
         self.read().await?;
         let id = self.ask(request).await??;
         if id.is_none() {
@@ -173,12 +184,12 @@ impl Client {
     }
 
     /// Returns the id of the group that the order has created or changed.
-    pub(super) async fn order(&self, order: Order) -> Outcome<GroupId> {
+    pub(super) async fn order(&self, order: Order) -> PlacementResult<GroupId> {
         self.order_result(order).await.map(GroupId)
     }
 
     /// Returns the result of the command of the catalog, which is a count for some orders.
-    pub(super) async fn order_result(&self, order: Order) -> Outcome<u64> {
+    pub(super) async fn order_result(&self, order: Order) -> PlacementResult<u64> {
         loop {
             let request = |caller| PlacementRequest::Order(order.clone(), caller);
             if let Some(result) = self.attempt(request).await? {
@@ -187,7 +198,7 @@ impl Client {
         }
     }
 
-    pub(super) async fn enable(&self) -> Outcome<()> {
+    pub(super) async fn enable(&self) -> PlacementResult<()> {
         if self.is_enabled().await? {
             return Ok(());
         }
@@ -197,7 +208,7 @@ impl Client {
     }
 
     /// A restored group begins with a snapshot of this program. After a rollback, the old one may be unable to read it.
-    pub(super) async fn wait_for_version(&self, about: &Description) -> Outcome<()> {
+    pub(super) async fn wait_for_version(&self, about: &Description) -> PlacementResult<()> {
         self.read().await?;
         let (kind, own) = (about.kind.clone(), self.host.kinds.version(&about.kind));
         let has_risen = self.watch(move |it| {
@@ -216,7 +227,7 @@ impl Client {
         &self,
         about: Description,
         backup: impl Fn() -> Backup,
-    ) -> Outcome<GroupId> {
+    ) -> PlacementResult<GroupId> {
         loop {
             let ((failure, mut reason), backup, about_group) =
                 (oneshot::channel(), backup(), about.clone());

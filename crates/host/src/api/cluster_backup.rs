@@ -13,7 +13,7 @@ use crate::backup::format::BackupSummary;
 use crate::backup::saving::{BackupProgress, Lister, Listing, save};
 use crate::error::backup::BackupError;
 use crate::membership::{CATALOG, FIRST_GROUP};
-use crate::recovery::Hosts;
+use crate::recovery::HostClient;
 use crate::runtime::block_on;
 use crate::tuning::ELECTION_TICKS;
 

@@ -12,15 +12,15 @@ use super::backup_file::BackupFile;
 use super::builder::HostBuilder;
 use super::cluster_backup::OnProgress;
 use super::replicated::Replicated;
-use super::restore::{Job, failed};
+use super::restore::{RestoreJob, failed};
 use super::timeout::race;
 use crate::backup::restore::prepare;
 use crate::backup::saving::BackupProgress;
 use crate::error::WriteError;
 use crate::error::backup::BackupError;
 use crate::machine::Machine;
-use crate::node::event::Request;
-use crate::placement::Purpose;
+use crate::node::event::CallerRequest;
+use crate::placement::ReservationPurpose;
 use crate::runtime::block_on;
 use crate::storage::RestoreStage;
 use crate::tuning::{ELECTION_TICKS, RESTORE_PATIENCE_TICKS};
@@ -101,7 +101,7 @@ impl<'a> ClusterRestore<'a> {
     /// any other error, and after a crash, call this again with the same directory. The hosts that have joined can also
     /// [continue the restore](Admin::restore).
     pub fn open<M: Machine>(self, machine: M) -> Result<Replicated<M>, BackupError> {
-        Job::new(self.backup)
+        RestoreJob::new(self.backup)
             .check_kinds(&self.builder.kinds())
             .map_err(failed)?;
         let archive = &self.backup.archive;
@@ -129,14 +129,14 @@ impl Admin {
         members: &[(String, bool)],
         mut progress: OnProgress<'_>,
     ) -> Result<(), BackupError> {
-        let (client, job, summary) = (&self.0, Job::new(backup), backup.summary());
+        let (client, job, summary) = (&self.0, RestoreJob::new(backup), backup.summary());
         if summary.has_placement {
             client.enable().await.map_err(failed)?;
             client.read().await.map_err(failed)?;
             // No host may join before the catalog has the names. A repetition must not bring back a restore that was given up.
-            let stage = client.host.ask(Request::RestoreStage).await;
+            let stage = client.host.ask(CallerRequest::RestoreStage).await;
             if stage.map_err(|_| BackupError::Stopped)? == RestoreStage::Begun {
-                job.reserve(client, Purpose::Cluster).await?;
+                job.reserve(client, ReservationPurpose::Cluster).await?;
                 self.reach(RestoreStage::Reserved).await?;
             }
         }
@@ -180,7 +180,7 @@ impl Admin {
 
     async fn fill_cluster(
         &self,
-        job: &Job<'_>,
+        job: &RestoreJob<'_>,
         mut progress: OnProgress<'_>,
     ) -> Result<(), BackupError> {
         job.fill(&self.0, &BTreeSet::new(), &mut progress).await?;

@@ -1,4 +1,4 @@
-//! The runner of effects. It reads the states that have changed, and calls the handler when the `Schedule` says so.
+//! The runner of effects. It reads the states that have changed, and calls the handler when the `EffectSchedule` says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
@@ -23,9 +23,9 @@ use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{Machine, SharedReplica, guarded};
 use crate::membership::FIRST_GROUP;
-use crate::node::event::Request;
-use crate::placement::{Inbox, PlacementError, PlacementRequest, Source};
-use crate::service::effects::schedule::{Limits, MAX_WINDOW, Schedule};
+use crate::node::event::CallerRequest;
+use crate::placement::{EffectSource, Inbox, PlacementError, PlacementRequest};
+use crate::service::effects::schedule::{EffectLimits, EffectSchedule, MAX_WINDOW};
 use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_call};
 
 /// The length to which a log message cuts the error of a handler.
@@ -37,15 +37,15 @@ const MAX_LOGGED_CHARS: usize = 500;
 #[must_use = "nothing happens before `run` is awaited or spawned"]
 pub struct EffectRunner<M> {
     client: Client,
-    groups: Groups,
-    limits: Limits,
+    groups: EffectSources,
+    limits: EffectLimits,
     time_limit: Duration,
     machine: PhantomData<fn() -> M>,
 }
 
-enum Groups {
+enum EffectSources {
     OfKind(String),
-    One(Source, WritePath),
+    One(EffectSource, WritePath),
 }
 
 /// How a runner sees its state machines. This is not part of the API.
@@ -101,20 +101,23 @@ where
 impl Placement {
     /// Returns a runner for the effects of all groups of a kind.
     pub fn effects<M: Machine>(&self, kind: impl Into<String>) -> EffectRunner<M> {
-        EffectRunner::new(&self.0, Groups::OfKind(kind.into()))
+        EffectRunner::new(&self.0, EffectSources::OfKind(kind.into()))
     }
 }
 
 impl<M: Machine> Replicated<M> {
     /// Returns a runner for the effects of this group.
     pub fn effects(&self) -> EffectRunner<M> {
-        let source = Source {
+        let source = EffectSource {
             id: self.target.map_or(FIRST_GROUP, |it| it.group),
             name: None,
             replica: Arc::clone(&self.replica) as _,
             status: Arc::clone(&self.status),
         };
-        EffectRunner::new(&self.client(), Groups::One(source, self.writes.clone()))
+        EffectRunner::new(
+            &self.client(),
+            EffectSources::One(source, self.writes.clone()),
+        )
     }
 }
 
@@ -151,12 +154,12 @@ impl<S: Effects> EffectRunner<Served<S>> {
     }
 }
 
-enum Event {
-    Changed(BTreeMap<GroupId, Source>),
+enum RunnerEvent {
+    Changed(BTreeMap<GroupId, EffectSource>),
     /// With the window of the list.
-    Listed(Source, BTreeSet<EffectId>, usize),
+    Listed(EffectSource, BTreeSet<EffectId>, usize),
     /// With a source, the attempt has not found its effect.
-    Ended(GroupId, EffectId, Option<Source>),
+    Ended(GroupId, EffectId, Option<EffectSource>),
     Ticked,
 }
 
@@ -169,7 +172,10 @@ async fn next_of<F: Future>(all: &mut FuturesUnordered<F>) -> F::Output {
 }
 
 /// Calls `read` with the state, while this host leads the group.
-async fn read_if_leading<M: Machine, R>(source: &Source, read: impl FnOnce(&M) -> R) -> Option<R> {
+async fn read_if_leading<M: Machine, R>(
+    source: &EffectSource,
+    read: impl FnOnce(&M) -> R,
+) -> Option<R> {
     let replica = Arc::clone(&source.replica).into_any();
     let replica = replica.downcast::<SharedReplica<M>>().ok()?;
     source.status.lock().is_leader.then_some(())?;
@@ -183,14 +189,14 @@ async fn read_if_leading<M: Machine, R>(source: &Source, read: impl FnOnce(&M) -
 }
 
 impl<M: Machine> EffectRunner<M> {
-    fn new(client: &Client, groups: Groups) -> Self {
+    fn new(client: &Client, groups: EffectSources) -> Self {
         Self {
             client: Client {
                 host: Arc::clone(&client.host),
                 timeout: None,
             },
             groups,
-            limits: Limits {
+            limits: EffectLimits {
                 total: 256,
                 per_group: 16,
                 max_pause: Duration::from_secs(60),
@@ -231,10 +237,10 @@ impl<M: Machine> EffectRunner<M> {
     #[doc(hidden)]
     pub async fn run_errands(self, errands: impl Errands<M>) -> Result<(), PlacementError> {
         let (host, inbox) = (&self.client.host, Arc::<Inbox>::default());
-        if let Groups::OfKind(kind) = &self.groups {
+        if let EffectSources::OfKind(kind) = &self.groups {
             host.kinds.check::<M>(kind)?;
             let request = PlacementRequest::Announce((kind.clone(), Arc::downgrade(&inbox)));
-            host.send(Request::Place(Box::new(request)));
+            host.send(CallerRequest::Place(Box::new(request)));
         }
         let work = race(self.follow(&inbox), self.work(&inbox, &errands));
         race(host.engine.ended(), work).await;
@@ -243,7 +249,7 @@ impl<M: Machine> EffectRunner<M> {
 
     /// Reports each change of a group that is not placed, until it ends.
     async fn follow(&self, inbox: &Inbox) {
-        let Groups::One(source, _) = &self.groups else {
+        let EffectSources::One(source, _) = &self.groups else {
             return pending().await;
         };
         loop {
@@ -258,9 +264,9 @@ impl<M: Machine> EffectRunner<M> {
 
     async fn work(&self, inbox: &Inbox, errands: &impl Errands<M>) {
         let (mut lists, mut attempts) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let mut schedule = Schedule::<Source>::new(self.limits);
+        let mut schedule = EffectSchedule::<EffectSource>::new(self.limits);
         // The groups whose effects are being listed. Those with a source have changed again meanwhile.
-        let mut listing = BTreeMap::<GroupId, Option<Source>>::new();
+        let mut listing = BTreeMap::<GroupId, Option<EffectSource>>::new();
         loop {
             let (ticked, now) = (self.client.host.published.ticked.notified(), self.now());
             while let Some((source, id, number)) = schedule.begin(now) {
@@ -269,24 +275,24 @@ impl<M: Machine> EffectRunner<M> {
             let has_pauses = schedule.has_pauses();
             let ticked = async {
                 match has_pauses {
-                    true => ticked.map(|()| Event::Ticked).await,
+                    true => ticked.map(|()| RunnerEvent::Ticked).await,
                     false => pending().await,
                 }
             };
             let ended = race(next_of(&mut attempts), next_of(&mut lists));
             let mut changed = Vec::new();
-            match race(ended, race(inbox.take().map(Event::Changed), ticked)).await {
-                Event::Changed(sources) => changed.extend(sources.into_values()),
-                Event::Listed(source, pending, window) => {
+            match race(ended, race(inbox.take().map(RunnerEvent::Changed), ticked)).await {
+                RunnerEvent::Changed(sources) => changed.extend(sources.into_values()),
+                RunnerEvent::Listed(source, pending, window) => {
                     changed.extend(listing.remove(&source.id).flatten());
                     schedule.found(source.id, source, &pending, window);
                 }
-                Event::Ended(group, id, doubted) => {
+                RunnerEvent::Ended(group, id, doubted) => {
                     schedule.end(group, id, self.now());
                     let doubted = doubted.or_else(|| schedule.outgrown(group).cloned());
                     changed.extend(doubted.filter(|it| !listing.contains_key(&it.id)));
                 }
-                Event::Ticked => {}
+                RunnerEvent::Ticked => {}
             }
             for source in changed {
                 match listing.get_mut(&source.id) {
@@ -300,17 +306,17 @@ impl<M: Machine> EffectRunner<M> {
         }
     }
 
-    async fn list(window: usize, source: Source, errands: &impl Errands<M>) -> Event {
+    async fn list(window: usize, source: EffectSource, errands: &impl Errands<M>) -> RunnerEvent {
         let pending = read_if_leading(&source, |it| errands.list(it, window)).await;
-        Event::Listed(source, pending.unwrap_or_default(), window)
+        RunnerEvent::Listed(source, pending.unwrap_or_default(), window)
     }
 
     async fn attempt(
         &self,
-        source: Source,
+        source: EffectSource,
         (id, attempt): (EffectId, u32),
         errands: &impl Errands<M>,
-    ) -> Event {
+    ) -> RunnerEvent {
         let (group, start) = (source.id, self.now());
         let late = async {
             while self.now() - start < self.time_limit {
@@ -322,7 +328,7 @@ impl<M: Machine> EffectRunner<M> {
         let panicked = |_| Some(Err("the handler has panicked".to_owned()));
         let carried_out = carried_out.catch_unwind();
         match race(carried_out.map(|it| it.unwrap_or_else(panicked)), late).await {
-            None => return Event::Ended(group, id, Some(source)),
+            None => return RunnerEvent::Ended(group, id, Some(source)),
             Some(Ok(())) => counter!("almadia_effects", "outcome" => "ok").increment(1),
             Some(Err(error)) => {
                 counter!("almadia_effects", "outcome" => "failed").increment(1);
@@ -341,13 +347,13 @@ impl<M: Machine> EffectRunner<M> {
                 }
             }
         }
-        Event::Ended(group, id, None)
+        RunnerEvent::Ended(group, id, None)
     }
 
     /// Returns `None` if the effect is no longer pending, or if this host no longer leads.
     async fn carry_out(
         &self,
-        source: &Source,
+        source: &EffectSource,
         (id, attempt): (EffectId, u32),
         errands: &impl Errands<M>,
     ) -> Option<Result<(), String>> {
@@ -359,8 +365,8 @@ impl<M: Machine> EffectRunner<M> {
             attempt,
         };
         let writes = match &self.groups {
-            Groups::OfKind(_) => &WritePath::placed(source.id),
-            Groups::One(_, writes) => writes,
+            EffectSources::OfKind(_) => &WritePath::placed(source.id),
+            EffectSources::One(_, writes) => writes,
         };
         let applied = async {
             let command = errands.handle(work).await?;

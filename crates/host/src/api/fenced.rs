@@ -13,7 +13,7 @@ use crate::error::{CallError, ReadError, WriteError};
 use crate::log::GroupId;
 use crate::machine::{Guard, Machine, Period, Replica};
 use crate::membership::FIRST_GROUP;
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::placement::{LeadershipEvents, Placeable, PlacementError, PlacementRequest};
 use crate::service::{Served, Service, decode_reply, encode_call};
 
@@ -80,7 +80,7 @@ impl<M: Machine> Replicated<M> {
     #[must_use]
     pub fn leadership_events(&self) -> LeadershipEvents {
         let (events, listener) = LeadershipEvents::new();
-        self.host.send(Request::Listen(listener));
+        self.host.send(CallerRequest::Listen(listener));
         events
     }
 

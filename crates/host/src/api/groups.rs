@@ -12,7 +12,7 @@ use crate::group::{OpenRequest, Opened};
 use crate::log::GroupId;
 use crate::machine::{Backup, Beginning, Machine, SharedReplica};
 use crate::membership::CATALOG;
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::runtime::block_on;
 
 /// Waits for a group that is being opened. If the caller gives up after the group has opened, closes the group again.
@@ -22,7 +22,7 @@ impl Drop for Awaited<'_> {
     fn drop(&mut self) {
         self.1.close();
         if let Ok(Ok((key, ..))) = self.1.try_recv() {
-            self.0.ask(|caller| Request::Abandon(key, caller));
+            self.0.ask(|caller| CallerRequest::Abandon(key, caller));
         }
     }
 }
@@ -120,7 +120,7 @@ impl<M: Machine> Replicated<M> {
     ) -> Result<Replicated<N>, OpenError> {
         let (group, replica) = (GroupId(id), Arc::new(SharedReplica::new(machine)));
         let open = |caller| {
-            Request::Open(Box::new(OpenRequest {
+            CallerRequest::Open(Box::new(OpenRequest {
                 group,
                 replica: replica.clone(),
                 beginning,
@@ -145,7 +145,7 @@ impl<M: Machine> Replicated<M> {
     /// If the id is that of the first group, or if this host stops.
     pub async fn close_group(&self, id: u64) -> Result<(), WriteError> {
         self.host
-            .request(|it| Request::Close(GroupId(id), it))
+            .request(|it| CallerRequest::Close(GroupId(id), it))
             .await
     }
 
@@ -160,7 +160,7 @@ impl<M: Machine> Replicated<M> {
     /// If there never was such a group, if a member runs a release that cannot delete groups, or if this host stops.
     pub async fn delete_group(&self, id: u64) -> Result<(), WriteError> {
         self.host
-            .request(|it| Request::Delete(GroupId(id), it))
+            .request(|it| CallerRequest::Delete(GroupId(id), it))
             .await
     }
 

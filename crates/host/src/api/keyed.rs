@@ -11,7 +11,7 @@ use super::timeout::within;
 use crate::error::CallError;
 use crate::error::WriteError;
 use crate::log::GroupId;
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::service::REFUSED;
 use crate::service::{Key, Service, decode_reply, encode_call};
 
@@ -24,7 +24,10 @@ impl Host {
         };
         if !self.published.has_bounds.load(Relaxed) && is_new() {
             // After an error, the write fails too.
-            drop(self.ask(|reader| Request::Read(None, true, reader)).await);
+            drop(
+                self.ask(|reader| CallerRequest::Read(None, true, reader))
+                    .await,
+            );
         }
         self.published.has_bounds.load(Relaxed)
     }

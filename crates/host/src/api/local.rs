@@ -10,7 +10,7 @@ use super::timeout::within;
 use crate::error::ReadError;
 use crate::log::GroupId;
 use crate::machine::{Delivery, Machine, Replica, SharedReplica};
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::placement::{LocalRead, Placeable};
 
 /// Calls `read` unless the state may not be shown yet. With a term, the state has to be from this term.
@@ -63,7 +63,7 @@ impl<M: Machine + Placeable> Placed<M> {
                         reader,
                     })
                 };
-                let found = host.ask(|it| Request::ReadLocal(request(it)));
+                let found = host.ask(|it| CallerRequest::ReadLocal(request(it)));
                 // In this order, the caller wakes only once.
                 let confirmed = confirmed.await.ok().transpose()?.map(Delivery::accept);
                 let found = found.await.unwrap_or(Err(ReadError::STOPPED))?;

@@ -4,7 +4,7 @@ use super::Admin;
 use super::timeout::race;
 use crate::error::WriteError;
 use crate::membership::{NamesChange, RoleChange};
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::tuning::ELECTION_TICKS;
 
 impl Admin {
@@ -72,7 +72,7 @@ impl Admin {
         let count = count.into();
         self.0
             .host
-            .request(|it| Request::KeepVoters(count, it))
+            .request(|it| CallerRequest::KeepVoters(count, it))
             .await
     }
 
@@ -102,7 +102,7 @@ impl Admin {
         };
         self.0
             .host
-            .request(|it| Request::ChangeRole(change, it))
+            .request(|it| CallerRequest::ChangeRole(change, it))
             .await
     }
 
@@ -114,7 +114,9 @@ impl Admin {
         };
         let call = async {
             loop {
-                self.0.host.send(Request::CallHost(address.to_owned()));
+                self.0
+                    .host
+                    .send(CallerRequest::CallHost(address.to_owned()));
                 self.sleep(ELECTION_TICKS).await;
             }
         };
@@ -159,7 +161,7 @@ impl Admin {
     async fn change_names(&self, change: NamesChange) -> Result<(), WriteError> {
         self.0
             .host
-            .request(|it| Request::ChangeMembers(change, it))
+            .request(|it| CallerRequest::ChangeMembers(change, it))
             .await
     }
 
@@ -168,7 +170,7 @@ impl Admin {
     /// election timeouts. The other hosts no longer choose this host as a leader, until it starts again.
     pub async fn hand_over(&self) {
         // A host that has stopped leads no groups.
-        drop(self.0.host.ask(Request::HandOver).await);
+        drop(self.0.host.ask(CallerRequest::HandOver).await);
     }
 
     /// Stops this host, even if other handles exist. First [hands over](Self::hand_over) the leadership of all groups.
@@ -176,7 +178,7 @@ impl Admin {
     /// All waiting and all later calls end with an error. When this call returns, the host has dropped all state machines and has
     /// released its address and its directory. The host also stops if you drop the future after its first poll.
     pub async fn shutdown(&self) {
-        self.0.host.send(Request::Stop(true));
+        self.0.host.send(CallerRequest::Stop(true));
         self.0.host.engine.ended().await;
     }
 }

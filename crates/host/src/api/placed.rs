@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes};
 
 use super::backup;
-use super::client::{Client, Outcome};
+use super::client::{Client, PlacementResult};
 use super::service::check_key_span;
 use super::stopwatch::measure_read;
 use super::writing::WritePath;
@@ -198,14 +198,14 @@ impl<M: Machine + Placeable> Placed<M> {
         &self,
         kind: fn(Bytes) -> ReadRequest,
         question: M::Question,
-    ) -> Outcome<M::Answer> {
+    ) -> PlacementResult<M::Answer> {
         let encoded = encode_limited(&question).map_err(PlacementError::Machine)?;
         drop(question);
         let answer = measure_read(pin!(self.ask(kind(encoded)))).await;
         decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
     }
 
-    pub(super) async fn ask(&self, question: ReadRequest) -> Outcome<Bytes> {
+    pub(super) async fn ask(&self, question: ReadRequest) -> PlacementResult<Bytes> {
         self.client.ask_leader(self.id, &self.name, question).await
     }
 
@@ -279,7 +279,7 @@ impl<M: Machine + Placeable> Placed<M> {
         self.split_bytes(name, [own.into(), new.into()]).await
     }
 
-    async fn split_bytes(&self, name: &str, commands: [Bytes; 2]) -> Outcome<Self> {
+    async fn split_bytes(&self, name: &str, commands: [Bytes; 2]) -> PlacementResult<Self> {
         let split = async {
             let id = self
                 .client
@@ -306,7 +306,7 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     /// Returns the new group of a split when this group has applied its command.
-    pub(super) async fn await_split(&self, id: GroupId, name: &str) -> Outcome<Self> {
+    pub(super) async fn await_split(&self, id: GroupId, name: &str) -> PlacementResult<Self> {
         let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
             Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
             Some(child) => child.parent().is_none().then_some(Ok(())),
@@ -329,7 +329,7 @@ impl<M: Machine + Placeable> Placed<M> {
     /// An existing file with this name then stays unchanged.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), PlacementError> {
         loop {
-            let mut fetch = block_on(Fetch::begin(self))?;
+            let mut fetch = block_on(StateDownload::begin(self))?;
             let is_inert = fetch.is_inert;
             let written = marked(&mut fetch, is_inert)
                 .and_then(|mut it| backup::write(&mut it, path.as_ref()));
@@ -349,7 +349,7 @@ impl<M: Machine + Placeable> Placed<M> {
     #[doc(hidden)]
     pub async fn backup_content(&self) -> Result<Vec<u8>, PlacementError> {
         loop {
-            let (mut fetch, mut content) = (Fetch::begin(self).await?, Vec::new());
+            let (mut fetch, mut content) = (StateDownload::begin(self).await?, Vec::new());
             while fetch.advance().await? {
                 content.extend_from_slice(&fetch.piece);
                 if fetch.is_last {
@@ -482,7 +482,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
 }
 
 /// Fetches one copy of a state from the leader.
-struct Fetch<'a, M> {
+struct StateDownload<'a, M> {
     group: &'a Placed<M>,
     copy: u64,
     next: u64,
@@ -490,11 +490,11 @@ struct Fetch<'a, M> {
     is_last: bool,
     is_inert: bool,
     /// The last result of `advance` in `read`.
-    outcome: Outcome<bool>,
+    outcome: PlacementResult<bool>,
 }
 
-impl<'a, M: Machine + Placeable> Fetch<'a, M> {
-    async fn begin(group: &'a Placed<M>) -> Outcome<Self> {
+impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
+    async fn begin(group: &'a Placed<M>) -> PlacementResult<Self> {
         let id = group.id();
         let is_inert = group.client.watch(move |it| {
             Some(
@@ -516,7 +516,7 @@ impl<'a, M: Machine + Placeable> Fetch<'a, M> {
     }
 
     /// Fetches the next piece. Returns false if the copy is lost.
-    async fn advance(&mut self) -> Outcome<bool> {
+    async fn advance(&mut self) -> PlacementResult<bool> {
         let question = ReadRequest::Piece(self.copy, self.next);
         self.piece = self.group.ask(question).await?;
         self.next = ReadRequest::next_piece(self.next, &self.piece);
@@ -526,7 +526,7 @@ impl<'a, M: Machine + Placeable> Fetch<'a, M> {
     }
 }
 
-impl<M: Machine + Placeable> Read for Fetch<'_, M> {
+impl<M: Machine + Placeable> Read for StateDownload<'_, M> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.piece.is_empty() && !self.is_last {
             self.outcome = block_on(self.advance());

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::backup;
-use super::client::{Client, Outcome};
+use super::client::{Client, PlacementResult};
 use super::placed::Placed;
 use super::replicated::Replicated;
 use super::timeout::within;
@@ -18,8 +18,8 @@ use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, ReplicaId};
 use crate::placement::{
-    Description, GroupInfo, GroupOrder, Order, Origin, Placeable, PlacementError, PlacementReport,
-    PlacementRequest, Policy, Record,
+    Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
+    PlacementRequest, Policy, Record, RestoreOrigin,
 };
 use crate::recovery::recover_group;
 use crate::status::Status;
@@ -136,7 +136,12 @@ impl Placement {
         self.0.in_time(self.0.enable()).await
     }
 
-    fn describe<M: Machine>(&self, kind: &str, name: &str, policy: Policy) -> Outcome<Description> {
+    fn describe<M: Machine>(
+        &self,
+        kind: &str,
+        name: &str,
+        policy: Policy,
+    ) -> PlacementResult<Description> {
         self.0.host.kinds.check::<M>(kind)?;
         Ok(Description {
             name: name.to_owned(),
@@ -229,7 +234,7 @@ impl Placement {
         Ok(Placed::new(&self.0, id, &record.about.name))
     }
 
-    async fn find_range(&self, prefix: &str, key: &str) -> Outcome<(GroupId, Arc<Record>)> {
+    async fn find_range(&self, prefix: &str, key: &str) -> PlacementResult<(GroupId, Arc<Record>)> {
         let (key, prefix_bytes) = ([prefix, key].concat(), prefix.len());
         let found = self.0.watch(move |it| {
             // The first range has the prefix as its name. An error must not show the key.
@@ -255,7 +260,7 @@ impl Placement {
 
     /// Returns the id and the kind of a group.
     /// Its future is large, and would make each task larger that may need it.
-    async fn look_up(&self, name: &str) -> Outcome<(GroupId, String)> {
+    async fn look_up(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let find = async {
             if !self.0.try_read().await? && self.find(name).await.is_err() {
                 self.0.read().await?;
@@ -265,7 +270,7 @@ impl Placement {
         self.0.in_time(find).await
     }
 
-    async fn find(&self, name: &str) -> Outcome<(GroupId, String)> {
+    async fn find(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let name = name.to_owned();
         let found = self.0.watch(move |it| {
             let found = it.view.find_serving(&name);
@@ -304,11 +309,11 @@ impl Placement {
     }
 
     /// Gives an order within the time limit.
-    async fn order(&self, order: Order) -> Outcome<()> {
+    async fn order(&self, order: Order) -> PlacementResult<()> {
         self.0.in_time(self.0.order(order)).await.map(drop)
     }
 
-    async fn change(&self, name: &str, order: GroupOrder) -> Outcome<()> {
+    async fn change(&self, name: &str, order: GroupOrder) -> PlacementResult<()> {
         self.order(Order::Group(name.to_owned(), None, order)).await
     }
 
@@ -480,7 +485,7 @@ impl Placement {
                 let is_known = self.0.ask(PlacementRequest::CanReserve).await?;
                 about.origin = Some(
                     is_known
-                        .then_some(Origin::INERT)
+                        .then_some(RestoreOrigin::INERT)
                         .ok_or(PlacementError::NeedsUpgrade)?,
                 );
             }

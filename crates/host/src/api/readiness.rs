@@ -8,29 +8,31 @@ use super::timeout::{race, within};
 use super::{Admin, Host};
 use crate::checkup::CheckupRequest;
 use crate::checkup::local::{NotReady, UnreadyGroup};
-use crate::checkup::serving::{Sample, Trial, unready};
+use crate::checkup::serving::{ProbeCall, ProbedGroups, unready};
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP};
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::tuning::{SAMPLE_TICKS, SERVING_TICKS};
 
 /// The calls of one probe, and their results.
 #[derive(Default)]
-struct Trials {
-    running: Vec<(GroupId, Trial)>,
+struct ProbeCalls {
+    running: Vec<(GroupId, ProbeCall)>,
     has_catalog: bool,
     witness: Option<GroupId>,
 }
 
-impl Trials {
+impl ProbeCalls {
     /// Is ready whenever a call has ended.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let count = self.running.len();
         self.running.retain_mut(|(id, trial)| {
             let is_answered = match trial {
-                Trial::Passed => Poll::Ready(true),
-                Trial::Local(it) => Pin::new(it).poll(context).map(|it| matches!(it, Ok(Ok(_)))),
-                Trial::Routed(it) => Pin::new(it)
+                ProbeCall::Passed => Poll::Ready(true),
+                ProbeCall::Local(it) => {
+                    Pin::new(it).poll(context).map(|it| matches!(it, Ok(Ok(_))))
+                }
+                ProbeCall::Routed(it) => Pin::new(it)
                     .poll(context)
                     .map(|it| matches!(it, Ok(Some(_)))),
             };
@@ -49,7 +51,7 @@ impl Trials {
 }
 
 async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
-    let (mut trials, mut sample) = (Trials::default(), Sample::Witness);
+    let (mut trials, mut sample) = (ProbeCalls::default(), ProbedGroups::Witness);
     let (mut since, mut samples) = (None, 1);
     loop {
         let ticked = host.published.ticked.notified();
@@ -58,7 +60,9 @@ async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
             return Err(unready(FIRST_GROUP, state.to_string()));
         }
         let request = |caller| CheckupRequest::Look(sample, trials.witness, caller);
-        let look = host.ask(|it| Request::CheckUp(Box::new(request(it)))).await;
+        let look = host
+            .ask(|it| CallerRequest::CheckUp(Box::new(request(it))))
+            .await;
         let look = look.map_err(|_| unready(FIRST_GROUP, "this host has stopped"))??;
         let obstacle = match (look.obstacle, trials.witness) {
             (Some(obstacle), _) => obstacle,
@@ -74,11 +78,11 @@ async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
             return Err(obstacle);
         }
         sample = match trials.witness {
-            _ if waited < samples * SAMPLE_TICKS => Sample::None,
-            Some(_) => Sample::Witness,
-            None => Sample::Further,
+            _ if waited < samples * SAMPLE_TICKS => ProbedGroups::None,
+            Some(_) => ProbedGroups::Witness,
+            None => ProbedGroups::Further,
         };
-        samples += u64::from(sample != Sample::None);
+        samples += u64::from(sample != ProbedGroups::None);
         trials.running.extend(look.trials);
         race(poll_fn(|it| trials.poll(it)), ticked).await;
     }

@@ -14,11 +14,11 @@ use crate::error::OpenError;
 use crate::error::recovery::RecoveryError;
 use crate::machine::Machine;
 use crate::membership::HostId;
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::placement::{Amendment, Order, PlacementError};
 use crate::recovery::offline::{self, RecoveredGroup};
 use crate::recovery::plan::RecoveryPlan;
-use crate::recovery::{self, AddressedRequest, Failure, Hosts, Outcome, RecoveryCall};
+use crate::recovery::{self, AddressedRequest, Failure, HostClient, Outcome, RecoveryCall};
 use crate::tuning::ELECTION_TICKS;
 
 impl HostBuilder {
@@ -135,14 +135,15 @@ impl Admin {
     }
 }
 
-impl Hosts for Client {
+impl HostClient for Client {
     fn me(&self) -> HostId {
         self.host.published.hosts.lock().replica
     }
 
     async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome> {
         let silence = (0..questions.len()).map(|_| Err(Failure::Silence));
-        let request = |caller| Request::Recover(Box::new(RecoveryCall::Ask(questions, caller)));
+        let request =
+            |caller| CallerRequest::Recover(Box::new(RecoveryCall::Ask(questions, caller)));
         let outcomes = self.host.ask(request).await;
         outcomes.unwrap_or_else(|_| silence.collect())
     }
@@ -150,7 +151,7 @@ impl Hosts for Client {
     async fn pause(&mut self, ticks: u64) {
         drop(
             self.host
-                .ask(|caller| Request::Recover(Box::new(RecoveryCall::Pause(ticks, caller))))
+                .ask(|caller| CallerRequest::Recover(Box::new(RecoveryCall::Pause(ticks, caller))))
                 .await,
         );
     }

@@ -25,7 +25,7 @@ use crate::status::{State, Status, Verification};
 use crate::machine::{AnyReplica, Delivery, Machine, QUEUE_BYTES, SharedReplica};
 use crate::membership::CallTarget;
 use crate::node::Engine;
-use crate::node::event::{Destination, Request};
+use crate::node::event::{CallerRequest, Destination};
 use crate::node::launch::Started;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::{block_on, with_large_stack};
@@ -192,7 +192,7 @@ impl<M: Machine> Replicated<M> {
 
     /// Waits until the state contains all writes that have returned.
     pub(super) async fn confirm(&self, needs_majority: bool) -> Result<(), ReadError> {
-        let read = |reader| Request::Read(self.target, needs_majority, reader);
+        let read = |reader| CallerRequest::Read(self.target, needs_majority, reader);
         let answer = self.host.ask(read).await.unwrap_or(Err(ReadError::STOPPED));
         answer.map(Delivery::accept).map(drop)
     }
@@ -280,7 +280,7 @@ impl<M: Machine> Replicated<M> {
     pub async fn verify(&self) -> Result<Verification, WriteError> {
         let verified = self
             .host
-            .request(|caller| Request::Verify(self.target, caller));
+            .request(|caller| CallerRequest::Verify(self.target, caller));
         self.in_time(pin!(verified), WriteError::TimedOut).await
     }
 
@@ -291,7 +291,7 @@ impl<M: Machine> Replicated<M> {
     ///
     /// If no such member votes, or if this host stops or is removed.
     pub async fn transfer_leader(&self, to: impl Into<String>) -> Result<(), WriteError> {
-        let transfer = |caller| Request::Transfer(self.target, to.into(), caller);
+        let transfer = |caller| CallerRequest::Transfer(self.target, to.into(), caller);
         self.host.request(transfer).await
     }
 

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::Admin;
 use super::backup_file::BackupFile;
-use super::client::{Client, Outcome};
+use super::client::{Client, PlacementResult};
 use super::cluster_backup::OnProgress;
 use super::timeout::within;
 use crate::backup::format::GroupBackup;
@@ -23,10 +23,10 @@ use crate::backup::saving::BackupProgress;
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::placement::{
-    Change, Description, Kinds, NONE_UNFINISHED, Occupant, Order, Origin, PlacementError,
-    PlacementRequest, Policy, Purpose, Reservation, RestoreStep,
+    CatalogChange, Description, Kinds, NONE_UNFINISHED, Occupant, Order, PlacementError,
+    PlacementRequest, Policy, Reservation, ReservationPurpose, RestoreOrigin, RestoreStep,
 };
-use crate::recovery::Hosts;
+use crate::recovery::HostClient;
 use crate::status::problem::Problem;
 use crate::tuning::{
     ELECTION_TICKS, RESERVED_BYTES, RESTORE_PATIENCE_TICKS, RESTORED_BYTES, RESTORED_GROUPS,
@@ -36,13 +36,13 @@ use crate::tuning::{
 #[must_use = "nothing is restored before `run`"]
 pub struct Restore<'a> {
     client: Client,
-    job: Job<'a>,
+    job: RestoreJob<'a>,
     progress: OnProgress<'a>,
 }
 
 /// The groups that a restore has to create.
 #[derive(Debug)]
-pub(super) struct Job<'a> {
+pub(super) struct RestoreJob<'a> {
     backup: &'a BackupFile,
     /// The saved name and the new name of the only group.
     only: Option<(String, String)>,
@@ -107,7 +107,7 @@ impl Admin {
     pub fn restore<'a>(&self, backup: &'a BackupFile) -> Restore<'a> {
         Restore {
             client: self.0.clone(),
-            job: Job::new(backup),
+            job: RestoreJob::new(backup),
             progress: Box::new(drop),
         }
     }
@@ -132,7 +132,9 @@ impl Admin {
             {
                 return Ok(0);
             }
-            self.0.order_result(Order::Decided(Change::Abandon)).await
+            self.0
+                .order_result(Order::Decided(CatalogChange::Abandon))
+                .await
         };
         self.0.in_time(abandon).await.map(|it| it as usize)
     }
@@ -207,7 +209,7 @@ pub(super) fn failed(error: PlacementError) -> BackupError {
 }
 
 /// Lets the status of this host show the end of a restore, because a script checks the health next.
-async fn wait_for_status(client: &Client) -> Outcome<()> {
+async fn wait_for_status(client: &Client) -> PlacementResult<()> {
     let admin = Admin(client.clone());
     for _ in 0..ELECTION_TICKS {
         if !admin
@@ -224,7 +226,7 @@ async fn wait_for_status(client: &Client) -> Outcome<()> {
 }
 
 /// Refuses to fill a new cluster before most of its members have joined. The groups would count as complete on too few hosts.
-async fn check_members(client: &Client) -> Outcome<()> {
+async fn check_members(client: &Client) -> PlacementResult<()> {
     // A host that has just started can still count members that were removed.
     client.read_first_group().await?;
     let members = client.watch(|it| {
@@ -258,7 +260,7 @@ fn refused(error: PlacementError) -> BackupError {
     }
 }
 
-impl<'a> Job<'a> {
+impl<'a> RestoreJob<'a> {
     pub(super) const fn new(backup: &'a BackupFile) -> Self {
         Self {
             backup,
@@ -283,7 +285,7 @@ impl<'a> Job<'a> {
         let name = self.name_of(saved)?;
         let mut policy = saved.policy.clone().unwrap_or(Policy::replicas(1));
         policy.replicas = self.replicas.unwrap_or(policy.replicas);
-        let origin = Origin {
+        let origin = RestoreOrigin {
             backup: self.backup.summary().id,
             group: GroupId(saved.id),
             is_inert: self.is_inert || saved.is_inert,
@@ -377,7 +379,7 @@ impl<'a> Job<'a> {
         lost.await.and_then(|it| it).map_err(failed)
     }
 
-    pub(super) fn check_kinds(&self, kinds: &Kinds) -> Outcome<()> {
+    pub(super) fn check_kinds(&self, kinds: &Kinds) -> PlacementResult<()> {
         let saved = self.backup.summary().groups.iter();
         let mut needed = saved.filter_map(|it| self.name_of(it).and(it.kind.as_ref()));
         match needed.find(|&it| !kinds.0.contains_key(it)) {
@@ -387,7 +389,11 @@ impl<'a> Job<'a> {
     }
 
     /// Checks the kinds, and enables placement.
-    async fn prepare(&self, client: &Client, groups: &[Description]) -> Outcome<Purpose> {
+    async fn prepare(
+        &self,
+        client: &Client,
+        groups: &[Description],
+    ) -> PlacementResult<ReservationPurpose> {
         self.check_kinds(&client.host.kinds)?;
         client.enable().await?;
         client.read().await?;
@@ -418,11 +424,11 @@ impl<'a> Job<'a> {
             }
         }
         Ok(match &self.only {
-            Some((old, new)) if old != new => Purpose::Copy,
+            Some((old, new)) if old != new => ReservationPurpose::Copy,
             None if is_rebuilding || is_unused && client.host.has_only_placed_groups() => {
-                Purpose::Cluster
+                ReservationPurpose::Cluster
             }
-            Some(_) | None => Purpose::Groups,
+            Some(_) | None => ReservationPurpose::Groups,
         })
     }
 
@@ -430,7 +436,7 @@ impl<'a> Job<'a> {
     pub(super) async fn reserve(
         &self,
         client: &Client,
-        purpose: Purpose,
+        purpose: ReservationPurpose,
     ) -> Result<BTreeSet<String>, BackupError> {
         let (groups, skips, time) = (self.groups(), self.skips, self.backup.summary().unix_millis);
         let (mut explain, mut only_continues): (fn(_) -> _, _) = (refused, self.only_continues);
@@ -470,7 +476,8 @@ impl<'a> Job<'a> {
                     .take_while(fits),
             );
             let count = free.len();
-            let reserve = |it| PlacementRequest::Order(Order::Decided(Change::Reserve(free)), it);
+            let reserve =
+                |it| PlacementRequest::Order(Order::Decided(CatalogChange::Reserve(free)), it);
             if count == 0 || client.attempt(reserve).await.map_err(failed)?.is_some() {
                 if bytes <= RESERVED_BYTES {
                     return Ok(with(Occupant::Skipped).map(|it| it.name.clone()).collect());

@@ -7,7 +7,7 @@ use crate::checkup::stopping::StopCheck;
 use crate::error::WriteError;
 use crate::error::recovery::RecoveryError;
 use crate::machine::Machine;
-use crate::node::event::Request;
+use crate::node::event::CallerRequest;
 use crate::recovery::plan::RecoveryPlan;
 use crate::runtime::block_on;
 
@@ -114,6 +114,6 @@ impl<M: Machine> Replicated<M> {
 
     /// Connects to a new host once. [`Admin::calling`](crate::Admin::calling) repeats this during a change of the members.
     pub fn call_host(&self, address: impl Into<String>) {
-        self.host.send(Request::CallHost(address.into()));
+        self.host.send(CallerRequest::CallHost(address.into()));
     }
 }

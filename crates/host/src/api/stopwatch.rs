@@ -9,9 +9,9 @@ use metrics::{Counter, Histogram, IntoF64};
 pub(super) struct Stopwatch<const IS_WRITE: bool>(Option<(Instant, Histogram)>);
 
 /// A value that notices whether a recorder reads it.
-struct Probe<'a>(&'a Cell<bool>);
+struct RecorderProbe<'a>(&'a Cell<bool>);
 
-impl IntoF64 for Probe<'_> {
+impl IntoF64 for RecorderProbe<'_> {
     fn into_f64(self) -> f64 {
         self.0.set(true);
         0.0
@@ -33,7 +33,7 @@ impl<const IS_WRITE: bool> Drop for Stopwatch<IS_WRITE> {
 impl<const IS_WRITE: bool> Stopwatch<IS_WRITE> {
     pub(super) fn start(durations: Histogram) -> Self {
         let is_recorded = Cell::new(false);
-        durations.record_many(Probe(&is_recorded), 0);
+        durations.record_many(RecorderProbe(&is_recorded), 0);
         Self(is_recorded.get().then(|| (Instant::now(), durations)))
     }
 

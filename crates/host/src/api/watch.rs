@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::client::Outcome;
+use super::client::PlacementResult;
 use super::placed::Placed;
 use super::replicated::Replicated;
 use crate::error::ReadError;
@@ -32,13 +32,13 @@ use crate::service::digest_of;
 /// ```
 #[must_use = "nothing is watched before `next`"]
 pub struct Watch<M> {
-    group: Group<M>,
+    group: WatchedGroup<M>,
     question: Result<Bytes, String>,
     /// The digest of the last answer.
     seen: Option<u64>,
 }
 
-enum Group<M> {
+enum WatchedGroup<M> {
     Placed(Placed<M>),
     Local(Replicated<M>),
 }
@@ -47,15 +47,15 @@ impl<M> fmt::Debug for Watch<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut out = f.debug_struct("Watch");
         match &self.group {
-            Group::Placed(group) => out.field("group", group),
-            Group::Local(group) => out.field("group", group),
+            WatchedGroup::Placed(group) => out.field("group", group),
+            WatchedGroup::Local(group) => out.field("group", group),
         };
         out.finish_non_exhaustive()
     }
 }
 
 impl<M: Machine + Placeable> Watch<M> {
-    fn new(group: Group<M>, question: &M::Question) -> Self {
+    fn new(group: WatchedGroup<M>, question: &M::Question) -> Self {
         Self {
             group,
             question: encode_limited(question),
@@ -78,14 +78,14 @@ impl<M: Machine + Placeable> Watch<M> {
     pub async fn next(&mut self) -> Result<M::Answer, PlacementError> {
         let question = self.question.clone().map_err(PlacementError::Machine)?;
         let answer = match &self.group {
-            Group::Placed(group) => {
+            WatchedGroup::Placed(group) => {
                 let question = ReadRequest::Watch(question, self.seen);
                 group
                     .client
                     .ask_patiently(group.id, group.name(), question)
                     .await
             }
-            Group::Local(group) => group.next_answer(&question, self.seen).await,
+            WatchedGroup::Local(group) => group.next_answer(&question, self.seen).await,
         }?;
         self.seen = Some(digest_of(&answer));
         decode_answer::<M>(&answer).map_err(PlacementError::Machine)
@@ -104,7 +104,7 @@ impl<M: Machine + Placeable> Watch<M> {
 impl<M: Machine + Placeable> Placed<M> {
     /// Returns a watch for the [answer](Placeable::answer) to a question. It waits while the leader runs a release without watches.
     pub fn watch(&self, question: M::Question) -> Watch<M> {
-        Watch::new(Group::Placed(self.clone()), &question)
+        Watch::new(WatchedGroup::Placed(self.clone()), &question)
     }
 }
 
@@ -129,10 +129,10 @@ impl<M: Machine + Placeable> Replicated<M> {
 
     /// Returns a watch for the [answer](Placeable::answer) to a question. It asks the replica on this host.
     pub fn watch(&self, question: M::Question) -> Watch<M> {
-        Watch::new(Group::Local(self.clone()), &question)
+        Watch::new(WatchedGroup::Local(self.clone()), &question)
     }
 
-    async fn next_answer(&self, question: &[u8], seen: Option<u64>) -> Outcome<Bytes> {
+    async fn next_answer(&self, question: &[u8], seen: Option<u64>) -> PlacementResult<Bytes> {
         let changed = self.wait_until(|machine| {
             let answer = guarded(|| Ok(answer_of(machine, question)));
             let answer = answer.unwrap_or_else(|panic| Err(panic.to_string()));

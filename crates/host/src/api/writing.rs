@@ -20,13 +20,13 @@ use crate::error::{MAX_WRITE_BYTES, WriteError};
 use crate::flow::Patience;
 use crate::log::GroupId;
 use crate::machine::{Caller, Delivery, Guard, Output, QUEUE_BYTES, WRITE_BYTES, fenced_output};
-use crate::node::event::{Destination, Request};
+use crate::node::event::{CallerRequest, Destination};
 
-type Written = Result<Delivery, WriteError>;
+type WriteOutcome = Result<Delivery, WriteError>;
 
-type Write = (Bytes, Option<Guard>);
+type GuardedCommand = (Bytes, Option<Guard>);
 
-enum Stage<'a> {
+enum WriteStage<'a> {
     Refused(WriteError),
     WaitsForMemory(Pin<Box<dyn Future<Output = Self> + Send + Sync + 'a>>),
     Sent(Receiver<Result<Delivery, WriteError>>),
@@ -34,11 +34,11 @@ enum Stage<'a> {
     Shed,
 }
 
-impl Stage<'_> {
+impl WriteStage<'_> {
     fn send(
         host: &Host,
         to: Destination,
-        (command, guard): Write,
+        (command, guard): GuardedCommand,
         permit: OwnedSemaphorePermit,
         patience: Patience,
     ) -> Self {
@@ -48,10 +48,10 @@ impl Stage<'_> {
             patience,
             guard: guard.map(Box::new),
         };
-        Self::Sent(host.ask(|result| Request::Write(to, command, caller(result))))
+        Self::Sent(host.ask(|result| CallerRequest::Write(to, command, caller(result))))
     }
 
-    fn poll(&mut self, context: &mut Context<'_>, shows_overload: bool) -> Poll<Written> {
+    fn poll(&mut self, context: &mut Context<'_>, shows_overload: bool) -> Poll<WriteOutcome> {
         loop {
             *self = match self {
                 Self::Refused(error) => return Poll::Ready(Err(*error)),
@@ -88,24 +88,29 @@ impl WritePath {
         }
     }
 
-    fn begin<'a>(&'a self, host: &'a Host, write: Write, mut patience: Patience) -> Stage<'a> {
+    fn begin<'a>(
+        &'a self,
+        host: &'a Host,
+        write: GuardedCommand,
+        mut patience: Patience,
+    ) -> WriteStage<'a> {
         let size = write.0.len();
         if size > MAX_WRITE_BYTES {
-            return Stage::Refused(WriteError::TooLarge(size));
+            return WriteStage::Refused(WriteError::TooLarge(size));
         }
         let bytes = (WRITE_BYTES + size) as u32;
         match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
-            Ok(permit) => Stage::send(host, self.to, write, permit, patience),
-            Err(_) if !patience.is_hasty => Stage::WaitsForMemory(Box::pin(async move {
+            Ok(permit) => WriteStage::send(host, self.to, write, permit, patience),
+            Err(_) if !patience.is_hasty => WriteStage::WaitsForMemory(Box::pin(async move {
                 let start = host.published.hosts.lock().updated;
                 let permit = Arc::clone(&self.room).acquire_many_owned(bytes).await;
                 patience.waited_millis = millis(host.published.hosts.lock().updated - start);
                 match permit {
-                    Ok(permit) => Stage::send(host, self.to, write, permit, patience),
-                    Err(_) => Stage::Refused(WriteError::Stopped),
+                    Ok(permit) => WriteStage::send(host, self.to, write, permit, patience),
+                    Err(_) => WriteStage::Refused(WriteError::Stopped),
                 }
             })),
-            Err(_) => Stage::Refused(WriteError::Busy),
+            Err(_) => WriteStage::Refused(WriteError::Busy),
         }
     }
 
@@ -113,7 +118,7 @@ impl WritePath {
     pub(super) fn write<'a, O: Output>(
         &'a self,
         (host, timeout): (&'a Host, Option<Duration>),
-        write: Write,
+        write: GuardedCommand,
         may_wait: bool,
         note: impl Fn(&Delivery),
     ) -> impl Future<Output = Result<O, WriteError>> {

@@ -1,16 +1,16 @@
 //! A backup that was checked, and from which single groups can be read in any order.
 
-use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::format::{BackupSummary, Item, Parts, Writer, read_item, scan};
+use super::format::{BackupSummary, BackupWriter, Item, Parts, read_item, scan};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::machine::{Backup, ReplicaBackup};
+use crate::small::SortedMap;
 use crate::storage::pieces::Joined;
 
 /// The bytes of a backup.
@@ -18,13 +18,13 @@ pub trait Source: Read + Seek + Send {}
 
 impl<T: Read + Seek + Send> Source for T {}
 
-type Open = dyn Fn() -> io::Result<Box<dyn Source>> + Send + Sync;
+type SourceOpener = dyn Fn() -> io::Result<Box<dyn Source>> + Send + Sync;
 
 /// A checked backup of a cluster.
 pub struct Archive {
-    open: Arc<Open>,
+    open: Arc<SourceOpener>,
     pub(crate) summary: BackupSummary,
-    groups: BTreeMap<GroupId, Parts>,
+    groups: SortedMap<GroupId, Parts>,
 }
 
 impl Archive {
@@ -102,7 +102,7 @@ impl Archive {
             summary.groups.retain(|it| it.id == id.0);
             summary.missing = vec!["all other groups".to_owned()];
         }
-        let mut out = Writer::begin(out)?;
+        let mut out = BackupWriter::begin(out)?;
         for group in &summary.groups {
             let parts = self.parts(GroupId(group.id))?;
             for &offset in [&parts.begin]

@@ -5,31 +5,30 @@
 //!
 //! This holds for a group if the same replica leads in both steps, and a majority of its voters knows no later term in the second one.
 
-use std::collections::BTreeMap;
-
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
 use crate::recovery::{LeaderPosition, Positions};
+use crate::small::SortedMap;
 use crate::storage::EntryId;
 
 /// The leader of a group, and its last committed entry.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Source {
+pub(super) struct GroupLeader {
     pub(super) host: HostId,
     pub(super) commit: EntryId,
 }
 
 /// Returns the groups whose leaders have all committed entries. With `is_cut`, they must also have appended no write meanwhile.
 pub(super) fn sources(
-    hosts: &BTreeMap<HostId, Positions>,
+    hosts: &SortedMap<HostId, Positions>,
     is_cut: bool,
-) -> BTreeMap<GroupId, Source> {
+) -> SortedMap<GroupId, GroupLeader> {
     let all = || {
         hosts
             .iter()
             .flat_map(|(&host, it)| it.replicas.iter().map(move |it| (host, it)))
     };
-    let terms: BTreeMap<_, _> = all()
+    let terms: SortedMap<_, _> = all()
         .map(|(_, it)| ((it.group, it.replica), it.term))
         .collect();
     let valid = all().filter_map(|(host, replica)| {
@@ -50,15 +49,15 @@ pub(super) fn sources(
             voters.iter().all(has_majority) && (*is_steady || !is_cut || planted!(CutUnsteady));
         is_valid.then_some((
             replica.group,
-            Source {
+            GroupLeader {
                 host,
                 commit: *commit,
             },
         ))
     });
-    let mut sources = BTreeMap::new();
+    let mut sources = SortedMap::new();
     for (group, source) in valid {
-        let known: &mut Source = sources.entry(group).or_insert(source);
+        let known: &mut GroupLeader = sources.entry(group).or_insert(source);
         *known = if source.commit > known.commit {
             source
         } else {

@@ -3,7 +3,6 @@
 //! It begins with [`MAGIC`]. Frames with a length and a CRC-32 follow, as on a connection. Each frame contains its number and an [`Item`], as
 //! MessagePack with the names of the fields. The last item lists the groups, so a cut stream is never taken for a complete one.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read, Write};
 
@@ -14,7 +13,8 @@ use crate::clock::calendar_time;
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::placement::Policy;
-use crate::service::format::decode_own;
+use crate::service::own_types::decode_own_named;
+use crate::small::SortedMap;
 use crate::storage::EntryId;
 use crate::transport::MAX_FRAME_BYTES;
 use crate::transport::wire::{read_frame, write_frame};
@@ -81,13 +81,13 @@ pub struct GroupBackup {
     pub is_inert: bool,
 }
 
-pub(super) struct Writer<W> {
+pub(super) struct BackupWriter<W> {
     out: W,
     frames: u64,
     pub(super) size_bytes: u64,
 }
 
-impl<W: Write> Writer<W> {
+impl<W: Write> BackupWriter<W> {
     pub(super) fn begin(mut out: W) -> io::Result<Self> {
         out.write_all(MAGIC)?;
         let size_bytes = MAGIC.len() as u64;
@@ -123,14 +123,14 @@ fn damaged(offset: u64) -> BackupError {
 }
 
 /// An item as it is in the file.
-pub(super) struct Frame {
+pub(super) struct BackupFrame {
     number: u64,
     pub(super) item: Item,
     size_bytes: u64,
 }
 
 /// Reads the frame at an offset.
-pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<Frame, BackupError> {
+pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<BackupFrame, BackupError> {
     let mut frame = Vec::new();
     let mut read = |frame: &mut Vec<u8>, length: u64| match from.take(length).read_to_end(frame)?
         as u64
@@ -151,9 +151,9 @@ pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<Frame, Backu
         .ok()
         .flatten();
     let (number, item) = content
-        .and_then(|it| decode_own(&it).ok())
+        .and_then(|it| decode_own_named(&it).ok())
         .ok_or_else(|| damaged(offset))?;
-    Ok(Frame {
+    Ok(BackupFrame {
         number,
         item,
         size_bytes: 8 + u64::from(length),
@@ -174,7 +174,7 @@ pub(super) struct Parts {
 /// Reads and checks a whole backup.
 pub(super) fn scan(
     from: &mut dyn Read,
-) -> Result<(BackupSummary, BTreeMap<GroupId, Parts>), BackupError> {
+) -> Result<(BackupSummary, SortedMap<GroupId, Parts>), BackupError> {
     let mut magic = Vec::new();
     from.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
     if magic != MAGIC {
@@ -184,9 +184,9 @@ pub(super) fn scan(
         };
         return Err(BackupError::Damaged(fault.to_owned()));
     }
-    let (mut groups, mut offset) = (BTreeMap::<GroupId, Parts>::new(), MAGIC.len() as u64);
+    let (mut groups, mut offset) = (SortedMap::<GroupId, Parts>::new(), MAGIC.len() as u64);
     for expected in 0.. {
-        let Frame {
+        let BackupFrame {
             number,
             item,
             size_bytes,
@@ -303,6 +303,6 @@ fn the_released_bytes_stay() {
     samples::pin::<(u64, Item)>(
         "backup",
         |it| rmp_serde::to_vec_named(it).unwrap(),
-        |it| decode_own(it).ok(),
+        |it| decode_own_named(it).ok(),
     );
 }

@@ -15,7 +15,7 @@ use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId};
-use crate::machine::state::State;
+use crate::machine::state::ReplicatedState;
 use crate::machine::{LogCommand, Machine, Owner, ReplicaBackup, reset_in, while_opening};
 use crate::membership::{FIRST_GROUP, HostId, Members, Plan, Reset};
 use crate::settings::Settings;
@@ -98,7 +98,7 @@ fn write_group(
     // An interrupted attempt may have left data.
     batch.remove(id);
     write_first_voters(&mut batch, id, &me.0.to_le_bytes());
-    let (mut content, mut state) = (archive.state(parts), State::default());
+    let (mut content, mut state) = (archive.state(parts), ReplicatedState::default());
     if parts.state_bytes > 0 {
         state.read(&mut content).map_err(OpenError::State)?;
     }

@@ -2,21 +2,22 @@
 //!
 //! A cut needs a moment without splits. If a split is in the way, the backup lets new ones wait, and waits for the running ones.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io::Write;
 
 use bytes::Bytes;
 
-use super::cut::{Source, sources};
-use super::format::{BackupSummary, GroupBackup, Item, UNRESTORED, Writer};
+use super::cut::{GroupLeader, sources};
+use super::format::{BackupSummary, BackupWriter, GroupBackup, Item, UNRESTORED};
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::membership::HostId;
 use crate::placement::Description;
 use crate::recovery::{
-    AddressedRequest, Copied, CopyRequest, EntryRange, Failure, Hosts, Pausing, Positions, Reply,
-    Request, SessionId, is_last_piece,
+    AddressedRequest, Copied, CopyRequest, EntryRange, Failure, HostClient, Pausing, Positions,
+    RecoveryRequest, Reply, SessionId, is_last_piece,
 };
+use crate::small::SortedMap;
 use crate::storage::EntryId;
 use crate::tuning::{
     BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_PATIENCE_TICKS, BACKUP_RETRY_TICKS,
@@ -42,40 +43,40 @@ pub(crate) struct Listing {
     pub(crate) is_current: bool,
     pub(crate) has_placement: bool,
     /// Only a placed group has a description.
-    pub(crate) groups: BTreeMap<GroupId, Option<Description>>,
+    pub(crate) groups: SortedMap<GroupId, Option<Description>>,
     /// The names of the groups that a restore has yet to complete.
     pub(crate) restoring: Vec<String>,
     /// The groups that take part in a split, each with the group whose leader continues it.
-    pub(crate) splitting: BTreeMap<GroupId, GroupId>,
+    pub(crate) splitting: SortedMap<GroupId, GroupId>,
     pub(crate) unix_millis: u64,
 }
 
 /// What a backup needs from the host on which it runs.
-pub(crate) trait Lister: Hosts {
+pub(crate) trait Lister: HostClient {
     /// Returns `None` if the host has stopped.
     async fn list(&mut self) -> Option<Listing>;
 }
 
 /// The data of one group in the stream.
 #[derive(Clone, Copy)]
-struct Saved {
+struct SavedGroup {
     last: EntryId,
     size_bytes: u64,
 }
 
-type Sources = BTreeMap<GroupId, Source>;
-type Result<T> = std::result::Result<T, BackupError>;
+type Sources = SortedMap<GroupId, GroupLeader>;
+type BackupResult<T> = std::result::Result<T, BackupError>;
 
-struct Saving<'a, H, W> {
+struct BackupRun<'a, H, W> {
     hosts: &'a mut H,
-    out: Writer<W>,
+    out: BackupWriter<W>,
     progress: &'a mut dyn FnMut(BackupProgress),
     /// The answers to the last request for positions. That of this host has the members.
-    positions: BTreeMap<HostId, Positions>,
+    positions: SortedMap<HostId, Positions>,
     id: u64,
-    saved: BTreeMap<GroupId, Saved>,
+    saved: SortedMap<GroupId, SavedGroup>,
     /// The number of attempts in a row that have brought no state of a group.
-    failures: BTreeMap<GroupId, usize>,
+    failures: SortedMap<GroupId, usize>,
     groups: usize,
     /// The size of the stream at which the saved groups next get their new entries.
     next_catch_up: u64,
@@ -92,15 +93,15 @@ pub(crate) async fn save(
     out: impl Write,
     is_partial: bool,
     progress: &mut dyn FnMut(BackupProgress),
-) -> Result<BackupSummary> {
-    let mut saving = Saving {
+) -> BackupResult<BackupSummary> {
+    let mut saving = BackupRun {
         hosts,
-        out: Writer::begin(out)?,
+        out: BackupWriter::begin(out)?,
         progress,
-        positions: BTreeMap::new(),
+        positions: SortedMap::new(),
         id: 0,
-        saved: BTreeMap::new(),
-        failures: BTreeMap::new(),
+        saved: SortedMap::new(),
+        failures: SortedMap::new(),
         groups: 0,
         next_catch_up: BACKUP_CATCH_UP_BYTES,
         delays_splits: false,
@@ -143,8 +144,8 @@ impl Listing {
     }
 }
 
-impl<H: Lister, W: Write> Saving<'_, H, W> {
-    async fn run(&mut self, is_partial: bool) -> Result<BackupSummary> {
+impl<H: Lister, W: Write> BackupRun<'_, H, W> {
+    async fn run(&mut self, is_partial: bool) -> BackupResult<BackupSummary> {
         let (mut waited, mut waited_for_splits, mut cuts) = (0, 0, 0);
         loop {
             let listing = self.list().await?;
@@ -207,19 +208,19 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         let question = |&to: &HostId| AddressedRequest {
             to,
             member: None,
-            request: Request::Positions(Pausing::Splits(SessionId(self.id), waits)),
+            request: RecoveryRequest::Positions(Pausing::Splits(SessionId(self.id), waits)),
         };
         let questions = self.positions.keys().map(question).collect();
         self.hosts.ask(questions).await;
     }
 
-    async fn list(&mut self) -> Result<Listing> {
+    async fn list(&mut self) -> BackupResult<Listing> {
         let listing = self.hosts.list().await.ok_or(BackupError::Stopped)?;
         self.groups = listing.groups.len();
         Ok(listing)
     }
 
-    async fn ask(&mut self, to: HostId, request: Request) -> Option<Reply> {
+    async fn ask(&mut self, to: HostId, request: RecoveryRequest) -> Option<Reply> {
         self.hosts
             .ask(vec![AddressedRequest {
                 to,
@@ -232,11 +233,11 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     /// Replaces the positions with those of the hosts that answer.
-    async fn collect(&mut self, hosts: Vec<HostId>, pausing: Pausing) -> Result<()> {
+    async fn collect(&mut self, hosts: Vec<HostId>, pausing: Pausing) -> BackupResult<()> {
         let question = |&to: &HostId| AddressedRequest {
             to,
             member: None,
-            request: Request::Positions(pausing),
+            request: RecoveryRequest::Positions(pausing),
         };
         let (me, outcomes) = (
             self.hosts.me(),
@@ -266,7 +267,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     /// Asks all running members for the leaders of the groups.
-    async fn survey(&mut self) -> Result<Sources> {
+    async fn survey(&mut self) -> BackupResult<Sources> {
         let me = self.hosts.me();
         self.collect(vec![me], Pausing::OnlyMembers).await?;
         let own = &self.positions[&me];
@@ -288,12 +289,12 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         Ok(sources(&self.positions, false))
     }
 
-    fn write(&mut self, item: &Item) -> Result<()> {
+    fn write(&mut self, item: &Item) -> BackupResult<()> {
         self.out.write(item)?;
         match *item {
             Item::Begin(group, last) => drop(self.saved.insert(
                 group,
-                Saved {
+                SavedGroup {
                     last,
                     size_bytes: 0,
                 },
@@ -319,7 +320,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     ) -> Vec<(CopyRequest, Copied)> {
         let wanted = Vec::from_iter(queue.iter().take(BACKUP_BATCH).copied());
         match self
-            .ask(host, Request::Copies(SessionId(self.id), wanted))
+            .ask(host, RecoveryRequest::Copies(SessionId(self.id), wanted))
             .await
         {
             Some(Reply::Copies(copies)) if !copies.is_empty() => queue
@@ -338,8 +339,8 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     /// Returns the hosts that run a replica of each group whose copy has failed.
-    fn holders(&self) -> BTreeMap<GroupId, Vec<HostId>> {
-        let mut holders: BTreeMap<GroupId, Vec<HostId>> = BTreeMap::new();
+    fn holders(&self) -> SortedMap<GroupId, Vec<HostId>> {
+        let mut holders: SortedMap<GroupId, Vec<HostId>> = SortedMap::new();
         for (&host, positions) in &self.positions {
             let groups = positions.replicas.iter().map(|it| it.group);
             for group in groups.filter(|it| self.failures.contains_key(it)) {
@@ -350,10 +351,10 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     /// Copies the state of each group that has none in the stream. It comes from the leader. After a failure, the replicas take turns.
-    async fn copy(&mut self, listing: &Listing, sources: &Sources) -> Result<()> {
+    async fn copy(&mut self, listing: &Listing, sources: &Sources) -> BackupResult<()> {
         let (holders, mut queues) = (
             self.holders(),
-            BTreeMap::<HostId, VecDeque<CopyRequest>>::new(),
+            SortedMap::<HostId, VecDeque<CopyRequest>>::new(),
         );
         for (&group, source) in sources
             .iter()
@@ -385,7 +386,12 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         Ok(())
     }
 
-    async fn copy_pieces(&mut self, host: HostId, group: GroupId, mut piece: Bytes) -> Result<()> {
+    async fn copy_pieces(
+        &mut self,
+        host: HostId,
+        group: GroupId,
+        mut piece: Bytes,
+    ) -> BackupResult<()> {
         for number in 1.. {
             let is_last = is_last_piece(&piece);
             self.write(&Item::State(group, piece))?;
@@ -395,7 +401,10 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
             }
             self.keep_up().await?;
             let Some(Reply::Data(_, next)) = self
-                .ask(host, Request::State(SessionId(self.id), group, number))
+                .ask(
+                    host,
+                    RecoveryRequest::State(SessionId(self.id), group, number),
+                )
                 .await
                 .filter(|_| self.saved.contains_key(&group))
             else {
@@ -408,7 +417,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     /// Reports the progress. From time to time, fetches the new entries of the saved groups, before their hosts remove them.
-    async fn keep_up(&mut self) -> Result<()> {
+    async fn keep_up(&mut self) -> BackupResult<()> {
         let (groups_done, groups) = (self.saved.len().min(self.groups), self.groups);
         (self.progress)(BackupProgress {
             groups_done,
@@ -423,8 +432,8 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     /// Adds entries to the saved groups, up to the positions in `sources`. Forgets a group whose entries no longer exist.
-    async fn catch_up(&mut self, sources: &Sources) -> Result<()> {
-        let mut queues: BTreeMap<HostId, VecDeque<CopyRequest>> = BTreeMap::new();
+    async fn catch_up(&mut self, sources: &Sources) -> BackupResult<()> {
+        let mut queues: SortedMap<HostId, VecDeque<CopyRequest>> = SortedMap::new();
         for (&group, source) in sources {
             // A recovery can replace entries. The host then refuses the position.
             if let Some(saved) = self.saved.get(&group).filter(|it| it.last < source.commit) {
@@ -461,7 +470,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     /// Tries to bring all groups to one moment. With `skips`, leaves out those without a leader.
-    async fn cut(&mut self, skips: bool) -> Result<Option<BackupSummary>> {
+    async fn cut(&mut self, skips: bool) -> BackupResult<Option<BackupSummary>> {
         let sources = self.survey().await?;
         self.catch_up(&sources).await?;
         let before = self.list().await?;
@@ -511,7 +520,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
         for &group in Vec::from_iter(cut.keys().filter(|it| !self.saved.contains_key(it))) {
             self.write(&Item::Begin(group, EntryId::ZERO))?;
         }
-        let is_there = |saved: &BTreeMap<GroupId, Saved>| {
+        let is_there = |saved: &SortedMap<GroupId, SavedGroup>| {
             cut.iter()
                 .all(|(id, it)| saved.get(id).is_some_and(|saved| saved.last == it.commit))
         };
@@ -530,7 +539,7 @@ impl<H: Lister, W: Write> Saving<'_, H, W> {
     }
 
     fn summary(&mut self, listing: &Listing, cut: &Sources, missing: Vec<String>) -> BackupSummary {
-        let group = |(&id, source): (&GroupId, &Source)| {
+        let group = |(&id, source): (&GroupId, &GroupLeader)| {
             let about = listing.groups[&id].as_ref();
             GroupBackup {
                 id: id.0,

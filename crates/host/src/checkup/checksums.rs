@@ -10,7 +10,7 @@ const ATTEMPTS: u8 = 2;
 /// Groups that never stop splitting must not keep the comparison from ending.
 const MAX_LISTS: usize = 8;
 
-type Checksums = BTreeMap<String, Result<u32, String>>;
+type ChecksumsByMember = BTreeMap<String, Result<u32, String>>;
 
 /// The calls with which [`ChecksumReport::collect`] reaches a database. A tool can implement them with your own protocol. Give each
 /// call a time limit.
@@ -23,7 +23,7 @@ pub trait ChecksumSource {
     fn groups(&mut self) -> impl Future<Output = Result<(Vec<u64>, bool), Self::Error>>;
 
     /// Returns the result of [`Admin::checksums`](crate::Admin::checksums) on any host.
-    fn checksums(&mut self, group: u64) -> impl Future<Output = Result<Checksums, String>>;
+    fn checksums(&mut self, group: u64) -> impl Future<Output = Result<ChecksumsByMember, String>>;
 
     /// Waits before another attempt, for about an election timeout.
     fn pause(&mut self) -> impl Future<Output = ()>;
@@ -137,7 +137,7 @@ fn has_proof(faults: &[ChecksumFault], source: &impl ChecksumSource) -> bool {
     })
 }
 
-fn faults_of(found: Result<Checksums, String>) -> Vec<ChecksumFault> {
+fn faults_of(found: Result<ChecksumsByMember, String>) -> Vec<ChecksumFault> {
     let found = match found {
         Ok(found) if found.is_empty() => {
             return vec![ChecksumFault::Group("no replica has answered".to_owned())];
@@ -178,7 +178,7 @@ mod tests {
             (self.groups)(self.calls)
         }
 
-        async fn checksums(&mut self, _: u64) -> Result<Checksums, String> {
+        async fn checksums(&mut self, _: u64) -> Result<ChecksumsByMember, String> {
             let found = (self.checksums)(self.calls).into_iter().zip('a'..);
             self.calls += 1;
             Ok(found

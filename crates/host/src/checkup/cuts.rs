@@ -3,13 +3,12 @@
 //! A host sends probes to each silent member through a third host, and gets answers the same way. If probes keep arriving, both ends know
 //! the cut. They announce it to all members.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
-use super::{Message, Outbox};
+use super::{CheckupOutbox, Message};
 use crate::clock::Tick;
 use crate::membership::{Cuts, HostId, Liveness};
+use crate::small::SortedMap;
 use crate::tuning::{CUT_TICKS, ELECTION_TICKS, PROBE_TICKS};
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -28,9 +27,9 @@ struct Proof {
 
 #[derive(Default)]
 pub(crate) struct CutDetector {
-    proofs: BTreeMap<HostId, Proof>,
+    proofs: SortedMap<HostId, Proof>,
     /// What the other hosts have announced, and at which tick.
-    announced: BTreeMap<HostId, (Vec<HostId>, Tick)>,
+    announced: SortedMap<HostId, (Vec<HostId>, Tick)>,
 }
 
 impl CutDetector {
@@ -67,7 +66,7 @@ impl CutDetector {
         others: &[HostId],
         hosts: &mut Liveness,
         now: Tick,
-    ) -> Outbox {
+    ) -> CheckupOutbox {
         self.proofs.retain(|_, it| now - it.last <= CUT_TICKS);
         self.announced.retain(|_, it| now - it.1 <= CUT_TICKS);
         let running = Vec::from_iter(others.iter().copied().filter(|&it| !hosts.is_lost(it)));
@@ -90,7 +89,7 @@ impl CutDetector {
         // After a restart, a probe can arrive before the direct connection is there.
         let lasting = self.proofs.iter();
         let lasting = lasting.filter(|it| it.1.last - it.1.first >= ELECTION_TICKS);
-        let detours: BTreeMap<HostId, HostId> = lasting.map(|(&to, it)| (to, it.via)).collect();
+        let detours: SortedMap<HostId, HostId> = lasting.map(|(&to, it)| (to, it.via)).collect();
         let own = Vec::from_iter(detours.keys().copied());
         if !own.is_empty() {
             outbox.extend(running.iter().map(|&it| (it, Message::Cuts(own.clone()))));

@@ -3,15 +3,14 @@
 //! Its own replica cannot know this: a catalog without a majority looks like one whose leader does not reach this host. So while the
 //! replica is awake, the host sends its index to the others. Only those with a higher index answer.
 
-use std::collections::BTreeMap;
-
 use almadia::LogIndex;
 
-use super::{Message, Outbox};
+use super::{CheckupOutbox, Message};
 use crate::clock::Tick;
 use crate::group::GroupsView;
 use crate::membership::{CATALOG, Features, HostId, Liveness};
 use crate::placement::CatalogCopy;
+use crate::small::SortedMap;
 use crate::transport::Transport;
 use crate::tuning::{ELECTION_TICKS, SURVEY_TICKS};
 
@@ -25,7 +24,7 @@ struct CatalogLead {
 
 #[derive(Default)]
 pub(crate) struct CatalogLag {
-    leads: BTreeMap<HostId, CatalogLead>,
+    leads: SortedMap<HostId, CatalogLead>,
     /// The tick since which this host has asked all others.
     asks_since: Option<Tick>,
     /// A committed entry that the replica has not applied, and the tick since which it knows this. Older releases tell no more.
@@ -57,7 +56,7 @@ impl CatalogLag {
         copy: &mut CatalogCopy,
         groups: &GroupsView,
         (hosts, transport): (&Liveness, &Transport),
-        outbox: &mut Outbox,
+        outbox: &mut CheckupOutbox,
     ) {
         let (index, now) = (copy.catalog().index(), groups.now());
         self.leads

@@ -121,7 +121,7 @@ impl fmt::Display for HostVerification {
 }
 
 /// The groups that an inspection returns.
-pub(crate) enum Scope {
+pub(crate) enum InspectionScope {
     /// Those that are not known to be ready, of all groups except the first one and the catalog.
     Further,
     /// The same of these groups. It leaves out those that this host should no longer run.
@@ -235,15 +235,15 @@ impl Inspector<'_> {
         }
     }
 
-    pub(crate) fn inspect(&self, scope: Scope, groups: &mut Groups) -> Vec<Inspected> {
+    pub(crate) fn inspect(&self, scope: InspectionScope, groups: &mut Groups) -> Vec<Inspected> {
         let (ids, is_list) = match scope {
             // The read of the catalog may have brought this news.
-            Scope::Further if self.is_rebuilding() => {
+            InspectionScope::Further if self.is_rebuilding() => {
                 ([vec![CATALOG], self.further_groups()].concat(), false)
             }
-            Scope::Further => (self.further_groups(), false),
-            Scope::Only(ids) => (ids, false),
-            Scope::List => ([vec![FIRST_GROUP], self.further_groups()].concat(), true),
+            InspectionScope::Further => (self.further_groups(), false),
+            InspectionScope::Only(ids) => (ids, false),
+            InspectionScope::List => ([vec![FIRST_GROUP], self.further_groups()].concat(), true),
         };
         let inspect = |id| {
             let (obstacle, mut read) = (self.obstacle(id, groups), None);

@@ -21,7 +21,7 @@ use crate::tuning::SAMPLE_TICKS;
 
 /// The groups that a look calls.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Sample {
+pub(crate) enum ProbedGroups {
     None,
     Witness,
     /// The next ones of those that may work.
@@ -29,7 +29,7 @@ pub(crate) enum Sample {
 }
 
 /// A call of a probe.
-pub(crate) enum Trial {
+pub(crate) enum ProbeCall {
     Passed,
     Local(Receiver<Result<Delivery, ReadError>>),
     Routed(Receiver<Option<Result<Bytes, String>>>),
@@ -42,7 +42,7 @@ pub(crate) struct Look {
     pub(crate) obstacle: Option<UnreadyGroup>,
     /// Whether the catalog is known to be current without a read.
     pub(crate) has_catalog: bool,
-    pub(crate) trials: Vec<(GroupId, Trial)>,
+    pub(crate) trials: Vec<(GroupId, ProbeCall)>,
 }
 
 /// What a host remembers from one probe to the next.
@@ -92,7 +92,7 @@ impl Prober<'_> {
     /// Returns an error if further looks would not help.
     pub(crate) fn look(
         &mut self,
-        sample: Sample,
+        sample: ProbedGroups,
         sampler: &mut Sampler,
     ) -> Result<Look, UnreadyGroup> {
         if self.groups.is_leaving() {
@@ -101,7 +101,7 @@ impl Prober<'_> {
         if self.parts.is_rebuilding() {
             return Err(unready(CATALOG, REBUILDING));
         }
-        if sample != Sample::None && self.is_cut_off() {
+        if sample != ProbedGroups::None && self.is_cut_off() {
             return Err(unready(
                 FIRST_GROUP,
                 "this host is cut off from most groups",
@@ -122,15 +122,17 @@ impl Prober<'_> {
             || is_listed && self.lag.is_level(now) && !planted!(ReadyNeedsMajority)
             || planted!(ReadyWithOldCatalog);
         let mut ids = match (sample, sampler.witness.filter(|&it| self.may_answer(it))) {
-            (Sample::None, _) => Vec::new(),
-            (Sample::Witness, Some(witness)) => vec![witness],
-            (Sample::Witness | Sample::Further, _) => self.further(&mut sampler.cursors),
+            (ProbedGroups::None, _) => Vec::new(),
+            (ProbedGroups::Witness, Some(witness)) => vec![witness],
+            (ProbedGroups::Witness | ProbedGroups::Further, _) => {
+                self.further(&mut sampler.cursors)
+            }
         };
         planted!(ReadyByFirstGroup => ids = vec![FIRST_GROUP]);
-        ids.extend((sample != Sample::None && !has_catalog).then_some(CATALOG));
+        ids.extend((sample != ProbedGroups::None && !has_catalog).then_some(CATALOG));
         // Under overload, a read can wait for longer than a probe. A write that has returned since the first sample proves as much.
         let written = sampler.last_write.filter(|&(id, tick)| {
-            sample == Sample::Further
+            sample == ProbedGroups::Further
                 && now - tick < SAMPLE_TICKS
                 && id != CATALOG
                 && self.may_answer(id)
@@ -138,7 +140,7 @@ impl Prober<'_> {
         let trials = ids
             .into_iter()
             .filter_map(|id| Some((id, self.call(id)?)))
-            .chain(written.map(|(id, _)| (id, Trial::Passed)))
+            .chain(written.map(|(id, _)| (id, ProbeCall::Passed)))
             .collect();
         Ok(Look {
             now,
@@ -246,11 +248,11 @@ impl Prober<'_> {
         on_all.into_iter().chain(placed).collect()
     }
 
-    fn call(&mut self, id: GroupId) -> Option<Trial> {
+    fn call(&mut self, id: GroupId) -> Option<ProbeCall> {
         if self.parts.catalog.record(id).is_none() {
             let (key, (reader, read)) = (self.groups.get(id)?.key(), oneshot::channel());
             self.groups.touch_target(Some(key))?.read(true, reader);
-            return Some(Trial::Local(read));
+            return Some(ProbeCall::Local(read));
         }
         let question = match self.has_watches {
             true => ReadRequest::Ready,
@@ -260,6 +262,6 @@ impl Prober<'_> {
         let (caller, answer) = oneshot::channel();
         self.router
             .ask(id, question, caller, self.parts.catalog, self.groups.now());
-        Some(Trial::Routed(answer))
+        Some(ProbeCall::Routed(answer))
     }
 }

@@ -3,14 +3,14 @@
 //! In a *roll call*, each host lists its running replicas, and each leader adds which of its voters have its log. A voter counts only if
 //! both agree: its own host knows whether it works, and its leader whether it has caught up.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use almadia::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::Sender;
 
-use super::{Message, Outbox};
+use super::{CheckupOutbox, Message};
 use crate::cluster::roll_calls::{RollCalls, Ticket};
 use crate::error::WriteError;
 use crate::group::{GroupsView, RunningGroup};
@@ -18,6 +18,7 @@ use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::membership::{Cuts, HostId, Liveness, ReplicaId};
 use crate::placement::Catalog;
+use crate::small::SortedMap;
 use crate::status::problem::Label;
 use crate::transport::in_parts;
 use crate::tuning::MAX_NAMED;
@@ -98,17 +99,17 @@ struct LeaderReport {
 /// The answers to a roll call, and the names for their ids.
 #[derive(Default)]
 pub(crate) struct Roll {
-    answers: BTreeMap<HostId, Vec<ReplicaReport>>,
+    answers: SortedMap<HostId, Vec<ReplicaReport>>,
     /// The name of each host.
-    members: BTreeMap<HostId, String>,
+    members: SortedMap<HostId, String>,
     catalog: Catalog,
     cuts: Cuts,
 }
 
-type Caller = Sender<Result<Roll, WriteError>>;
+type RollSender = Sender<Result<Roll, WriteError>>;
 
 #[derive(Default)]
-pub(crate) struct StopChecks(RollCalls<(), Vec<ReplicaReport>, (Roll, Caller)>);
+pub(crate) struct StopChecks(RollCalls<(), Vec<ReplicaReport>, (Roll, RollSender)>);
 
 fn replica_report(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> ReplicaReport {
     let members = group.members();
@@ -146,7 +147,7 @@ pub(crate) fn answer(
     (to, ticket): (HostId, Ticket),
     groups: &GroupsView,
     hosts: (&Liveness, bool),
-) -> Outbox {
+) -> CheckupOutbox {
     let voters = |it: &ReplicaReport| it.lead.as_ref().map_or(0, |it| it.voters[0].len());
     let (all, max_bytes) = (
         replica_reports(groups, hosts),
@@ -163,11 +164,11 @@ impl StopChecks {
     /// `start` is the number of this start of the host.
     pub(crate) fn begin(
         &mut self,
-        caller: Caller,
+        caller: RollSender,
         (me, start): (HostId, u32),
         (groups, catalog): (&GroupsView, Catalog),
         hosts: (&Liveness, bool),
-    ) -> Outbox {
+    ) -> CheckupOutbox {
         let (known, members) = (&groups.wanted().members.known, groups.member_ids());
         let roll = Roll {
             answers: [(me, replica_reports(groups, hosts))].into(),
@@ -190,18 +191,18 @@ impl StopChecks {
         ticket: Ticket,
         part: Vec<ReplicaReport>,
         parts: usize,
-    ) -> Outbox {
+    ) -> CheckupOutbox {
         self.0.receive(ticket, part, |arrived| arrived >= parts);
         self.follow_up()
     }
 
-    pub(crate) fn tick(&mut self) -> Outbox {
+    pub(crate) fn tick(&mut self) -> CheckupOutbox {
         self.0.tick();
         self.follow_up()
     }
 
     /// Answers the callers, and returns the questions. An incomplete answer counts as none.
-    fn follow_up(&mut self) -> Outbox {
+    fn follow_up(&mut self) -> CheckupOutbox {
         while let Some(((mut roll, caller), responses)) = self.0.next_result() {
             for it in responses.into_iter().filter(|it| it.is_complete) {
                 roll.answers
@@ -249,7 +250,7 @@ impl Roll {
             .catalog
             .groups()
             .map(|it| (it.0, Attendance::default()));
-        let mut groups: BTreeMap<GroupId, Attendance<'_>> = placed.collect();
+        let mut groups: SortedMap<GroupId, Attendance<'_>> = placed.collect();
         for it in self.answers.values().flatten() {
             let group = groups.entry(it.group).or_default();
             let leads = group.lead.into_iter().chain(it.lead.as_deref());

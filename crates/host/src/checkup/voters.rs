@@ -3,12 +3,11 @@
 //! After `keep_voters`, the leader of the first group exchanges voters and learners. It changes only the wanted roles, and each group
 //! follows them in safe steps. Without that call, each host only reports that a learner should vote.
 
-use std::collections::BTreeMap;
-
-use super::{Message, Outbox};
+use super::{CheckupOutbox, Message};
 use crate::clock::Tick;
 use crate::group::{Groups, GroupsView};
 use crate::membership::{ClusterChange, Exchange, FIRST_GROUP, HostId, Liveness};
+use crate::small::SortedMap;
 use crate::status::problem::Problem;
 use crate::tuning::{ELECTION_TICKS, VOTERS_CALM_TICKS};
 
@@ -26,9 +25,9 @@ struct Seat {
 
 #[derive(Default)]
 pub(crate) struct VoterKeeper {
-    zones: BTreeMap<HostId, String>,
+    zones: SortedMap<HostId, String>,
     /// The tick since which each member has not worked.
-    troubled: BTreeMap<String, Tick>,
+    troubled: SortedMap<String, Tick>,
     /// The last ticks at which the members were changing, and at which this host did not lead the first group.
     changed_at: Tick,
     followed_at: Tick,
@@ -92,7 +91,7 @@ impl VoterKeeper {
             false => hosts.is_alive(id) && hosts.unable_to_lead().all(|it| it != id),
         };
         let running = members.into_iter().filter(works);
-        let running: BTreeMap<_, _> = running
+        let running: SortedMap<_, _> = running
             .filter_map(|it| Some((first.host_name(it)?, it)))
             .collect();
         let has_joined = |name: &&String| wanted.members.known.values().any(|it| it.name == **name);
@@ -120,7 +119,7 @@ impl VoterKeeper {
         &mut self,
         groups: &Groups,
         (hosts, is_fit): (&Liveness, bool),
-        outbox: &mut Outbox,
+        outbox: &mut CheckupOutbox,
     ) -> Option<ClusterChange> {
         let (roles, now) = (groups.wanted().roles(), groups.now());
         self.problem = None;

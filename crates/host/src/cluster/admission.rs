@@ -1,10 +1,9 @@
 //! The requests of replicas to become members. Only the leader of each group on all hosts can decide them.
 
-use std::collections::BTreeMap;
-
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, Features, HostId, Member};
+use crate::small::SortedMap;
 use crate::storage::{Storage, read_first_voters};
 use crate::transport::{Frame, Transport};
 
@@ -39,7 +38,7 @@ pub(crate) fn asked(
     // A voter only lacks a heartbeat. It asks for one in the group itself.
     let leader_of = |it: &RunningGroup| (it.id(), it.other_leader());
     let first = groups.get(FIRST_GROUP);
-    let leaders: BTreeMap<_, _> = match first.filter(|it| it.takes_part(node)) {
+    let leaders: SortedMap<_, _> = match first.filter(|it| it.takes_part(node)) {
         Some(first) => groups.irregular().chain([first]).map(leader_of).collect(),
         None => on_all_hosts().map(leader_of).collect(),
     };

@@ -1,6 +1,6 @@
 //! What this host knows about the other hosts, and what it sends them regularly: keepalives and greetings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use crate::clock::Tick;
 use crate::group::{Groups, GroupsView};
 use crate::membership::{ALIVE_TICKS, FIRST_GROUP, HostId, Identity, Liveness};
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::status::problem::Problem;
 use crate::status::published::Contact;
 use crate::storage::Storage;
@@ -24,13 +25,13 @@ pub(crate) struct Neighbors {
     /// Whether this host cannot follow the catalog, and so opens no placed replica.
     pub(crate) lacks_catalog: bool,
     /// The last epoch of each other host.
-    epochs: BTreeMap<HostId, u64>,
+    epochs: SortedMap<HostId, u64>,
     /// The tick since which each member is heard, but has sent no keepalive.
-    unvouched: BTreeMap<HostId, Tick>,
+    unvouched: SortedMap<HostId, Tick>,
     /// The other members that were lost at the last tick.
     lost: BTreeSet<HostId>,
     /// The listed addresses at which a host of another cluster has answered, with that cluster and the tick.
-    strangers: BTreeMap<String, (u64, Tick)>,
+    strangers: SortedMap<String, (u64, Tick)>,
 }
 
 impl Neighbors {
@@ -40,10 +41,10 @@ impl Neighbors {
             me,
             hosts: Liveness::default(),
             lacks_catalog: false,
-            epochs: BTreeMap::new(),
-            unvouched: BTreeMap::new(),
+            epochs: SortedMap::new(),
+            unvouched: SortedMap::new(),
             lost: BTreeSet::new(),
-            strangers: BTreeMap::new(),
+            strangers: SortedMap::new(),
         }
     }
 
@@ -182,7 +183,11 @@ impl Neighbors {
     }
 
     /// Updates what the statuses of all groups show about the other hosts.
-    pub(crate) fn describe(&self, contacts: &mut BTreeMap<HostId, Contact>, transport: &Transport) {
+    pub(crate) fn describe(
+        &self,
+        contacts: &mut SortedMap<HostId, Contact>,
+        transport: &Transport,
+    ) {
         let others = transport.addresses().map(|it| it.0);
         for id in others.chain(self.me.non_zero()) {
             let (contact, address) = (contacts.entry(id).or_default(), transport.address(id));
@@ -205,7 +210,7 @@ impl Neighbors {
             .strangers()
             .filter(|_| transport.cluster.is_some());
         let strangers =
-            BTreeMap::from_iter(listed.chain(callers.map(|(at, it)| (at.clone(), it.0))));
+            SortedMap::from_iter(listed.chain(callers.map(|(at, it)| (at.clone(), it.0))));
         let other = |(address, cluster)| Problem::OtherCluster { address, cluster };
         let strangers = strangers.into_iter().map(other);
         let first = groups

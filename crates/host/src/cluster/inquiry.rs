@@ -1,11 +1,11 @@
 //! Conversations with other hosts before the engine runs.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::clock::Clock;
 use crate::error::OpenError;
 use crate::membership::Greeting;
+use crate::small::SortedMap;
 use crate::transport::{Discovery, NetEffect, NetEvent};
 use crate::tuning::MAX_TRANSPORT_TICK;
 
@@ -65,7 +65,7 @@ pub(crate) fn ask(
     network: &mut dyn Network,
     addresses: impl Iterator<Item = String>,
     duration: Duration,
-) -> Result<BTreeMap<String, Greeting>, OpenError> {
+) -> Result<SortedMap<String, Greeting>, OpenError> {
     let clock = Clock::new(network.time(), MAX_TRANSPORT_TICK, false);
     let mut asking = Asking(Discovery::new(addresses, duration), clock);
     if !asking.is_finished() {

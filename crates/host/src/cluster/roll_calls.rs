@@ -3,11 +3,12 @@
 //! A *roll call* numbers its questions, repeats them, collects the parts of the answers, and ends in time. It knows no format. Its owner
 //! sends each question in a frame or on a link, and passes the answers in.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
 use crate::membership::HostId;
+use crate::small::SortedMap;
 use crate::tuning::{ELECTION_TICKS, SURVEY_TICKS};
 
 /// Identifies a request of a host.
@@ -27,7 +28,7 @@ pub(crate) struct Response<P> {
 }
 
 /// One sending of a question. Each has its own ticket, so that the parts of two answers do not mix.
-struct Attempt<P> {
+struct SentRequest<P> {
     call: u64,
     position: usize,
     parts: Vec<P>,
@@ -45,8 +46,8 @@ struct RollCall<Q, P, C> {
 /// The roll calls with questions `Q`, whose answers have parts `P`, for callers `C`.
 pub(crate) struct RollCalls<Q, P, C> {
     count: u64,
-    running: BTreeMap<u64, RollCall<Q, P, C>>,
-    attempts: BTreeMap<Ticket, Attempt<P>>,
+    running: SortedMap<u64, RollCall<Q, P, C>>,
+    attempts: SortedMap<Ticket, SentRequest<P>>,
     unsent: VecDeque<(HostId, Ticket, Q)>,
     ended: VecDeque<(C, Vec<Response<P>>)>,
 }
@@ -55,8 +56,8 @@ impl<Q, P, C> Default for RollCalls<Q, P, C> {
     fn default() -> Self {
         Self {
             count: 0,
-            running: BTreeMap::new(),
-            attempts: BTreeMap::new(),
+            running: SortedMap::new(),
+            attempts: SortedMap::new(),
             unsent: VecDeque::new(),
             ended: VecDeque::new(),
         }
@@ -105,7 +106,7 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
             call.tickets.push(ticket);
             self.attempts.insert(
                 ticket,
-                Attempt {
+                SentRequest {
                     call: number,
                     position,
                     parts: Vec::new(),

@@ -34,9 +34,9 @@ pub(crate) fn awaited(
 
 /// The term in which this host has last appended the record.
 #[derive(Default)]
-pub(crate) struct Record(Option<Term>);
+pub(crate) struct UpgradeRecord(Option<Term>);
 
-impl Record {
+impl UpgradeRecord {
     /// Appends the record if it is due. That is also the case after a recovery has lost it.
     pub(crate) fn propose(
         &mut self,

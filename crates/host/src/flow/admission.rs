@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::window::{Sample, Window};
+use super::window::{LatencySample, Window};
 use crate::error::WriteError;
 use crate::membership::HostId;
-use crate::small::grow_queue;
+use crate::small::{SortedMap, grow_queue};
 
 /// While a pool has fewer flows with writes in flight, each further flow can send a write. Writes can be larger than the window.
 const FEW_FLOWS: usize = 4;
@@ -36,7 +36,7 @@ impl Patience {
     }
 }
 
-pub(crate) trait Write {
+pub(crate) trait QueuedWrite {
     /// Includes a constant part, because even an empty command takes time.
     fn cost_bytes(&self) -> u64;
     fn patience(&self) -> Patience;
@@ -86,7 +86,7 @@ impl Gate {
         self.in_flight < self.window.bytes
     }
 
-    fn observe(&mut self, sample: Sample, target: Duration, now: Instant) {
+    fn observe(&mut self, sample: LatencySample, target: Duration, now: Instant) {
         self.window.adjust(sample, target);
         (self.latency, self.progressed) = (sample.took.max(self.latency - self.latency / 16), now);
     }
@@ -102,7 +102,7 @@ impl Gate {
 }
 
 /// Writes that were sent together.
-struct Batch {
+struct SentBatch {
     /// The number after that of the last write.
     end: u64,
     sent: Instant,
@@ -115,7 +115,7 @@ struct Batch {
 struct Flow<W> {
     gate: Gate,
     leader: Option<HostId>,
-    batches: VecDeque<Batch>,
+    batches: VecDeque<SentBatch>,
     /// The writes that were not sent, with the times of their arrival.
     waiting: VecDeque<(Instant, W)>,
     /// The bytes that count in the pool.
@@ -133,7 +133,7 @@ struct Flow<W> {
     is_in_line: bool,
 }
 
-struct Pool<K> {
+struct LeaderPool<K> {
     gate: Gate,
     /// The number of flows with bytes in this pool.
     flows: usize,
@@ -144,20 +144,20 @@ struct Pool<K> {
     answered: Option<Instant>,
 }
 
-impl<K> Pool<K> {
+impl<K> LeaderPool<K> {
     /// Returns whether a clearly later write has got its result.
-    fn has_overtaken(&self, batch: &Batch, target: Duration) -> bool {
+    fn has_overtaken(&self, batch: &SentBatch, target: Duration) -> bool {
         self.answered > Some(batch.sent + target)
     }
 
-    fn observe(&mut self, batch: &Batch, target: Duration, now: Instant) {
+    fn observe(&mut self, batch: &SentBatch, target: Duration, now: Instant) {
         let (bytes, took) = (batch.bytes, now.saturating_duration_since(batch.sent));
         if took < self.fastest || batch.in_pool == bytes || self.gate.window.is_smallest() {
             self.fastest = took;
         }
         self.answered = self.answered.max(Some(batch.sent));
         self.gate.observe(
-            Sample {
+            LatencySample {
                 bytes,
                 in_flight: batch.in_pool.max(bytes),
                 took,
@@ -169,14 +169,14 @@ impl<K> Pool<K> {
 }
 
 #[derive(Clone, Copy)]
-struct Rules {
+struct AdmissionRules {
     unit_bytes: u64,
     election_timeout: Duration,
     /// The latency of a write that waits in no queue, but needs the most distant host and the slowest disk.
     base_latency: Duration,
 }
 
-impl Rules {
+impl AdmissionRules {
     /// Returns the target latency without a timeout. Reads wait for the same queues, so it is short.
     fn longest_target(&self) -> Duration {
         self.usual_target().max(self.base_latency * 3 / 2)
@@ -187,7 +187,7 @@ impl Rules {
     }
 
     /// Returns the target latency of a flow. A slow host that the quorum does not need must not raise it to the timeout.
-    fn target<K>(&self, timeout: Option<Duration>, pool: &Pool<K>) -> Duration {
+    fn target<K>(&self, timeout: Option<Duration>, pool: &LeaderPool<K>) -> Duration {
         timeout.map_or(self.longest_target(), |it| {
             let base = self.base_latency.min(pool.fastest.max(it / 4));
             self.usual_target().min(it / 5).max(base * 3 / 2)
@@ -199,9 +199,9 @@ impl Rules {
         pools: &'a mut Pools<K>,
         leader: Option<HostId>,
         now: Instant,
-    ) -> &'a mut Pool<K> {
+    ) -> &'a mut LeaderPool<K> {
         let gate = || Gate::new(Window::new(8 * self.unit_bytes, self.unit_bytes), now);
-        pools.entry(leader).or_insert_with(|| Pool {
+        pools.entry(leader).or_insert_with(|| LeaderPool {
             gate: gate(),
             flows: 0,
             line: VecDeque::new(),
@@ -228,16 +228,16 @@ impl Rules {
     }
 }
 
-type Pools<K> = BTreeMap<Option<HostId>, Pool<K>>;
+type Pools<K> = SortedMap<Option<HostId>, LeaderPool<K>>;
 
-impl<W: Write> Flow<W> {
-    fn set_pooled<K>(&mut self, bytes: u64, pool: &mut Pool<K>) {
+impl<W: QueuedWrite> Flow<W> {
+    fn set_pooled<K>(&mut self, bytes: u64, pool: &mut LeaderPool<K>) {
         pool.gate.in_flight = pool.gate.in_flight + bytes - self.pooled;
         pool.flows = pool.flows + usize::from(bytes > 0) - usize::from(self.pooled > 0);
         self.pooled = bytes;
     }
 
-    fn update<K>(&mut self, pool: &mut Pool<K>) {
+    fn update<K>(&mut self, pool: &mut LeaderPool<K>) {
         self.set_pooled(
             if self.is_stalled {
                 0
@@ -260,7 +260,7 @@ impl<W: Write> Flow<W> {
     }
 
     /// Returns whether a write can be sent without a turn.
-    fn may_send<K>(&self, pool: &Pool<K>) -> bool {
+    fn may_send<K>(&self, pool: &LeaderPool<K>) -> bool {
         let is_exempt = self.is_stalled
             || self.batches.is_empty()
                 && (self.goes_first || pool.flows < FEW_FLOWS && !self.is_in_line);
@@ -270,7 +270,7 @@ impl<W: Write> Flow<W> {
     fn send<K>(
         &mut self,
         (key, write): (K, W),
-        pool: &mut Pool<K>,
+        pool: &mut LeaderPool<K>,
         outlet: &mut impl Outlet<K, W>,
         now: Instant,
     ) {
@@ -287,7 +287,7 @@ impl<W: Write> Flow<W> {
             Some(_) => {}
         }
         let (in_flow, in_pool) = (self.gate.in_flight, pool.gate.in_flight);
-        grow_queue(&mut self.batches).push_back(Batch {
+        grow_queue(&mut self.batches).push_back(SentBatch {
             end,
             sent: now,
             bytes,
@@ -301,8 +301,8 @@ impl<W: Write> Flow<W> {
     fn finish<K>(
         &mut self,
         (oldest, has_results): (u64, bool),
-        pool: &mut Pool<K>,
-        rules: &Rules,
+        pool: &mut LeaderPool<K>,
+        rules: &AdmissionRules,
         now: Instant,
     ) {
         while let Some(batch) = self.batches.front().filter(|it| it.end <= oldest) {
@@ -315,7 +315,7 @@ impl<W: Write> Flow<W> {
             self.overdue = self.overdue.saturating_sub(bytes);
             if has_results || took > target {
                 self.gate.observe(
-                    Sample {
+                    LatencySample {
                         bytes,
                         in_flight: batch.in_flow,
                         took,
@@ -335,7 +335,7 @@ impl<W: Write> Flow<W> {
     }
 
     /// Takes the writes in flight out of the pool, if none has ended for a long time.
-    fn check_progress<K>(&mut self, pool: &Pool<K>, target: Duration, now: Instant) {
+    fn check_progress<K>(&mut self, pool: &LeaderPool<K>, target: Duration, now: Instant) {
         if let Some(oldest) = self
             .batches
             .front()
@@ -351,8 +351,8 @@ impl<W: Write> Flow<W> {
         &self,
         arrival: Instant,
         write: &W,
-        pool: &Pool<K>,
-        rules: &Rules,
+        pool: &LeaderPool<K>,
+        rules: &AdmissionRules,
         now: Instant,
     ) -> Option<WriteError> {
         let shared = if self.is_in_line {
@@ -378,7 +378,7 @@ impl<W: Write> Flow<W> {
     }
 
     /// Sheds writes until the first one can still succeed.
-    fn shed<K>(&mut self, pool: &Pool<K>, rules: &Rules, now: Instant) {
+    fn shed<K>(&mut self, pool: &LeaderPool<K>, rules: &AdmissionRules, now: Instant) {
         while let Some(error) = self
             .waiting
             .front()
@@ -392,7 +392,7 @@ impl<W: Write> Flow<W> {
     }
 
     /// Also sheds later writes, which can have shorter timeouts.
-    fn shed_all<K>(&mut self, pool: &Pool<K>, rules: &Rules, now: Instant) {
+    fn shed_all<K>(&mut self, pool: &LeaderPool<K>, rules: &AdmissionRules, now: Instant) {
         if !std::mem::take(&mut self.is_unordered) {
             return;
         }
@@ -424,9 +424,9 @@ impl<W: Write> Flow<W> {
     fn drain<K: Copy>(
         &mut self,
         key: K,
-        pool: &mut Pool<K>,
+        pool: &mut LeaderPool<K>,
         outlet: &mut impl Outlet<K, W>,
-        (rules, now): (&Rules, Instant),
+        (rules, now): (&AdmissionRules, Instant),
     ) {
         self.shed(pool, rules, now);
         while let Some((_, write)) = self
@@ -454,22 +454,22 @@ pub(crate) struct Delay<K> {
     pub(crate) shed_writes: u32,
 }
 
-pub(crate) struct Admission<K, W> {
-    rules: Rules,
+pub(crate) struct AdmissionControl<K, W> {
+    rules: AdmissionRules,
     flows: BTreeMap<K, Box<Flow<W>>>,
     pools: Pools<K>,
 }
 
-impl<K: Copy + Ord, W: Write> Admission<K, W> {
+impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
     pub(crate) const fn new(unit_bytes: u64, election_timeout: Duration) -> Self {
         Self {
-            rules: Rules {
+            rules: AdmissionRules {
                 unit_bytes,
                 election_timeout,
                 base_latency: Duration::ZERO,
             },
             flows: BTreeMap::new(),
-            pools: BTreeMap::new(),
+            pools: SortedMap::new(),
         }
     }
 
@@ -519,10 +519,10 @@ impl<K: Copy + Ord, W: Write> Admission<K, W> {
     }
 
     fn give_turns(
-        (leader, pool): (Option<HostId>, &mut Pool<K>),
+        (leader, pool): (Option<HostId>, &mut LeaderPool<K>),
         flows: &mut BTreeMap<K, Box<Flow<W>>>,
         outlet: &mut impl Outlet<K, W>,
-        (rules, now): (&Rules, Instant),
+        (rules, now): (&AdmissionRules, Instant),
     ) {
         while let Some(key) = pool.gate.is_open().then(|| pool.line.pop_front()).flatten() {
             if let Some(flow) = flows

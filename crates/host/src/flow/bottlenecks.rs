@@ -1,10 +1,9 @@
 //! The resources for which work has waited in most of the recent ticks. Short bursts are not reported.
 
-use std::collections::BTreeMap;
-
 use metrics::gauge;
 
 use crate::membership::HostId;
+use crate::small::SortedMap;
 use crate::status::problem::{Bottleneck, Problem};
 use crate::tuning::ELECTION_TICKS;
 
@@ -25,7 +24,7 @@ struct Score {
 }
 
 #[derive(Default)]
-pub(crate) struct Bottlenecks(BTreeMap<Resource, Score>);
+pub(crate) struct Bottlenecks(SortedMap<Resource, Score>);
 
 impl Bottlenecks {
     pub(crate) fn tick(&mut self, full: impl Iterator<Item = Resource>) {

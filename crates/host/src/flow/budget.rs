@@ -9,7 +9,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::window::{Sample, Window};
+use super::window::{LatencySample, Window};
 use crate::log::GroupId;
 
 /// The queue of a link may take this time, and half of a round trip.
@@ -55,13 +55,13 @@ impl Priority {
 }
 
 #[derive(Default)]
-struct Line {
+struct SenderQueue {
     senders: VecDeque<Sender>,
     /// The cost of the bytes that this line is ahead of the others.
     debt: u64,
 }
 
-struct Mark {
+struct SentMark {
     sent: Instant,
     /// The bytes since the previous mark. A *probe* has none, and measures the round trip of an empty link.
     bytes: u64,
@@ -73,7 +73,7 @@ pub(crate) struct Budget {
     pub(crate) is_limited: bool,
     unit_bytes: u64,
     window: Window,
-    marks: VecDeque<Mark>,
+    marks: VecDeque<SentMark>,
     in_flight: u64,
     unmarked: u64,
     /// The size of the entries that are being read for this peer.
@@ -82,7 +82,7 @@ pub(crate) struct Budget {
     next_probe: Option<Instant>,
     /// Whether the link has to become empty for a probe, because even the smallest window misses its target.
     is_draining: bool,
-    lines: [Line; 3],
+    lines: [SenderQueue; 3],
     waiting: BTreeSet<(Priority, Sender)>,
     turn: Option<(Priority, Sender)>,
     /// The bytes since the last tick.
@@ -207,7 +207,7 @@ impl Budget {
     pub(crate) fn takes_probe(&mut self, now: Instant) -> bool {
         let is_due = self.marks.is_empty() && self.next_probe <= Some(now);
         if is_due {
-            self.marks.push_back(Mark {
+            self.marks.push_back(SentMark {
                 sent: now,
                 bytes: 0,
                 in_flight: 0,
@@ -222,7 +222,7 @@ impl Budget {
     pub(crate) fn takes_mark(&mut self, now: Instant) -> bool {
         let is_due = self.unmarked >= self.window.bytes / 8;
         if is_due {
-            self.marks.push_back(Mark {
+            self.marks.push_back(SentMark {
                 sent: now,
                 bytes: std::mem::take(&mut self.unmarked),
                 in_flight: self.in_flight,
@@ -233,7 +233,7 @@ impl Budget {
 
     /// Processes a receipt. One that has waited for the disk of the peer says nothing about the link.
     pub(crate) fn receive(&mut self, has_waited: bool, now: Instant) {
-        let Some(Mark {
+        let Some(SentMark {
             sent,
             bytes,
             in_flight,
@@ -263,7 +263,7 @@ impl Budget {
                     1
                 };
             self.window.adjust(
-                Sample {
+                LatencySample {
                     bytes,
                     in_flight,
                     took,

@@ -3,12 +3,12 @@
 //! The *sync time* of a disk is the least time of its last small writes. Neither a queue nor a single delay raises it. So it separates
 //! a slow disk from a busy one.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::window::{Sample, Window};
+use super::window::{LatencySample, Window};
 use crate::clock::Tick;
 use crate::membership::HostId;
+use crate::small::SortedMap;
 use crate::tuning::{ELECTION_TICKS, HANGING_TICKS, REACHABLE_TICKS};
 
 const SMALL_BYTES: u64 = 64 << 10;
@@ -62,7 +62,7 @@ impl DiskPace {
             self.last_times[0] = time;
         }
         self.window.adjust(
-            Sample {
+            LatencySample {
                 bytes,
                 in_flight: bytes,
                 took,
@@ -86,9 +86,9 @@ impl DiskPace {
 #[derive(Default)]
 pub(crate) struct PeerDisks {
     /// The announced sync times, with the ticks of their arrival.
-    times: BTreeMap<HostId, (Duration, Tick)>,
+    times: SortedMap<HostId, (Duration, Tick)>,
     /// The tick since which each disk is clearly faster than the own one.
-    faster_since: BTreeMap<HostId, Tick>,
+    faster_since: SortedMap<HostId, Tick>,
 }
 
 impl PeerDisks {

@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 
 use almadia::LogIndex;
 
-use crate::small::grow_queue;
 use crate::tuning::ELECTION_TICKS;
 
 /// The bytes that the slowest expected link carries in a tick.
@@ -19,82 +18,121 @@ pub(crate) const fn reliable_delay_ticks(bytes: usize) -> u64 {
 }
 
 /// Consecutive writes in consecutive entries.
-#[derive(Debug)]
-struct Run {
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteRun {
     number: u64,
     index: u64,
     count: u64,
 }
 
-/// The runs of each origin, with rising numbers and indexes.
-#[derive(Debug)]
-pub(crate) struct Unapplied<O>(Vec<(O, VecDeque<Run>)>);
-
-impl<O: Copy + PartialEq> Unapplied<O> {
-    pub(crate) const fn new() -> Self {
-        Self(Vec::new())
-    }
-
-    /// Keeps only the entries after `applied` and before `replaced`.
-    pub(crate) fn trim(&mut self, applied: LogIndex, replaced: LogIndex) {
-        for (_, runs) in &mut self.0 {
-            while runs
-                .back()
-                .is_some_and(|it| it.index + it.count > replaced.0)
-            {
-                runs.pop_back();
-            }
-            while runs
-                .front()
-                .is_some_and(|it| it.index + it.count <= applied.0 + 1)
-            {
-                runs.pop_front();
-            }
+impl WriteRun {
+    const fn of(number: u64, LogIndex(index): LogIndex) -> Self {
+        Self {
+            number,
+            index,
+            count: 1,
         }
     }
 
-    pub(crate) fn add(&mut self, origin: O, number: u64, LogIndex(index): LogIndex) {
-        let known = self.0.iter().position(|(its, _)| *its == origin);
-        let at = known
-            .or_else(|| self.0.iter().position(|(_, runs)| runs.is_empty()))
-            .unwrap_or_else(|| {
-                self.0.reserve_exact(1);
-                self.0.push((origin, VecDeque::new()));
-                self.0.len() - 1
-            });
-        let (its, runs) = &mut self.0[at];
-        *its = origin;
-        match runs.back_mut() {
-            Some(last)
-                if (last.number + last.count, last.index + last.count) == (number, index) =>
-            {
-                last.count += 1
+    const fn ends_after(&self, index: u64) -> bool {
+        self.index + self.count > index
+    }
+
+    /// Adds a write that continues this run. Returns whether the write needs no further run, which is also true for a retry.
+    fn absorbs(&mut self, write: Self) -> bool {
+        let end = self.number + self.count;
+        let continues = (end, self.index + self.count) == (write.number, write.index);
+        self.count += u64::from(continues);
+        continues || write.number < end
+    }
+
+    const fn contains(&self, number: u64, applied: LogIndex) -> bool {
+        self.number <= number
+            && number < self.number + self.count
+            && self.index + (number - self.number) > applied.0
+    }
+}
+
+/// `O` is the origin of a write.
+#[derive(Debug)]
+pub(crate) enum Unapplied<O> {
+    Empty,
+    /// The usual case among many groups. It needs no allocation, and so no further line of the processor's cache.
+    One(O, WriteRun),
+    /// The runs of each origin, with rising numbers and indexes.
+    Many(Vec<(O, VecDeque<WriteRun>)>),
+}
+
+impl<O: Copy + PartialEq> Unapplied<O> {
+    /// Keeps only the entries after `applied` and before `replaced`.
+    pub(crate) fn trim(&mut self, applied: LogIndex, replaced: LogIndex) {
+        let is_replaced = |it: &WriteRun| it.ends_after(replaced.0);
+        let is_applied = |it: &WriteRun| !it.ends_after(applied.0 + 1);
+        let is_empty = match self {
+            Self::Empty => return,
+            Self::One(_, run) => is_replaced(run) || is_applied(run),
+            Self::Many(origins) => {
+                for (_, runs) in origins.iter_mut() {
+                    while runs.back().is_some_and(is_replaced) {
+                        runs.pop_back();
+                    }
+                    while runs.front().is_some_and(is_applied) {
+                        runs.pop_front();
+                    }
+                }
+                origins.iter().all(|(_, runs)| runs.is_empty())
             }
-            Some(last) if number < last.number + last.count => {}
-            Some(_) | None => grow_queue(runs).push_back(Run {
-                number,
-                index,
-                count: 1,
-            }),
+        };
+        if is_empty {
+            *self = Self::Empty;
+        }
+    }
+
+    pub(crate) fn add(&mut self, origin: O, number: u64, index: LogIndex) {
+        let write = WriteRun::of(number, index);
+        match self {
+            Self::Empty => *self = Self::One(origin, write),
+            Self::One(its, run) => {
+                if *its != origin || !run.absorbs(write) {
+                    *self = Self::Many(vec![(*its, [*run].into())]);
+                    self.add(origin, number, index);
+                }
+            }
+            Self::Many(origins) => {
+                let known = origins.iter().position(|(its, _)| *its == origin);
+                let unused = || origins.iter().position(|(_, runs)| runs.is_empty());
+                let at = known.or_else(unused).unwrap_or_else(|| {
+                    origins.push((origin, VecDeque::new()));
+                    origins.len() - 1
+                });
+                let (its, runs) = &mut origins[at];
+                *its = origin;
+                if !runs.back_mut().is_some_and(|it| it.absorbs(write)) {
+                    runs.push_back(write);
+                }
+            }
         }
     }
 
     pub(crate) fn contains(&self, origin: O, number: u64, applied: LogIndex) -> bool {
-        let runs = self
-            .0
-            .iter()
-            .find(|(its, _)| *its == origin)
-            .map(|(_, runs)| runs);
-        let run = runs
-            .and_then(|runs| runs.get(runs.partition_point(|it| it.number + it.count <= number)));
-        run.is_some_and(|it| it.number <= number && it.index + (number - it.number) > applied.0)
+        let run = match self {
+            Self::Empty => None,
+            Self::One(its, run) => (*its == origin).then_some(run),
+            Self::Many(origins) => {
+                let runs = origins.iter().find(|(its, _)| *its == origin);
+                runs.and_then(|(_, runs)| {
+                    runs.get(runs.partition_point(|it| it.number + it.count <= number))
+                })
+            }
+        };
+        run.is_some_and(|it| it.contains(number, applied))
     }
 }
 
 #[cfg(test)]
 #[test]
 fn applied_and_replaced_writes_can_be_appended_again() {
-    let mut list = Unapplied::new();
+    let mut list = Unapplied::Empty;
     for (index, (origin, number)) in (1..).zip([('a', 5), ('a', 6), ('b', 6), ('a', 8), ('a', 9)]) {
         list.add(origin, number, LogIndex(index));
     }
@@ -104,4 +142,11 @@ fn applied_and_replaced_writes_can_be_appended_again() {
     assert_eq!(numbers(&list), [6, 8, 9]);
     list.trim(LogIndex(1), LogIndex(4));
     assert_eq!(numbers(&list), [6]);
+    list.trim(LogIndex(3), LogIndex(4));
+    list.add('a', 10, LogIndex(4));
+    list.add('a', 11, LogIndex(5));
+    assert!(matches!(list, Unapplied::One(..)) && !list.contains('b', 10, LogIndex(1)));
+    assert_eq!(numbers(&list), [10, 11]);
+    list.trim(LogIndex(3), LogIndex(5));
+    assert_eq!(numbers(&list), [0_u64; 0]);
 }

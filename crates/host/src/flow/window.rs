@@ -10,7 +10,7 @@ const MAX_GROWTH: f64 = 4.0;
 
 /// Work that has ended.
 #[derive(Clone, Copy)]
-pub(super) struct Sample {
+pub(super) struct LatencySample {
     pub(super) bytes: u64,
     /// The bytes that were in flight when it began, including its own.
     pub(super) in_flight: u64,
@@ -31,7 +31,7 @@ impl Window {
         self.bytes <= self.min_bytes
     }
 
-    pub(super) fn adjust(&mut self, sample: Sample, target: Duration) {
+    pub(super) fn adjust(&mut self, sample: LatencySample, target: Duration) {
         let (now, in_flight) = (self.bytes as f64, sample.in_flight.max(1) as f64);
         // The constant part lets the windows of several hosts converge to equal shares of one bottleneck.
         let goal = in_flight * target.div_duration_f64(sample.took).min(MAX_GROWTH)

@@ -28,7 +28,7 @@ use almadia::{Body, LogId, LogIndex, Message, SnapshotStatus};
 
 use self::histories::Histories;
 use self::large::Large;
-use self::room::Room;
+use self::room::RoomWaiters;
 use self::saves::Saves;
 use self::trials::Trials;
 use super::groups::{GroupOutput, Groups, GroupsView};
@@ -36,10 +36,11 @@ use crate::clock::Tick;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::journal::LogLine;
 use crate::log::{GroupId, Need};
-use crate::machine::{Purpose, SaveReport, Trial};
+use crate::machine::{SaveReason, SaveReport, TrialEncoding};
 use crate::membership::{ReplicaKey, Split};
 use crate::settings::Settings;
 use crate::situations::situation;
+use crate::small::SortedMap;
 use crate::snapshots::DiskSpace;
 use crate::status::problem::Problem;
 use crate::storage::group::PLACEHOLDER;
@@ -55,7 +56,7 @@ pub(crate) enum CompactionDone {
     /// The replaced snapshots of a placed replica were removed. The flag says whether its saves have waited for this.
     Tidied(GroupId, bool),
     /// The results of trial encodings, their queue, and their time.
-    Tried(Vec<Trial>, Queue, Duration),
+    Tried(Vec<TrialEncoding>, Queue, Duration),
     Space(Option<DiskSpace>),
 }
 
@@ -80,13 +81,13 @@ impl Demand {
 
 pub(crate) struct Compaction {
     settings: Arc<Settings>,
-    demands: BTreeMap<GroupId, Demand>,
+    demands: SortedMap<GroupId, Demand>,
     /// The groups that retain entries for other replicas.
     retaining: BTreeSet<GroupId>,
     /// Whether the log may use kept files. With them, a host cannot go back to the first release.
     pub(crate) may_keep: bool,
     saves: Saves,
-    room: Room,
+    room: RoomWaiters,
     large: Large,
     histories: Histories,
     trials: Trials,
@@ -97,11 +98,11 @@ impl Compaction {
     pub(crate) fn new(settings: Arc<Settings>) -> Self {
         Self {
             settings,
-            demands: BTreeMap::new(),
+            demands: SortedMap::new(),
             retaining: BTreeSet::new(),
             may_keep: false,
             saves: Saves::default(),
-            room: Room::default(),
+            room: RoomWaiters::default(),
             large: Large::default(),
             histories: Histories::default(),
             trials: Trials::default(),
@@ -143,7 +144,7 @@ impl Compaction {
             let keeps_entries = self.keeps_entries(group);
             group.raft.set_final_snapshot(keeps_entries);
             if !keeps_entries {
-                self.want(group, Purpose::Host);
+                self.want(group, SaveReason::Host);
             }
         }
         if output.is_out_of_room {
@@ -237,7 +238,7 @@ impl Compaction {
                 .is_some_and(|it| it.index <= group.applied);
             let is_busy = group.is_retaining() || group.is_machine_stuck();
             if is_applied && !is_busy && !in_use.contains(&group.id().0) {
-                self.want(group, Purpose::Log);
+                self.want(group, SaveReason::Log);
             }
         }
     }
@@ -287,7 +288,7 @@ impl Compaction {
         let (earlier, now) = (mem::take(&mut self.demands), groups.now());
         // Votes and changes of the members never wait for room, and each restart of the host begins the waiting time again.
         let is_overfull = self.may_keep && storage.used_bytes() / 7 > storage.max_bytes() / 4;
-        let mut goals = BTreeMap::new();
+        let mut goals = SortedMap::new();
         let all = kept.iter().map(|it| (it, it.bytes));
         for (&Need { group, last, .. }, kept_bytes) in all.chain(blocking.iter().map(|it| (it, 0)))
         {

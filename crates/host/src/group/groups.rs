@@ -23,7 +23,7 @@ mod turns;
 mod usage;
 mod view;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -39,15 +39,15 @@ use self::timetable::Timetable;
 use self::usage::Usage;
 use crate::clock::Tick;
 
-use super::running::{Activity, Line, RunningGroup};
+use super::running::{Activity, RunningGroup, WakeReason};
 
 use crate::jobs::Jobs;
 use crate::log::GroupId;
-use crate::machine::{Items, MachineReport, Summary};
+use crate::machine::{Items, MachineReport, StateSummary};
 use crate::membership::{CATALOG, CallTarget, FIRST_GROUP, ReplicaKey, Wanted};
 use crate::service::{CheckResult, Checksum, Clocks};
 use crate::settings::Settings;
-use crate::small::IdMap;
+use crate::small::{IdMap, SortedMap};
 use crate::status::problem::Problem;
 use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
 use crate::tuning::MOMENT;
@@ -94,7 +94,7 @@ pub(crate) struct Groups {
     /// The groups that have lost a pin after their end.
     pub(super) unpinned: Vec<GroupId>,
     /// The groups that cannot continue, with the reasons. The engine ends them.
-    pub(crate) failed: BTreeMap<GroupId, String>,
+    pub(crate) failed: SortedMap<GroupId, String>,
     /// Whether a replica has paused or diverged. The engine publishes this at once.
     pub(crate) has_new_problem: bool,
     /// Whether entries have waited for a working state machine at this tick.
@@ -146,7 +146,7 @@ impl Groups {
             catalog_room: None,
             pins: Vec::new(),
             unpinned: Vec::new(),
-            failed: BTreeMap::new(),
+            failed: SortedMap::new(),
             has_new_problem: false,
             has_late_machine: false,
             untried: VecDeque::new(),
@@ -200,7 +200,7 @@ impl Groups {
             Activity::Awake | Activity::Resting => drop(self.touched.insert(id)),
             // After the restart of a host, nearly all groups doze.
             Activity::Dozing | Activity::Asleep | Activity::InLine(_) => {
-                self.timetable.line_up(group, Line::Callers)
+                self.timetable.line_up(group, WakeReason::Callers)
             }
         }
         Some(group)
@@ -220,7 +220,7 @@ impl Groups {
     pub(super) fn insert(
         &mut self,
         mut group: Box<RunningGroup>,
-        summary: &mut Summary,
+        summary: &mut StateSummary,
         storage: &mut Storage,
     ) {
         let (key, id) = (group.key(), group.id());
@@ -253,7 +253,7 @@ impl Groups {
         self.timetable.check_members(&group);
         match id {
             FIRST_GROUP => self.timetable.wake(&mut group),
-            _ => self.timetable.line_up(&mut group, Line::Host),
+            _ => self.timetable.line_up(&mut group, WakeReason::Host),
         }
         self.note_disk(&mut group, storage);
         self.view.running.insert(id, group);

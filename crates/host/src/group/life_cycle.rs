@@ -15,7 +15,7 @@ mod removal;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
@@ -35,9 +35,10 @@ use crate::error::OUTDATED;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::journal::LogLine;
 use crate::log::GroupId;
-use crate::machine::{AnyReplica, Applier, GroupNews, Summary, Waiter};
+use crate::machine::{AnyReplica, Applier, GroupNews, StateSummary, Waiter};
 use crate::membership::{FIRST_GROUP, RESERVED, ReplicaKey};
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::status::State;
 use crate::status::problem::Problem;
 use crate::status::published::{GroupStatus, Published};
@@ -48,7 +49,7 @@ use crate::tuning::{HAND_OVER_TICKS, LOADING_TICKS};
 /// Something that other parts have to learn.
 pub(crate) enum LifeEvent {
     /// The first group runs, with this state, or could not be opened. Call [`LifeCycle::begin`].
-    FirstOpened(Option<Summary>),
+    FirstOpened(Option<StateSummary>),
     /// Ask the first group for the first voters of this group, and pass them to [`LifeCycle::created`].
     NeedsVoters(GroupId),
     /// A group no longer runs. These other replicas may rely on it while they sleep.
@@ -84,8 +85,8 @@ pub(crate) struct LifeCycle {
     first_replica: Arc<dyn AnyReplica>,
     attempts: Attempts,
     /// The groups that have to be closed: the tick of the request, and the callers.
-    closing: BTreeMap<GroupId, (Tick, Vec<Waiter>)>,
-    ended: BTreeMap<GroupId, Ended>,
+    closing: SortedMap<GroupId, (Tick, Vec<Waiter>)>,
+    ended: SortedMap<GroupId, Ended>,
     removals: Removals,
     /// The existing groups that were created before this replica has joined.
     earlier: BTreeSet<GroupId>,
@@ -93,7 +94,7 @@ pub(crate) struct LifeCycle {
     adopted: BTreeSet<GroupId>,
     placed: BTreeSet<GroupId>,
     /// The first voters of groups that need this host after its removal.
-    needed: BTreeMap<GroupId, Bytes>,
+    needed: SortedMap<GroupId, Bytes>,
     /// The reason why no group can run on this host.
     failure: Option<State>,
     due: BTreeSet<GroupId>,
@@ -118,13 +119,13 @@ impl LifeCycle {
             published,
             first_replica,
             attempts: Attempts::new(storage),
-            closing: BTreeMap::new(),
-            ended: BTreeMap::new(),
+            closing: SortedMap::new(),
+            ended: SortedMap::new(),
             removals: Removals::default(),
             earlier: BTreeSet::new(),
             adopted: BTreeSet::new(),
             placed: BTreeSet::new(),
-            needed: BTreeMap::new(),
+            needed: SortedMap::new(),
             failure: None,
             due: BTreeSet::new(),
             is_suspended: false,

@@ -12,7 +12,7 @@ use super::raft::Group;
 use super::running::RunningGroup;
 use crate::clock::Tick;
 use crate::error::OpenError;
-use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, Summary};
+use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, StateSummary};
 use crate::membership::{Directed, FIRST_GROUP, Features, ReplicaKey};
 use crate::service::{Checks, KindVersion};
 use crate::settings::Settings;
@@ -20,7 +20,7 @@ use crate::status::published::GroupStatus;
 use crate::storage::read_hold;
 use crate::tuning::{BARREN_TERMS, ELECTION_TICKS};
 
-pub(crate) type OpenResult = Result<(Box<RunningGroup>, Summary), OpenError>;
+pub(crate) type OpenResult = Result<(Box<RunningGroup>, StateSummary), OpenError>;
 
 /// One group that has to be opened.
 pub(crate) struct Opener {

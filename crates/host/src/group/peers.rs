@@ -10,7 +10,7 @@ use litemap::LiteMap;
 
 use crate::clock::Tick;
 use crate::membership::{HostId, Member};
-use crate::small::Rare;
+use crate::small::{Rare, SortedMap};
 use crate::tuning::DECLINE_TICKS;
 use crate::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
 
@@ -19,13 +19,13 @@ pub(crate) struct Peers {
     /// The tick at which the last message from each member arrived. For a member that has sent nothing yet, the tick at which the
     /// leader began to wait for it.
     heard: LiteMap<NodeId, Tick>,
-    candidates: Rare<BTreeMap<HostId, (Member, Tick)>>,
+    candidates: Rare<SortedMap<HostId, (Member, Tick)>>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
     /// Whether the leader has slept for longer than these ticks. Its commit index has not changed meanwhile.
     has_slept: bool,
     /// The tick at which each member has last reported a long backlog.
-    backlogs: Rare<BTreeMap<NodeId, Tick>>,
+    backlogs: Rare<SortedMap<NodeId, Tick>>,
 }
 
 impl Peers {

@@ -1,14 +1,16 @@
 //! The commands that a part of the engine sends to a group, until they have their results.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use std::mem;
 
+use crate::small::SortedMap;
+
 pub(crate) struct Proposals<T> {
     unsent: VecDeque<T>,
     /// By the numbers of their writes.
-    sent: BTreeMap<WriteNumber, T>,
+    sent: SortedMap<WriteNumber, T>,
 }
 
 /// The number of a write of this host to one group, as in [`RequestId`](crate::machine::results::RequestId).
@@ -26,7 +28,7 @@ impl<T> Proposals<T> {
     pub(crate) const fn new() -> Self {
         Self {
             unsent: VecDeque::new(),
-            sent: BTreeMap::new(),
+            sent: SortedMap::new(),
         }
     }
 

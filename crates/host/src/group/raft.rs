@@ -16,7 +16,6 @@ mod requests;
 mod sleep;
 mod stalls;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use almadia::{
@@ -25,7 +24,7 @@ use almadia::{
 };
 use bytes::{Bytes, BytesMut};
 
-use self::placed::Placed;
+use self::placed::PlacedState;
 use self::requests::{Forwarded, Stamping};
 use self::sleep::News;
 use self::stalls::Stall;
@@ -41,7 +40,7 @@ use crate::journal::LogLine;
 use crate::log::{Batch, Directory, Files};
 use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
-use crate::small::Rare;
+use crate::small::{Rare, SortedMap};
 use crate::storage::GroupStorage;
 use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 
@@ -138,14 +137,14 @@ pub struct Group<F: Files = Directory> {
     /// `None` outside of an engine.
     journal: Option<Arc<GroupJournal>>,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
-    unfit_until: Rare<BTreeMap<NodeId, Tick>>,
+    unfit_until: Rare<SortedMap<NodeId, Tick>>,
     /// The last entry that compaction may remove, while another replica catches up from a snapshot.
     retained_after: Option<LogIndex>,
     /// The name and the address that this replica has to record for itself.
     renamed: Option<Box<Member>>,
     roles: Option<Arc<Roles>>,
     /// `None` for a group on all hosts.
-    placed: Option<Box<Placed>>,
+    placed: Option<Box<PlacedState>>,
 }
 
 impl<F: Files> Group<F> {
@@ -228,7 +227,7 @@ impl<F: Files> Group<F> {
             has_reliable_leader: false,
             backlog_ticks: None,
             omits_copies: false,
-            unapplied: Unapplied::new(),
+            unapplied: Unapplied::Empty,
             spares_full_disks: false,
             journal,
             stall: None,

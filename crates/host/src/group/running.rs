@@ -25,11 +25,11 @@ use crate::files::AnyFiles;
 use crate::flow::Backlog;
 use crate::jobs::reply;
 use crate::log::GroupId;
-use crate::machine::{Applier, Caller, Delivery, Purpose, Reader, Waiter, answer};
+use crate::machine::{Applier, Caller, Delivery, Reader, SaveReason, Waiter, answer};
 use crate::membership::{CATALOG, Cuts, HostId, ReplicaKey};
 use crate::service::Checks;
 use crate::situations::situation;
-use crate::small::Rare;
+use crate::small::{Rare, SortedMap};
 use crate::status::State;
 use crate::status::problem::{Operation, Problem};
 use crate::status::published::GroupStatus;
@@ -38,12 +38,12 @@ use crate::tuning::{
     REFUSAL_TICKS,
 };
 
-pub(crate) use self::activity::{Activity, Line, Rest};
+pub(crate) use self::activity::{Activity, Rest, WakeReason};
 pub(crate) use self::orders::OwnCommand;
 pub(crate) use self::services::Pause;
 
 /// An operation of the state machine that has failed, and will be tried again.
-pub(crate) struct Failure {
+pub(crate) struct MachineFailure {
     operation: Operation,
     error: String,
     count: u32,
@@ -87,8 +87,8 @@ pub(crate) struct RunningGroup {
     served: Tick,
     /// The tick since which the host has not let this replica lead.
     barred_since: Option<NonZeroU64>,
-    apply_failure: Option<Box<Failure>>,
-    save_failure: Option<Box<(Failure, Purpose)>>,
+    apply_failure: Option<Box<MachineFailure>>,
+    save_failure: Option<Box<(MachineFailure, SaveReason)>>,
     /// The last error of reading the log or of a snapshot to send, and its tick.
     read_failure: Option<Box<(String, Tick)>>,
     /// The first and the last tick at which this follower has had no room for the entries of its leader.
@@ -124,7 +124,7 @@ pub(crate) struct RunningGroup {
     pub(crate) applier: Arc<Applier>,
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
     waiting: Rare<VecDeque<(Bytes, Caller)>>,
-    retentions: Rare<BTreeMap<NodeId, Retention>>,
+    retentions: Rare<SortedMap<NodeId, Retention>>,
     pub(crate) checks: Option<Box<Checks>>,
     duty: Option<Box<Duty>>,
     /// The tick from which large results can be released again.
@@ -382,7 +382,7 @@ impl RunningGroup {
     pub(super) fn apply_failed(&mut self, operation: Operation, error: String) {
         self.progressed = self.raft.current_tick();
         let retry_at = self.raft.current_tick() + APPLY_RETRY_TICKS;
-        self.apply_failure = Some(Box::new(Failure {
+        self.apply_failure = Some(Box::new(MachineFailure {
             operation,
             error,
             count: 1,
@@ -399,7 +399,7 @@ impl RunningGroup {
 
     pub(super) fn save_succeeded(&mut self, is_file: bool) {
         self.save_failure
-            .take_if(|it| is_file || it.1 == Purpose::Log);
+            .take_if(|it| is_file || it.1 == SaveReason::Log);
         self.has_bad_snapshot &= !is_file;
     }
 
@@ -408,12 +408,12 @@ impl RunningGroup {
         self.save_failure = None;
     }
 
-    pub(super) fn save_failed(&mut self, purpose: Purpose, operation: Operation, error: String) {
+    pub(super) fn save_failed(&mut self, purpose: SaveReason, operation: Operation, error: String) {
         let last = self.save_failure.as_deref();
         let (count, earlier) = last.map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
         // The first attempts follow at once, because the log grows meanwhile.
         let retry_at = self.raft.current_tick() + ((1 << count.min(9)) / 8);
-        let failure = Failure {
+        let failure = MachineFailure {
             operation,
             error,
             count: count + 1,
@@ -429,9 +429,9 @@ impl RunningGroup {
     }
 
     /// Returns the purpose for which an earlier attempt has left the state unsaved.
-    pub(crate) fn unsaved(&self) -> Option<Purpose> {
+    pub(crate) fn unsaved(&self) -> Option<SaveReason> {
         let failed = self.save_failure.as_deref().map(|(_, purpose)| *purpose);
-        failed.max(self.has_bad_snapshot.then_some(Purpose::Host))
+        failed.max(self.has_bad_snapshot.then_some(SaveReason::Host))
     }
 
     /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.

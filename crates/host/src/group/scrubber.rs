@@ -13,13 +13,12 @@
 
 mod walk;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use almadia::LogId;
 use metrics::counter;
 
-use self::walk::{Stop, Subject, Walk};
+use self::walk::{ScrubWalk, Stop, StoredFile};
 use super::groups::{Groups, GroupsView};
 use super::running::RunningGroup;
 use crate::clock::Tick;
@@ -27,6 +26,7 @@ use crate::jobs::{Jobs, TypedJob};
 use crate::machine::GroupFile;
 use crate::membership::ReplicaKey;
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::status::problem::Problem;
 use crate::storage::{Storage, is_placed, snapshot_id};
 use crate::tuning::{
@@ -35,7 +35,7 @@ use crate::tuning::{
 };
 
 /// The result of a job.
-pub(crate) struct Scrubbed(Box<Walk>, walk::Report);
+pub(crate) struct Scrubbed(Box<ScrubWalk>, walk::ScrubReport);
 
 /// A file that was found damaged, and is still needed.
 struct Damage {
@@ -51,13 +51,13 @@ pub(crate) struct Scrubber {
     bytes_per_tick: f64,
     step_bytes: u64,
     /// `None` while a job runs, and if the check is turned off.
-    walk: Option<Box<Walk>>,
+    walk: Option<Box<ScrubWalk>>,
     /// The tick of the next job, or of the running one.
     next: Tick,
     /// The number of the current pass over all files, and the tick at which it has begun.
     pass: u64,
     pass_began: Tick,
-    damaged: BTreeMap<Subject, Damage>,
+    damaged: SortedMap<StoredFile, Damage>,
     /// The error of the last job, if it could read no file at all.
     failure: Option<String>,
     pub(crate) jobs: Jobs<Scrubbed>,
@@ -69,11 +69,11 @@ impl Scrubber {
         let mut scrubber = Self {
             bytes_per_tick: rate as f64 * settings.tick().as_secs_f64(),
             step_bytes,
-            walk: (rate > 0).then(|| Box::new(Walk::new(storage, group_file, step_bytes))),
+            walk: (rate > 0).then(|| Box::new(ScrubWalk::new(storage, group_file, step_bytes))),
             next: Tick::NEVER,
             pass: 0,
             pass_began: Tick::START,
-            damaged: BTreeMap::new(),
+            damaged: SortedMap::new(),
             failure: None,
             jobs: Jobs::new(),
         };
@@ -136,10 +136,10 @@ impl Scrubber {
         self.review(groups, storage);
     }
 
-    fn note(&mut self, subject: Subject, error: String, groups: &mut Groups) {
+    fn note(&mut self, subject: StoredFile, error: String, groups: &mut Groups) {
         let replica = match subject {
-            Subject::Snapshot(id, _) => groups.get(id).map(|it| (it.key(), false)),
-            Subject::End | Subject::Groups | Subject::Log(_) => None,
+            StoredFile::Snapshot(id, _) => groups.get(id).map(|it| (it.key(), false)),
+            StoredFile::End | StoredFile::Groups | StoredFile::Log(_) => None,
         };
         let damage = self.damaged.entry(subject).or_insert_with(|| {
             counter!("almadia_damaged_files").increment(1);
@@ -157,8 +157,8 @@ impl Scrubber {
     fn review(&mut self, groups: &mut Groups, storage: &mut Storage) {
         self.damaged.retain(|subject, damage| match *subject {
             _ if !is_needed(*subject, groups, storage) => false,
-            Subject::End | Subject::Groups | Subject::Log(_) => true,
-            Subject::Snapshot(id, last) => {
+            StoredFile::End | StoredFile::Groups | StoredFile::Log(_) => true,
+            StoredFile::Snapshot(id, last) => {
                 let Some(group) = groups.get_mut(id) else {
                     return true;
                 };
@@ -177,8 +177,8 @@ impl Scrubber {
             }
         });
         let files = self.damaged.keys().filter_map(|it| match *it {
-            Subject::Log(file) => Some(file),
-            Subject::End | Subject::Groups | Subject::Snapshot(..) => None,
+            StoredFile::Log(file) => Some(file),
+            StoredFile::End | StoredFile::Groups | StoredFile::Snapshot(..) => None,
         });
         storage.replace_files(files.collect());
     }
@@ -202,11 +202,11 @@ fn can_replace(group: &RunningGroup, last: LogId) -> bool {
     group.applied >= last.index && (!lacks_values || planted!(DamagedHistoryReplaced))
 }
 
-fn is_needed(subject: Subject, groups: &GroupsView, storage: &Storage) -> bool {
+fn is_needed(subject: StoredFile, groups: &GroupsView, storage: &Storage) -> bool {
     match subject {
-        Subject::End | Subject::Groups => true,
-        Subject::Log(file) => storage.has_file(file),
-        Subject::Snapshot(id, last) => {
+        StoredFile::End | StoredFile::Groups => true,
+        StoredFile::Log(file) => storage.has_file(file),
+        StoredFile::Snapshot(id, last) => {
             // A placed replica that does not run reports its own failure, or is being removed. Its files go before its log.
             let log = storage.log(id);
             snapshot_id(&log) == Some(last) && (groups.contains(id) || !is_placed(&log))

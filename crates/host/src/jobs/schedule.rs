@@ -5,7 +5,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-pub(crate) struct Schedule<T> {
+pub(crate) struct JobSchedule<T> {
     /// The number of threads that work at the same time, and the limit that includes those with long jobs.
     sizes: (usize, usize),
     /// The jobs that can begin now, with their queues.
@@ -18,12 +18,12 @@ pub(crate) struct Schedule<T> {
 }
 
 /// A job that a thread is running.
-pub(crate) struct Running {
+pub(crate) struct RunningJob {
     queue: u64,
     since: u64,
 }
 
-impl<T> Schedule<T> {
+impl<T> JobSchedule<T> {
     pub(crate) const fn new(sizes: (usize, usize)) -> Self {
         Self {
             sizes,
@@ -73,14 +73,14 @@ impl<T> Schedule<T> {
         }
     }
 
-    pub(crate) fn begin(&mut self) -> Option<(Running, T)> {
+    pub(crate) fn begin(&mut self) -> Option<(RunningJob, T)> {
         let ((queue, job), since) = (self.ready.pop_front()?, self.period);
         self.by_age[0] += 1;
-        Some((Running { queue, since }, job))
+        Some((RunningJob { queue, since }, job))
     }
 
     /// After a panic, the queue stays closed, because later jobs rely on the results of earlier ones.
-    pub(crate) fn end(&mut self, job: &Running, has_panicked: bool) {
+    pub(crate) fn end(&mut self, job: &RunningJob, has_panicked: bool) {
         self.by_age[(self.period - job.since).min(2) as usize] -= 1;
         if !has_panicked {
             self.release(job.queue);

@@ -6,7 +6,7 @@
 use std::io;
 
 use super::end::{self, End};
-use super::segment::{Frames, HEADER_BYTES, Header};
+use super::segment::{FrameReader, HEADER_BYTES, SegmentHeader};
 use super::{KEPT, Log, NUMBER_BITS, name_of};
 use crate::files::{File, Files};
 
@@ -28,7 +28,7 @@ impl FileId {
 pub(crate) struct FileCheck {
     pub(crate) id: FileId,
     /// The offset and the sequence number of the next frame. `None` before the header was read.
-    next: Option<(Header, u64, u64)>,
+    next: Option<(SegmentHeader, u64, u64)>,
     /// The sequence number after the last durable frame. A kept file ends with an empty frame instead.
     end: Option<u64>,
 }
@@ -46,7 +46,7 @@ impl FileCheck {
             Some(next) => next,
             None => self.begin(&file)?,
         };
-        let mut frames = Frames::new(header, &file)?;
+        let mut frames = FrameReader::new(header, &file)?;
         frames.continue_at(start, max_bytes / 16);
         while self.end != Some(sequence) {
             let offset = frames.end;
@@ -64,11 +64,11 @@ impl FileCheck {
         Ok(true)
     }
 
-    fn begin(&self, file: &impl File) -> io::Result<(Header, u64, u64)> {
+    fn begin(&self, file: &impl File) -> io::Result<(SegmentHeader, u64, u64)> {
         let mut bytes = [0; HEADER_BYTES];
         file.drop_cache();
         file.read_at(&mut bytes, 0)?;
-        let header = Header::read(&bytes).ok();
+        let header = SegmentHeader::read(&bytes).ok();
         let header = header.filter(|it| it.number == self.id.0 % (1 << NUMBER_BITS));
         let header = header.ok_or_else(|| damaged(0))?;
         Ok((header, HEADER_BYTES as u64, header.first_sequence))
@@ -84,7 +84,7 @@ impl<F: Files> Log<F> {
     /// Begins the check of the first file after this one. It covers the writes that are durable now.
     pub(crate) fn check_after(&self, after: FileId) -> Option<FileCheck> {
         let segments = self.shared.segments.read();
-        let (&id, _) = segments.range(after.0 + 1..).next()?;
+        let (&id, _) = segments.iter_from(&(after.0 + 1)).next()?;
         let successor = self.first_sequences.get(&(id + 1));
         let end = successor.copied().unwrap_or(self.next_sequence);
         Some(FileCheck {

@@ -12,6 +12,7 @@ use std::io;
 use super::kept::Draft;
 use super::{FileId, GroupId, KEPT, Log, LogError, NEW, Need, io_error, name_of};
 use crate::files::Files;
+use crate::small::sort_by_key;
 
 /// One cleaning of the log. It is interrupted for each kept file, so that the writers need not wait for the copy.
 pub(crate) struct Cleaning<F: Files> {
@@ -169,7 +170,7 @@ impl<F: Files> Log<F> {
             });
             users.extend(need);
         }
-        users.sort_by_key(|need| Reverse(need.bytes));
+        sort_by_key(&mut users, |need| Reverse(need.bytes));
         users
     }
 

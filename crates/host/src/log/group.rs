@@ -10,15 +10,15 @@ use almadia::{Entries, EntriesRequest, HardState, LogId, LogIndex, StorageError,
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::index::{GroupIndex, Run};
+use super::index::{EntryRun, GroupIndex};
 use super::record::decode_entry;
-use super::{Directory, FileId, GroupId, LogError, Shared, io_error};
+use super::{Directory, FileId, GroupId, LogError, SharedLog, io_error};
 use crate::files::{File, Files};
 
 /// A reader for the log of one group. Clones are cheap. The reader sees a change as soon as the change is durable.
 pub struct GroupLog<F: Files = Directory> {
     id: GroupId,
-    shared: Arc<Shared<F::File>>,
+    shared: Arc<SharedLog<F::File>>,
     index: Arc<RwLock<GroupIndex>>,
 }
 
@@ -43,7 +43,7 @@ impl<F: Files> fmt::Debug for GroupLog<F> {
 }
 
 impl<F: Files> GroupLog<F> {
-    pub(super) fn new(id: GroupId, shared: Arc<Shared<F::File>>) -> Self {
+    pub(super) fn new(id: GroupId, shared: Arc<SharedLog<F::File>>) -> Self {
         let index = shared.group(id);
         Self { id, shared, index }
     }
@@ -224,7 +224,7 @@ impl<F: Files> GroupLog<F> {
     }
 
     /// Returns the run of entries that contains the entry at `index`, and the log file with this run.
-    fn run_with(&self, index: LogIndex) -> Option<(Run, Arc<F::File>)> {
+    fn run_with(&self, index: LogIndex) -> Option<(EntryRun, Arc<F::File>)> {
         loop {
             let group = self.index.read();
             let run = *group.runs.get(group.position(index)?)?;
@@ -237,7 +237,7 @@ impl<F: Files> GroupLog<F> {
     }
 }
 
-fn read_run(run: &Run, file: &impl File) -> Result<Bytes, LogError> {
+fn read_run(run: &EntryRun, file: &impl File) -> Result<Bytes, LogError> {
     let mut bytes = vec![0; run.length as usize];
     file.read_at(&mut bytes, run.place.offset)
         .map_err(io_error(run.place.segment))?;
@@ -247,6 +247,6 @@ fn read_run(run: &Run, file: &impl File) -> Result<Bytes, LogError> {
     Ok(bytes.into())
 }
 
-fn damaged(run: &Run) -> LogError {
+fn damaged(run: &EntryRun) -> LogError {
     LogError::damaged(run.place.segment, run.place.offset)
 }

@@ -8,7 +8,7 @@ use almadia::{HardState, LogId, LogIndex, Term};
 use bytes::Bytes;
 use litemap::LiteMap;
 
-use super::record::{Record, RunHeader};
+use super::record::{LogRecord, RunHeader};
 use crate::small::{grow_map, grow_queue};
 
 /// The position of data in the log files.
@@ -27,7 +27,7 @@ impl Place {
 
 /// A run of entries: entries of the same term with consecutive indexes, which were written together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Run {
+pub(super) struct EntryRun {
     /// The index of the first entry of this run that the log still contains.
     pub(super) first: LogIndex,
     /// The number of entries of this run that the log still contains.
@@ -40,7 +40,7 @@ pub(super) struct Run {
     pub(super) checksum: u32,
 }
 
-impl Run {
+impl EntryRun {
     fn new(header: RunHeader, place: Place) -> Self {
         Self {
             first: header.first,
@@ -81,7 +81,7 @@ pub(super) struct GroupIndex {
     pub(super) hard_state: HardState,
     pub(super) values: LiteMap<u8, Bytes>,
     /// The runs of entries, in the order of their indexes. There can be gaps between them only while the log is being opened.
-    pub(super) runs: VecDeque<Run>,
+    pub(super) runs: VecDeque<EntryRun>,
 }
 
 impl GroupIndex {
@@ -91,23 +91,25 @@ impl GroupIndex {
     }
 
     /// Updates the index with one change. `place` is the position of the batch that contains the change.
-    pub(super) fn apply(&mut self, record: Record, place: Place) {
+    pub(super) fn apply(&mut self, record: LogRecord, place: Place) {
         let at = |offset: usize| Place::new(place.segment, place.offset + offset as u64);
         match record {
-            Record::Entries { run, offset } => {
+            LogRecord::Entries { run, offset } => {
                 self.truncate(run.first);
-                grow_queue(&mut self.runs).push_back(Run::new(run, at(offset)));
+                grow_queue(&mut self.runs).push_back(EntryRun::new(run, at(offset)));
             }
-            Record::Moved { run, offset } => self.replace(Run::new(run, at(offset))),
-            Record::HardState(hard_state) => self.hard_state = hard_state,
-            Record::Cut(last) => self.cut(last),
-            Record::Begin(last) => {
+            LogRecord::Moved { run, offset } => self.replace(EntryRun::new(run, at(offset))),
+            LogRecord::HardState(hard_state) => self.hard_state = hard_state,
+            LogRecord::Cut(last) => self.cut(last),
+            LogRecord::Begin(last) => {
                 self.runs.clear();
                 self.begins_after = last;
             }
-            Record::Put { key, value } if value.is_empty() => drop(self.values.remove(&key)),
-            Record::Put { key, value } => drop(grow_map(&mut self.values, key).insert(key, value)),
-            Record::Remove => *self = Self::default(),
+            LogRecord::Put { key, value } if value.is_empty() => drop(self.values.remove(&key)),
+            LogRecord::Put { key, value } => {
+                drop(grow_map(&mut self.values, key).insert(key, value))
+            }
+            LogRecord::Remove => *self = Self::default(),
         }
     }
 
@@ -133,13 +135,13 @@ impl GroupIndex {
     }
 
     /// Records the new position of entries that were copied to a newer log file. Ignores entries that the log no longer contains.
-    fn replace(&mut self, run: Run) {
+    fn replace(&mut self, run: EntryRun) {
         let Some(run) = run.after(self.begins_after.index) else {
             return;
         };
         let start = self.runs.partition_point(|it| it.last() < run.first);
         let end = self.runs.partition_point(|it| it.first <= run.last());
-        let overlapping: Vec<Run> = self.runs.drain(start..end.max(start)).collect();
+        let overlapping: Vec<EntryRun> = self.runs.drain(start..end.max(start)).collect();
         let left = overlapping.first().and_then(|it| it.before(run.first));
         let right = overlapping.last().and_then(|it| it.after(run.last()));
         for part in [right, Some(run), left].into_iter().flatten() {
@@ -147,7 +149,7 @@ impl GroupIndex {
         }
     }
 
-    pub(super) fn runs_in(&self, segment: u64) -> impl Iterator<Item = &Run> {
+    pub(super) fn runs_in(&self, segment: u64) -> impl Iterator<Item = &EntryRun> {
         let runs = self.runs.iter();
         runs.filter(move |run| run.place.segment == segment)
     }
@@ -171,7 +173,9 @@ impl GroupIndex {
     }
 
     pub(super) fn last_index(&self) -> LogIndex {
-        self.runs.back().map_or(self.begins_after.index, Run::last)
+        self.runs
+            .back()
+            .map_or(self.begins_after.index, EntryRun::last)
     }
 
     /// Returns the position in `runs` of the run that contains the entry at `index`.

@@ -12,17 +12,18 @@
 //! 2. The log contains the list of the kept files, so that it notices a missing one.
 //! 3. The newest log file has the format version 2. So a release that does not know kept files refuses the directory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use almadia::LogIndex;
 
 use super::extract::Extract;
 use super::index::Place;
-use super::record::{Batch, Record, read_batch};
-use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION_WITH_KEPT};
+use super::record::{Batch, LogRecord, read_batch};
+use super::segment::{FrameReader, HEADER_BYTES, NextFrame, SegmentHeader, VERSION_WITH_KEPT};
 use super::{FileId, GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, Need, io_error};
 use crate::files::{File, Files};
+use crate::small::SortedMap;
 
 /// The group and the key of the value that lists the numbers of the kept files.
 const LIST: (GroupId, u8) = (GroupId(0), 255);
@@ -31,17 +32,17 @@ const LIST: (GroupId, u8) = (GroupId(0), 255);
 const SYNC_FRAMES: u64 = 4;
 
 /// A kept file.
-pub(super) struct Kept {
+pub(super) struct KeptFile {
     /// The number under which the index refers to this version of the file.
     id: u64,
     /// The last entry of each group in the file, and the size of the group's entries in bytes.
-    groups: BTreeMap<GroupId, (LogIndex, u64)>,
+    groups: SortedMap<GroupId, (LogIndex, u64)>,
 }
 
 /// A kept file that does not have its name yet. The log can be written meanwhile, but not cleaned.
 pub(super) struct Draft<F: Files> {
     files: F,
-    header: Header,
+    header: SegmentHeader,
     entries: Extract<F>,
     written: Option<Result<(), LogError>>,
 }
@@ -82,7 +83,7 @@ impl<F: Files> Log<F> {
     pub(super) fn draft(&self, from: u64, groups: impl IntoIterator<Item = GroupId>) -> Draft<F> {
         Draft {
             files: self.files.clone(),
-            header: Header {
+            header: SegmentHeader {
                 version: VERSION_WITH_KEPT,
                 number: from % (1 << NUMBER_BITS),
                 first_sequence: 1,
@@ -126,11 +127,11 @@ impl<F: Files> Log<F> {
         self.kept_loads += 1;
         let id = KEPT | self.kept_loads << NUMBER_BITS | number;
         let (header, file) = self.open_file(id)?;
-        let mut frames = Frames::new(header, &file).map_err(io_error(id))?;
-        let (mut records, mut groups) = (Vec::new(), BTreeMap::new());
+        let mut frames = FrameReader::new(header, &file).map_err(io_error(id))?;
+        let (mut records, mut groups) = (Vec::new(), SortedMap::new());
         for sequence in 1.. {
             let damaged = LogError::damaged(id, frames.end);
-            let Found::Frame { batch, offset } = frames.next(sequence).map_err(io_error(id))?
+            let NextFrame::Frame { batch, offset } = frames.next(sequence).map_err(io_error(id))?
             else {
                 return Err(damaged);
             };
@@ -143,21 +144,21 @@ impl<F: Files> Log<F> {
         }
         self.shared.segments.write().insert(id, Arc::new(file));
         for (group, record, place) in records {
-            if let Record::Moved { run, .. } = record {
+            if let LogRecord::Moved { run, .. } = record {
                 let (last, bytes) = groups.entry(group).or_insert((LogIndex(0), 0));
                 *last = LogIndex(run.first.0 + u64::from(run.count) - 1);
                 *bytes += u64::from(run.length);
             }
             self.shared.group(group).write().apply(record, place);
         }
-        if let Some(old) = self.kept.insert(number, Kept { id, groups }) {
+        if let Some(old) = self.kept.insert(number, KeptFile { id, groups }) {
             self.shared.segments.write().remove(&old.id);
         }
         Ok(())
     }
 
     /// Returns the groups that still have entries in a kept file, and whether the file contains replaced entries.
-    fn users_of_kept(&self, kept: &Kept) -> (Vec<Need>, bool) {
+    fn users_of_kept(&self, kept: &KeptFile) -> (Vec<Need>, bool) {
         let (mut users, mut has_replaced) = (Vec::new(), false);
         for (&group, &(last, bytes)) in &kept.groups {
             let index = self.shared.group(group);

@@ -1,6 +1,6 @@
 //! The format in which changes are stored in the log.
 //!
-//! A [`Batch`] consists of encoded [`Record`]s. Each record is one change of one group. All integers are little-endian. This code
+//! A [`Batch`] consists of encoded [`LogRecord`]s. Each record is one change of one group. All integers are little-endian. This code
 //! accesses neither the files nor the index.
 
 use almadia::{Entries, Entry, HardState, LogId, LogIndex, Payload, Term};
@@ -44,7 +44,7 @@ pub(super) struct RunHeader {
 
 /// One change of the log of a group. Each `offset` counts from the start of the batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Record {
+pub(super) enum LogRecord {
     /// New entries. They replace all existing entries from the index of the first new entry on.
     Entries {
         run: RunHeader,
@@ -279,7 +279,7 @@ fn read_log_id(from: &mut &[u8]) -> Option<LogId> {
 }
 
 /// Decodes a batch, and calls `f` with each change. Returns `None` if the bytes are not a valid batch.
-pub(super) fn read_batch(bytes: &[u8], mut f: impl FnMut(GroupId, Record)) -> Option<()> {
+pub(super) fn read_batch(bytes: &[u8], mut f: impl FnMut(GroupId, LogRecord)) -> Option<()> {
     let mut rest = bytes;
     while !rest.is_empty() {
         let kind = rest.try_get_u8().ok()?;
@@ -290,18 +290,18 @@ pub(super) fn read_batch(bytes: &[u8], mut f: impl FnMut(GroupId, Record)) -> Op
                 let offset = bytes.len() - rest.len();
                 rest = rest.get(run.length as usize..)?;
                 match kind {
-                    MOVED => Record::Moved { run, offset },
-                    _ => Record::Entries { run, offset },
+                    MOVED => LogRecord::Moved { run, offset },
+                    _ => LogRecord::Entries { run, offset },
                 }
             }
-            HARD_STATE => Record::HardState(HardState::decode(read_value(&mut rest)?).ok()?),
-            CUT => Record::Cut(read_log_id(&mut rest)?),
-            BEGIN => Record::Begin(read_log_id(&mut rest)?),
-            PUT => Record::Put {
+            HARD_STATE => LogRecord::HardState(HardState::decode(read_value(&mut rest)?).ok()?),
+            CUT => LogRecord::Cut(read_log_id(&mut rest)?),
+            BEGIN => LogRecord::Begin(read_log_id(&mut rest)?),
+            PUT => LogRecord::Put {
                 key: rest.try_get_u8().ok()?,
                 value: read_value(&mut rest)?,
             },
-            REMOVE => Record::Remove,
+            REMOVE => LogRecord::Remove,
             _ => return None,
         };
         f(group, record);

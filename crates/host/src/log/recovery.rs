@@ -2,24 +2,25 @@
 //!
 //! Decides which batches are valid after a crash, and whether data is missing.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::end::End;
 use super::index::Place;
 use super::reuse::{Reuse, is_unused};
-use super::segment::{Found, Frames, HEADER_BYTES, Header, VERSION};
+use super::segment::{FrameReader, HEADER_BYTES, NextFrame, SegmentHeader, VERSION};
 use super::{
-    KEPT, Log, LogError, NEW, NEW_KEPT, NUMBER_BITS, Open, Options, Shared, io_error, name_of,
+    ActiveSegment, KEPT, Log, LogError, NEW, NEW_KEPT, NUMBER_BITS, Options, SharedLog, io_error,
+    name_of,
 };
 use crate::files::{File, Files};
+use crate::small::SortedMap;
 
 /// The frame at the end of the log.
 struct Last {
     /// Whether the frame may not be durable. It is then written again when the log is opened.
     may_be_lost: bool,
-    header: Header,
+    header: SegmentHeader,
     start: u64,
     frame: Vec<u8>,
     /// The position of the batch in the frame.
@@ -37,20 +38,20 @@ impl<F: Files> Log<F> {
         let mut log = Self {
             files,
             options,
-            shared: Arc::new(Shared::new(BTreeMap::new())),
+            shared: Arc::new(SharedLog::new(SortedMap::new())),
             open: None,
             next_number: 1,
             next_sequence: 1,
             buffer: Vec::new(),
             has_reserve: false,
-            sizes: BTreeMap::new(),
-            first_sequences: BTreeMap::new(),
+            sizes: SortedMap::new(),
+            first_sequences: SortedMap::new(),
             first_number: 1,
             newest_version: VERSION,
             values_bytes: 0,
             grown_bytes: 0,
             end: End::missing(),
-            kept: BTreeMap::new(),
+            kept: SortedMap::new(),
             kept_loads: 0,
             reuse: Reuse::new(),
         };
@@ -77,7 +78,7 @@ impl<F: Files> Log<F> {
     }
 
     /// Opens all log files and reads their headers. Returns the headers in the order of the file numbers.
-    fn find_segments(&mut self) -> Result<Vec<Header>, LogError> {
+    fn find_segments(&mut self) -> Result<Vec<SegmentHeader>, LogError> {
         let names = self.files.names().map_err(io_error(0))?;
         // The process may have stopped while it created a file.
         let is_leftover = |&name: &&String| name == NEW || name == NEW_KEPT || is_unused(name);
@@ -152,7 +153,7 @@ impl<F: Files> Log<F> {
     }
 
     /// Opens a log file or a kept file, and reads its header.
-    pub(super) fn open_file(&self, number: u64) -> Result<(Header, F::File), LogError> {
+    pub(super) fn open_file(&self, number: u64) -> Result<(SegmentHeader, F::File), LogError> {
         let name = name_of(number);
         let file = self.files.open(&name).map_err(io_error(number))?;
         let mut bytes = [0; HEADER_BYTES];
@@ -161,7 +162,7 @@ impl<F: Files> Log<F> {
             return Err(damaged());
         }
         file.read_at(&mut bytes, 0).map_err(io_error(number))?;
-        let header = Header::read(&bytes).map_err(|version| match version {
+        let header = SegmentHeader::read(&bytes).map_err(|version| match version {
             Some(version) => LogError::Version {
                 file: name_of(number),
                 version,
@@ -179,26 +180,30 @@ impl<F: Files> Log<F> {
     /// If there is a newer log file, `next` is the sequence number of the first batch in the newer file. This method stops before
     /// the batch with this number, even if the older file contains further batches. These batches are not needed: either their
     /// write has failed, or the newer file contains them too.
-    fn replay(&mut self, header: Header, next: Option<u64>) -> Result<Option<Last>, LogError> {
+    fn replay(
+        &mut self,
+        header: SegmentHeader,
+        next: Option<u64>,
+    ) -> Result<Option<Last>, LogError> {
         let number = header.number;
         let Some(file) = self.shared.file(number) else {
             return Ok(None);
         };
-        let mut frames = Frames::new(header, &*file).map_err(io_error(number))?;
+        let mut frames = FrameReader::new(header, &*file).map_err(io_error(number))?;
         let mut sequence = header.first_sequence;
         let mut last = None;
         while next != Some(sequence) {
             let start = frames.end;
             let is_damaged = match frames.next(sequence).map_err(io_error(number))? {
-                Found::Frame { batch, offset } => {
+                NextFrame::Frame { batch, offset } => {
                     let place = Place::new(number, offset);
                     // The first batch of a file is durable before the file gets its name.
                     let may_be_lost = sequence > header.first_sequence;
                     last = Some((may_be_lost, start, offset, batch.len()));
                     self.shared.apply(batch, place).is_none()
                 }
-                Found::End if next.is_none() => break,
-                Found::End | Found::Damage => true,
+                NextFrame::End if next.is_none() => break,
+                NextFrame::End | NextFrame::Damage => true,
             };
             if is_damaged {
                 return Err(LogError::damaged(number, start));
@@ -251,7 +256,7 @@ impl<F: Files> Log<F> {
         file.write_at(&last.frame, last.start)
             .and_then(|()| file.sync())
             .map_err(io_error(number))?;
-        self.open = Some(Open {
+        self.open = Some(ActiveSegment {
             header: last.header,
             end: last.start + last.frame.len() as u64,
             allocated: file.size_bytes().map_err(io_error(number))?,

@@ -27,7 +27,7 @@ pub(super) const FRAME_HEADER_BYTES: usize = 16;
 
 /// The header of a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct SegmentHeader {
     pub(super) version: u32,
     /// The number of the log file, which is also its name.
     pub(super) number: u64,
@@ -42,7 +42,7 @@ pub(super) struct Header {
 
 /// The result of the search for the next frame.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found<'a> {
+pub(super) enum NextFrame<'a> {
     /// A valid frame. Contains its batch, and the offset of the batch in the file.
     Frame { batch: &'a [u8], offset: u64 },
     /// The end of the log. Nothing was written here, or a write was interrupted.
@@ -52,7 +52,7 @@ pub(super) enum Found<'a> {
     Damage,
 }
 
-impl Header {
+impl SegmentHeader {
     pub(super) fn to_bytes(self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         let fields = [self.number, self.first_sequence, self.salt].map(u64::to_le_bytes);
@@ -120,8 +120,8 @@ pub(super) const fn frame_bytes(batch: usize) -> u64 {
 }
 
 /// Reads the frames of a log file in their order.
-pub(super) struct Frames<'a, F> {
-    header: Header,
+pub(super) struct FrameReader<'a, F> {
+    header: SegmentHeader,
     file: &'a F,
     size_bytes: u64,
     /// The offset of the next frame.
@@ -135,8 +135,8 @@ pub(super) struct Frames<'a, F> {
 /// By default, the file is read in pieces of this size.
 const BUFFER_BYTES: u64 = 1024 * 1024;
 
-impl<'a, F: File> Frames<'a, F> {
-    pub(super) fn new(header: Header, file: &'a F) -> io::Result<Self> {
+impl<'a, F: File> FrameReader<'a, F> {
+    pub(super) fn new(header: SegmentHeader, file: &'a F) -> io::Result<Self> {
         Ok(Self {
             header,
             file,
@@ -162,11 +162,11 @@ impl<'a, F: File> Frames<'a, F> {
 
     /// Reads the next frame, which begins at the offset `end`. If the frame is valid and has this sequence number, sets `end` to
     /// the offset after the frame.
-    pub(super) fn next(&mut self, sequence: u64) -> io::Result<Found<'_>> {
+    pub(super) fn next(&mut self, sequence: u64) -> io::Result<NextFrame<'_>> {
         let offset = self.end + FRAME_HEADER_BYTES as u64;
         if let Some(length) = self.skip(sequence)? {
             let batch = self.read(offset, length)?;
-            return Ok(Found::Frame { batch, offset });
+            return Ok(NextFrame::Frame { batch, offset });
         }
         // Each frame is durable before the next one is written. So if there is a later frame, this one was durable.
         let last = sequence + self.size_bytes / ALIGNMENT;
@@ -174,11 +174,11 @@ impl<'a, F: File> Frames<'a, F> {
         while at < self.size_bytes {
             let is_later = |found| found > sequence && found <= last;
             if self.find(at, is_later)?.is_some() {
-                return Ok(Found::Damage);
+                return Ok(NextFrame::Damage);
             }
             at += ALIGNMENT;
         }
-        Ok(Found::End)
+        Ok(NextFrame::End)
     }
 
     /// Returns the length of the batch in the frame at `offset`. Returns `None` if there is no valid frame, or if `is_wanted`

@@ -17,10 +17,10 @@ use twox_hash::XxHash64;
 use super::callers::{Caller, Callers, answer};
 use super::command::{child_in, is_thaw, is_verify};
 use super::replica::{Applied, Task};
-use super::saving::{Saved, Saving, Step};
-use super::service::Steps;
-use super::shared::{AnyReplica, Summary, guarded};
-use super::streaming::Pace;
+use super::saving::{SaveStep, Saved, Saving};
+use super::service::StepCounter;
+use super::shared::{AnyReplica, StateSummary, guarded};
+use super::streaming::SnapshotPacer;
 use super::{Flaw, Inspection, Leave};
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
@@ -33,7 +33,7 @@ use crate::tuning::{INLINE_APPLY_TIME, MAX_DOUBTS, SLICE_TIME};
 /// The result of a job of a state machine.
 pub(crate) enum MachineReport {
     /// A task is done. The flag is true if it has restored a snapshot.
-    Applied(Vec<Applied>, Summary, bool),
+    Applied(Vec<Applied>, StateSummary, bool),
     /// The disk of the state machine fails, so its tasks wait.
     Stuck(Operation, io::Error),
     /// The state machine cannot continue.
@@ -49,7 +49,7 @@ pub(crate) enum SaveReport {
 }
 
 /// The result of a trial encoding.
-pub(crate) struct Trial {
+pub(crate) struct TrialEncoding {
     pub(crate) key: ReplicaKey,
     /// Whether the state is so large that only a snapshot can try it.
     pub(crate) result: io::Result<bool>,
@@ -58,7 +58,7 @@ pub(crate) struct Trial {
 
 /// The reason why the state of a group has to be saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Purpose {
+pub(crate) enum SaveReason {
     /// The log of this host has to become smaller.
     Log,
     /// Another host needs the state as a file. The file also makes the log smaller.
@@ -70,10 +70,10 @@ pub(crate) struct Applier {
     pub(crate) replica: Arc<dyn AnyReplica>,
     pub(crate) callers: Callers,
     /// Counts each command, because a task with many slow ones can take long.
-    pub(crate) steps: Steps,
+    pub(crate) steps: StepCounter,
     snapshots: Arc<Snapshots<AnyFiles>>,
     tasks: Mutex<VecDeque<Task>>,
-    progress: Mutex<Progress>,
+    progress: Mutex<ApplyProgress>,
     is_stopped: AtomicBool,
     /// Whether the replica applies nothing any more. It can still save its state.
     is_paused: AtomicBool,
@@ -88,7 +88,7 @@ pub(crate) struct Applier {
     is_tried: AtomicBool,
 }
 
-struct Progress {
+struct ApplyProgress {
     /// Whether the last attempt has failed, because the disk of the state machine does not work.
     is_stuck: bool,
     /// Whether the replica has taken entries whose commands the state machine still has to apply.
@@ -109,10 +109,10 @@ impl Applier {
             key,
             replica,
             callers,
-            steps: Steps::default(),
+            steps: StepCounter::default(),
             snapshots,
             tasks: Mutex::default(),
-            progress: Mutex::new(Progress {
+            progress: Mutex::new(ApplyProgress {
                 is_stuck: false,
                 is_incomplete: false,
                 slice,
@@ -320,14 +320,14 @@ impl Applier {
         Ok(())
     }
 
-    /// Begins to save the state. For [`Purpose::Log`], a state machine with its own disk only makes its data durable.
+    /// Begins to save the state. For [`SaveReason::Log`], a state machine with its own disk only makes its data durable.
     pub(crate) fn save(
         &self,
-        purpose: Purpose,
+        purpose: SaveReason,
         leave: Leave,
         inspection: Arc<Inspection>,
     ) -> SaveReport {
-        if purpose == Purpose::Log && self.replica.has_disk() {
+        if purpose == SaveReason::Log && self.replica.has_disk() {
             match self.replica.flush() {
                 Ok(Some(position)) => return SaveReport::Saved(Ok(Saved::OnDisk(position))),
                 Ok(None) => {}
@@ -344,7 +344,7 @@ impl Applier {
     }
 
     /// Encodes the state without storing it. Returns `None` while an earlier attempt hangs.
-    pub(crate) fn try_to_encode(&self) -> Option<Trial> {
+    pub(crate) fn try_to_encode(&self) -> Option<TrialEncoding> {
         if self.is_stopped.load(Ordering::Relaxed) || self.is_tried.swap(true, Ordering::Relaxed) {
             return None;
         }
@@ -361,7 +361,7 @@ impl Applier {
             })
         });
         self.is_tried.store(false, Ordering::Relaxed);
-        Some(Trial {
+        Some(TrialEncoding {
             key: self.key,
             result,
             flaw: inspection.flaw(),
@@ -379,7 +379,7 @@ impl Applier {
     pub(crate) fn read_copy(
         &self,
         mut copy: Box<dyn Read + Send>,
-        steps: &Steps,
+        steps: &StepCounter,
         take: &mut dyn FnMut(&[u8]),
     ) -> io::Result<()> {
         let mut piece = vec![0; 64 << 10];
@@ -399,7 +399,7 @@ impl Applier {
     pub(crate) fn hash_copy(
         &self,
         copy: Box<dyn Read + Send>,
-        steps: &Steps,
+        steps: &StepCounter,
     ) -> io::Result<(u32, u64)> {
         let (mut first, mut second) = (crc32fast::Hasher::new(), XxHash64::with_seed(0));
         self.read_copy(copy, steps, &mut |piece| {
@@ -410,13 +410,13 @@ impl Applier {
     }
 
     /// Writes the next step of a copy, while further commands are applied.
-    pub(crate) fn write(&self, saving: Box<Saving>, pace: &Pace<'_>) -> SaveReport {
+    pub(crate) fn write(&self, saving: Box<Saving>, pace: &SnapshotPacer<'_>) -> SaveReport {
         let (clock, to) = (pace.now, (self.key.group, &*self.snapshots));
         let start = clock();
         let step = guarded(|| saving.step(to, pace, &|| self.check_running()));
         match step {
-            Ok(Step::Unfinished(saving)) => SaveReport::Saving(saving, clock() - start),
-            Ok(Step::Finished(saved)) => SaveReport::Saved(Ok(saved)),
+            Ok(SaveStep::Unfinished(saving)) => SaveReport::Saving(saving, clock() - start),
+            Ok(SaveStep::Finished(saved)) => SaveReport::Saved(Ok(saved)),
             Err(error) => SaveReport::Saved(Err((Operation::Snapshot, error))),
         }
     }

@@ -56,18 +56,18 @@ pub(crate) struct Callers {
     /// The memory that is left for unfinished writes. If the thread of a caller allocated it, it would lie between the short tasks of
     /// that thread, and keep their memory from being used again.
     pub(crate) room: Arc<Semaphore>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<WaitingCallers>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct WaitingCallers {
     /// The number of the write to which the first caller in the list belongs.
     first: u64,
     /// The callers of the writes from number `first` on, in order. `None` for a caller that already has its result.
     callers: VecDeque<Option<Caller>>,
 }
 
-impl Waiting {
+impl WaitingCallers {
     fn trim(&mut self) {
         while let Some(None) = self.callers.front() {
             self.callers.pop_front();

@@ -1,6 +1,6 @@
 //! The file `groups`, which keeps the list of groups out of the transactions of a state machine on a disk.
 //!
-//! The file is a row of [`Record`]s in JSON, and only grows. A position contains a [`Mark`] instead of the list. A crash can take the
+//! The file is a row of [`GroupFileRecord`]s in JSON, and only grows. A position contains a [`FilePrefix`] instead of the list. A crash can take the
 //! state machine back to an earlier position, whose part of the file is still the same.
 //!
 //! The host keeps the content in memory too, so that it can replace a damaged file by one that fits all these positions.
@@ -20,13 +20,13 @@ const NAME: &str = "groups";
 
 /// The beginning of the file that belongs to a position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct FilePrefix {
     size_bytes: u64,
     checksum: u32,
 }
 
 /// The id of a group, and what has last happened to it.
-pub(crate) type Record = (GroupId, Fate);
+pub(crate) type GroupFileRecord = (GroupId, Fate);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Fate {
@@ -69,20 +69,20 @@ impl GroupFile {
     }
 
     /// Replaces the file by an empty one. No position that can survive a crash may refer to the old one.
-    pub(crate) fn create(&self) -> io::Result<Mark> {
+    pub(crate) fn create(&self) -> io::Result<FilePrefix> {
         let mut content = self.content.lock();
         content.clear();
         self.files.create(NAME)?;
         self.files.sync_names()?;
-        Ok(Mark::default())
+        Ok(FilePrefix::default())
     }
 
     /// Adds records after a mark, and makes them durable.
     pub(crate) fn append(
         &self,
-        after: Mark,
-        records: impl Iterator<Item = Record>,
-    ) -> io::Result<Mark> {
+        after: FilePrefix,
+        records: impl Iterator<Item = GroupFileRecord>,
+    ) -> io::Result<FilePrefix> {
         let mut bytes = Vec::new();
         for record in records {
             serde_json::to_writer(&mut bytes, &record)?;
@@ -97,14 +97,14 @@ impl GroupFile {
         content.extend_from_slice(&bytes);
         let mut checksum = crc32fast::Hasher::new_with_initial(after.checksum);
         checksum.update(&bytes);
-        Ok(Mark {
+        Ok(FilePrefix {
             size_bytes: after.size_bytes + bytes.len() as u64,
             checksum: checksum.finalize(),
         })
     }
 
     /// Continues with the file that a stored position refers to.
-    pub(super) fn resume(&self, mark: Mark) -> io::Result<()> {
+    pub(super) fn resume(&self, mark: FilePrefix) -> io::Result<()> {
         *self.content.lock() = read_bytes(&self.files, mark)?;
         Ok(())
     }
@@ -134,7 +134,7 @@ impl GroupFile {
     }
 }
 
-fn read_bytes(files: &impl Files, mark: Mark) -> io::Result<Vec<u8>> {
+fn read_bytes(files: &impl Files, mark: FilePrefix) -> io::Result<Vec<u8>> {
     let file = files.open(NAME)?;
     let mut bytes = vec![0; mark.size_bytes.min(file.size_bytes()?) as usize];
     file.read_at(&mut bytes, 0)?;
@@ -145,7 +145,7 @@ fn read_bytes(files: &impl Files, mark: Mark) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the records up to a mark.
-pub(crate) fn read(files: &impl Files, mark: Mark) -> io::Result<Vec<Record>> {
+pub(crate) fn read(files: &impl Files, mark: FilePrefix) -> io::Result<Vec<GroupFileRecord>> {
     let bytes = read_bytes(files, mark)?;
     let records = serde_json::Deserializer::from_slice(&bytes).into_iter();
     Ok(records.collect::<Result<_, _>>()?)
@@ -155,5 +155,5 @@ pub(crate) fn read(files: &impl Files, mark: Mark) -> io::Result<Vec<Record>> {
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    samples::pin_json::<Record>("group-file");
+    samples::pin_json::<GroupFileRecord>("group-file");
 }

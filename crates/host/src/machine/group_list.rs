@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use almadia::NodeId;
 
-use super::group_file::{self, Fate, GroupFile, Mark};
+use super::group_file::{self, Fate, FilePrefix, GroupFile};
 use crate::files::Files;
 use crate::log::GroupId;
 use crate::membership::ReplicaId;
@@ -24,15 +24,15 @@ pub(crate) struct GroupNews {
 
 /// The list is empty in all groups except one, and then takes no memory.
 #[derive(Debug, Default)]
-pub(crate) struct GroupList(Option<Box<Content>>);
+pub(crate) struct GroupList(Option<Box<ListContent>>);
 
 #[derive(Debug, Default)]
-struct Content {
+struct ListContent {
     ids: Ids,
     /// The groups that have changed since the last [`GroupNews`].
     unreported: Vec<GroupId>,
     /// The part of the list that is in its file, and the groups that have changed since.
-    filed: Option<(Mark, Vec<GroupId>)>,
+    filed: Option<(FilePrefix, Vec<GroupId>)>,
 }
 
 #[derive(Debug, Default)]
@@ -137,20 +137,20 @@ impl GroupList {
     }
 
     /// Returns the mark of the file, if the file contains the whole list.
-    pub(crate) fn mark(&self) -> Option<Mark> {
+    pub(crate) fn mark(&self) -> Option<FilePrefix> {
         let (mark, unfiled) = self.0.as_ref()?.filed.as_ref()?;
         unfiled.is_empty().then_some(*mark)
     }
 
     pub(super) fn begin_file(&mut self, file: &GroupFile) -> io::Result<()> {
-        let Content { ids, filed, .. } = &mut **self.0.get_or_insert_default();
+        let ListContent { ids, filed, .. } = &mut **self.0.get_or_insert_default();
         let all = ids.created.keys().chain(&ids.deleted).chain(&ids.adopted);
         *filed = Some((file.create()?, all.copied().collect()));
         Ok(())
     }
 
     pub(super) fn update_file(&mut self, file: &GroupFile) -> io::Result<()> {
-        let Some(Content { ids, filed, .. }) = self.0.as_deref_mut() else {
+        let Some(ListContent { ids, filed, .. }) = self.0.as_deref_mut() else {
             return Ok(());
         };
         if let Some((mark, unfiled)) = filed.as_mut().filter(|it| !it.1.is_empty()) {
@@ -161,7 +161,7 @@ impl GroupList {
         Ok(())
     }
 
-    pub(super) fn read_file(files: &impl Files, mark: Mark) -> io::Result<Self> {
+    pub(super) fn read_file(files: &impl Files, mark: FilePrefix) -> io::Result<Self> {
         let mut list = Self::default();
         for (id, fate) in group_file::read(files, mark)? {
             list.set(id, fate);

@@ -12,7 +12,7 @@ use almadia_proto::{Decode, Encode};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::losses::{Losses, Record};
+use super::losses::{LossRecord, Losses};
 use super::replica::{Replica, ReplicaBackup};
 use super::{Inspection, Machine};
 use crate::error::replica::ReplicaError;
@@ -27,7 +27,7 @@ const ENTRIES_BYTES: u64 = 4 << 20;
 #[derive(Serialize, Deserialize)]
 struct Preface {
     position: Bytes,
-    record: Record,
+    record: LossRecord,
 }
 
 #[derive(Clone)]
@@ -146,14 +146,14 @@ impl History {
         LogId::new((self.program ^ (self.build)()) | 1 << 63, index.0)
     }
 
-    pub(super) fn preface(position: &Snapshot, record: Record) -> Vec<u8> {
+    pub(super) fn preface(position: &Snapshot, record: LossRecord) -> Vec<u8> {
         let position = position.encode();
         let json = serde_json::to_vec(&Preface { position, record }).expect("it has no maps");
         [&(json.len() as u64).to_le_bytes(), &json[..]].concat()
     }
 
     /// Opens the newest provisional snapshot after this index, if it is usable.
-    fn provisional_after(&self, index: LogIndex) -> Option<(Snapshot, Record, Box<dyn Read>)> {
+    fn provisional_after(&self, index: LogIndex) -> Option<(Snapshot, LossRecord, Box<dyn Read>)> {
         let group = self.log.id();
         let is_usable = |it: &LogId| *it == self.provisional_id(it.index) && it.index > index;
         let id = self

@@ -3,11 +3,11 @@
 use std::io::{self, Cursor, Read};
 
 use super::replica::ReplicaBackup;
-use super::state::State;
+use super::state::ReplicatedState;
 
 /// Reads the data of the host in both formats of a backup. If entries follow, also returns the size of the data of the state machine.
-fn read_head(from: &mut dyn Read) -> io::Result<(State, Option<u64>)> {
-    let (mut first, mut state) = ([[0; 8]; 2], State::default());
+fn read_head(from: &mut dyn Read) -> io::Result<(ReplicatedState, Option<u64>)> {
+    let (mut first, mut state) = ([[0; 8]; 2], ReplicatedState::default());
     from.read_exact(first.as_flattened_mut())?;
     let size = u64::from_le_bytes(first[1]);
     if first.as_flattened() != ReplicaBackup::header(size) {

@@ -15,7 +15,7 @@ const SHARED_BYTES: usize = 1024;
 /// Items in the order of their indexes. Their hashes are computed outside of the engine's thread.
 #[derive(Debug)]
 pub(crate) struct Items {
-    pub(crate) list: Vec<Summary>,
+    pub(crate) list: Vec<ItemSummary>,
     /// The items themselves, one after the other, if a replica can decode them. Otherwise different hashes already prove a difference.
     contents: Option<BytesMut>,
 }
@@ -25,13 +25,13 @@ pub(crate) struct Items {
 pub(crate) type Hashes = [u64; 2];
 
 #[derive(Debug)]
-pub(crate) struct Summary {
+pub(crate) struct ItemSummary {
     pub(crate) index: u64,
     pub(crate) hashes: Hashes,
     size_bytes: usize,
 }
 
-impl Summary {
+impl ItemSummary {
     fn of(index: u64, content: &[u8]) -> Self {
         Self {
             index,
@@ -57,14 +57,14 @@ impl Items {
     /// Creates a single item without a copy of its bytes.
     pub(crate) fn single(index: u64, bytes: Vec<u8>) -> Self {
         Self {
-            list: vec![Summary::of(index, &bytes)],
+            list: vec![ItemSummary::of(index, &bytes)],
             contents: Some(exact(bytes)),
         }
     }
 
     /// Creates a single item from the CRC-32 and the second hash of its bytes.
     pub(crate) fn hashed(index: u64, (checksum, second): (u32, u64)) -> Self {
-        let mut item = Summary::of(index, &checksum.to_le_bytes());
+        let mut item = ItemSummary::of(index, &checksum.to_le_bytes());
         item.hashes[1] = second;
         Self {
             list: vec![item],
@@ -85,7 +85,7 @@ impl Items {
     }
 
     pub(crate) fn push(&mut self, index: u64, content: &[u8]) {
-        self.list.push(Summary::of(index, content));
+        self.list.push(ItemSummary::of(index, content));
         if let Some(contents) = &mut self.contents {
             contents.extend_from_slice(content);
         }

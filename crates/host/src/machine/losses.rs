@@ -80,7 +80,7 @@ impl Lacks {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct LossRecord {
     pub(crate) lacks: Lacks,
     /// The flag is true for the fields of a newer program.
     values: Vec<(LostValue, bool)>,
@@ -89,7 +89,7 @@ pub(crate) struct Record {
 /// The record of one replica. Its state machine adds to it, and its host reads it.
 #[derive(Debug, Default)]
 pub struct Losses {
-    record: Mutex<Record>,
+    record: Mutex<LossRecord>,
     has_news: AtomicBool,
 }
 
@@ -112,11 +112,11 @@ impl Losses {
         self.record.lock().values.clone()
     }
 
-    pub(crate) fn record(&self) -> Record {
+    pub(crate) fn record(&self) -> LossRecord {
         self.record.lock().clone()
     }
 
-    pub(crate) fn restore(&self, record: Record) {
+    pub(crate) fn restore(&self, record: LossRecord) {
         *self.record.lock() = record;
         self.has_news.store(true, Ordering::Release);
     }
@@ -145,7 +145,7 @@ impl Losses {
 
     /// Records values that the program with the version `writer` has written.
     pub(crate) fn add(&self, writer: u32, lost: Vec<LostValue>) {
-        let Record { lacks, values } = &mut *self.record.lock();
+        let LossRecord { lacks, values } = &mut *self.record.lock();
         for value in lost {
             let is_newer = writer > lacks.program;
             let flag = if is_newer {

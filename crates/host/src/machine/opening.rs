@@ -24,7 +24,7 @@ use crate::membership::{FIRST_GROUP, Members, ReplicaId};
 use crate::settings::Divergence;
 use crate::snapshots::Snapshots;
 use crate::storage::{
-    GroupStorage, Writer, is_to_recover, read_diverged, read_version, write_durable,
+    GroupStorage, LogWriter, is_to_recover, read_diverged, read_version, write_durable,
     write_to_recover,
 };
 
@@ -82,7 +82,7 @@ pub(crate) struct Opening {
     pub(crate) origin: Origin,
     pub(crate) log: GroupLog<AnyFiles>,
     pub(crate) snapshots: Arc<Snapshots<AnyFiles>>,
-    pub(crate) writer: Arc<Writer>,
+    pub(crate) writer: Arc<LogWriter>,
     pub(crate) group_file: Arc<GroupFile>,
     pub(crate) is_disk_full: bool,
     pub(crate) divergence: Option<Divergence>,

@@ -22,7 +22,7 @@ use super::group_file::GroupFile;
 use super::group_list::{GroupList, GroupNews};
 use super::items::Items;
 use super::results::{Admission, Origin, RequestId};
-use super::state::{Owner, State};
+use super::state::{Owner, ReplicatedState};
 use super::{Command, Machine, Output, Stamp};
 use crate::error::replica::{ReplicaError, is_unknown};
 use crate::log::{Files, GroupId};
@@ -57,10 +57,10 @@ pub struct Applied {
 #[derive(Debug, Default)]
 pub struct Replica<M> {
     machine: M,
-    state: State,
+    state: ReplicatedState,
     /// Requests whose outcomes were not reported yet. `state` already includes their log entries, but `machine` may still have to
     /// apply their commands.
-    pending: Vec<Pending>,
+    pending: Vec<PendingRequest>,
     /// The command that a state machine in memory is applying. It stays here after a panic.
     applying: Option<LogIndex>,
     /// The cluster and the group of this replica. Without an owner, the replica accepts all data.
@@ -82,17 +82,17 @@ pub struct Replica<M> {
 }
 
 /// One of the methods with which a state machine reads a snapshot.
-type Load<M> = fn(&mut M, &mut dyn Read, &[u8]) -> io::Result<()>;
+type SnapshotLoader<M> = fn(&mut M, &mut dyn Read, &[u8]) -> io::Result<()>;
 
 /// A request from a committed log entry. Its outcome was not reported to the caller yet.
 #[derive(Debug)]
-struct Pending {
+struct PendingRequest {
     id: RequestId,
-    outcome: Outcome,
+    outcome: RequestOutcome,
 }
 
 #[derive(Debug)]
-enum Outcome {
+enum RequestOutcome {
     /// The state machine still has to apply the entry with this index and this data.
     Apply(LogIndex, Bytes),
     /// An earlier log entry contains the same request, which is still pending. The state machine applies the request only once,
@@ -106,7 +106,7 @@ impl<M: Machine> Replica<M> {
     pub fn new(machine: M) -> Self {
         Self {
             machine,
-            state: State::default(),
+            state: ReplicatedState::default(),
             pending: Vec::new(),
             applying: None,
             owner: None,
@@ -263,8 +263,8 @@ impl<M: Machine> Replica<M> {
     /// Returns the indexes of the first and of the last command that the state machine is applying.
     pub(super) fn pending_commands(&self) -> Option<(LogIndex, LogIndex)> {
         let mut indexes = self.pending.iter().filter_map(|it| match it.outcome {
-            Outcome::Apply(index, _) => Some(index),
-            Outcome::Repeated | Outcome::Known(_) => None,
+            RequestOutcome::Apply(index, _) => Some(index),
+            RequestOutcome::Repeated | RequestOutcome::Known(_) => None,
         });
         let first = self.applying.or_else(|| indexes.next())?;
         Some((first, indexes.next_back().unwrap_or(first)))
@@ -376,16 +376,16 @@ impl<M: Machine> Replica<M> {
                 self.repeated += u64::from(admission != Admission::New);
                 let outcome = match admission {
                     _ if planted!(FenceRepetition) && self.refuses(entry.id, &command.content) => {
-                        Outcome::Known(Some(Bytes::new()))
+                        RequestOutcome::Known(Some(Bytes::new()))
                     }
                     Admission::New => self.request(id, (entry.id, data), command.content),
-                    Admission::Pending => Outcome::Repeated,
-                    Admission::Applied(result) => Outcome::Known(Some(result)),
-                    Admission::Forgotten => Outcome::Known(None),
+                    Admission::Pending => RequestOutcome::Repeated,
+                    Admission::Applied(result) => RequestOutcome::Known(Some(result)),
+                    Admission::Forgotten => RequestOutcome::Known(None),
                 };
                 match (outcome, M::HAS_DISK) {
-                    (Outcome::Known(result), false) => report(Applied { id, result }),
-                    (outcome, _) => self.pending.push(Pending { id, outcome }),
+                    (RequestOutcome::Known(result), false) => report(Applied { id, result }),
+                    (outcome, _) => self.pending.push(PendingRequest { id, outcome }),
                 }
             }
             Payload::Change(change) => self.state.change(change),
@@ -419,7 +419,7 @@ impl<M: Machine> Replica<M> {
         id: RequestId,
         (entry, data): (LogId, &Bytes),
         content: Content,
-    ) -> Outcome {
+    ) -> RequestOutcome {
         let index = entry.index;
         let result = match content {
             _ if self.refuses(entry, &content) => Bytes::new(),
@@ -429,7 +429,7 @@ impl<M: Machine> Replica<M> {
                 let result = self.machine.apply_now(&command).map(Output::into_bytes);
                 self.applying = None;
                 let Some(result) = result else {
-                    return Outcome::Apply(index, data.clone());
+                    return RequestOutcome::Apply(index, data.clone());
                 };
                 if let Some(results) = &mut self.results {
                     results.push(index.0, &result);
@@ -455,7 +455,7 @@ impl<M: Machine> Replica<M> {
             }
         };
         self.state.requests.applied(id, result.clone());
-        Outcome::Known(Some(result))
+        RequestOutcome::Known(Some(result))
     }
 
     /// Makes the state machine apply all pending requests. Calls `report` with the outcome of each request.
@@ -471,7 +471,7 @@ impl<M: Machine> Replica<M> {
         let (state, pending) = (&mut self.state, &mut self.pending);
         let mut commands = Vec::with_capacity(pending.len());
         for request in &*pending {
-            if let Outcome::Apply(index, data) = &request.outcome {
+            if let RequestOutcome::Apply(index, data) = &request.outcome {
                 commands.push(Command::new(*index, written_data(data)));
             }
         }
@@ -480,8 +480,8 @@ impl<M: Machine> Replica<M> {
             let finish = |outputs: Vec<M::Output>| {
                 results = outputs.into_iter().map(Output::into_bytes).collect();
                 let writes = pending.iter().filter_map(|it| match &it.outcome {
-                    Outcome::Apply(_, data) => Some((it.id, data)),
-                    Outcome::Repeated | Outcome::Known(_) => None,
+                    RequestOutcome::Apply(_, data) => Some((it.id, data)),
+                    RequestOutcome::Repeated | RequestOutcome::Known(_) => None,
                 });
                 for ((id, data), output) in writes.zip(&results) {
                     state.requests.applied(id, result_of(data, output.clone()));
@@ -501,11 +501,11 @@ impl<M: Machine> Replica<M> {
             }
         }
         let mut results = results.into_iter();
-        for Pending { id, outcome } in pending.drain(..) {
+        for PendingRequest { id, outcome } in pending.drain(..) {
             let result = match outcome {
-                Outcome::Apply(_, data) => results.next().map(|it| result_of(&data, it)),
-                Outcome::Repeated => state.requests.result(id).cloned(),
-                Outcome::Known(result) => result,
+                RequestOutcome::Apply(_, data) => results.next().map(|it| result_of(&data, it)),
+                RequestOutcome::Repeated => state.requests.result(id).cloned(),
+                RequestOutcome::Known(result) => result,
             };
             report(Applied { id, result });
         }
@@ -628,11 +628,11 @@ impl<M: Machine> Replica<M> {
         from: &mut dyn Read,
         replicas: &ConfState,
         last: Option<LogId>,
-        load: Load<M>,
+        load: SnapshotLoader<M>,
     ) -> Result<(), ReplicaError> {
-        let mut state = State {
+        let mut state = ReplicatedState {
             replicas: replicas.clone(),
-            ..State::default()
+            ..ReplicatedState::default()
         };
         state.read(from)?;
         if last.is_some_and(|last| last != state.last_applied) {
@@ -650,9 +650,9 @@ impl<M: Machine> Replica<M> {
     /// Replaces the whole state. `from` contains the data of the state machine.
     fn install(
         &mut self,
-        mut state: State,
+        mut state: ReplicatedState,
         from: &mut dyn Read,
-        load: Load<M>,
+        load: SnapshotLoader<M>,
     ) -> Result<(), ReplicaError> {
         (state.owner, state.is_inert) = (self.owner, false);
         let loaded = load(&mut self.machine, from, &state.position());

@@ -85,11 +85,11 @@ struct Session {
     /// The number of the oldest write for which the host may still wait.
     oldest: u64,
     /// The results of the writes from `oldest` on.
-    results: VecDeque<Slot>,
+    results: VecDeque<ResultSlot>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum Slot {
+enum ResultSlot {
     #[default]
     Unknown,
     Pending,
@@ -137,15 +137,15 @@ impl Requests {
         }
         let position = (id.number - session.oldest) as usize;
         if session.results.len() <= position {
-            grow_queue(&mut session.results).resize(position + 1, Slot::Unknown);
+            grow_queue(&mut session.results).resize(position + 1, ResultSlot::Unknown);
         }
         match &mut session.results[position] {
-            Slot::Applied(_) if planted!(RepeatedWrite) => Admission::New,
-            Slot::Pending if planted!(SameBatch) => Admission::New,
-            Slot::Applied(result) => Admission::Applied(result.clone()),
-            Slot::Pending => Admission::Pending,
-            unknown @ Slot::Unknown => {
-                *unknown = Slot::Pending;
+            ResultSlot::Applied(_) if planted!(RepeatedWrite) => Admission::New,
+            ResultSlot::Pending if planted!(SameBatch) => Admission::New,
+            ResultSlot::Applied(result) => Admission::Applied(result.clone()),
+            ResultSlot::Pending => Admission::Pending,
+            unknown @ ResultSlot::Unknown => {
+                *unknown = ResultSlot::Pending;
                 Admission::New
             }
         }
@@ -160,7 +160,7 @@ impl Requests {
             session.results.get_mut(position as usize)
         });
         if let Some(slot) = slot {
-            *slot = Slot::Applied(result);
+            *slot = ResultSlot::Applied(result);
         }
     }
 
@@ -185,16 +185,16 @@ impl Requests {
         let session = self.origins.get(&id.origin.replica)?;
         let position = id.number.checked_sub(session.oldest)?;
         match session.results.get(position as usize)? {
-            Slot::Applied(result) if session.start == id.origin.start => Some(result),
-            Slot::Applied(_) | Slot::Pending | Slot::Unknown => None,
+            ResultSlot::Applied(result) if session.start == id.origin.start => Some(result),
+            ResultSlot::Applied(_) | ResultSlot::Pending | ResultSlot::Unknown => None,
         }
     }
 
     /// Returns the replicas and the routes whose results need much room.
     pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
-        let size = |slot: &Slot| match slot {
-            Slot::Applied(result) => 8 + result.len(),
-            Slot::Unknown | Slot::Pending => 8,
+        let size = |slot: &ResultSlot| match slot {
+            ResultSlot::Applied(result) => 8 + result.len(),
+            ResultSlot::Unknown | ResultSlot::Pending => 8,
         };
         let large = self
             .origins
@@ -222,11 +222,11 @@ impl Requests {
             for result in &session.results {
                 // The length plus 1, or 0 for a write that is not applied yet.
                 match result {
-                    Slot::Applied(result) => {
+                    ResultSlot::Applied(result) => {
                         out.put_u64_le(result.len() as u64 + 1);
                         out.extend_from_slice(result);
                     }
-                    Slot::Unknown | Slot::Pending => out.put_u64_le(0),
+                    ResultSlot::Unknown | ResultSlot::Pending => out.put_u64_le(0),
                 }
             }
         }
@@ -251,12 +251,12 @@ impl Requests {
 }
 
 /// Reads one result from the start of `bytes`, and removes it from there. Returns `None` if the bytes end too early.
-fn read_result(bytes: &mut Bytes) -> Option<Slot> {
+fn read_result(bytes: &mut Bytes) -> Option<ResultSlot> {
     let Some(length) = bytes.try_get_u64_le().ok()?.checked_sub(1) else {
-        return Some(Slot::Unknown);
+        return Some(ResultSlot::Unknown);
     };
     let length = usize::try_from(length).ok()?;
-    (length <= bytes.len()).then(|| Slot::Applied(bytes.split_to(length)))
+    (length <= bytes.len()).then(|| ResultSlot::Applied(bytes.split_to(length)))
 }
 
 #[cfg(test)]

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use almadia::Snapshot;
 
 use super::history::History;
-use super::losses::{Lacks, Leave, Record};
+use super::losses::{Lacks, Leave, LossRecord};
 use super::shared::StateCopy;
-use super::streaming::{Pace, ToFile};
+use super::streaming::{SnapshotPacer, ToFile};
 use super::{Flaw, Inspection};
 use crate::files::AnyFiles;
 use crate::log::GroupId;
@@ -47,7 +47,7 @@ struct OfService {
     inspection: Arc<Inspection>,
 }
 
-pub(crate) enum Step {
+pub(crate) enum SaveStep {
     Unfinished(Box<Saving>),
     Finished(Saved),
 }
@@ -56,7 +56,7 @@ impl Saving {
     /// A service also has its history, and the record of its losses at the moment of the copy.
     pub(super) fn new(
         (snapshot, mut content): StateCopy,
-        service: Option<(History, Record)>,
+        service: Option<(History, LossRecord)>,
         leave: Leave,
         inspection: Arc<Inspection>,
     ) -> Box<Self> {
@@ -86,9 +86,9 @@ impl Saving {
     pub(crate) fn step(
         mut self: Box<Self>,
         (group, snapshots): (GroupId, &Snapshots<AnyFiles>),
-        pace: &Pace<'_>,
+        pace: &SnapshotPacer<'_>,
         check_running: &dyn Fn() -> io::Result<()>,
-    ) -> io::Result<Step> {
+    ) -> io::Result<SaveStep> {
         check_running()?;
         let start = (pace.now)();
         let is_over = || check_running().is_err() || (pace.now)() - start >= pace.tick;
@@ -127,13 +127,13 @@ impl Saving {
         self.inspection.set_written(file.size_bytes());
         if !self.content.is_finished() {
             self.file = Some((file, writing));
-            return Ok(Step::Unfinished(self));
+            return Ok(SaveStep::Unfinished(self));
         }
         match self.service {
-            Some(service) => service.finish(file, self.snapshot).map(Step::Finished),
+            Some(service) => service.finish(file, self.snapshot).map(SaveStep::Finished),
             None => file
                 .finish(group, self.snapshot.last_included)
-                .map(|()| Step::Finished(Saved::File(self.snapshot))),
+                .map(|()| SaveStep::Finished(Saved::File(self.snapshot))),
         }
     }
 }

@@ -113,9 +113,9 @@ pub struct Agenda {
 
 /// Counts the steps of an encoding, or applied commands. So another thread can tell a slow one from one that hangs.
 #[derive(Debug, Default)]
-pub(crate) struct Steps(AtomicU64);
+pub(crate) struct StepCounter(AtomicU64);
 
-impl Steps {
+impl StepCounter {
     /// Only one thread may call this.
     #[inline]
     pub(crate) fn add(&self) {
@@ -146,23 +146,24 @@ pub(crate) enum Flaw {
     Changes(Mismatch),
 }
 
-/// The place to which a [`Stream`] writes. Reading returns the same bytes.
+/// The place to which a [`SnapshotRest`] writes. Reading returns the same bytes.
 pub(crate) trait Spool: Read + Write {
     /// Lets the next read begin with the first byte.
     fn rewind(&mut self);
 }
 
 /// Writes the rest of a large snapshot, and checks it. See [`streaming`](super::streaming).
-pub(crate) type Stream = Box<dyn FnOnce(&mut dyn Spool, &Inspection) -> io::Result<()> + Send>;
+pub(crate) type SnapshotRest =
+    Box<dyn FnOnce(&mut dyn Spool, &Inspection) -> io::Result<()> + Send>;
 
 /// What the host and the encoding of one snapshot tell each other.
 #[derive(Default)]
 pub struct Inspection {
-    pub(crate) steps: Steps,
+    pub(crate) steps: StepCounter,
     flaw: Mutex<Option<Flaw>>,
     /// A state with more bytes becomes a stream.
     max_bytes: Option<u64>,
-    stream: Mutex<Option<Stream>>,
+    stream: Mutex<Option<SnapshotRest>>,
     written_bytes: AtomicU64,
     /// Whether a stream has to pause for the writes of the log.
     pub(crate) yields: AtomicBool,
@@ -182,11 +183,11 @@ impl Inspection {
         max.unwrap_or(usize::MAX)
     }
 
-    pub(crate) fn continue_with(&self, stream: Stream) {
+    pub(crate) fn continue_with(&self, stream: SnapshotRest) {
         *self.stream.lock() = Some(stream);
     }
 
-    pub(crate) fn take_stream(&self) -> Option<Stream> {
+    pub(crate) fn take_stream(&self) -> Option<SnapshotRest> {
         self.stream.lock().take()
     }
 

@@ -17,11 +17,11 @@ use super::fence::Period;
 use super::group_list::GroupNews;
 use super::history::History;
 use super::items::Items;
-use super::losses::{Lacks, Record};
+use super::losses::{Lacks, LossRecord};
 use super::opening::Opening;
 use super::replica::{Applied, Replica, Task};
 use super::results::{Origin, RequestId};
-use super::service::Steps;
+use super::service::StepCounter;
 use super::{Agenda, Inspection, Machine, Rules};
 use crate::error::OpenError;
 use crate::error::replica::ReplicaError;
@@ -39,7 +39,7 @@ pub(crate) type StateCopy = (Snapshot, Box<dyn Read + Send>);
 pub(crate) type ComparedCopy = (io::Result<Box<dyn Read + Send>>, Arc<Inspection>);
 
 /// What the engine needs to know about a state after a change.
-pub(crate) struct Summary {
+pub(crate) struct StateSummary {
     pub(crate) last_applied: LogId,
     pub(crate) members: Arc<Members>,
     pub(crate) roles: Option<Arc<Roles>>,
@@ -51,11 +51,11 @@ pub(crate) struct Summary {
     /// The rules of a service that was just opened.
     pub(crate) rules: Option<Box<Rules>>,
     /// `None` if the state machine is no service, its results are not compared, and it knows all commands.
-    pub(crate) findings: Option<Box<Findings>>,
+    pub(crate) findings: Option<Box<ServiceFindings>>,
 }
 
 #[derive(Default)]
-pub(crate) struct Findings {
+pub(crate) struct ServiceFindings {
     /// The results of the task. `None` if they are not compared, or if the task has restored a snapshot.
     pub(crate) results: Option<Items>,
     /// A copy of the state, if the last entry has requested a comparison.
@@ -73,7 +73,7 @@ pub(crate) trait AnyReplica: Send + Sync {
     /// Returns whether the state machine stores its state on a disk itself.
     fn has_disk(&self) -> bool;
     /// Restores the state from the directory, and returns the storage for the Raft node.
-    fn open(&self, opening: Opening) -> Result<(GroupStorage<AnyFiles>, Summary), OpenError>;
+    fn open(&self, opening: Opening) -> Result<(GroupStorage<AnyFiles>, StateSummary), OpenError>;
     /// Carries out a task, and collects the writes of one run of a host. After [`ReplicaError::Disk`], pass `None` to continue a
     /// [`Task::Apply`].
     fn perform(
@@ -81,8 +81,8 @@ pub(crate) trait AnyReplica: Send + Sync {
         task: Option<&Task>,
         snapshots: (GroupId, &Snapshots<AnyFiles>),
         writes: (Origin, &mut Vec<Applied>),
-        steps: &Steps,
-    ) -> Result<Summary, ReplicaError>;
+        steps: &StepCounter,
+    ) -> Result<StateSummary, ReplicaError>;
     /// Returns the writes of one run of a host whose results the state still contains.
     fn results_of(&self, origin: Origin) -> Vec<Applied>;
     fn has_result(&self, id: RequestId) -> bool;
@@ -100,7 +100,7 @@ pub(crate) trait AnyReplica: Send + Sync {
     fn capture(
         &self,
         inspection: Arc<Inspection>,
-    ) -> io::Result<(StateCopy, Option<(History, Record)>)>;
+    ) -> io::Result<(StateCopy, Option<(History, LossRecord)>)>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
     /// Returns the last split in the state.
@@ -120,13 +120,13 @@ pub(crate) trait AnyReplica: Send + Sync {
 
 /// The replica of a group on this host.
 pub struct SharedReplica<M> {
-    slot: StateLock<Slot<M>>,
+    slot: StateLock<ReplicaSlot<M>>,
     is_sealed: AtomicBool,
     /// Wakes the callers that wait for a change of the state.
     pub(crate) changed: Notify,
 }
 
-struct Slot<M> {
+struct ReplicaSlot<M> {
     /// `None` after the state machine was dropped.
     replica: Option<Replica<M>>,
     /// False after a change has failed in the middle, because the state may be incomplete.
@@ -139,7 +139,7 @@ struct Slot<M> {
     history: Option<Box<History>>,
 }
 
-impl<M: Machine> Slot<M> {
+impl<M: Machine> ReplicaSlot<M> {
     fn get(&self) -> Option<&Replica<M>> {
         self.replica.as_ref().filter(|_| self.is_intact)
     }
@@ -154,12 +154,12 @@ impl<M: Machine> Slot<M> {
         &mut self,
         has_results: bool,
         unknown: Option<String>,
-    ) -> Result<Option<Box<Findings>>, ReplicaError> {
+    ) -> Result<Option<Box<ServiceFindings>>, ReplicaError> {
         let is_compared = self.replica.as_ref().is_some_and(|it| it.results.is_some());
         if unknown.is_some() {
-            let findings = Findings {
+            let findings = ServiceFindings {
                 unknown,
-                ..Findings::default()
+                ..ServiceFindings::default()
             };
             return Ok(Some(Box::new(findings)));
         }
@@ -167,7 +167,7 @@ impl<M: Machine> Slot<M> {
         if !is_service && !is_compared {
             return Ok(None);
         }
-        let mut findings = Box::<Findings>::default();
+        let mut findings = Box::<ServiceFindings>::default();
         self.change(|replica| {
             let results = replica.results.as_mut().filter(|_| has_results);
             findings.results = results.map(Items::take);
@@ -189,11 +189,11 @@ impl<M: Machine> Slot<M> {
         &mut self,
         has_results: bool,
         unknown: Option<String>,
-    ) -> Result<Summary, ReplicaError> {
+    ) -> Result<StateSummary, ReplicaError> {
         let findings = self.findings(has_results, unknown)?;
         let replica = self.replica.as_mut().ok_or_else(stopped)?;
         let news = replica.take_group_news(self.id);
-        Ok(Summary {
+        Ok(StateSummary {
             last_applied: replica.last_applied(),
             members: Arc::clone(replica.members()),
             rules: None,
@@ -302,7 +302,7 @@ impl<M: Machine> SharedReplica<M> {
 
     pub(crate) fn empty() -> Self {
         Self {
-            slot: StateLock::new(Slot {
+            slot: StateLock::new(ReplicaSlot {
                 replica: None,
                 is_intact: true,
                 panic: None,
@@ -315,7 +315,7 @@ impl<M: Machine> SharedReplica<M> {
     }
 
     /// Returns the replica, unless it must not be read.
-    fn readable<'a>(&self, slot: &'a Slot<M>) -> Option<&'a Replica<M>> {
+    fn readable<'a>(&self, slot: &'a ReplicaSlot<M>) -> Option<&'a Replica<M>> {
         slot.get()
             .filter(|_| !self.is_sealed.load(Ordering::Relaxed))
     }
@@ -362,7 +362,10 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         M::HAS_DISK
     }
 
-    fn open(&self, mut opening: Opening) -> Result<(GroupStorage<AnyFiles>, Summary), OpenError> {
+    fn open(
+        &self,
+        mut opening: Opening,
+    ) -> Result<(GroupStorage<AnyFiles>, StateSummary), OpenError> {
         opening.create_machine()?;
         self.slot.change(|slot| {
             let machine = slot.replica.take().map(Replica::into_machine);
@@ -383,8 +386,8 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         task: Option<&Task>,
         snapshots: (GroupId, &Snapshots<AnyFiles>),
         (origin, writes): (Origin, &mut Vec<Applied>),
-        steps: &Steps,
-    ) -> Result<Summary, ReplicaError> {
+        steps: &StepCounter,
+    ) -> Result<StateSummary, ReplicaError> {
         let report = |write: Applied| {
             steps.add();
             let is_own = write.id.origin == origin || planted!(OtherOrigin);
@@ -452,14 +455,15 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     }
 
     fn flush(&self) -> io::Result<Option<Snapshot>> {
-        let is_old = |slot: &Slot<M>| slot.get().is_some_and(Replica::is_position_old);
+        let is_old = |slot: &ReplicaSlot<M>| slot.get().is_some_and(Replica::is_position_old);
         if is_old(&self.slot.read()) {
-            let store =
-                |slot: &mut Slot<M>| is_old(slot).then(|| slot.change(Replica::store_position));
+            let store = |slot: &mut ReplicaSlot<M>| {
+                is_old(slot).then(|| slot.change(Replica::store_position))
+            };
             let stored = self.slot.change(store).transpose();
             stored.map_err(io::Error::other)?;
         }
-        let flush = |slot: &Slot<M>| slot.get().ok_or_else(stopped)?.flush();
+        let flush = |slot: &ReplicaSlot<M>| slot.get().ok_or_else(stopped)?.flush();
         guarded(|| self.slot.read_long(flush))
     }
 
@@ -489,7 +493,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     fn capture(
         &self,
         inspection: Arc<Inspection>,
-    ) -> io::Result<(StateCopy, Option<(History, Record)>)> {
+    ) -> io::Result<(StateCopy, Option<(History, LossRecord)>)> {
         let slot = self.slot.read();
         let copy = copy_of(self.readable(&slot), |it| it.save_inspected(inspection))?;
         let history = slot.history.as_deref();

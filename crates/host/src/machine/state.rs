@@ -6,7 +6,7 @@
 //!
 //! Only a position can have version 2. It lists no groups, and refers to [their file](super::group_file) instead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use almadia_proto::Encode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::group_file::{Fate, Mark};
+use super::group_file::{Fate, FilePrefix};
 use super::group_list::{GroupList, NO_IDS};
 use super::results::Requests;
 use crate::error::replica::ReplicaError;
@@ -24,6 +24,7 @@ use crate::membership::{
     CATALOG, Census, ClusterChange, Directed, HostId, Member, Members, NamesChange, RESERVED,
     ReplicaId, Reset, Roles, Split,
 };
+use crate::small::SortedMap;
 
 /// The bytes at the beginning of each snapshot. They identify the format, and are followed by its version.
 const MAGIC: [u8; 8] = *b"almadia\0";
@@ -42,7 +43,7 @@ pub(crate) struct Owner {
 
 /// The data that the host replicates together with the state machine. It is the same on all hosts.
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct ReplicatedState {
     pub(crate) requests: Requests,
     pub(crate) last_applied: LogId,
     /// The current members of the Raft group, by their replica ids.
@@ -71,12 +72,12 @@ struct Extras {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     directed: Option<Arc<Directed>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    file: Option<Mark>,
+    file: Option<FilePrefix>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_inert: bool,
 }
 
-impl State {
+impl ReplicatedState {
     fn belongs_to_catalog(&self, group: GroupId) -> bool {
         let has_placement = self.roles.as_ref().is_some_and(|it| it.has_placement);
         has_placement && RESERVED.contains(&group) || self.groups.ids().adopted.contains(&group)
@@ -259,7 +260,7 @@ impl State {
         self.encode(None)
     }
 
-    fn encode(&self, file: Option<Mark>) -> Vec<u8> {
+    fn encode(&self, file: Option<FilePrefix>) -> Vec<u8> {
         let (version, ids) = match file {
             Some(_) => (VERSION_WITH_FILE, &NO_IDS),
             None => (VERSION, self.groups.ids()),
@@ -271,7 +272,7 @@ impl State {
         }
         let mut members = serde_json::to_vec(&*self.members).expect("all keys are text");
         let numbers = |voters: &[NodeId]| Vec::from_iter(voters.iter().map(|it| it.get()));
-        let groups = BTreeMap::from_iter(ids.created.iter().map(|(id, it)| (id, numbers(it))));
+        let groups = SortedMap::from_iter(ids.created.iter().map(|(id, it)| (id, numbers(it))));
         serde_json::to_writer(&mut members, &groups).expect("all keys are text");
         let extras = Extras {
             owner: self.owner,
@@ -301,7 +302,7 @@ impl State {
     pub(super) fn read_position(
         &mut self,
         from: &mut dyn Read,
-    ) -> Result<Option<Mark>, ReplicaError> {
+    ) -> Result<Option<FilePrefix>, ReplicaError> {
         let mut magic = MAGIC;
         from.read_exact(&mut magic)?;
         let mut number = || {
@@ -347,7 +348,7 @@ impl State {
 
 /// Reads the beginning of a snapshot, and fails if it is that of another group or entry. Such a file has a correct checksum.
 pub(crate) fn check_identity(from: &mut dyn Read, group: GroupId, last: LogId) -> io::Result<()> {
-    let mut state = State::default();
+    let mut state = ReplicatedState::default();
     let read = state.read(from);
     let is_other = state.last_applied != last || state.owner.is_some_and(|it| it.group != group);
     match read {
@@ -358,15 +359,15 @@ pub(crate) fn check_identity(from: &mut dyn Read, group: GroupId, last: LogId) -
     }
 }
 
-type Groups = BTreeMap<GroupId, Vec<ReplicaId>>;
+type FirstVoters = SortedMap<GroupId, Vec<ReplicaId>>;
 
 /// Reads the JSON values. The last two can be missing.
-fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
+fn read_members(json: &[u8]) -> serde_json::Result<(Members, FirstVoters, Extras)> {
     let mut json = serde_json::Deserializer::from_slice(json);
     let members = Members::deserialize(&mut json)?;
     let groups = match json.end() {
-        Ok(()) => BTreeMap::new(),
-        Err(_) => Groups::deserialize(&mut json)?,
+        Ok(()) => SortedMap::new(),
+        Err(_) => FirstVoters::deserialize(&mut json)?,
     };
     let extras = match json.end() {
         Ok(()) => Extras::default(),
@@ -379,10 +380,10 @@ fn read_members(json: &[u8]) -> serde_json::Result<(Members, Groups, Extras)> {
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    let mut state = State {
+    let mut state = ReplicatedState {
         last_applied: LogId::new(1, 2),
         replicas: ConfState::of_voters(NodeId::new(3)),
-        ..State::default()
+        ..ReplicatedState::default()
     };
     let id = super::RequestId {
         origin: super::Origin {
@@ -394,6 +395,6 @@ fn the_released_bytes_stay() {
     state.requests.admit(id, 6);
     state.requests.applied(id, "result".into());
     state.create_group(GroupId(8));
-    samples::pin_json::<(Members, Groups, Extras)>("state-parts");
+    samples::pin_json::<(Members, FirstVoters, Extras)>("state-parts");
     samples::pin_bytes("state", &[state.to_bytes(), state.position().into()]);
 }

@@ -1,19 +1,19 @@
 //! The way of a large state of a service into its file.
 //!
 //! serde cannot pause an encoding, so a reader would need all its bytes in memory. Such a reader returns an error instead, and leaves a
-//! [`Stream`] in its [`Inspection`]. The stream writes the rest of the content in one call.
+//! [`SnapshotRest`] in its [`Inspection`]. The stream writes the rest of the content in one call.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::service::{Inspection, Spool, Stream};
+use super::service::{Inspection, SnapshotRest, Spool};
 use crate::files::AnyFiles;
 use crate::snapshots::Partial;
 use crate::tuning::{MAX_SAVE_PAUSE_TICKS, SAVE_PAUSE_FACTOR};
 
 /// What a job that writes a snapshot can learn and do.
-pub(crate) struct Pace<'a> {
+pub(crate) struct SnapshotPacer<'a> {
     pub(crate) tick: Duration,
     pub(crate) now: &'a dyn Fn() -> Instant,
     pub(crate) pause: &'a dyn Fn(Duration),
@@ -29,7 +29,7 @@ pub(super) struct ToFile<'a> {
     pub(super) file: &'a mut Partial<AnyFiles>,
     pub(super) checksum: &'a mut crc32fast::Hasher,
     pub(super) inspection: &'a Inspection,
-    pub(super) pace: &'a Pace<'a>,
+    pub(super) pace: &'a SnapshotPacer<'a>,
     pub(super) check_running: &'a dyn Fn() -> io::Result<()>,
 }
 
@@ -44,7 +44,7 @@ struct FileSpool<'a> {
 }
 
 impl ToFile<'_> {
-    pub(super) fn run(self, stream: Stream) -> io::Result<()> {
+    pub(super) fn run(self, stream: SnapshotRest) -> io::Result<()> {
         let (start, paused_at) = (self.file.size_bytes(), (self.pace.now)());
         let mut spool = FileSpool {
             to: self,

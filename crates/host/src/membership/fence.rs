@@ -11,7 +11,7 @@ use super::ids::HostId;
 
 /// The decision of one recovery about the hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fence {
+pub(crate) struct HostFence {
     /// A random number.
     pub(crate) id: u64,
     /// The ids of all fences that a remaining host had when this recovery began.
@@ -25,12 +25,12 @@ pub(crate) struct Fence {
 #[derive(Clone, Copy)]
 pub(crate) struct FenceStatus<'a> {
     pub(crate) host: HostId,
-    pub(crate) fence: Option<&'a Fence>,
+    pub(crate) fence: Option<&'a HostFence>,
     /// Whether no host has ever sent data to this directory.
     pub(crate) is_blank: bool,
 }
 
-impl Fence {
+impl HostFence {
     /// Returns whether a host with the fence `own` may take over this one. Of two concurrent recoveries, neither follows the other one.
     pub(crate) fn follows(&self, own: Option<&Self>) -> bool {
         own.is_none_or(|it| self.earlier.contains(&it.id))
@@ -54,9 +54,9 @@ impl FenceStatus<'_> {
 mod tests {
     use super::*;
 
-    fn fence(id: u64, earlier: &[u64], remaining: &[u64], lost: &[u64]) -> Fence {
+    fn fence(id: u64, earlier: &[u64], remaining: &[u64], lost: &[u64]) -> HostFence {
         let hosts = |it: &[u64]| it.iter().copied().map(HostId).collect();
-        Fence {
+        HostFence {
             id,
             earlier: earlier.iter().copied().collect(),
             remaining: hosts(remaining),
@@ -70,7 +70,7 @@ mod tests {
             fence(7, &[], &[1, 2], &[3]),
             fence(8, &[7], &[1, 4], &[2, 3]),
         );
-        let excludes = |own: &Fence, host, fence, is_blank| {
+        let excludes = |own: &HostFence, host, fence, is_blank| {
             own.excludes(FenceStatus {
                 host,
                 fence,

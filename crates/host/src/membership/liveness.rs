@@ -2,12 +2,13 @@
 //!
 //! Each host regularly sends a keepalive message to the other hosts. Idle and sleeping groups rely on these messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use almadia::NodeId;
 
 use super::ids::{HostId, ReplicaId, known_host};
 use crate::clock::Tick;
+use crate::small::SortedMap;
 use crate::tuning::{ELECTION_TICKS, GO_BETWEEN_TICKS, SILENCE_TICKS};
 
 /// The number of ticks between two keepalive messages of a host with several groups.
@@ -17,7 +18,7 @@ pub const ALIVE_TICKS: u32 = 2;
 #[derive(Clone, Debug, Default)]
 pub struct Liveness {
     now: Tick,
-    heard: BTreeMap<HostId, Tick>,
+    heard: SortedMap<HostId, Tick>,
     /// The hosts whose disks are full.
     full: BTreeSet<HostId>,
     /// The hosts that must not become leaders, because they are about to stop or their log does not work.
@@ -29,7 +30,7 @@ pub struct Liveness {
     pub(crate) slower: Vec<HostId>,
     cuts: Cuts,
     /// For each host that is cut off from this one, a host that reaches both.
-    detours: BTreeMap<HostId, HostId>,
+    detours: SortedMap<HostId, HostId>,
 }
 
 /// The pairs of running hosts that cannot reach each other, in both orders.
@@ -134,7 +135,7 @@ impl Liveness {
         &self.cuts
     }
 
-    pub(crate) fn set_cuts(&mut self, cuts: Cuts, detours: BTreeMap<HostId, HostId>) {
+    pub(crate) fn set_cuts(&mut self, cuts: Cuts, detours: SortedMap<HostId, HostId>) {
         (self.cuts, self.detours) = (cuts, detours);
     }
 

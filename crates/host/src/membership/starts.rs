@@ -8,11 +8,10 @@
 //!
 //! This code uses no connections.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::ids::HostId;
+use crate::small::SortedMap;
 
 /// A host knows the number of the last log write of every other host. The numbers on its disk can be older than those in memory.
 /// When one of them is behind by at least this constant, the host stores all numbers again. For example, if the disk contains
@@ -32,7 +31,7 @@ pub struct Start {
 
 /// The last known start of each other replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Starts(BTreeMap<HostId, Known>);
+pub struct Starts(SortedMap<HostId, Known>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Known {
@@ -108,8 +107,10 @@ impl Starts {
 
     /// Like [`is_to_store`](Self::is_to_store), with another number of writes.
     pub(crate) fn is_behind_by(&mut self, writes: u64) -> bool {
-        let mut all = self.0.values();
-        let is_to_store = all.any(|known| known.last_write >= known.stored + writes);
+        let is_to_store = self
+            .0
+            .values()
+            .any(|known| known.last_write >= known.stored + writes);
         if is_to_store {
             for known in self.0.values_mut() {
                 known.stored = known.last_write;

@@ -2,12 +2,11 @@
 //!
 //! A new replica first follows as a learner. When it has the log, one joint change gives it the vote of an old replica.
 
-use std::collections::BTreeMap;
-
 use almadia::{MemberChange, Membership, MembershipChange, NodeId};
 
 use super::identity::Member;
 use super::ids::{HostId, ReplicaId};
+use crate::small::SortedMap;
 
 /// The next step of a leader on the way to the wanted members.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,9 +31,9 @@ pub(crate) struct Goal {
     /// Whether an operator has named the leaving voters. A planner may take a running replica for lost, and a lost one for running.
     pub(crate) is_requested: bool,
     /// The voters that leave in exchange for a certain new one, because both belong to the same member.
-    pub(crate) successors: BTreeMap<NodeId, NodeId>,
+    pub(crate) successors: SortedMap<NodeId, NodeId>,
     /// The hosts of new replicas, which the group has to record.
-    pub(crate) names: BTreeMap<NodeId, Member>,
+    pub(crate) names: SortedMap<NodeId, Member>,
 }
 
 /// What a leader knows about the replicas.
@@ -146,7 +145,7 @@ pub(crate) fn naming(
     id: NodeId,
     member: &Member,
 ) -> Option<Step> {
-    let named = BTreeMap::from([(HostId::of_member(id), member)]);
+    let named = SortedMap::from([(HostId::of_member(id), member)]);
     let mut change = MembershipChange::of([kind(id)]);
     change.context = serde_json::to_vec(&named).ok()?.into();
     Some(Step::Change(change))

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
 
 use super::Engine;
-use super::event::{Destination, Request};
+use super::event::{CallerRequest, Destination};
 use crate::error::WriteError;
 use crate::jobs::reply;
 use crate::machine::{Caller, Guard};
@@ -12,21 +12,21 @@ use crate::membership::{FIRST_GROUP, Features};
 use crate::storage::{About, Written};
 
 /// Returns whether a call has to wait until the first group runs.
-const fn needs_cluster(request: &Request) -> bool {
+const fn needs_cluster(request: &CallerRequest) -> bool {
     !matches!(
         request,
-        Request::CallHost(_)
-            | Request::Open(_)
-            | Request::Close(..)
-            | Request::CheckUp(_)
-            | Request::Recover(_)
-            | Request::HandOver(_)
-            | Request::Stop(_)
+        CallerRequest::CallHost(_)
+            | CallerRequest::Open(_)
+            | CallerRequest::Close(..)
+            | CallerRequest::CheckUp(_)
+            | CallerRequest::Recover(_)
+            | CallerRequest::HandOver(_)
+            | CallerRequest::Stop(_)
     )
 }
 
 impl Engine {
-    pub(super) fn call(&mut self, request: Request) {
+    pub(super) fn call(&mut self, request: CallerRequest) {
         if let Some(backlog) = self.backlog.as_mut().filter(|_| needs_cluster(&request)) {
             return backlog.push(request);
         }
@@ -35,50 +35,54 @@ impl Engine {
         let parts = &mut self.placement;
 
         match request {
-            Request::Write(to, command, caller) => self.write(to, command, caller),
-            Request::Read(target, needs_majority, reader) => {
+            CallerRequest::Write(to, command, caller) => self.write(to, command, caller),
+            CallerRequest::Read(target, needs_majority, reader) => {
                 if let Some(group) = groups.touch_target(target) {
                     group.read(needs_majority, reader);
                 }
             }
-            Request::Transfer(target, to, caller) => {
+            CallerRequest::Transfer(target, to, caller) => {
                 if let Some(group) = groups.touch_target(target) {
                     group.transfer(to, caller);
                 }
             }
-            Request::Verify(target, caller) => {
+            CallerRequest::Verify(target, caller) => {
                 let is_known = groups.all_members_have(Features::NOTES, transport);
                 if let Some(group) = groups.touch_target(target) {
                     group.verify(is_known, caller);
                 }
             }
-            Request::ChangeMembers(change, caller) => {
+            CallerRequest::ChangeMembers(change, caller) => {
                 members.change_names(change, caller, groups.wanted(), &self.placement.catalog)
             }
-            Request::ChangeRole(change, caller) => {
+            CallerRequest::ChangeRole(change, caller) => {
                 members.change_role(change, caller, groups, transport)
             }
-            Request::KeepVoters(count, it) => members.keep_voters(count, it, groups, transport),
-            Request::CheckUp(request) => self.check_up(*request),
-            Request::CallHost(address) => transport.call(address),
-            Request::Open(request) => life_cycle.open(*request, groups, &mut self.storage),
-            Request::Close(id, caller) | Request::Delete(id, caller)
+            CallerRequest::KeepVoters(count, it) => {
+                members.keep_voters(count, it, groups, transport)
+            }
+            CallerRequest::CheckUp(request) => self.check_up(*request),
+            CallerRequest::CallHost(address) => transport.call(address),
+            CallerRequest::Open(request) => life_cycle.open(*request, groups, &mut self.storage),
+            CallerRequest::Close(id, caller) | CallerRequest::Delete(id, caller)
                 if id <= FIRST_GROUP || life_cycle.belongs_to_catalog(id) =>
             {
                 reply(caller, Err(WriteError::NoSuchGroup))
             }
-            Request::Close(id, caller) => life_cycle.close(id, caller, groups),
-            Request::Abandon(key, caller) => life_cycle.abandon(key, caller, groups),
-            Request::Delete(id, caller) => members.delete_group(id, caller, groups, transport),
-            Request::Place(request) => self.place(*request),
-            Request::ReadLocal(read) => self.read_local(*read),
-            Request::Listen(it) => parts.leaderships.add(it, &parts.catalog, groups),
-            Request::Recover(call) => self.recover(*call),
-            Request::Store(change, caller) => self.store(change, caller),
-            Request::RestoreStage(caller) => reply(caller, self.storage.about.restore_stage),
-            Request::HandOver(caller) => self.leave(Some(caller)),
-            Request::Stop(true) => self.leave(None),
-            Request::Stop(false) => self.stop(),
+            CallerRequest::Close(id, caller) => life_cycle.close(id, caller, groups),
+            CallerRequest::Abandon(key, caller) => life_cycle.abandon(key, caller, groups),
+            CallerRequest::Delete(id, caller) => {
+                members.delete_group(id, caller, groups, transport)
+            }
+            CallerRequest::Place(request) => self.place(*request),
+            CallerRequest::ReadLocal(read) => self.read_local(*read),
+            CallerRequest::Listen(it) => parts.leaderships.add(it, &parts.catalog, groups),
+            CallerRequest::Recover(call) => self.recover(*call),
+            CallerRequest::Store(change, caller) => self.store(change, caller),
+            CallerRequest::RestoreStage(caller) => reply(caller, self.storage.about.restore_stage),
+            CallerRequest::HandOver(caller) => self.leave(Some(caller)),
+            CallerRequest::Stop(true) => self.leave(None),
+            CallerRequest::Stop(false) => self.stop(),
         }
     }
 

@@ -1,10 +1,10 @@
 //! The connections of the checkup to the other parts.
 
 use super::Engine;
-use super::event::Request;
+use super::event::CallerRequest;
 use crate::checkup::local::{Inspector, may_compare_checksums};
 use crate::checkup::serving::Prober;
-use crate::checkup::{self, CheckupRequest, Message, Outbox, joining, stopping};
+use crate::checkup::{self, CheckupOutbox, CheckupRequest, Message, joining, stopping};
 use crate::error::WriteError;
 use crate::jobs::reply;
 use crate::membership::{Features, HostId, Member};
@@ -60,7 +60,7 @@ impl Engine {
             ),
             CheckupRequest::Verify(id, caller) => {
                 if let Some(key) = groups.get(id).map(|it| it.key()) {
-                    self.call(Request::Verify(Some(key), caller));
+                    self.call(CallerRequest::Verify(Some(key), caller));
                 }
             }
         }
@@ -68,7 +68,7 @@ impl Engine {
 
     pub(super) fn receive_checkup(&mut self, from: HostId, content: &[u8]) {
         let (groups, hosts, part) = (&self.groups, &self.neighbors.hosts, &mut self.checkup);
-        let (me, now, mut outbox) = (self.storage.me(), groups.now(), Outbox::new());
+        let (me, now, mut outbox) = (self.storage.me(), groups.now(), CheckupOutbox::new());
         match decode(content) {
             Some(Message::Probe(it)) => outbox.extend(part.cuts.probed((from, it), me, hosts, now)),
             Some(Message::Cuts(others)) => part.cuts.note_announcement(from, others, now),

@@ -67,7 +67,7 @@ pub struct Job {
     /// Where the job runs.
     pub queue: Queue,
     /// The work. It sends its results as events.
-    pub run: Work,
+    pub run: ErasedWork,
     /// Whether the job will probably end soon, and the engine can wait for it. If its queue is empty, the thread of the engine may then run it,
     /// which saves waking two threads.
     pub is_inline: bool,
@@ -78,7 +78,7 @@ impl Job {
     pub const MAX_DELAY: Duration = Duration::from_millis(10);
 
     /// Lets the results of the job of a part return as events.
-    pub(super) fn of<R: 'static>(job: TypedJob<R>, wrap: fn(Box<R>) -> Outcome) -> Self {
+    pub(super) fn of<R: 'static>(job: TypedJob<R>, wrap: fn(Box<R>) -> JobOutcome) -> Self {
         let run = move |context: &dyn JobContext| {
             let report = |it| context.send(Event::Done(Done(wrap(Box::new(it)))));
             (job.work)(Worker {
@@ -95,7 +95,7 @@ impl Job {
     }
 }
 
-type Work = Box<dyn FnOnce(&dyn JobContext) + Send>;
+type ErasedWork = Box<dyn FnOnce(&dyn JobContext) + Send>;
 
 /// What a job needs from its surroundings.
 pub trait JobContext {
@@ -108,9 +108,9 @@ pub trait JobContext {
 }
 
 /// The result of a job.
-pub struct Done(pub(super) Outcome);
+pub struct Done(pub(super) JobOutcome);
 
-pub(super) enum Outcome {
+pub(super) enum JobOutcome {
     Log(Box<(LogReport, Duration)>),
     Transport(Box<TransportResult>),
     Group(Box<GroupDone>),
@@ -126,7 +126,7 @@ pub(super) enum Outcome {
 }
 
 /// A request of a handle. If the engine drops the sender of a request, the host or the group has stopped.
-pub struct Call(pub(crate) Request);
+pub struct Call(pub(crate) CallerRequest);
 
 /// The group that receives a write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,7 +146,7 @@ impl Destination {
     }
 }
 
-pub(crate) enum Request {
+pub(crate) enum CallerRequest {
     Write(Destination, Bytes, Caller),
     /// Answer when the state is recent enough for a linearizable read. If the flag is true, a majority must confirm the read.
     Read(CallTarget, bool, Reader),
@@ -177,7 +177,7 @@ pub(crate) enum Request {
     Stop(bool),
 }
 
-impl Request {
+impl CallerRequest {
     /// Returns whether this is a read or a write whose caller has given up.
     pub(super) fn is_abandoned(&self) -> bool {
         matches!(self, Self::Read(_, _, reader) if reader.is_closed())

@@ -7,7 +7,8 @@ use super::event::Destination;
 use super::placement::PlacementParts;
 use crate::error::WriteError;
 use crate::flow::{
-    Admission, Bottlenecks, GroupState, Outlet, Patience, PeerDisks, Resource, Sender, Write,
+    AdmissionControl, Bottlenecks, GroupState, Outlet, Patience, PeerDisks, QueuedWrite, Resource,
+    Sender,
 };
 use crate::group::Groups;
 use crate::jobs::reply;
@@ -20,7 +21,7 @@ use crate::status::problem::Bottleneck;
 use crate::tuning::ELECTION_TICKS;
 
 pub(super) struct FlowParts {
-    pub(super) admission: Admission<Destination, CallerWrite>,
+    pub(super) admission: AdmissionControl<Destination, CallerWrite>,
     pub(super) disks: PeerDisks,
     pub(super) bottlenecks: Bottlenecks,
 }
@@ -28,7 +29,10 @@ pub(super) struct FlowParts {
 impl FlowParts {
     pub(super) fn new(settings: &Settings) -> Self {
         Self {
-            admission: Admission::new(settings.limits.window_bytes, settings.election_timeout),
+            admission: AdmissionControl::new(
+                settings.limits.window_bytes,
+                settings.election_timeout,
+            ),
             disks: PeerDisks::default(),
             bottlenecks: Bottlenecks::default(),
         }
@@ -40,7 +44,7 @@ pub(super) struct CallerWrite {
     caller: Caller,
 }
 
-impl Write for CallerWrite {
+impl QueuedWrite for CallerWrite {
     fn cost_bytes(&self) -> u64 {
         (WRITE_BYTES + self.command.len()) as u64
     }

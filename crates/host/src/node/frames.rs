@@ -8,10 +8,10 @@ use crate::cluster::admission;
 use crate::membership::HostId;
 use crate::status::State;
 use crate::storage::{Written, write_fence, write_outdated};
-use crate::transport::{Frame, Report, Sign};
+use crate::transport::{Frame, Sign, TransportEvent};
 
 impl Engine {
-    fn next_report(&mut self) -> Option<Report> {
+    fn next_report(&mut self) -> Option<TransportEvent> {
         let (catalog, reconciler) = (&self.placement.catalog, &mut self.placement.reconciler);
         let (groups, storage) = (&self.groups, &self.storage);
         self.transport
@@ -23,8 +23,8 @@ impl Engine {
             let (groups, storage) = (&mut self.groups, &mut self.storage);
             let transport = &mut self.transport;
             match report {
-                Report::Frame(from, frame) => self.receive(from, frame),
-                Report::Greeted(address, greeting) => {
+                TransportEvent::Frame(from, frame) => self.receive(from, frame),
+                TransportEvent::Greeted(address, greeting) => {
                     let (neighbors, now) = (&mut self.neighbors, groups.now());
                     match &mut self.bootstrap {
                         Some(bootstrap) => bootstrap.greeted(&address, *greeting, transport),
@@ -32,36 +32,40 @@ impl Engine {
                     }
                     self.advance_bootstrap();
                 }
-                Report::Candidate(replica, member) => {
+                TransportEvent::Candidate(replica, member) => {
                     admission::asked(replica, &member, groups, storage, transport);
                     self.advise(replica, &member);
                 }
-                Report::OthersChanged => {
+                TransportEvent::OthersChanged => {
                     storage.store_others(&transport.starts, &transport.features)
                 }
                 // Several connections can report the same problem.
-                Report::Outdated if self.life_cycle.failure() != Some(&State::Outdated) => {
+                TransportEvent::Outdated if self.life_cycle.failure() != Some(&State::Outdated) => {
                     planted!(OldCopy => continue);
                     if !planted!(OutdatedForgotten) {
                         write_outdated(storage.report(Written::Nothing));
                     }
                     self.life_cycle.fail_all(&State::Outdated, groups);
                 }
-                Report::Unreachable(host) => groups.unreachable(host),
-                Report::Reachable(host) => {
+                TransportEvent::Unreachable(host) => groups.unreachable(host),
+                TransportEvent::Reachable(host) => {
                     self.placement.router.doubt(host);
                     groups.reachable(host);
                 }
-                Report::Blocked(host) => announce_blocked(host, groups.member_ids(), transport),
-                Report::SnapshotSent(outcome) => groups.snapshot_sent(outcome),
-                Report::StreamDropped(id) => groups.unpin(id),
-                Report::SnapshotRefused(id) => groups.snapshot_refused(id, storage),
-                Report::Fenced => write_fence(storage.report(Written::Nothing), transport.fence()),
-                Report::Asked(link, request) => {
+                TransportEvent::Blocked(host) => {
+                    announce_blocked(host, groups.member_ids(), transport)
+                }
+                TransportEvent::SnapshotSent(outcome) => groups.snapshot_sent(outcome),
+                TransportEvent::StreamDropped(id) => groups.unpin(id),
+                TransportEvent::SnapshotRefused(id) => groups.snapshot_refused(id, storage),
+                TransportEvent::Fenced => {
+                    write_fence(storage.report(Written::Nothing), transport.fence())
+                }
+                TransportEvent::Asked(link, request) => {
                     self.with_agent(|agent, _, _| agent.asked(link, &request))
                 }
-                Report::Replied(link, result) => self.agent.replied(link, result),
-                Report::Outdated => {}
+                TransportEvent::Replied(link, result) => self.agent.replied(link, result),
+                TransportEvent::Outdated => {}
             }
         }
     }

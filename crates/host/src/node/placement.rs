@@ -14,8 +14,8 @@ use crate::placement::machine::{decode, encode};
 use crate::placement::surveys::Part;
 use crate::placement::{
     Announcer, BackupTicket, CatalogCopy, Coordinator, Kinds, Leaderships, Local, LocalRead, Meter,
-    Order, Outbox, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, Retirements,
-    Router, Server, Surveys, Transactions, local_replicas, read_mark, surveys,
+    Order, PlacedReplica, PlacementError, PlacementRequest, Reconciler, Relay, RelayOutbox,
+    Retirements, Router, Server, Surveys, Transactions, local_replicas, read_mark, surveys,
 };
 use crate::status::published::Published;
 use crate::storage::Storage;
@@ -34,7 +34,7 @@ pub(super) struct PlacementParts {
     pub(super) announcer: Announcer,
     pub(super) leaderships: Leaderships,
     /// The messages of these parts. Between two events, it contains only those of this host to itself.
-    pub(super) outbox: Outbox,
+    pub(super) outbox: RelayOutbox,
     loopback: Vec<(GroupId, Relay)>,
 }
 
@@ -52,7 +52,7 @@ impl PlacementParts {
             retirements: Retirements::default(),
             announcer: Announcer::default(),
             leaderships: Leaderships::default(),
-            outbox: Outbox::new(),
+            outbox: RelayOutbox::new(),
             loopback: Vec::new(),
         }
     }

@@ -1,7 +1,7 @@
 //! The connections between the agent of recoveries and the other parts.
 
 use super::Engine;
-use crate::recovery::{Agent, Errand, RecoveryCall, Replicas, describe_cluster};
+use crate::recovery::{Agent, Errand, LocalReplicas, RecoveryCall, describe_cluster};
 use crate::transport::Transport;
 
 impl Engine {
@@ -15,9 +15,9 @@ impl Engine {
     /// Passes an event to the agent, and carries out what follows from it.
     pub(super) fn with_agent(
         &mut self,
-        event: impl FnOnce(&mut Agent, &mut Replicas<'_>, &mut Transport),
+        event: impl FnOnce(&mut Agent, &mut LocalReplicas<'_>, &mut Transport),
     ) {
-        let replicas = &mut Replicas {
+        let replicas = &mut LocalReplicas {
             groups: &mut self.groups,
             life_cycle: &mut self.life_cycle,
             storage: &mut self.storage,

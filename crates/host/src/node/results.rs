@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::Engine;
 use super::event::Destination;
-use super::event::Outcome;
+use super::event::JobOutcome;
 use crate::cluster::{OwnRequest, upgrade};
 use crate::group::{GroupDone, LifeEvent};
 use crate::jobs::reply;
-use crate::machine::{MachineReport, Summary};
+use crate::machine::{MachineReport, StateSummary};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Wanted};
 use crate::placement::{Relay, send_results};
 use crate::status::State;
@@ -18,29 +18,29 @@ use crate::storage::{Consequence, LogReport, Written};
 use crate::transport::{Frame, Sign};
 
 impl Engine {
-    pub(super) fn done(&mut self, outcome: Outcome) {
+    pub(super) fn done(&mut self, outcome: JobOutcome) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let parts = &mut self.placement;
         let (reconciler, outbox) = (&mut parts.reconciler, &mut parts.outbox);
         match outcome {
-            Outcome::Log(report) => self.log_done(*report),
-            Outcome::Transport(result) => self.transport.finished(*result),
-            Outcome::Group(done) => self.group_done(*done),
-            Outcome::LifeCycle(done) => {
+            JobOutcome::Log(report) => self.log_done(*report),
+            JobOutcome::Transport(result) => self.transport.finished(*result),
+            JobOutcome::Group(done) => self.group_done(*done),
+            JobOutcome::LifeCycle(done) => {
                 reconciler.note(&done);
                 self.life_cycle.done(*done, groups, storage);
             }
-            Outcome::Compaction(done) => self.compaction.done(*done, groups, storage),
-            Outcome::Scrubber(done) => self.scrubber.done(*done, groups, storage),
-            Outcome::Coordinator(done) => {
+            JobOutcome::Compaction(done) => self.compaction.done(*done, groups, storage),
+            JobOutcome::Scrubber(done) => self.scrubber.done(*done, groups, storage),
+            JobOutcome::Coordinator(done) => {
                 let (coordinator, catalog) = (&mut parts.coordinator, &mut parts.catalog);
                 coordinator.done(*done, catalog, &self.settings, groups.now());
             }
-            Outcome::Agent(done) => self.with_agent(|agent, host, _| agent.done(*done, host)),
-            Outcome::Answer(done) => _ = parts.server.done(*done, reconciler, groups, outbox),
-            Outcome::Evaluation(done) => _ = parts.transactions.done(*done, groups, outbox),
-            Outcome::Meter(done) => parts.meter.done(*done),
-            Outcome::Survey(done) => parts.surveys.done(*done, reconciler, groups, outbox),
+            JobOutcome::Agent(done) => self.with_agent(|agent, host, _| agent.done(*done, host)),
+            JobOutcome::Answer(done) => _ = parts.server.done(*done, reconciler, groups, outbox),
+            JobOutcome::Evaluation(done) => _ = parts.transactions.done(*done, groups, outbox),
+            JobOutcome::Meter(done) => parts.meter.done(*done),
+            JobOutcome::Survey(done) => parts.surveys.done(*done, reconciler, groups, outbox),
         }
     }
 
@@ -150,7 +150,7 @@ impl Engine {
     }
 
     /// Passes the members and the groups in the state of the first group to the other parts.
-    fn learn(&mut self, summary: Summary) {
+    fn learn(&mut self, summary: StateSummary) {
         let (members, roles) = (summary.members, summary.roles);
         if !Arc::ptr_eq(&self.groups.wanted().members, &members) {
             self.transport.learn(&members);

@@ -1,7 +1,7 @@
 //! A round: it collects the output of all parts, and orders the effects by their urgency.
 
 use super::Engine;
-use super::event::{Effect, Job, Outcome};
+use super::event::{Effect, Job, JobOutcome};
 use crate::group::RunningGroup;
 use crate::jobs::Jobs;
 use crate::log::GroupId;
@@ -73,7 +73,7 @@ impl Engine {
         let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);
         let stuck = || self.compaction.stuck(self.groups.now(), can_wait);
         let log_jobs = self.storage.jobs(stuck).into_iter();
-        let mut jobs: Vec<Job> = log_jobs.map(|it| Job::of(it, Outcome::Log)).collect();
+        let mut jobs: Vec<Job> = log_jobs.map(|it| Job::of(it, JobOutcome::Log)).collect();
         // The way to the disks of the other hosts is the longest.
         self.effects
             .extend(self.transport.effects().map(Effect::Net));
@@ -93,23 +93,35 @@ impl Engine {
 
     /// Takes the jobs of all parts, except those of the log. Those that drop a state machine follow those that use it.
     pub(super) fn take_jobs(&mut self, jobs: &mut Vec<Job>) {
-        fn take<R: 'static>(from: &mut Jobs<R>, wrap: fn(Box<R>) -> Outcome, jobs: &mut Vec<Job>) {
+        fn take<R: 'static>(
+            from: &mut Jobs<R>,
+            wrap: fn(Box<R>) -> JobOutcome,
+            jobs: &mut Vec<Job>,
+        ) {
             if !from.is_empty() {
                 jobs.extend(from.drain(..).map(|it| Job::of(it, wrap)));
             }
         }
         let placement = &mut self.placement;
-        take(&mut self.groups.jobs, Outcome::Group, jobs);
-        take(&mut placement.server.jobs, Outcome::Answer, jobs);
-        take(&mut placement.transactions.jobs, Outcome::Evaluation, jobs);
-        take(&mut placement.surveys.jobs, Outcome::Survey, jobs);
-        take(&mut placement.meter.jobs, Outcome::Meter, jobs);
-        take(&mut placement.coordinator.jobs, Outcome::Coordinator, jobs);
-        take(&mut self.compaction.jobs, Outcome::Compaction, jobs);
-        take(&mut self.scrubber.jobs, Outcome::Scrubber, jobs);
-        take(&mut self.agent.jobs, Outcome::Agent, jobs);
-        take(&mut self.life_cycle.jobs, Outcome::LifeCycle, jobs);
+        take(&mut self.groups.jobs, JobOutcome::Group, jobs);
+        take(&mut placement.server.jobs, JobOutcome::Answer, jobs);
+        take(
+            &mut placement.transactions.jobs,
+            JobOutcome::Evaluation,
+            jobs,
+        );
+        take(&mut placement.surveys.jobs, JobOutcome::Survey, jobs);
+        take(&mut placement.meter.jobs, JobOutcome::Meter, jobs);
+        take(
+            &mut placement.coordinator.jobs,
+            JobOutcome::Coordinator,
+            jobs,
+        );
+        take(&mut self.compaction.jobs, JobOutcome::Compaction, jobs);
+        take(&mut self.scrubber.jobs, JobOutcome::Scrubber, jobs);
+        take(&mut self.agent.jobs, JobOutcome::Agent, jobs);
+        take(&mut self.life_cycle.jobs, JobOutcome::LifeCycle, jobs);
         let transfers = self.transport.jobs();
-        jobs.extend(transfers.map(|it| Job::of(it, Outcome::Transport)));
+        jobs.extend(transfers.map(|it| Job::of(it, JobOutcome::Transport)));
     }
 }

@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, Weak};
 
-use super::inbox::{Inbox, Source};
-use super::reconciler::{Mark, Reconciler};
+use super::inbox::{EffectSource, Inbox};
+use super::reconciler::{Reconciler, ReplicaMark};
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::CATALOG;
@@ -15,10 +15,10 @@ use crate::membership::CATALOG;
 #[derive(Default)]
 pub(crate) struct Announcer(Vec<(String, Weak<Inbox>)>);
 
-fn announce(mark: &Mark, group: &RunningGroup, (kind, inbox): &(String, Weak<Inbox>)) {
+fn announce(mark: &ReplicaMark, group: &RunningGroup, (kind, inbox): &(String, Weak<Inbox>)) {
     let is_due = mark.kind == *kind && group.is_leader() && !group.is_unborn() && !group.is_inert();
     if let Some(inbox) = inbox.upgrade().filter(|_| is_due) {
-        inbox.add(Source {
+        inbox.add(EffectSource {
             id: group.id(),
             name: Some(mark.name.as_str().into()),
             replica: Arc::clone(&group.applier.replica),

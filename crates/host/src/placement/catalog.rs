@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::amendment::{Amendment, Orphan};
-pub(crate) use self::reservations::{Purpose, Reservation};
+pub(crate) use self::reservations::{Reservation, ReservationPurpose};
 
 use super::record::{BackupTicket, Description, Record, Seed, hosts_of};
 use super::trailing::serialize_trailing;
@@ -20,12 +20,13 @@ use super::weight::Weight;
 use super::{MoveReason, Policy};
 use crate::log::GroupId;
 use crate::membership::{HostId, RESERVED, ReplicaId, placed_group};
+use crate::small::SortedMap;
 
 /// A copy of the members in the first group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Roster {
     pub(crate) version: RosterVersion,
-    pub(crate) names: BTreeMap<HostId, String>,
+    pub(crate) names: SortedMap<HostId, String>,
     pub(crate) draining: BTreeMap<String, u64>,
 }
 
@@ -61,7 +62,7 @@ pub(crate) struct Profile {
     pub(super) is_nearly_full: bool,
     /// The kinds that are services with a version above 1, and [`HELD`].
     #[serde(default)]
-    pub(super) programs: BTreeMap<String, Program>,
+    pub(super) programs: SortedMap<String, Program>,
     /// The kinds of which a new replica would probably not open.
     #[serde(default)]
     pub(super) failing: BTreeSet<String>,
@@ -101,7 +102,7 @@ pub(crate) struct Head {
     pub(super) created: u64,
     pub(crate) is_paused: bool,
     pub(super) roster: Arc<Roster>,
-    pub(super) profiles: Arc<BTreeMap<HostId, Profile>>,
+    pub(super) profiles: Arc<SortedMap<HostId, Profile>>,
     /// The kinds whose version has risen.
     #[serde(default)]
     versions: Arc<BTreeMap<String, u32>>,
@@ -163,7 +164,7 @@ impl Head {
 
 /// The numbers and the weights of the groups of one host.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Load {
+pub(crate) struct HostLoad {
     /// The replicas that exist, and those that will exist after all moves.
     pub(crate) stored: isize,
     pub(crate) replicas: isize,
@@ -174,10 +175,10 @@ pub(crate) struct Load {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Loads(BTreeMap<HostId, Load>);
+pub(crate) struct Loads(SortedMap<HostId, HostLoad>);
 
 impl Loads {
-    pub(crate) fn of(&self, host: HostId) -> Load {
+    pub(crate) fn of(&self, host: HostId) -> HostLoad {
         self.0.get(&host).copied().unwrap_or_default()
     }
 
@@ -217,7 +218,7 @@ impl Loads {
 
 /// A command of the catalog. In each list of hosts, the first one is the wanted leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Change {
+pub(crate) enum CatalogChange {
     Roster(Roster),
     Register(HostId, Profile),
     Pause(bool),
@@ -320,7 +321,7 @@ impl Catalog {
     }
 
     /// Returns the name of each member.
-    pub(crate) fn members(&self) -> &BTreeMap<HostId, String> {
+    pub(crate) fn members(&self) -> &SortedMap<HostId, String> {
         &self.head.roster.names
     }
 
@@ -329,8 +330,8 @@ impl Catalog {
     pub(crate) fn listing(
         &self,
     ) -> (
-        BTreeMap<GroupId, Option<Description>>,
-        BTreeMap<GroupId, GroupId>,
+        SortedMap<GroupId, Option<Description>>,
+        SortedMap<GroupId, GroupId>,
     ) {
         let splitting = self
             .groups()
@@ -398,39 +399,39 @@ impl Catalog {
     }
 
     /// Returns the id of the group that a command has created or changed, or 0. Returns `None` if the command is no longer valid.
-    pub(crate) fn apply(&mut self, change: Change) -> Option<u64> {
+    pub(crate) fn apply(&mut self, change: CatalogChange) -> Option<u64> {
         let head = &mut self.head;
         let stays = |&host: &HostId| head.roster.stays(host);
         match change {
-            Change::Roster(roster) => {
+            CatalogChange::Roster(roster) => {
                 head.roster.is_before(roster.version).then_some(())?;
                 Arc::make_mut(&mut head.profiles).retain(|id, _| roster.names.contains_key(id));
                 head.roster = Arc::new(roster);
                 head.raise_versions();
             }
-            Change::Register(host, profile) => {
+            CatalogChange::Register(host, profile) => {
                 head.roster.names.get(&host)?;
                 head.balancing = head.balancing.or(profile.room_bytes.map(|_| true));
                 Arc::make_mut(&mut head.profiles).insert(host, profile);
                 head.raise_versions();
             }
-            Change::Amend(amendment) => self.amend(amendment),
-            Change::Reserve(names) => self.reserve(names)?,
-            Change::Abandon => return Some(self.abandon()),
-            Change::Pause(is_paused) => head.is_paused = is_paused,
-            Change::Balance(is_on) => head.balancing = Some(is_on),
-            Change::Weigh(weights) => self.weigh(weights),
-            Change::Create(about, hosts, None) => {
+            CatalogChange::Amend(amendment) => self.amend(amendment),
+            CatalogChange::Reserve(names) => self.reserve(names)?,
+            CatalogChange::Abandon => return Some(self.abandon()),
+            CatalogChange::Pause(is_paused) => head.is_paused = is_paused,
+            CatalogChange::Balance(is_on) => head.balancing = Some(is_on),
+            CatalogChange::Weigh(weights) => self.weigh(weights),
+            CatalogChange::Create(about, hosts, None) => {
                 hosts.iter().all(stays).then_some(())?;
                 return self
                     .add(None, Record::new(about, &hosts, false)?)
                     .map(|id| id.0);
             }
-            Change::Create(about, hosts, Some(ticket)) => {
+            CatalogChange::Create(about, hosts, Some(ticket)) => {
                 let founder = *hosts.first()?;
-                return self.apply(Change::Restore(about, hosts, founder, ticket));
+                return self.apply(CatalogChange::Restore(about, hosts, founder, ticket));
             }
-            Change::Restore(about, hosts, founder, ticket) => {
+            CatalogChange::Restore(about, hosts, founder, ticket) => {
                 hosts.iter().chain([&founder]).all(stays).then_some(())?;
                 let mut record = Record::new(about, &[founder], false)?;
                 record.seed = Some(Box::new(Seed::Backup(ticket)));
@@ -440,7 +441,7 @@ impl Catalog {
                     .inspect(|&id| self.begin_restored(id))
                     .map(|id| id.0);
             }
-            Change::Adopt(
+            CatalogChange::Adopt(
                 about,
                 id,
                 Adoption {
@@ -455,7 +456,7 @@ impl Catalog {
                 record.retarget(&target, MoveReason::Operator)?;
                 return self.add(Some(id), record).map(|id| id.0);
             }
-            Change::Group(id, epoch, change) => {
+            CatalogChange::Group(id, epoch, change) => {
                 let record = self.get(id).filter(|it| {
                     epoch.is_none_or(|epoch| epoch == it.epoch || planted!(PlacedOldPlan))
                 })?;
@@ -553,7 +554,8 @@ impl Catalog {
                 // Only the log of a parent shows whether its child has begun.
                 record.child.is_none().then_some(())?;
                 if let Some(parent) = record.parent() {
-                    let abort = Change::Group(parent, None, GroupChange::SplitEnded(id, false));
+                    let abort =
+                        CatalogChange::Group(parent, None, GroupChange::SplitEnded(id, false));
                     return self.apply(abort).map(|_| id);
                 }
                 (record.replicas, record.is_adopting) = (Vec::new(), false);

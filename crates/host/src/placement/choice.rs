@@ -6,6 +6,7 @@ use super::Policy;
 use super::view::ClusterView;
 use super::weight::Weight;
 use crate::membership::HostId;
+use crate::small::sort_by_key;
 
 /// Returns a number that orders equally good hosts differently for each group. Otherwise the same hosts would always share groups, and the
 /// replicas of a lost host would all come from two others.
@@ -15,7 +16,7 @@ const fn shuffle(group: u64, host: HostId) -> u64 {
     (mixed ^ mixed >> 31).wrapping_mul(0x94D0_49BB_1331_11EB)
 }
 
-pub(super) struct Choice<'a> {
+pub(super) struct HostChooser<'a> {
     pub(super) view: &'a ClusterView,
     pub(super) policy: &'a Policy,
     pub(super) weight: Weight,
@@ -40,7 +41,7 @@ pub(super) struct LeaderMisfit {
     is_in_wrong_zone: bool,
 }
 
-impl Choice<'_> {
+impl HostChooser<'_> {
     fn is_for_leader(&self, host: HostId) -> bool {
         let zone = self.policy.leader_zone.as_ref();
         zone.is_none_or(|it| self.view.is_in_zone(host, it))
@@ -126,7 +127,7 @@ impl Choice<'_> {
         self.resize(&mut hosts, candidates, cost);
         if first.is_none() {
             self.put_leader_first(&mut hosts, None);
-            hosts.sort_by_key(|&it| (!view.is_well(it), is_doubtful(it)));
+            sort_by_key(&mut hosts, |&it| (!view.is_well(it), is_doubtful(it)));
         }
         hosts
     }
@@ -144,7 +145,7 @@ impl Choice<'_> {
     pub(super) fn put_leader_first(&self, hosts: &mut [HostId], current: Option<HostId>) {
         let all = hosts.to_vec();
         let ignores_numbers = self.weight.was_busy || !self.view.catalog.head.is_balancing();
-        hosts.sort_by_key(|&it| {
+        sort_by_key(hosts, |&it| {
             let is_current = Some(it) == current;
             let is_away = match is_current {
                 true => self.view.is_lost(it),

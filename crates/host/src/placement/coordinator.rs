@@ -1,15 +1,15 @@
 //! What each host reports to the catalog, and the work of its leader: it copies the members, runs the planner, and ends drains.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use metrics::{counter, gauge};
 
-use super::catalog::{Change, GroupChange, Profile, Roster, RosterVersion};
+use super::catalog::{CatalogChange, GroupChange, Profile, Roster, RosterVersion};
 use super::copy::{Author, CatalogCopy};
 use super::drains::Drains;
-use super::health::{Health, Observations};
-use super::planner::{Imbalance, Scope, plan};
+use super::health::{Observations, PlacementHealth};
+use super::planner::{BalanceScope, Imbalance, plan};
 use super::reconciler::Reconciler;
 use super::record::Record;
 use super::view::ClusterView;
@@ -20,6 +20,7 @@ use crate::jobs::{Jobs, TypedJob};
 use crate::log::GroupId;
 use crate::membership::{CATALOG, ClusterChange, FIRST_GROUP, Features, HostId, Liveness};
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::snapshots::DiskSpace;
 use crate::status::problem::Problem;
 use crate::storage::Storage;
@@ -31,7 +32,7 @@ use crate::tuning::{
 /// The result of a job.
 pub(crate) enum CoordinatorDone {
     Space(Option<DiskSpace>),
-    Planned((Vec<Change>, Imbalance)),
+    Planned((Vec<CatalogChange>, Imbalance)),
 }
 
 #[derive(Default)]
@@ -43,7 +44,7 @@ pub(crate) struct Coordinator {
     next_measurement: Tick,
     is_planning: bool,
     /// The input of the last plan: the index of the catalog, the health of the hosts, and its scope.
-    planned: Option<(u64, Health, Scope)>,
+    planned: Option<(u64, PlacementHealth, BalanceScope)>,
     /// The ticks since which all plans have found uneven sizes, and uneven loads.
     uneven_since: [Option<Tick>; 2],
     /// The tick from which the planner may balance.
@@ -53,13 +54,18 @@ pub(crate) struct Coordinator {
     /// The groups that lack replicas, and some of those that the planner cannot repair.
     problems: Vec<Problem>,
     /// What they follow from while no group moves: the index of the catalog, the health of the hosts, and whether this one is isolated.
-    recorded: Option<(u64, Health, bool)>,
+    recorded: Option<(u64, PlacementHealth, bool)>,
     /// The members that worked when the problems were recorded. Empty if a changed group has become the first one that lacks a replica.
     working: Vec<HostId>,
     pub(crate) jobs: Jobs<CoordinatorDone>,
 }
 
-fn health(roster: &Roster, hosts: &Liveness, groups: &GroupsView, storage: &Storage) -> Health {
+fn health(
+    roster: &Roster,
+    hosts: &Liveness,
+    groups: &GroupsView,
+    storage: &Storage,
+) -> PlacementHealth {
     let silent_for = |ticks| {
         let is_silent = |it: HostId| {
             it.non_zero()
@@ -73,12 +79,12 @@ fn health(roster: &Roster, hosts: &Liveness, groups: &GroupsView, storage: &Stor
     let mut unfit: BTreeSet<HostId> = hosts.unable_to_lead().collect();
     unfit.extend((!groups.is_host_fit(storage)).then_some(storage.me()));
     unfit.retain(|it| roster.names.contains_key(it));
-    Health {
+    PlacementHealth {
         silent: silent_for(ELECTION_TICKS),
         lost: silent_for(groups.settings.repair_ticks()),
         unfit,
         cuts: hosts.cuts().clone(),
-        ..Health::default()
+        ..PlacementHealth::default()
     }
 }
 
@@ -96,11 +102,11 @@ fn new_roster(view: &ClusterView, groups: &GroupsView, storage: &Storage) -> Opt
     let known = Some(&view.catalog.head.roster).filter(|it| it.is_before(version))?;
     let members = groups.member_ids().into_iter();
     let named = members.filter_map(|id| Some((id, first.host_name(id)?)));
-    let mut names: BTreeMap<HostId, String> = named
+    let mut names: SortedMap<HostId, String> = named
         .filter(|(id, name)| wanted.members.wanted.contains(name) && id.masked() == *id)
         .collect();
     // The first group can drop the successor of a lost directory, and add it again. Its placed replicas work meanwhile.
-    let Health { silent, lost, .. } = &view.health;
+    let PlacementHealth { silent, lost, .. } = &view.health;
     for (id, name) in known.names.iter().filter(|it| !silent.contains(it.0)) {
         if !names.contains_key(id) && names.iter().any(|it| it.1 == name && lost.contains(it.0)) {
             names.insert(*id, name.clone());
@@ -184,7 +190,7 @@ impl Coordinator {
             return Vec::new();
         }
         if let Some(roster) = new_roster(view, groups, storage) {
-            catalog.propose(Author::Planner, vec![Change::Roster(roster)]);
+            catalog.propose(Author::Planner, vec![CatalogChange::Roster(roster)]);
         }
         if settings.limits.is_time_for(records, PLAN_TICKS, now) {
             self.start_plan(catalog, settings, now);
@@ -226,7 +232,7 @@ impl Coordinator {
             room_bytes: self.room_bytes.filter(|_| needs_room),
         };
         if head.roster.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {
-            catalog.propose(Author::Profile, vec![Change::Register(me, profile)]);
+            catalog.propose(Author::Profile, vec![CatalogChange::Register(me, profile)]);
         }
     }
 
@@ -238,7 +244,7 @@ impl Coordinator {
         let [sizes, loads] = self
             .uneven_since
             .map(|it| it.is_some_and(|since| now - since >= patience));
-        let scope = Scope {
+        let scope = BalanceScope {
             is_calm: now >= self.calm_from,
             lasting: Imbalance { sizes, loads },
         };
@@ -286,7 +292,7 @@ impl Coordinator {
                 }
                 self.is_planning = false;
                 for change in &changes {
-                    if let Change::Group(.., GroupChange::Retarget(_, reason)) = change {
+                    if let CatalogChange::Group(.., GroupChange::Retarget(_, reason)) = change {
                         counter!("almadia_moves_planned", "reason" => reason.to_string())
                             .increment(1);
                     }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
-use super::catalog::{Adoption, Catalog, Change, GroupChange, Head};
+use super::catalog::{Adoption, Catalog, CatalogChange, GroupChange, Head};
 use super::error::PlacementError;
 use super::machine::{CatalogMachine, Updates, decode_result, encode};
 use super::orders::Order;
@@ -47,7 +47,7 @@ pub(super) enum Author {
 }
 
 struct Proposal {
-    change: Change,
+    change: CatalogChange,
     /// Only the last command of a plan has an author.
     author: Option<Author>,
     caller: Option<Orderer>,
@@ -261,10 +261,10 @@ impl CatalogCopy {
     }
 
     /// Lets further decisions see a group that is being created. Otherwise many creations at once would choose the same hosts.
-    fn count_planned(&mut self, change: &Change, sign: isize) {
-        if let Change::Create(_, hosts, _)
-        | Change::Restore(_, hosts, ..)
-        | Change::Adopt(_, _, Adoption { target: hosts, .. }) = change
+    fn count_planned(&mut self, change: &CatalogChange, sign: isize) {
+        if let CatalogChange::Create(_, hosts, _)
+        | CatalogChange::Restore(_, hosts, ..)
+        | CatalogChange::Adopt(_, _, Adoption { target: hosts, .. }) = change
         {
             self.view
                 .planned
@@ -272,7 +272,7 @@ impl CatalogCopy {
         }
     }
 
-    fn add(&mut self, change: Change, author: Option<Author>, caller: Option<Orderer>) {
+    fn add(&mut self, change: CatalogChange, author: Option<Author>, caller: Option<Orderer>) {
         self.count_planned(&change, 1);
         self.proposals.add(Proposal {
             change,
@@ -292,7 +292,7 @@ impl CatalogCopy {
     }
 
     /// Sends commands, unless earlier ones of this author have no results yet.
-    pub(super) fn propose(&mut self, author: Author, mut changes: Vec<Change>) {
+    pub(super) fn propose(&mut self, author: Author, mut changes: Vec<CatalogChange>) {
         if let Some(last) = changes.pop().filter(|_| self.authors.insert(author)) {
             changes.into_iter().for_each(|it| self.add(it, None, None));
             self.add(last, Some(author), None);
@@ -300,12 +300,15 @@ impl CatalogCopy {
     }
 
     pub(super) fn propose_for(&mut self, id: GroupId, change: GroupChange) {
-        self.propose(Author::Replica(id), vec![Change::Group(id, None, change)]);
+        self.propose(
+            Author::Replica(id),
+            vec![CatalogChange::Group(id, None, change)],
+        );
     }
 
     pub(crate) fn order(&mut self, order: Order, caller: Orderer) {
         match self.view.decide(order) {
-            Ok(Some(Change::Group(.., GroupChange::Split(..)))) if self.delays_splits => {
+            Ok(Some(CatalogChange::Group(.., GroupChange::Split(..)))) if self.delays_splits => {
                 reply(caller, Ok(None))
             }
             Ok(Some(change)) => self.add(change, None, Some(caller)),

@@ -3,17 +3,18 @@
 //! Each host judges for itself, from the keepalives of the others and from its copy of the catalog. The result can be wrong, so safety never
 //! depends on it. A single replica is judged by its own host, which [reports](super::catalog::GroupChange::Broken) it to the catalog.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::catalog::Catalog;
 use super::record::Record;
 use crate::clock::Tick;
 use crate::log::GroupId;
 use crate::membership::{Cuts, HostId, ReplicaId};
+use crate::small::SortedMap;
 use crate::tuning::{ELECTION_TICKS, MAX_RESTARTS, MAX_SETBACKS, STEADY_TICKS};
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Health {
+pub(crate) struct PlacementHealth {
     /// The members that have been silent for an election timeout, and for the time after which they are repaired.
     pub(crate) silent: BTreeSet<HostId>,
     pub(crate) lost: BTreeSet<HostId>,
@@ -33,7 +34,7 @@ pub(crate) struct Health {
     pub(super) suspect: BTreeSet<GroupId>,
 }
 
-impl Health {
+impl PlacementHealth {
     /// Returns whether each host either works or is replaced.
     pub(crate) fn is_settled(&self) -> bool {
         let is_replaced = |it| self.lost.contains(it) || self.given_up.contains(it);
@@ -58,18 +59,18 @@ struct Restarts {
     steady_from: Tick,
 }
 
-/// What a host has to remember to judge the [`Health`].
+/// What a host has to remember to judge the [`PlacementHealth`].
 #[derive(Default)]
 pub(super) struct Observations {
-    restarts: BTreeMap<HostId, Restarts>,
-    unfit_since: BTreeMap<HostId, Tick>,
-    moving_since: BTreeMap<GroupId, Tick>,
+    restarts: SortedMap<HostId, Restarts>,
+    unfit_since: SortedMap<HostId, Tick>,
+    moving_since: SortedMap<GroupId, Tick>,
     /// By the group and the host.
-    setbacks: BTreeMap<(GroupId, HostId), Setback>,
+    setbacks: SortedMap<(GroupId, HostId), Setback>,
 }
 
 /// Keeps the tick since which each key has been among the `current` ones.
-fn follow<K: Ord + Copy>(since: &mut BTreeMap<K, Tick>, current: &BTreeSet<K>, now: Tick) {
+fn follow<K: Ord + Copy>(since: &mut SortedMap<K, Tick>, current: &BTreeSet<K>, now: Tick) {
     since.retain(|key, _| current.contains(key));
     for &key in current {
         since.entry(key).or_insert(now);
@@ -77,7 +78,7 @@ fn follow<K: Ord + Copy>(since: &mut BTreeMap<K, Tick>, current: &BTreeSet<K>, n
 }
 
 /// Returns the keys that have been there for at least this number of ticks.
-fn lasting<K: Ord + Copy>(since: &BTreeMap<K, Tick>, ticks: u64, now: Tick) -> BTreeSet<K> {
+fn lasting<K: Ord + Copy>(since: &SortedMap<K, Tick>, ticks: u64, now: Tick) -> BTreeSet<K> {
     let mut keys = BTreeSet::new();
     keys.extend(
         since
@@ -102,8 +103,8 @@ impl Observations {
     /// Adds the hosts that keep restarting to the unfit ones, because they are never silent for long. `starts` has a number for each member.
     pub(super) fn note_starts(
         &mut self,
-        starts: &BTreeMap<HostId, u32>,
-        health: &mut Health,
+        starts: &SortedMap<HostId, u32>,
+        health: &mut PlacementHealth,
         now: Tick,
     ) {
         self.restarts.retain(|host, _| starts.contains_key(host));
@@ -128,11 +129,11 @@ impl Observations {
     /// Completes a judgement that has only the silent, the lost and the unfit hosts.
     pub(super) fn judge(
         &mut self,
-        mut health: Health,
+        mut health: PlacementHealth,
         catalog: &Catalog,
         repair_ticks: u64,
         now: Tick,
-    ) -> Health {
+    ) -> PlacementHealth {
         follow(&mut self.unfit_since, &health.unfit, now);
         follow(&mut self.moving_since, &catalog.moving, now);
 
@@ -170,9 +171,9 @@ mod tests {
     fn an_unfit_host_is_given_up_only_if_it_stays_so() {
         let mut seen = Observations::default();
         let mut judge = |is_unfit: bool, now| {
-            let health = Health {
+            let health = PlacementHealth {
                 unfit: is_unfit.then_some(HostId(7)).into_iter().collect(),
-                ..Health::default()
+                ..PlacementHealth::default()
             };
             let health = seen.judge(health, &Catalog::default(), REPAIR, Tick::after_start(now));
             (health.sick.len(), health.given_up.len())
@@ -199,7 +200,7 @@ mod tests {
             (0..2).for_each(|_| seen.record_changed(GroupId(1), &record, Tick::after_start(now)));
             let mut judge = |now| {
                 let health = seen.judge(
-                    Health::default(),
+                    PlacementHealth::default(),
                     &Catalog::default(),
                     REPAIR,
                     Tick::after_start(now),
@@ -214,7 +215,7 @@ mod tests {
             assert_eq!(judge(now), (false, false));
         }
         seen.judge(
-            Health::default(),
+            PlacementHealth::default(),
             &Catalog::default(),
             REPAIR,
             Tick::after_start(3 * now),

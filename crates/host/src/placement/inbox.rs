@@ -13,7 +13,7 @@ use crate::status::published::GroupStatus;
 
 /// A replica on this host whose state may have pending effects.
 #[derive(Clone)]
-pub(crate) struct Source {
+pub(crate) struct EffectSource {
     pub(crate) id: GroupId,
     /// Only a placed group has a name.
     pub(crate) name: Option<Arc<str>>,
@@ -24,17 +24,17 @@ pub(crate) struct Source {
 /// The replicas that have changed since a runner has last looked.
 #[derive(Default)]
 pub(crate) struct Inbox {
-    sources: Mutex<BTreeMap<GroupId, Source>>,
+    sources: Mutex<BTreeMap<GroupId, EffectSource>>,
     filled: Notify,
 }
 
 impl Inbox {
-    pub(crate) fn add(&self, source: Source) {
+    pub(crate) fn add(&self, source: EffectSource) {
         self.sources.lock().insert(source.id, source);
         self.filled.notify_one();
     }
 
-    pub(crate) async fn take(&self) -> BTreeMap<GroupId, Source> {
+    pub(crate) async fn take(&self) -> BTreeMap<GroupId, EffectSource> {
         self.filled.notified().await;
         mem::take(&mut self.sources.lock())
     }

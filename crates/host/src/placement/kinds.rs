@@ -1,7 +1,6 @@
 //! The kinds of placed groups: the functions with which a host opens, asks and removes their state machines.
 
 use std::any::{Any, TypeId, type_name};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -13,6 +12,7 @@ use super::{GroupInfo, Placeable, PlacementError, Remove};
 use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{AnyReplica, Create, Machine, Replaced, SharedReplica, guarded};
 use crate::service::{format, reading, sets};
+use crate::small::SortedMap;
 
 /// A replica without a state machine, and the work that opens one for it.
 type Instance = (Arc<dyn AnyReplica>, Create);
@@ -36,7 +36,7 @@ pub(crate) struct Kind {
 
 /// The kinds that a host knows, by their names.
 #[derive(Clone, Default)]
-pub struct Kinds(pub(crate) BTreeMap<String, Arc<Kind>>);
+pub struct Kinds(pub(crate) SortedMap<String, Arc<Kind>>);
 
 impl fmt::Debug for Kinds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

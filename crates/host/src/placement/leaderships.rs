@@ -2,7 +2,6 @@
 //!
 //! A listener keeps only the difference between what its program knows and the present. So a slow program needs no growing queue.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -12,6 +11,7 @@ use super::copy::CatalogCopy;
 use crate::group::GroupsView;
 use crate::log::GroupId;
 use crate::membership::CATALOG;
+use crate::small::SortedMap;
 
 /// This host has begun or ceased to lead a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,8 +39,8 @@ pub struct LeadershipEvents {
 #[derive(Debug, Default)]
 struct Lists {
     /// The last returned event of each group that the program takes for led.
-    known: BTreeMap<GroupId, LeadershipEvent>,
-    due: BTreeMap<GroupId, LeadershipEvent>,
+    known: SortedMap<GroupId, LeadershipEvent>,
+    due: SortedMap<GroupId, LeadershipEvent>,
 }
 
 /// The engine's end of [`LeadershipEvents`].

@@ -15,12 +15,12 @@ use crate::machine::{AnyReplica, Delivery, Reader};
 use crate::membership::{HostId, ReplicaId};
 
 /// The replica, and the term in which it leads if it has to. `None` if the caller has to ask again.
-type Found = Option<(Arc<dyn AnyReplica>, Option<u64>)>;
+type ReadableReplica = Option<(Arc<dyn AnyReplica>, Option<u64>)>;
 
 pub(crate) struct LocalRead {
     pub(crate) group: GroupId,
     pub(crate) must_lead: bool,
-    pub(crate) finder: Sender<Result<Found, ReadError>>,
+    pub(crate) finder: Sender<Result<ReadableReplica, ReadError>>,
     /// Receives its answer when the replica is recent enough.
     pub(crate) reader: Reader,
 }

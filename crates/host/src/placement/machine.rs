@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{Catalog, Change, GroupChange, Head, Reservation};
+use super::catalog::{Catalog, CatalogChange, GroupChange, Head, Reservation};
 use super::record::Record;
 use crate::log::GroupId;
 use crate::machine::{Command, StateMachine};
-use crate::service::format::decode_own;
+use crate::service::own_types::decode_own;
 use crate::small::SMALL_BYTES;
 
 const VERSION: u8 = 1;
@@ -113,7 +113,7 @@ impl StateMachine for CatalogMachine {
 
     fn apply(&mut self, command: &Command<'_>) -> Bytes {
         let change = decode(command.data);
-        if let Some(Change::Group(.., GroupChange::SplitEnded(child, false))) = change {
+        if let Some(CatalogChange::Group(.., GroupChange::SplitEnded(child, false))) = change {
             self.updates.lock().aborted.push(child);
         }
         let result = change.and_then(|it| self.catalog.apply(it));
@@ -123,7 +123,7 @@ impl StateMachine for CatalogMachine {
     }
 
     fn knows(&self, command: &[u8]) -> bool {
-        decode::<Change>(command).is_some()
+        decode::<CatalogChange>(command).is_some()
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
@@ -175,6 +175,6 @@ fn the_released_bytes_stay() {
         machine.snapshot().unwrap().read_to_end(&mut bytes).unwrap();
         bytes
     };
-    samples::pin::<Change>("catalog-change", encode, decode);
+    samples::pin::<CatalogChange>("catalog-change", encode, decode);
     samples::pin("catalog", snapshot, decode);
 }

@@ -7,7 +7,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::catalog::{Change, GroupWeight};
+use super::catalog::{CatalogChange, GroupWeight};
 use super::copy::{Author, CatalogCopy};
 use super::reconciler::Reconciler;
 use super::sizes::{Measured, Sizes};
@@ -19,7 +19,7 @@ use crate::small::IdMap;
 use crate::tuning::MAX_WEIGHTS;
 
 #[derive(Default)]
-struct Activity {
+struct MeteredUse {
     /// The calls in this period.
     calls: usize,
     /// `None` in the first period, which is incomplete.
@@ -32,7 +32,7 @@ struct Activity {
 }
 
 pub(crate) struct Meter {
-    active: IdMap<GroupId, Activity>,
+    active: IdMap<GroupId, MeteredUse>,
     period_start: Option<Instant>,
     sizes: Sizes<()>,
     pub(crate) jobs: Jobs<Measured>,
@@ -52,9 +52,9 @@ impl Meter {
         }
     }
 
-    fn activity(&mut self, id: GroupId, groups: &GroupsView) -> Option<&mut Activity> {
+    fn activity(&mut self, id: GroupId, groups: &GroupsView) -> Option<&mut MeteredUse> {
         self.period_start.and_then(|_| leader(id, groups))?;
-        Some(self.active.get_or_insert_with(id, Activity::default))
+        Some(self.active.get_or_insert_with(id, MeteredUse::default))
     }
 
     /// Notes that the state or the record of a group has changed, through this number of writes.
@@ -116,7 +116,7 @@ impl Meter {
         });
         let changes = weights
             .chunks(MAX_WEIGHTS)
-            .map(|it| Change::Weigh(it.to_vec()));
+            .map(|it| CatalogChange::Weigh(it.to_vec()));
         catalog.propose(Author::Meter, changes.collect());
     }
 

@@ -5,8 +5,8 @@ use std::ops::Bound::Included;
 
 use bytes::Bytes;
 
-use super::catalog::{Adoption, Amendment, Change, GroupChange};
-use super::choice::Choice;
+use super::catalog::{Adoption, Amendment, CatalogChange, GroupChange};
+use super::choice::HostChooser;
 use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
 use super::record::{BackupTicket, Description, Record, hosts_of};
 use super::view::ClusterView;
@@ -14,6 +14,7 @@ use super::weight::Weight;
 use super::{MoveReason, Policy};
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
+use crate::small::sort_by_key;
 
 const UNUSABLE: &str =
     "cannot take the replica: it must be a running member that knows the kind and has free space";
@@ -31,7 +32,7 @@ pub(crate) enum Order {
     Balance(bool),
     Amend(Amendment),
     /// A command that a restore has chosen.
-    Decided(Change),
+    Decided(CatalogChange),
     /// Changes the group with this name. With an id, a later group with the same name does not count.
     Group(String, Option<GroupId>, GroupOrder),
 }
@@ -83,21 +84,21 @@ impl ClusterView {
     }
 
     /// Returns the command for an order, or `None` if the order has to wait.
-    pub(crate) fn decide(&self, order: Order) -> Result<Option<Change>, PlacementError> {
+    pub(crate) fn decide(&self, order: Order) -> Result<Option<CatalogChange>, PlacementError> {
         Ok(match order {
             Order::Create(about) => self
                 .first_hosts(&about, None, true)?
-                .map(|it| Change::Create(about, it, None)),
+                .map(|it| CatalogChange::Create(about, it, None)),
             Order::Restore(about, host, ticket) => {
                 let is_possible = self.first_hosts(&about, Some(host), true)?.is_some();
                 let hosts = self
                     .restoring_hosts(&about, Some(host))?
                     .filter(|_| is_possible);
-                hosts.map(|it| Change::Create(about, it, Some(ticket)))
+                hosts.map(|it| CatalogChange::Create(about, it, Some(ticket)))
             }
             Order::RestoreSaved(about, host, ticket) => self
                 .restoring_hosts(&about, None)?
-                .map(|it| Change::Restore(about, it, host, ticket)),
+                .map(|it| CatalogChange::Restore(about, it, host, ticket)),
             Order::Decided(change) => Some(change),
             Order::Adopt(about, id, founders, voters) => {
                 if self.catalog.records.contains_key(&id) {
@@ -113,7 +114,7 @@ impl ClusterView {
                     return Err(PlacementError::Member(self.name(host), reason));
                 }
                 self.first_hosts(&about, None, false)?.map(|target| {
-                    Change::Adopt(
+                    CatalogChange::Adopt(
                         about,
                         id,
                         Adoption {
@@ -124,9 +125,9 @@ impl ClusterView {
                     )
                 })
             }
-            Order::Amend(amendment) => Some(Change::Amend(amendment)),
-            Order::Pause(is_paused) => Some(Change::Pause(is_paused)),
-            Order::Balance(is_on) => Some(Change::Balance(is_on)),
+            Order::Amend(amendment) => Some(CatalogChange::Amend(amendment)),
+            Order::Pause(is_paused) => Some(CatalogChange::Pause(is_paused)),
+            Order::Balance(is_on) => Some(CatalogChange::Balance(is_on)),
             Order::Group(name, known, order) => {
                 let is_kept = self
                     .catalog
@@ -142,7 +143,7 @@ impl ClusterView {
                     return Err(PlacementError::NoSuchGroup(name));
                 }
                 self.decide_for(record, order)?
-                    .map(|it| Change::Group(id, Some(record.epoch), it))
+                    .map(|it| CatalogChange::Group(id, Some(record.epoch), it))
             }
         })
     }
@@ -203,7 +204,7 @@ impl ClusterView {
         first: Option<HostId>,
         usable: &[HostId],
     ) -> Vec<HostId> {
-        let choice = Choice {
+        let choice = HostChooser {
             view: self,
             policy: &about.policy,
             weight: Weight::default(),
@@ -281,7 +282,7 @@ impl ClusterView {
         to: String,
     ) -> Result<GroupChange, PlacementError> {
         let mut hosts = hosts_of(record.target());
-        hosts.sort_by_key(|&it| it != record.leader);
+        sort_by_key(&mut hosts, |&it| it != record.leader);
         if hosts.iter().any(|&it| self.name(it) == to) {
             let reason = "already has a replica of the group";
             return Err(PlacementError::Member(to, reason));

@@ -9,16 +9,17 @@ mod tests;
 mod weights;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::MoveReason;
-use super::catalog::{Change, GroupChange};
-use super::choice::{Choice, Misfit};
+use super::catalog::{CatalogChange, GroupChange};
+use super::choice::{HostChooser, Misfit};
 use super::record::{Record, hosts_of};
 use super::view::ClusterView;
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
+use crate::small::{SortedMap, sort_by_key};
 use crate::tuning::LEADERS_PER_MOVE;
 
 type Records = Vec<(GroupId, Arc<Record>)>;
@@ -32,14 +33,14 @@ pub(crate) struct Imbalance {
 
 /// What a plan may balance.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) struct Scope {
+pub(super) struct BalanceScope {
     /// False while hosts are joining or away. Only the numbers of leaders are balanced then.
     pub(super) is_calm: bool,
     /// The hosts report at different times, so an imbalance counts only when it has lasted.
     pub(super) lasting: Imbalance,
 }
 
-impl Scope {
+impl BalanceScope {
     pub(super) const ALL: Self = Self {
         is_calm: true,
         lasting: Imbalance {
@@ -51,24 +52,24 @@ impl Scope {
 
 struct Planner {
     view: ClusterView,
-    scope: Scope,
-    changes: Vec<Change>,
+    scope: BalanceScope,
+    changes: Vec<CatalogChange>,
     uneven: Imbalance,
     /// The bytes that moves are bringing to each host.
-    arriving: BTreeMap<HostId, u64>,
+    arriving: SortedMap<HostId, u64>,
     /// The number of moves in which each host takes part.
-    moves: BTreeMap<HostId, usize>,
+    moves: SortedMap<HostId, usize>,
     max_moves: usize,
     /// The hosts that can receive each kind now.
-    candidates: BTreeMap<String, Vec<HostId>>,
+    candidates: SortedMap<String, Vec<HostId>>,
 }
 
 /// Returns the next changes, and the imbalance before them.
 pub(super) fn plan(
     mut view: ClusterView,
     max_moves: usize,
-    scope: Scope,
-) -> (Vec<Change>, Imbalance) {
+    scope: BalanceScope,
+) -> (Vec<CatalogChange>, Imbalance) {
     let mut records = Vec::from_iter(std::mem::take(&mut view.catalog.records));
     records.retain(|(_, it)| !it.is_deleted() && !it.is_splitting());
     let is_paused = view.catalog.head.is_paused;
@@ -85,8 +86,8 @@ pub(super) fn plan(
         scope,
         changes: Vec::new(),
         uneven: Imbalance::default(),
-        arriving: BTreeMap::new(),
-        moves: BTreeMap::new(),
+        arriving: SortedMap::new(),
+        moves: SortedMap::new(),
         max_moves,
         candidates,
     };
@@ -107,7 +108,7 @@ pub(super) fn plan(
         planner.count_move(&record, &hosts_of(record.target()));
     }
     // Large replicas come first, so that few moves are enough, and small ones fill the gaps.
-    records.sort_by_key(|it| Reverse(it.1.weight.bytes));
+    sort_by_key(&mut records, |it| Reverse(it.1.weight.bytes));
     for reason in [
         MoveReason::Drain,
         MoveReason::Policy,
@@ -125,9 +126,13 @@ pub(super) fn plan(
         planner.even_loads(&mut records);
     }
     let mut changes = std::mem::take(&mut planner.changes);
-    let leaders = records
-        .iter()
-        .filter_map(|(id, it)| Some(Change::Group(*id, Some(it.epoch), planner.lead(*id, it)?)));
+    let leaders = records.iter().filter_map(|(id, it)| {
+        Some(CatalogChange::Group(
+            *id,
+            Some(it.epoch),
+            planner.lead(*id, it)?,
+        ))
+    });
     changes.extend(leaders.take(max_moves.saturating_mul(LEADERS_PER_MOVE)));
     (changes, planner.uneven)
 }
@@ -144,7 +149,7 @@ impl Planner {
                 return true;
             };
             self.changes
-                .push(Change::Group(*id, Some(record.epoch), change));
+                .push(CatalogChange::Group(*id, Some(record.epoch), change));
             false
         });
     }
@@ -156,8 +161,8 @@ impl Planner {
         });
     }
 
-    fn choice<'a>(&'a self, id: GroupId, record: &'a Record) -> Choice<'a> {
-        Choice {
+    fn choice<'a>(&'a self, id: GroupId, record: &'a Record) -> HostChooser<'a> {
+        HostChooser {
             view: &self.view,
             policy: &record.about.policy,
             weight: record.weight,
@@ -364,7 +369,7 @@ impl Planner {
         let needs_work = is_stuck || faulty.is_empty();
         faulty.extend(record.voters.iter().filter(is_leaving));
         faulty.retain(|&it| may_return(it) && (!needs_work || view.works(record, it)));
-        faulty.sort_by_key(|&it| !view.works(record, it));
+        sort_by_key(&mut faulty, |&it| !view.works(record, it));
         hosts.extend(hosts_of(&faulty));
         hosts.truncate(record.about.policy.replicas);
         let is_same =

@@ -20,7 +20,7 @@ mod splits;
 mod tests;
 mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::{io, mem};
 
@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::Sender;
 
 use self::children::Refusals;
-use self::seeds::Attempt;
+use self::seeds::PendingOpen;
 use self::versions::Versions;
 use super::catalog::GroupChange;
 use super::copy::CatalogCopy;
@@ -44,7 +44,7 @@ use crate::journal::LogLine;
 use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED, ReplicaId};
-use crate::small::IdMap;
+use crate::small::{IdMap, SortedMap};
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
 use crate::storage::{PLACED, Storage, Written, read_on_disk, write_to_recover};
@@ -59,7 +59,7 @@ pub(crate) struct Local<'a> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct ReplicaMark {
     pub(crate) replica: ReplicaId,
     pub(crate) name: String,
     pub(crate) kind: String,
@@ -68,11 +68,11 @@ pub(crate) struct Mark {
     pub(crate) is_inert: bool,
 }
 
-pub(crate) fn read_mark(log: &GroupLog<AnyFiles>) -> Option<Mark> {
+pub(crate) fn read_mark(log: &GroupLog<AnyFiles>) -> Option<ReplicaMark> {
     decode(&log.value(PLACED)?)
 }
 
-pub(crate) fn write_mark(batch: &mut Batch, id: GroupId, mark: &Mark) {
+pub(crate) fn write_mark(batch: &mut Batch, id: GroupId, mark: &ReplicaMark) {
     batch.put(id, PLACED, &encode(mark));
 }
 
@@ -84,7 +84,7 @@ impl Local<'_> {
     }
 }
 
-impl Mark {
+impl ReplicaMark {
     pub(super) fn info(&self, id: GroupId) -> GroupInfo {
         GroupInfo {
             id: id.0,
@@ -94,10 +94,10 @@ impl Mark {
     }
 }
 
-enum Stage {
+enum ReplicaStage {
     Marking,
     Closed,
-    Opening(Box<Attempt>),
+    Opening(Box<PendingOpen>),
     Running,
     Closing,
     Condemning,
@@ -109,8 +109,8 @@ enum Stage {
 }
 
 struct Incarnation {
-    mark: Mark,
-    stage: Stage,
+    mark: ReplicaMark,
+    stage: ReplicaStage,
     /// Whether the state machine has data that belongs to no log.
     has_leftovers: bool,
     /// Whether the last opening has needed a damaged snapshot.
@@ -127,7 +127,7 @@ struct Incarnation {
 }
 
 /// Why a replica does not work, since which tick, and the tick of the next attempt.
-struct Failure {
+struct ReplicaFailure {
     error: Option<String>,
     since: Tick,
     retry_at: Tick,
@@ -138,20 +138,20 @@ pub(crate) struct Reconciler {
     pub(crate) kinds: Kinds,
     versions: Versions,
     /// Whether the replicas of each kind open on this host, as far as it has tried.
-    opens: BTreeMap<String, bool>,
+    opens: SortedMap<String, bool>,
     incarnations: IdMap<GroupId, Box<Incarnation>>,
-    failures: BTreeMap<GroupId, Failure>,
+    failures: SortedMap<GroupId, ReplicaFailure>,
     /// The replicas that have just begun to work after a failure: the tick of that failure, and the tick from which it is forgotten.
-    on_probation: BTreeMap<GroupId, (Tick, Tick)>,
+    on_probation: SortedMap<GroupId, (Tick, Tick)>,
     /// The groups that have to be reviewed in this round, and at the next tick.
     pub(crate) due: BTreeSet<GroupId>,
     waiting: BTreeSet<GroupId>,
     /// The groups whose openings wait for their turns. There can be very many, so they are rarely reviewed before they end.
     queued: BTreeSet<GroupId>,
     /// The groups that may be frozen for a child, and the tick since which their commands wait for it.
-    parents: BTreeMap<GroupId, Option<Tick>>,
+    parents: SortedMap<GroupId, Option<Tick>>,
     /// The backups from which groups will begin, by their tickets.
-    backups: BTreeMap<BackupTicket, (Backup, Sender<String>)>,
+    backups: SortedMap<BackupTicket, (Backup, Sender<String>)>,
     /// The notices about the last replicas that were set aside.
     pub(crate) set_aside: Vec<Notice>,
     /// The commands for the first group.
@@ -165,13 +165,19 @@ impl Reconciler {
     pub(crate) fn resume(&mut self, life_cycle: &mut LifeCycle, storage: &Storage) {
         for id in storage.logged_groups() {
             if let Some(mark) = read_mark(&storage.log(id)) {
-                self.add(id, mark, Stage::Closed, life_cycle);
+                self.add(id, mark, ReplicaStage::Closed, life_cycle);
                 self.due.insert(id);
             }
         }
     }
 
-    fn add(&mut self, id: GroupId, mark: Mark, stage: Stage, life_cycle: &mut LifeCycle) {
+    fn add(
+        &mut self,
+        id: GroupId,
+        mark: ReplicaMark,
+        stage: ReplicaStage,
+        life_cycle: &mut LifeCycle,
+    ) {
         life_cycle.set_placed(id, true);
         let incarnation = Incarnation {
             mark,
@@ -187,10 +193,10 @@ impl Reconciler {
         self.incarnations.insert(id, Box::new(incarnation));
     }
 
-    fn enter(&mut self, id: GroupId, stage: Stage) {
+    fn enter(&mut self, id: GroupId, stage: ReplicaStage) {
         if let Some(incarnation) = self.incarnations.get_mut(&id) {
             // A further recovery can let such a replica run again.
-            incarnation.is_set_aside &= !matches!(stage, Stage::Opening(_));
+            incarnation.is_set_aside &= !matches!(stage, ReplicaStage::Opening(_));
             incarnation.stage = stage;
         }
     }
@@ -201,11 +207,11 @@ impl Reconciler {
         matches!(
             stage,
             Some(
-                Stage::Condemning
-                    | Stage::Condemned
-                    | Stage::SettingAside(_, true)
-                    | Stage::Clearing
-                    | Stage::Forgetting
+                ReplicaStage::Condemning
+                    | ReplicaStage::Condemned
+                    | ReplicaStage::SettingAside(_, true)
+                    | ReplicaStage::Clearing
+                    | ReplicaStage::Forgetting
             )
         )
     }
@@ -216,7 +222,7 @@ impl Reconciler {
         all.filter(|it| it.1.lacks_state).map(|it| *it.0)
     }
 
-    pub(crate) fn mark_of(&self, id: GroupId) -> Option<&Mark> {
+    pub(crate) fn mark_of(&self, id: GroupId) -> Option<&ReplicaMark> {
         self.incarnations.get(&id).map(|it| &it.mark)
     }
 
@@ -232,7 +238,7 @@ impl Reconciler {
         stopped.filter_map(|id| Some((self.mark_of(id)?.info(id), self.error_of(id)?)))
     }
 
-    pub(super) fn kind_of(&self, mark: &Mark) -> Option<Arc<Kind>> {
+    pub(super) fn kind_of(&self, mark: &ReplicaMark) -> Option<Arc<Kind>> {
         self.kinds.0.get(&mark.kind).cloned()
     }
 
@@ -241,7 +247,7 @@ impl Reconciler {
         &'a self,
         of: GroupId,
         groups: &'a GroupsView,
-    ) -> impl Iterator<Item = (&'a Mark, &'a RunningGroup)> {
+    ) -> impl Iterator<Item = (&'a ReplicaMark, &'a RunningGroup)> {
         let all = self.incarnations_of(of);
         all.filter_map(|(&id, it)| Some((&it.mark, groups.get(id)?)))
     }
@@ -262,7 +268,7 @@ impl Reconciler {
             let earlier = self.on_probation.remove(&id).map_or(now, |it| it.0);
             let since = self.failures.get(&id).map_or(earlier, |it| it.since);
             let retry_at = now + (now - since).clamp(2, MAX_REOPEN_TICKS);
-            let failure = Failure {
+            let failure = ReplicaFailure {
                 error,
                 since,
                 retry_at,
@@ -343,10 +349,16 @@ impl Reconciler {
         let recovered =
             assigned.filter(|(new, it)| it.recovered_from == Some(own) && it.founders == [*new]);
         match (stage, wanted) {
-            (Stage::Marking | Stage::Condemning | Stage::Clearing | Stage::Forgetting, _) => {
+            (
+                ReplicaStage::Marking
+                | ReplicaStage::Condemning
+                | ReplicaStage::Clearing
+                | ReplicaStage::Forgetting,
+                _,
+            ) => {
                 return false;
             }
-            (Stage::Opening(_), _) => {
+            (ReplicaStage::Opening(_), _) => {
                 self.poll_opening(id, local);
                 if let Some(record) = wanted.filter(|_| local.life_cycle.is_opening(id)) {
                     self.report_health(id, own, record, local);
@@ -355,29 +367,33 @@ impl Reconciler {
                     return false;
                 }
             }
-            (Stage::Running, Some(record)) if local.groups.contains(id) => {
+            (ReplicaStage::Running, Some(record)) if local.groups.contains(id) => {
                 return self.do_duties(id, record, local)
                     | self.report_health(id, own, record, local);
             }
-            (Stage::Running, _) => {
+            (ReplicaStage::Running, _) => {
                 local.life_cycle.close_at_once(id, local.groups);
-                self.enter(id, Stage::Closing);
+                self.enter(id, ReplicaStage::Closing);
             }
-            (Stage::Closing | Stage::Closed, _) if local.life_cycle.is_using(id, local.groups) => {}
-            (Stage::Closing, _) => self.enter(id, Stage::Closed),
-            (Stage::Closed, Some(record)) => {
+            (ReplicaStage::Closing | ReplicaStage::Closed, _)
+                if local.life_cycle.is_using(id, local.groups) => {}
+            (ReplicaStage::Closing, _) => self.enter(id, ReplicaStage::Closed),
+            (ReplicaStage::Closed, Some(record)) => {
                 self.report_health(id, own, record, local);
                 if self.may_retry(id, now) {
                     self.open(id, record, local);
                 }
             }
             // A recovery may choose this replica.
-            (Stage::Closed, None) if record.is_some_and(|it| local.awaits_recovery(id, it)) => {}
+            (ReplicaStage::Closed, None)
+                if record.is_some_and(|it| local.awaits_recovery(id, it)) => {}
             // A host that was given up has returned. Its replica is the last copy if the recovered one gets lost too.
-            (Stage::Closed, None) if assigned.is_none() && record.is_some_and(Record::is_short) => {
+            (ReplicaStage::Closed, None)
+                if assigned.is_none() && record.is_some_and(Record::is_short) =>
+            {
                 self.begin_setting_aside(id, local);
             }
-            (Stage::Closed, None) => match recovered {
+            (ReplicaStage::Closed, None) => match recovered {
                 Some((new, record)) => {
                     if !self.mark(id, new, record, local) {
                         write_to_recover(&mut local.storage.batch, id, true);
@@ -386,14 +402,14 @@ impl Reconciler {
                 None => {
                     self.failures.remove(&id);
                     self.on_probation.remove(&id);
-                    self.enter(id, Stage::Condemning);
+                    self.enter(id, ReplicaStage::Condemning);
                     local
                         .catalog
                         .store_acted(Written::Incarnation(id), local.storage);
                 }
             },
-            (Stage::Condemned, _) if self.may_retry(id, now) => self.clear(id, local),
-            (Stage::Condemned | Stage::SettingAside(..), _) => {}
+            (ReplicaStage::Condemned, _) if self.may_retry(id, now) => self.clear(id, local),
+            (ReplicaStage::Condemned | ReplicaStage::SettingAside(..), _) => {}
         }
         true
     }
@@ -414,7 +430,7 @@ impl Reconciler {
             None => Ok(()),
         };
         local.life_cycle.remove_files(id, Some(Box::new(remove)));
-        self.enter(id, Stage::Clearing);
+        self.enter(id, ReplicaStage::Clearing);
     }
 
     /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is none, or else whether to try again.
@@ -447,7 +463,7 @@ impl Reconciler {
     ) -> bool {
         if !local.storage.is_disk_full() {
             let (name, kind) = (record.about.name.clone(), record.about.kind.clone());
-            let mark = Mark {
+            let mark = ReplicaMark {
                 replica,
                 name,
                 kind,
@@ -457,7 +473,7 @@ impl Reconciler {
             local
                 .catalog
                 .store_acted(Written::Incarnation(id), local.storage);
-            self.add(id, mark, Stage::Marking, local.life_cycle);
+            self.add(id, mark, ReplicaStage::Marking, local.life_cycle);
         }
         local.storage.is_disk_full()
     }
@@ -470,9 +486,9 @@ impl Reconciler {
         storage: &mut Storage,
     ) {
         match self.incarnations.get(&id).map(|it| &it.stage) {
-            Some(Stage::Marking) => self.enter(id, Stage::Closed),
-            Some(Stage::Condemning) => self.enter(id, Stage::Condemned),
-            Some(Stage::Forgetting) => {
+            Some(ReplicaStage::Marking) => self.enter(id, ReplicaStage::Closed),
+            Some(ReplicaStage::Condemning) => self.enter(id, ReplicaStage::Condemned),
+            Some(ReplicaStage::Forgetting) => {
                 self.incarnations.remove(&id);
                 life_cycle.set_placed(id, false);
                 storage.was_cut(false);
@@ -498,14 +514,14 @@ impl Reconciler {
                 Some(format!("its data cannot be removed: {error}")),
                 now,
             );
-            return self.enter(id, Stage::Condemned);
+            return self.enter(id, ReplicaStage::Condemned);
         }
         storage
             .journal
             .record(LogLine::info("this host has destroyed its replica").group(id));
         self.failures.remove(&id);
         self.on_probation.remove(&id);
-        self.enter(id, Stage::Forgetting);
+        self.enter(id, ReplicaStage::Forgetting);
         storage.report(Written::Incarnation(id)).remove(id);
     }
 
@@ -532,7 +548,8 @@ impl Reconciler {
                 continue;
             }
             let is_open = self.incarnations.get(&id).is_some_and(|it| {
-                it.mark.replica == replica && matches!(it.stage, Stage::Opening(_) | Stage::Running)
+                it.mark.replica == replica
+                    && matches!(it.stage, ReplicaStage::Opening(_) | ReplicaStage::Running)
             });
             assert!(
                 is_open,
@@ -546,5 +563,5 @@ impl Reconciler {
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    samples::pin::<Mark>("mark", encode, decode);
+    samples::pin::<ReplicaMark>("mark", encode, decode);
 }

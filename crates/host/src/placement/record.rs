@@ -19,12 +19,12 @@ pub(crate) struct Description {
     pub(crate) policy: Policy,
     /// Without an origin, the description has the format of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) origin: Option<Origin>,
+    pub(crate) origin: Option<RestoreOrigin>,
 }
 
 /// The backup from which a group was restored, and its id in there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origin {
+pub(crate) struct RestoreOrigin {
     pub(crate) backup: u64,
     pub(crate) group: GroupId,
     /// Whether the group never runs timers and effects.
@@ -36,7 +36,7 @@ pub(crate) struct Origin {
 #[serde(transparent)]
 pub(crate) struct BackupTicket(pub(crate) u64);
 
-impl Origin {
+impl RestoreOrigin {
     /// The origin of an inert group that names no backup.
     pub(crate) const INERT: Self = Self {
         backup: 0,
@@ -52,7 +52,7 @@ impl Description {
 
     /// Describes a group that is split off.
     pub(super) fn of_child(&self, name: String) -> Self {
-        let origin = self.is_inert().then_some(Origin::INERT);
+        let origin = self.is_inert().then_some(RestoreOrigin::INERT);
         Self {
             name,
             origin,

@@ -109,7 +109,7 @@ impl ReadRequest {
 /// A message for a host, about a group.
 pub(crate) type Outgoing = (HostId, GroupId, Relay);
 
-pub(crate) type Outbox = VecDeque<Outgoing>;
+pub(crate) type RelayOutbox = VecDeque<Outgoing>;
 
 impl Relay {
     pub(crate) fn to_frame(&self, id: GroupId) -> Frame {

@@ -1,17 +1,17 @@
 //! The report that shows where the groups live, and what is moving.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use bytesize::ByteSize;
 use serde::Serialize;
 
-use super::planner::{Scope, plan};
+use super::planner::{BalanceScope, plan};
 use super::record::Record;
-use super::view::{ClusterView, Findings, Sighting};
+use super::view::{ClusterView, Sighting, SurveyResults};
 use super::{MoveReason, Policy};
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
+use crate::small::{SortedMap, sort_by, sort_by_key};
 
 /// The result of [`Placement::report`](crate::Placement::report). `Display` writes the hosts, and the groups that move or have a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -114,8 +114,8 @@ pub struct MoveReport {
 }
 
 impl ClusterView {
-    pub(crate) fn report(mut self, findings: Findings, is_current: bool) -> PlacementReport {
-        let Findings {
+    pub(crate) fn report(mut self, findings: SurveyResults, is_current: bool) -> PlacementReport {
+        let SurveyResults {
             mut sightings,
             stalled,
         } = findings;
@@ -123,15 +123,15 @@ impl ClusterView {
             let record = self.catalog.get(it.group);
             record.is_some_and(|record| record.replicas.contains(&it.replica))
         });
-        sightings.sort_by_key(|it| it.term);
-        let leaders: BTreeMap<GroupId, &Sighting> =
+        sort_by_key(&mut sightings, |it| it.term);
+        let leaders: SortedMap<GroupId, &Sighting> =
             sightings.iter().map(|it| (it.group, it)).collect();
         let describe = |(id, record)| {
             let stalled = stalled.get(&id).map_or(&[][..], Vec::as_slice);
             self.describe(id, record, leaders.get(&id).copied(), stalled)
         };
         let mut groups = Vec::from_iter(self.catalog.groups().map(describe));
-        groups.sort_by(|first, second| first.name.cmp(&second.name));
+        sort_by(&mut groups, |first, second| first.name.cmp(&second.name));
         let head = &self.catalog.head;
         let leading = |host| {
             leaders
@@ -141,7 +141,7 @@ impl ClusterView {
         };
         let describe = |&host| self.describe_host(host, leading(host));
         let mut hosts: Vec<_> = head.roster.names.keys().map(describe).collect();
-        hosts.sort_by(|first, second| first.name.cmp(&second.name));
+        sort_by(&mut hosts, |first, second| first.name.cmp(&second.name));
         let is_calm = |(id, it): (GroupId, &Record)| {
             let is_led = leaders.get(&id).is_some_and(|leader| {
                 leader.replica.host() == it.leader
@@ -156,7 +156,8 @@ impl ClusterView {
         let health = &mut self.health;
         (health.avoided, health.barred, health.suspect, health.cuts) = Default::default();
         let is_at_rest = is_calm
-            && (is_paused || self.health.is_settled() && plan(self, 1, Scope::ALL).0.is_empty());
+            && (is_paused
+                || self.health.is_settled() && plan(self, 1, BalanceScope::ALL).0.is_empty());
         PlacementReport {
             hosts,
             groups,

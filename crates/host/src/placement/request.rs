@@ -12,7 +12,7 @@ use super::orders::Order;
 use super::record::{BackupTicket, Description};
 use super::relay::ReadRequest;
 use super::report::PlacementReport;
-use super::view::{ClusterView, Findings};
+use super::view::{ClusterView, SurveyResults};
 use super::{GroupInfo, PlacementError};
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Reader};
@@ -67,12 +67,12 @@ pub(crate) enum PlacementRequest {
     CanReserve(Sender<bool>),
     Adopt(Description, GroupId, Orderer),
     /// These two concern one placed group, or all for the catalog. The flag is true if the copy of the catalog is current.
-    Survey(GroupId, Sender<Findings>),
-    Report((GroupId, Findings, bool), Sender<PlacementReport>),
+    Survey(GroupId, Sender<SurveyResults>),
+    Report((GroupId, SurveyResults, bool), Sender<PlacementReport>),
     Locals(Sender<Vec<LocalParts>>),
     /// Returns a number that no other call receives.
     Number(Sender<u64>),
-    Ask(GroupId, ReadRequest, Asker),
+    Ask(GroupId, ReadRequest, AnswerSender),
     /// A caller of this group has given up.
     Quit(GroupId),
     /// Adds a runner for the effects of a kind.
@@ -96,4 +96,4 @@ pub struct PlacedReplica {
 }
 
 /// Receives `None` if the group is deleted.
-pub(crate) type Asker = Sender<Option<Result<Bytes, String>>>;
+pub(crate) type AnswerSender = Sender<Option<Result<Bytes, String>>>;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::catalog::{Change, GroupChange};
+use super::catalog::{CatalogChange, GroupChange};
 use super::error::PlacementError;
 use super::record::{Description, Record};
 use super::view::ClusterView;
@@ -27,7 +27,7 @@ pub(crate) enum Occupant {
 pub(crate) enum RestoreStep {
     Create,
     /// The attempt waits for a host that does not work. This command deletes it.
-    Discard(Change),
+    Discard(CatalogChange),
     Done,
 }
 
@@ -216,7 +216,11 @@ impl ClusterView {
             (Some(reservation), Some((id, record))) => {
                 // The epoch changes when the reservation ends.
                 let discard = || {
-                    RestoreStep::Discard(Change::Group(id, Some(record.epoch), GroupChange::Delete))
+                    RestoreStep::Discard(CatalogChange::Group(
+                        id,
+                        Some(record.epoch),
+                        GroupChange::Delete,
+                    ))
                 };
                 Ok((!reservation.is_kept && self.is_stuck(record)).then(discard))
             }
@@ -251,11 +255,11 @@ mod tests {
     use crate::placement::BackupTicket;
     use crate::placement::catalog::Roster;
     use crate::placement::catalog::RosterVersion;
-    use crate::placement::{Origin, Policy, Purpose, Reservation};
+    use crate::placement::{Policy, Reservation, ReservationPurpose, RestoreOrigin};
 
     /// Returns a cluster with one host, which has reserved the name of a group of the backup 7. Also returns this group.
     fn reserved() -> (ClusterView, Description) {
-        let origin = Origin {
+        let origin = RestoreOrigin {
             backup: 7,
             group: GroupId(1),
             is_inert: false,
@@ -274,10 +278,10 @@ mod tests {
             names: [(HostId(1), "1".to_owned())].into(),
             ..Roster::default()
         };
-        let reservation = Reservation::new(origin, 1000, Purpose::Cluster);
+        let reservation = Reservation::new(origin, 1000, ReservationPurpose::Cluster);
         let mut view = ClusterView::default();
-        view.catalog.apply(Change::Roster(roster)).unwrap();
-        let reserve = Change::Reserve(vec![(about.name.clone(), reservation)]);
+        view.catalog.apply(CatalogChange::Roster(roster)).unwrap();
+        let reserve = CatalogChange::Reserve(vec![(about.name.clone(), reservation)]);
         view.catalog.apply(reserve).unwrap();
         (view, about)
     }
@@ -294,7 +298,8 @@ mod tests {
     #[test]
     fn a_group_whose_name_is_still_reserved_is_not_reported() {
         let (mut view, about) = reserved();
-        let begin = Change::Restore(about.clone(), vec![HostId(1)], HostId(1), BackupTicket(0));
+        let begin =
+            CatalogChange::Restore(about.clone(), vec![HostId(1)], HostId(1), BackupTicket(0));
         view.catalog.apply(begin).unwrap();
         let (groups, skipped) = ([about], BTreeSet::new());
         let unfinished = PlacementError::Restoring("a".to_owned());
@@ -312,7 +317,7 @@ mod tests {
         assert_eq!(view.why_not_unfinished(&own), None);
         let refusal = view.why_not_unfinished(&other).unwrap();
         assert!(refusal.contains("needs that backup"), "{refusal}");
-        view.catalog.apply(Change::Abandon).unwrap();
+        view.catalog.apply(CatalogChange::Abandon).unwrap();
         assert_eq!(view.why_not_unfinished(&own).unwrap(), NONE_UNFINISHED);
     }
 }

@@ -2,18 +2,17 @@
 //!
 //! A host answers when its replica no longer runs, and a restart would not open it again. This needs no work of the state machine.
 
-use std::collections::BTreeMap;
-
 use tokio::sync::oneshot::Sender;
 
 use super::copy::CatalogCopy;
 use super::reconciler::Local;
-use super::relay::{Outbox, Relay, Ticket};
+use super::relay::{Relay, RelayOutbox, Ticket};
 use crate::clock::Tick;
 use crate::cluster::roll_calls::RollCalls;
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::membership::{Features, HostId, Liveness};
+use crate::small::SortedMap;
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::tuning::SURVEY_TICKS;
@@ -22,7 +21,7 @@ use crate::tuning::SURVEY_TICKS;
 pub(crate) struct Retirements {
     calls: RollCalls<(GroupId, u64), (), Sender<()>>,
     /// The requests for this host, each with its group and the tick of its arrival.
-    asked: BTreeMap<Retirement, (GroupId, Tick)>,
+    asked: SortedMap<Retirement, (GroupId, Tick)>,
 }
 
 /// A request to stop serving a group.
@@ -82,7 +81,7 @@ impl Retirements {
         &mut self,
         local: &mut Local<'_>,
         transport: &Transport,
-        outbox: &mut Outbox,
+        outbox: &mut RelayOutbox,
     ) {
         while let Some((host, ticket, (id, index))) = self.calls.next_question() {
             // An earlier release gets the whole time instead.

@@ -2,16 +2,16 @@
 
 mod route;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use self::route::Room;
-use self::route::{Finished, Route};
+use self::route::SendLimits;
+use self::route::{FinishedWrites, Route};
 use super::copy::CatalogCopy;
 use super::record::Record;
-use super::relay::{Outbox, ReadRequest, Relay};
-use super::request::Asker;
+use super::relay::{ReadRequest, Relay, RelayOutbox};
+use super::request::AnswerSender;
 use crate::clock::Tick;
 use crate::error::WriteError;
 use crate::flow::{GroupState, Priority, Sender};
@@ -19,7 +19,7 @@ use crate::group::{GroupsView, Writes};
 use crate::log::GroupId;
 use crate::machine::{Caller, LogCommand, Origin, answer};
 use crate::membership::{HostId, ROUTE, ReplicaId};
-use crate::small::IdMap;
+use crate::small::{IdMap, SortedMap};
 use crate::status::problem::Problem;
 use crate::transport::Transport;
 use crate::tuning::{CALL_WAITING_TICKS, MAX_INSPECTED, ROUTE_IDLE_TICKS};
@@ -33,7 +33,9 @@ pub(crate) struct Router {
     active: VecDeque<GroupId>,
     /// The number of calls since the start.
     calls: u64,
-    finished: Finished,
+    finished: FinishedWrites,
+    /// What the lane to each host still takes, during one call of [`send`](Self::send).
+    lane_bytes: SortedMap<HostId, u64>,
 }
 
 impl Router {
@@ -45,6 +47,7 @@ impl Router {
             active: VecDeque::new(),
             calls: 0,
             finished: Vec::new(),
+            lane_bytes: SortedMap::new(),
         }
     }
 
@@ -122,7 +125,7 @@ impl Router {
         &mut self,
         id: GroupId,
         question: ReadRequest,
-        caller: Asker,
+        caller: AnswerSender,
         catalog: &CatalogCopy,
         now: Tick,
     ) {
@@ -163,11 +166,11 @@ impl Router {
         catalog: &CatalogCopy,
         groups: &GroupsView,
         transport: &mut Transport,
-        outbox: &mut Outbox,
+        outbox: &mut RelayOutbox,
     ) {
         let (message_bytes, now) = (groups.settings.max_message_bytes(), groups.now());
-        let mut lanes = BTreeMap::new();
         let me = self.origin.replica_id().host();
+        self.lane_bytes.clear();
         while let Some(id) = self.touched.pop_first() {
             let Some(record) = catalog.record(id) else {
                 self.routes
@@ -180,17 +183,20 @@ impl Router {
                 let send = |to: ReplicaId, relay| outbox.push_back((to.host(), id, relay));
                 let other = route.leader.map(ReplicaId::host).filter(|&it| it != me);
                 let (other, sender) = (other.and_then(HostId::non_zero), Sender::Route(id));
-                let mut room = Room {
+                let mut room = SendLimits {
                     message_bytes,
                     lane_bytes: other.map_or(u64::MAX, |it| {
-                        *lanes.entry(it).or_insert_with(|| transport.room(it))
+                        *self
+                            .lane_bytes
+                            .entry(it)
+                            .or_insert_with(|| transport.room(it))
                     }),
                     allowance: other.map_or(u64::MAX, |it| transport.budget(it).allowance(sender)),
                     spent: 0,
                 };
                 route.send(&record.replicas, &mut room, now, send);
                 if let Some(host) = other {
-                    lanes.insert(host, room.lane_bytes);
+                    self.lane_bytes.insert(host, room.lane_bytes);
                     transport.budget(host).spend(room.spent);
                     if room.spent >= room.allowance && route.writes.has_unsent() {
                         transport.budget(host).wait(sender, Priority::Quorum);

@@ -6,7 +6,6 @@
 mod verifications;
 mod watches;
 
-use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::mem;
 use std::sync::Arc;
@@ -20,10 +19,10 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use self::verifications::Verifications;
 pub(crate) use self::verifications::decode_verification;
-use self::watches::{Asked, Changes, Watched, Watches};
+use self::watches::{Asked, Changes, WatchedQuery, Watches};
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
-use super::relay::{CHECKS_PIECES, Outbox, ReadRequest, Relay, Ticket};
+use super::relay::{CHECKS_PIECES, ReadRequest, Relay, RelayOutbox, Ticket};
 use crate::clock::Tick;
 
 use crate::error::{MAX_WRITE_BYTES, ReadError};
@@ -32,7 +31,7 @@ use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{Applied, Delivery, is_transaction_request};
 use crate::membership::{HostId, ReplicaId};
-use crate::small::{IdMap, grow_map};
+use crate::small::{IdMap, SortedMap, grow_map};
 use crate::transport::in_parts;
 use crate::tuning::{ELECTION_TICKS, GUEST_TICKS};
 
@@ -40,14 +39,14 @@ use crate::tuning::{ELECTION_TICKS, GUEST_TICKS};
 const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;
 
 /// Questions of a host that wait for a read.
-struct Waiting {
+struct WaitingQueries {
     read: Receiver<Result<Delivery, ReadError>>,
     from: HostId,
     questions: Vec<(Ticket, ReadRequest)>,
     kind: Arc<Kind>,
 }
 
-impl Waiting {
+impl WaitingQueries {
     /// A query that hangs makes the leader hand over. The first piece of a large state can take long on each replica.
     fn has_only_queries(&self) -> bool {
         let mut questions = self.questions.iter();
@@ -57,7 +56,7 @@ impl Waiting {
 
 /// A copy of the state that a backup fetches piece by piece.
 #[derive(Default)]
-struct Fetch {
+struct BackupCopy {
     reader: Option<Box<dyn Read + Send>>,
     /// The last piece and its number, because the question can be repeated.
     last: Option<(u64, Bytes)>,
@@ -71,18 +70,18 @@ struct Guests {
     term: Option<Term>,
     /// The hosts that have called, and the copies, each with the tick of its last use.
     hosts: LiteMap<HostId, Tick>,
-    copies: BTreeMap<u64, (Arc<Mutex<Fetch>>, Tick)>,
-    waiting: Vec<Waiting>,
+    copies: SortedMap<u64, (Arc<Mutex<BackupCopy>>, Tick)>,
+    waiting: Vec<WaitingQueries>,
     watches: Option<Box<Watches>>,
 }
 
 /// A result of a job, and whether it is the last one of a job with queries.
-pub(crate) struct Answered(GroupId, Finding, bool);
+pub(crate) struct Answered(GroupId, ServerJobResult, bool);
 
-enum Finding {
+enum ServerJobResult {
     Reply(HostId, Relay),
     /// A replica that has led in this term has found the answer that the watcher has.
-    Unchanged((ReplicaId, Term), Asked, Watched),
+    Unchanged((ReplicaId, Term), Asked, WatchedQuery),
     Reviewed(Changes),
 }
 
@@ -93,7 +92,7 @@ pub(crate) struct Server {
     pub(crate) jobs: Jobs<Answered>,
 }
 
-impl Fetch {
+impl BackupCopy {
     fn piece(
         &mut self,
         take_copy: impl FnOnce() -> io::Result<Box<dyn Read + Send>>,
@@ -140,7 +139,7 @@ pub(crate) fn send_results(
     id: GroupId,
     writes: &[Applied],
     groups: &GroupsView,
-    outbox: &mut Outbox,
+    outbox: &mut RelayOutbox,
 ) {
     let runs = writes.chunk_by(|first, second| first.id.origin == second.id.origin);
     for run in runs.filter(|it| it[0].id.origin.is_route() && leading_term(id, groups).is_some()) {
@@ -168,7 +167,7 @@ impl Server {
         (mut commands, mut questions): (Vec<Bytes>, Vec<(Ticket, ReadRequest)>),
         reconciler: &Reconciler,
         groups: &mut Groups,
-        outbox: &mut Outbox,
+        outbox: &mut RelayOutbox,
     ) -> Option<Vec<Bytes>> {
         let mark = reconciler.mark_of(id).filter(|it| it.replica == replica);
         let term = mark.and_then(|_| leading_term(id, groups));
@@ -214,7 +213,7 @@ impl Server {
             let needs_majority = questions.iter().any(|it| it.1.needs_majority());
             group.has_guests = true;
             group.read(needs_majority, reader);
-            guests.waiting.push(Waiting {
+            guests.waiting.push(WaitingQueries {
                 read,
                 from,
                 questions,
@@ -257,7 +256,7 @@ impl Server {
         self.jobs
             .push(TypedJob::new(Queue::Apply(id.0), move |worker| {
                 let changes = watches::review(watches, &kind, &*replica);
-                (worker.report)(Answered(id, Finding::Reviewed(changes), true));
+                (worker.report)(Answered(id, ServerJobResult::Reviewed(changes), true));
             }));
         Some(())
     }
@@ -268,14 +267,14 @@ impl Server {
         Answered(id, finding, is_last): Answered,
         reconciler: &Reconciler,
         groups: &mut Groups,
-        outbox: &mut Outbox,
+        outbox: &mut RelayOutbox,
     ) -> Option<()> {
         if let Some(group) = is_last.then(|| groups.get_mut(id)).flatten() {
             group.note_answers();
         }
         match finding {
-            Finding::Reply(to, relay) => outbox.push_back((to, id, relay)),
-            Finding::Unchanged((replica, term), asked, watched) => {
+            ServerJobResult::Reply(to, relay) => outbox.push_back((to, id, relay)),
+            ServerJobResult::Unchanged((replica, term), asked, watched) => {
                 let guests = self.guests.get_mut(&id);
                 // Otherwise the host was dismissed.
                 let guests = guests.filter(|it| (it.replica, it.term) == (replica, Some(term)))?;
@@ -283,7 +282,7 @@ impl Server {
                 watches.hold(asked, watched, groups.now());
                 outbox.push_back((asked.0, id, Relay::Held(replica, asked.1)));
             }
-            Finding::Reviewed(changes) => {
+            ServerJobResult::Reviewed(changes) => {
                 self.watches(id)?.end_review(&changes);
                 let own = self.guests.get(&id)?.replica;
                 for ((to, ticket), answer) in changes {
@@ -301,7 +300,7 @@ impl Server {
         id: GroupId,
         has_reads: bool,
         groups: &mut Groups,
-        outbox: &mut Outbox,
+        outbox: &mut RelayOutbox,
     ) {
         match self.guests.get(&id) {
             Some(guests) if guests.term != leading_term(id, groups) => {
@@ -313,7 +312,7 @@ impl Server {
     }
 
     /// Makes the calling hosts send their calls again, because the leader or a split has changed, or the replica has ended.
-    pub(crate) fn dismiss(&mut self, id: GroupId, groups: &GroupsView, outbox: &mut Outbox) {
+    pub(crate) fn dismiss(&mut self, id: GroupId, groups: &GroupsView, outbox: &mut RelayOutbox) {
         if let Some(guests) = self.guests.get_mut(&id) {
             guests.term = leading_term(id, groups);
             guests.waiting.clear();
@@ -351,7 +350,7 @@ impl Server {
         }
     }
 
-    pub(crate) fn tick(&mut self, groups: &GroupsView, outbox: &mut Outbox) {
+    pub(crate) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
         outbox.shrink_to(groups.settings.limits.turns);
         self.verifications.tick(groups, outbox);
         let (now, limits) = (groups.now(), &groups.settings.limits);
@@ -375,7 +374,7 @@ impl Server {
 impl Guests {
     fn answer_job(
         &mut self,
-        waiting: Waiting,
+        waiting: WaitingQueries,
         group: &RunningGroup,
         groups: &GroupsView,
     ) -> TypedJob<Answered> {
@@ -412,10 +411,10 @@ impl Guests {
                 };
                 let finding = match question {
                     ReadRequest::Watch(it, Some(seen)) if watches::is_unchanged(&answer, seen) => {
-                        Finding::Unchanged(
+                        ServerJobResult::Unchanged(
                             (own, term),
                             (waiting.from, ticket),
-                            Watched {
+                            WatchedQuery {
                                 question: it,
                                 digest: seen,
                             },
@@ -428,7 +427,7 @@ impl Guests {
                     | ReadRequest::Ready
                     | ReadRequest::KeySpan(_)
                     | ReadRequest::Verify => {
-                        Finding::Reply(waiting.from, reply_of(own, ticket, answer))
+                        ServerJobResult::Reply(waiting.from, reply_of(own, ticket, answer))
                     }
                 };
                 (worker.report)(Answered(id, finding, Some(number) == last));
@@ -444,7 +443,7 @@ mod tests {
     #[test]
     fn a_backup_does_not_continue_with_another_copy() {
         let begin = |content: &'static [u8]| {
-            let mut fetch = Fetch::default();
+            let mut fetch = BackupCopy::default();
             let first = fetch.piece(|| Ok(Box::new(content)), 0, 2).unwrap();
             (fetch, ReadRequest::next_piece(0, &first))
         };

@@ -3,7 +3,6 @@
 //! One job at a time measures all leaders of this host, for all surveys that wait. If it stays at one group, these surveys get no sizes.
 //! Later jobs omit this group until that job has ended. So a group that hangs occupies one thread, however many reports are requested.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,16 +12,17 @@ use crate::clock::Tick;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::machine::AnyReplica;
+use crate::small::SortedMap;
 use crate::tuning::{MAX_HANGING_CALLS, MEASURE_TICKS};
 
 /// The result of a job.
 pub(crate) struct Measured {
     pub(super) job: u64,
-    pub(super) sizes: BTreeMap<GroupId, u64>,
+    pub(super) sizes: SortedMap<GroupId, u64>,
 }
 
 /// The id of a group, its kind and its replica.
-pub(super) type Subject = (GroupId, Arc<Kind>, Arc<dyn AnyReplica>);
+pub(super) type MeasuredGroup = (GroupId, Arc<Kind>, Arc<dyn AnyReplica>);
 
 struct Measurement<T> {
     number: u64,
@@ -38,7 +38,7 @@ pub(super) struct Sizes<T> {
     running: Option<Measurement<T>>,
     count: u64,
     /// The group at which each abandoned job hangs, by the number of the job.
-    hanging: BTreeMap<u64, GroupId>,
+    hanging: SortedMap<u64, GroupId>,
 }
 
 impl<T> Sizes<T> {
@@ -47,7 +47,7 @@ impl<T> Sizes<T> {
             waiting: Vec::new(),
             running: None,
             count: 0,
-            hanging: BTreeMap::new(),
+            hanging: SortedMap::new(),
         }
     }
 
@@ -63,7 +63,7 @@ impl<T> Sizes<T> {
     /// Returns the job for the waiting surveys, if it can begin.
     pub(super) fn start<R>(
         &mut self,
-        subjects: impl Iterator<Item = Subject>,
+        subjects: impl Iterator<Item = MeasuredGroup>,
         now: Tick,
         wrap: fn(Measured) -> R,
     ) -> Option<TypedJob<R>>

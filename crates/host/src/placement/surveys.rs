@@ -1,6 +1,5 @@
 //! What only the replicas know: which of them lead, how far their learners are, and where their logs end. Asking wakes no group.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use almadia::NodeId;
@@ -8,12 +7,12 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
 use super::copy::CatalogCopy;
-use super::reconciler::{Mark, Reconciler};
-use super::relay::{Outbox, Outgoing, Relay, Ticket};
+use super::reconciler::{Reconciler, ReplicaMark};
+use super::relay::{Outgoing, Relay, RelayOutbox, Ticket};
 use super::report::PlacementReport;
 use super::request::{LocalParts, PlacedReplica};
 use super::sizes::{Measured, Sizes};
-use super::view::{Findings, Sighting};
+use super::view::{Sighting, SurveyResults};
 use crate::cluster::roll_calls::RollCalls;
 use crate::files::AnyFiles;
 use crate::group::{GroupsView, RunningGroup};
@@ -21,6 +20,7 @@ use crate::jobs::{Jobs, Queue, TypedJob, reply};
 use crate::log::{GroupId, GroupLog};
 use crate::machine::{Backup, is_inert};
 use crate::membership::{CATALOG, HostId, Liveness, ReplicaId};
+use crate::small::SortedMap;
 use crate::status::State;
 use crate::status::published::GroupStatus;
 use crate::storage::{Reach, Storage};
@@ -35,10 +35,10 @@ pub(crate) enum Part {
 }
 
 /// The answer for a host, without the sizes.
-struct Answer(HostId, Ticket, Vec<Sighting>);
+struct SurveyAnswer(HostId, Ticket, Vec<Sighting>);
 
-impl Answer {
-    fn with(self, sizes: &BTreeMap<GroupId, u64>) -> Outgoing {
+impl SurveyAnswer {
+    fn with(self, sizes: &SortedMap<GroupId, u64>) -> Outgoing {
         let Self(host, ticket, mut sightings) = self;
         for sighting in &mut sightings {
             sighting.size_bytes = sizes.get(&sighting.group).copied();
@@ -57,13 +57,13 @@ pub(crate) struct Surveys {
     /// The number of this start of the host.
     start: u32,
     /// A question names one placed group, or the catalog for all.
-    calls: RollCalls<GroupId, Part, Sender<Findings>>,
-    sizes: Sizes<Answer>,
+    calls: RollCalls<GroupId, Part, Sender<SurveyResults>>,
+    sizes: Sizes<SurveyAnswer>,
     pub(crate) jobs: Jobs<SurveyDone>,
 }
 
 /// What a host knows about the other replicas of its groups.
-type Others<'a> = (&'a Liveness, &'a Transport, &'a CatalogCopy);
+type KnownReplicas<'a> = (&'a Liveness, &'a Transport, &'a CatalogCopy);
 
 /// The size of a stream is unknown, and `all` is 0. The size of the state is then an estimate.
 fn percent_of(done: u64, all: u64, estimate: u64) -> u8 {
@@ -74,7 +74,7 @@ fn percent_of(done: u64, all: u64, estimate: u64) -> u8 {
     (100.0 * done as f64 / all.max(1) as f64) as u8
 }
 
-fn sighting(group: &RunningGroup, (hosts, transport, catalog): Others<'_>) -> Sighting {
+fn sighting(group: &RunningGroup, (hosts, transport, catalog): KnownReplicas<'_>) -> Sighting {
     let percent = |&learner: &NodeId| {
         let name = (group.id().0, learner.get());
         let transfer = transport
@@ -114,9 +114,9 @@ impl Surveys {
     /// Asks the hosts of one placed group about it, if they all know this question. Otherwise asks all hosts about all groups.
     pub(crate) fn begin(
         &mut self,
-        (of, is_known, caller): (GroupId, bool, Sender<Findings>),
+        (of, is_known, caller): (GroupId, bool, Sender<SurveyResults>),
         catalog: &CatalogCopy,
-        outbox: &mut Outbox,
+        outbox: &mut RelayOutbox,
     ) {
         let record = catalog.record(of).filter(|_| is_known);
         let of = record.map_or(CATALOG, |_| of);
@@ -129,7 +129,7 @@ impl Surveys {
         self.follow_up(outbox);
     }
 
-    pub(crate) fn receive(&mut self, ticket: Ticket, part: Part, outbox: &mut Outbox) {
+    pub(crate) fn receive(&mut self, ticket: Ticket, part: Part, outbox: &mut RelayOutbox) {
         let is_last = matches!(part, Part::Sightings(_));
         // Only the leader describes a single group.
         if matches!(&part, Part::Sightings(it) if !it.is_empty()) {
@@ -140,7 +140,7 @@ impl Surveys {
     }
 
     /// Sends the questions, and answers the callers.
-    fn follow_up(&mut self, outbox: &mut Outbox) {
+    fn follow_up(&mut self, outbox: &mut RelayOutbox) {
         while let Some((host, ticket, of)) = self.calls.next_question() {
             let question = match of {
                 CATALOG => Relay::Survey(ticket),
@@ -149,7 +149,7 @@ impl Surveys {
             outbox.push_back((host, of, question));
         }
         while let Some((caller, responses)) = self.calls.next_result() {
-            let mut findings = Findings::default();
+            let mut findings = SurveyResults::default();
             for part in responses.into_iter().flat_map(|it| it.parts) {
                 match part {
                     Part::Sightings(sightings) => findings.sightings.extend(sightings),
@@ -168,12 +168,12 @@ impl Surveys {
         &mut self,
         reconciler: &Reconciler,
         groups: &GroupsView,
-        outbox: &mut Outbox,
+        outbox: &mut RelayOutbox,
     ) {
         self.calls.tick();
         self.follow_up(outbox);
         let answers = self.sizes.tick(groups.now()).into_iter();
-        outbox.extend(answers.map(|it| it.with(&BTreeMap::new())));
+        outbox.extend(answers.map(|it| it.with(&SortedMap::new())));
         self.measure(reconciler, groups);
     }
 
@@ -183,16 +183,16 @@ impl Surveys {
         (from, ticket, id): (HostId, Ticket, GroupId),
         reconciler: &Reconciler,
         groups: &GroupsView,
-        others: Others<'_>,
-        outbox: &mut Outbox,
+        others: KnownReplicas<'_>,
+        outbox: &mut RelayOutbox,
     ) {
         let leader = reconciler.running(id, groups).find(|it| it.1.is_leader());
         let sightings = leader.map(|it| sighting(it.1, others));
-        let answer = Answer(from, ticket, sightings.into_iter().collect());
+        let answer = SurveyAnswer(from, ticket, sightings.into_iter().collect());
         let working = leader.filter(|it| !it.1.is_machine_slow() && !it.1.is_machine_stuck());
         let Some((kind, group)) = working.and_then(|it| Some((reconciler.kind_of(it.0)?, it.1)))
         else {
-            return outbox.push_back(answer.with(&BTreeMap::new()));
+            return outbox.push_back(answer.with(&SortedMap::new()));
         };
         let replica = Arc::clone(&group.applier.replica);
         self.jobs
@@ -210,14 +210,16 @@ impl Surveys {
         (from, ticket, log): (HostId, Ticket, GroupLog<AnyFiles>),
         reconciler: &Reconciler,
         groups: &GroupsView,
-        others: Others<'_>,
+        others: KnownReplicas<'_>,
     ) {
         let of = log.id();
         let running = reconciler.running(of, groups);
         let running = running.filter(|it| of != CATALOG || it.1.is_leader());
         let mut sightings = Vec::from_iter(running.map(|it| sighting(it.1, others)));
         if of == CATALOG {
-            self.sizes.waiting.push(Answer(from, ticket, sightings));
+            self.sizes
+                .waiting
+                .push(SurveyAnswer(from, ticket, sightings));
             return self.measure(reconciler, groups);
         }
         self.jobs.push(TypedJob::background(move || {
@@ -253,7 +255,7 @@ impl Surveys {
         done: SurveyDone,
         reconciler: &Reconciler,
         groups: &GroupsView,
-        outbox: &mut Outbox,
+        outbox: &mut RelayOutbox,
     ) {
         match done {
             SurveyDone::Answered(answer) => outbox.push_back(answer),
@@ -275,7 +277,7 @@ impl Surveys {
 
     pub(crate) fn report(
         &mut self,
-        (of, findings, is_current): (GroupId, Findings, bool),
+        (of, findings, is_current): (GroupId, SurveyResults, bool),
         caller: Sender<PlacementReport>,
         catalog: &CatalogCopy,
     ) {
@@ -292,7 +294,7 @@ impl Surveys {
 
 /// Returns the placed replicas that run on this host, and those that have failed.
 pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &GroupsView) -> Vec<LocalParts> {
-    let describe = |(mark, it): (&Mark, &RunningGroup)| {
+    let describe = |(mark, it): (&ReplicaMark, &RunningGroup)| {
         let (replica, status) = (Arc::clone(&it.applier.replica), Arc::clone(&it.status));
         (mark.info(it.id()), it.is_leader(), Some(replica), status)
     };

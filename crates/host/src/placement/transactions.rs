@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use self::latches::Latches;
 use super::reconciler::Reconciler;
-use super::relay::Outbox;
+use super::relay::RelayOutbox;
 use super::server::send_results;
 use super::transactional::{Evaluate, Evaluation, Keys};
 use crate::error::MAX_WRITE_BYTES;
@@ -42,7 +42,7 @@ const UNREGISTERED: &str = "its program must register the kind with `transaction
 const TOO_SLOW: &str = "it takes longer than four election timeouts. Use smaller transactions";
 
 /// A job that has not reported yet.
-struct Running {
+struct RunningEvaluation {
     requests: Vec<RequestId>,
     /// The number of the evaluations that it has begun.
     begun: Arc<AtomicUsize>,
@@ -68,12 +68,12 @@ struct Table {
     latches: Latches<RequestId>,
     /// No caller waits for the requests with lower numbers.
     oldest: BTreeMap<Origin, u64>,
-    job: Option<Running>,
+    job: Option<RunningEvaluation>,
     request_bytes: usize,
     entry_bytes: usize,
 }
 
-enum Attempt {
+enum EvaluationOutcome {
     Done(Evaluation),
     NeedsAllLatches,
     /// The state machine cannot be read before it has applied this entry.
@@ -86,7 +86,7 @@ enum Attempt {
 pub(crate) struct Evaluated {
     group: GroupId,
     period: Period,
-    attempts: Vec<(RequestId, Attempt)>,
+    attempts: Vec<(RequestId, EvaluationOutcome)>,
 }
 
 #[derive(Default)]
@@ -185,7 +185,7 @@ impl Transactions {
         &mut self,
         done: Evaluated,
         groups: &mut Groups,
-        outbox: &mut Outbox,
+        outbox: &mut RelayOutbox,
     ) -> Option<()> {
         groups.touch(done.group)?.note_answers();
         let table = self
@@ -200,26 +200,28 @@ impl Transactions {
             }
             let transaction = table.open.get_mut(&id).expect("it has no entry yet");
             match attempt {
-                Attempt::Done(it) if it.command.is_none() && planted!(RefusalUnlogged) => {
+                EvaluationOutcome::Done(it)
+                    if it.command.is_none() && planted!(RefusalUnlogged) =>
+                {
                     table.remove(id);
                     unlogged.push(Applied {
                         id,
                         result: Some(mark_applied(&it.response)),
                     });
                 }
-                Attempt::Done(it) => {
+                EvaluationOutcome::Done(it) => {
                     table.log(id, &it, group);
                     planted!(LatchReleasedEarly => table.latches.release(id));
                 }
-                Attempt::NeedsAllLatches => {
+                EvaluationOutcome::NeedsAllLatches => {
                     table.latches.release(id);
                     table.latches.request(id, Keys::all());
                 }
-                Attempt::Unreadable(after) => {
+                EvaluationOutcome::Unreadable(after) => {
                     transaction.after = after;
                     again.push(id);
                 }
-                Attempt::Skipped => again.push(id),
+                EvaluationOutcome::Skipped => again.push(id),
             }
         }
         again
@@ -276,17 +278,21 @@ impl Table {
     }
 
     fn finish(&mut self, id: RequestId) {
-        if self
-            .open
-            .get(&id)
-            .is_some_and(|it| it.entry_bytes.is_some())
-        {
-            self.remove(id);
+        if let Entry::Occupied(open) = self.open.entry(id) {
+            if open.get().entry_bytes.is_some() {
+                let transaction = open.remove();
+                self.release(id, &transaction);
+            }
         }
     }
 
     fn remove(&mut self, id: RequestId) {
         let transaction = self.open.remove(&id).expect("it has its latches");
+        self.release(id, &transaction);
+    }
+
+    /// Frees the memory and the latches of a transaction that has ended.
+    fn release(&mut self, id: RequestId, transaction: &Transaction) {
         self.entry_bytes -= transaction.entry_bytes.unwrap_or(0);
         self.request_bytes -= WRITE_BYTES + transaction.request.content().len();
         self.latches.release(id);
@@ -324,7 +330,7 @@ impl Table {
         due.first()?;
         self.latches.granted.drain(..due.len());
         let begun = Arc::new(AtomicUsize::new(0));
-        self.job = Some(Running {
+        self.job = Some(RunningEvaluation {
             requests: due.iter().map(|it| it.id).collect(),
             begun: Arc::clone(&begun),
             ticks: 0,
@@ -340,11 +346,12 @@ impl Table {
         let (group, period) = (group.id(), self.period);
         Some(TypedJob::new(Queue::Apply(group.0), move |worker| {
             let (end, mut bytes) = ((worker.now)() + EVALUATION_TIME, 0);
-            let mut attempts = Vec::from_iter(due.iter().map(|it| (it.id, Attempt::Skipped)));
+            let mut attempts =
+                Vec::from_iter(due.iter().map(|it| (it.id, EvaluationOutcome::Skipped)));
             for (request, (_, attempt)) in due.iter().zip(&mut attempts) {
                 begun.fetch_add(1, Relaxed);
                 *attempt = evaluator.attempt(request);
-                if let Attempt::Done(it) = attempt {
+                if let EvaluationOutcome::Done(it) = attempt {
                     bytes += it.response.len() + it.command.as_ref().map_or(0, Bytes::len);
                 }
                 if bytes >= MAX_WRITE_BYTES || (worker.now)() >= end {
@@ -370,23 +377,24 @@ struct Evaluator {
 }
 
 impl Evaluator {
-    fn attempt(&self, request: &TransactionRequest) -> Attempt {
+    fn attempt(&self, request: &TransactionRequest) -> EvaluationOutcome {
         if self.applier.replica.has_result(request.id) {
             // The entry of a duplicate only makes the leader send the first result again.
-            return Attempt::Done(Evaluation::failure("it is a duplicate"));
+            return EvaluationOutcome::Done(Evaluation::failure("it is a duplicate"));
         }
         let Some(evaluate) = self.evaluate else {
-            return Attempt::Done(Evaluation::failure(UNREGISTERED));
+            return EvaluationOutcome::Done(Evaluation::failure(UNREGISTERED));
         };
-        let mut attempt = Attempt::Unreadable(self.applied.next());
+        let mut attempt = EvaluationOutcome::Unreadable(self.applied.next());
         self.applier
             .replica
             .inspect_in(self.period, &mut |machine| {
                 attempt = match guarded(|| {
                     evaluate(machine, request.content(), self.has_all_latches)
                 }) {
-                    Ok(evaluation) => evaluation.map_or(Attempt::NeedsAllLatches, Attempt::Done),
-                    Err(error) => Attempt::Done(Evaluation::failure(&error.to_string())),
+                    Ok(evaluation) => evaluation
+                        .map_or(EvaluationOutcome::NeedsAllLatches, EvaluationOutcome::Done),
+                    Err(error) => EvaluationOutcome::Done(Evaluation::failure(&error.to_string())),
                 }
             });
         attempt

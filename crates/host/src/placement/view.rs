@@ -1,23 +1,24 @@
 //! What one host knows when it makes a decision: its copy of the catalog, and the condition of the other hosts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Loads, Profile};
-use super::health::Health;
+use super::health::PlacementHealth;
 use super::record::Record;
 use crate::group::RunningGroup;
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
 use crate::settings::zone_key;
 use crate::situations::situation;
+use crate::small::SortedMap;
 use crate::storage::Reach;
 
 #[derive(Clone, Default)]
 pub(crate) struct ClusterView {
     pub(crate) catalog: Catalog,
-    pub(crate) health: Health,
+    pub(crate) health: PlacementHealth,
     /// The decisions of this host that the catalog does not contain yet.
     pub(super) planned: Loads,
 }
@@ -249,10 +250,10 @@ impl ClusterView {
 
 /// The answers to a survey.
 #[derive(Default)]
-pub(crate) struct Findings {
+pub(crate) struct SurveyResults {
     pub(super) sightings: Vec<Sighting>,
     /// The replicas of each group that make no progress.
-    pub(super) stalled: BTreeMap<GroupId, Vec<ReplicaId>>,
+    pub(super) stalled: SortedMap<GroupId, Vec<ReplicaId>>,
 }
 
 /// What a running replica reports about its group.

@@ -7,7 +7,7 @@ mod changing;
 mod knowing;
 mod pausing;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
@@ -19,20 +19,21 @@ use tokio::sync::oneshot::Sender;
 use self::changing::Changing;
 pub(crate) use self::knowing::describe_cluster;
 use self::pausing::Pauses;
-use super::copies::Fetch;
+use super::copies::ServedCopy;
 use super::inventory::Disk;
 use super::protocol::{
-    AddressedRequest, CopyRequest, Failure, Inventory, Outcome, Pausing, Positions, Reply, Request,
-    SessionId, Step, decode_outcome, encode, failed,
+    AddressedRequest, CopyRequest, Failure, Inventory, Outcome, Pausing, Positions,
+    RecoveryRequest, RecoveryStep, Reply, SessionId, decode_outcome, encode, failed,
 };
 use crate::clock::Tick;
 use crate::cluster::roll_calls::{RollCalls, Ticket};
 use crate::group::{Groups, GroupsView, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
 use crate::log::{Batch, GroupId};
-use crate::membership::{CATALOG, FIRST_GROUP, Fence, Liveness, Member};
+use crate::membership::{CATALOG, FIRST_GROUP, HostFence, Liveness, Member};
 use crate::placement::Reconciler;
-use crate::service::format::decode_own;
+use crate::service::own_types::decode_own;
+use crate::small::SortedMap;
 use crate::status::State;
 use crate::storage::{RequestNumber, Storage};
 use crate::transport::{Link, NoReply, Transport, report_undecodable};
@@ -45,7 +46,7 @@ pub(crate) enum RecoveryCall {
 }
 
 /// The replicas of this host, which a recovery describes and changes.
-pub(crate) struct Replicas<'a> {
+pub(crate) struct LocalReplicas<'a> {
     pub(crate) groups: &'a mut Groups,
     pub(crate) life_cycle: &'a mut LifeCycle,
     pub(crate) storage: &'a mut Storage,
@@ -56,47 +57,47 @@ pub(crate) struct Replicas<'a> {
 pub(crate) enum Errand {
     Survey(Option<GroupId>),
     Positions(Pausing),
-    Change(Option<Fence>, Vec<Step>),
+    Change(Option<HostFence>, Vec<RecoveryStep>),
 }
 
 /// The result of a job for the request with this number.
-pub(crate) struct AgentDone(RequestNumber, Finding);
+pub(crate) struct AgentDone(RequestNumber, AgentJobResult);
 
-enum Finding {
+enum AgentJobResult {
     Read(Outcome),
     /// The changes for closed replicas.
-    Prepared(Vec<(Step, Result<Batch, Failure>)>),
+    Prepared(Vec<(RecoveryStep, Result<Batch, Failure>)>),
 }
 
-type SharedFetch = Arc<Mutex<Option<Fetch>>>;
+type SharedFetch = Arc<Mutex<Option<ServedCopy>>>;
 
-enum Asker {
+enum Requester {
     Other(Link),
     Own(Ticket),
 }
 
 #[derive(Default)]
 pub(crate) struct Agent {
-    inbox: VecDeque<(Asker, Request)>,
+    inbox: VecDeque<(Requester, RecoveryRequest)>,
     outbox: Vec<(Link, Outcome)>,
     /// The requests that this host serves, by their numbers.
-    askers: BTreeMap<RequestNumber, Asker>,
-    changes: BTreeMap<RequestNumber, Changing>,
+    askers: SortedMap<RequestNumber, Requester>,
+    changes: SortedMap<RequestNumber, Changing>,
     requests: u64,
     /// The requests that this host has sent, and their links.
-    calls: RollCalls<(Option<Member>, Request), Outcome, Sender<Vec<Outcome>>>,
-    sent: BTreeMap<Link, Ticket>,
+    calls: RollCalls<(Option<Member>, RecoveryRequest), Outcome, Sender<Vec<Outcome>>>,
+    sent: SortedMap<Link, Ticket>,
     /// Each pause, with the tick at which it ends.
     pauses: Vec<(Tick, Sender<()>)>,
     /// The state that each caller is fetching, by its session, and the tick at which it is given up.
-    fetches: BTreeMap<SessionId, (SharedFetch, Tick)>,
+    fetches: SortedMap<SessionId, (SharedFetch, Tick)>,
     pub(crate) backups: Pauses,
     /// The index from which the catalog is usable again, after a change has emptied its copy.
     pub(crate) emptied_catalog: Option<u64>,
     pub(crate) jobs: Jobs<AgentDone>,
 }
 
-impl Replicas<'_> {
+impl LocalReplicas<'_> {
     fn disk(&self) -> Disk {
         Disk {
             me: self.storage.me(),
@@ -135,7 +136,9 @@ impl Agent {
                     let is_of_backup = member.is_none()
                         && matches!(
                             request,
-                            Request::Positions(_) | Request::Copies(..) | Request::State(..)
+                            RecoveryRequest::Positions(_)
+                                | RecoveryRequest::Copies(..)
+                                | RecoveryRequest::State(..)
                         );
                     let link = match is_of_backup {
                         true => transport.ask_again(to, &encode(&request)),
@@ -143,7 +146,7 @@ impl Agent {
                     };
                     self.sent.insert(link, ticket);
                 }
-                None => self.inbox.push_back((Asker::Own(ticket), request)),
+                None => self.inbox.push_back((Requester::Own(ticket), request)),
             }
         }
         self.answer_callers();
@@ -171,7 +174,7 @@ impl Agent {
 
     pub(crate) fn asked(&mut self, link: Link, request: &[u8]) {
         match decode_own(request) {
-            Ok(request) => self.inbox.push_back((Asker::Other(link), request)),
+            Ok(request) => self.inbox.push_back((Requester::Other(link), request)),
             Err(_) => {
                 report_undecodable("request", None);
                 self.outbox.push((link, Err(Failure::OldRelease)));
@@ -183,7 +186,7 @@ impl Agent {
     pub(crate) fn next_errand(
         &mut self,
         has_cluster: bool,
-        host: &Replicas<'_>,
+        host: &LocalReplicas<'_>,
     ) -> Option<(RequestNumber, Errand)> {
         loop {
             let (asker, request) = self.inbox.pop_front()?;
@@ -201,8 +204,8 @@ impl Agent {
     fn serve(
         &mut self,
         number: RequestNumber,
-        request: Request,
-        host: &Replicas<'_>,
+        request: RecoveryRequest,
+        host: &LocalReplicas<'_>,
     ) -> Option<Errand> {
         let disk = host.disk();
         let open = |id| {
@@ -211,17 +214,21 @@ impl Agent {
                 .map(|it| Arc::clone(&it.applier.replica))
         };
         let read: Box<dyn FnOnce() -> Outcome + Send> = match request {
-            Request::Catalog => {
+            RecoveryRequest::Catalog => {
                 let catalog = open(CATALOG);
                 Box::new(move || disk.catalog(catalog.as_ref()))
             }
-            Request::Entries(id, after) => Box::new(move || disk.entries(id, LogIndex(after))),
-            Request::File(name, offset) => Box::new(move || disk.piece_of_file(&name, offset)),
-            Request::State(session, id, piece) => {
+            RecoveryRequest::Entries(id, after) => {
+                Box::new(move || disk.entries(id, LogIndex(after)))
+            }
+            RecoveryRequest::File(name, offset) => {
+                Box::new(move || disk.piece_of_file(&name, offset))
+            }
+            RecoveryRequest::State(session, id, piece) => {
                 let (fetch, replica) = (self.fetch(session, host.groups), open(id));
                 Box::new(move || disk.piece_of_state(&mut fetch.lock(), (id, piece), replica))
             }
-            Request::Copies(session, wanted) => {
+            RecoveryRequest::Copies(session, wanted) => {
                 // The read of a state would wait for a state machine that hangs.
                 let working = |it: &CopyRequest| {
                     host.groups
@@ -236,9 +243,9 @@ impl Agent {
                 let fetch = self.fetch(session, host.groups);
                 Box::new(move || Ok(Reply::Copies(disk.copies(&mut fetch.lock(), wanted))))
             }
-            Request::Survey(only) => return Some(Errand::Survey(only)),
-            Request::Positions(pausing) => return Some(Errand::Positions(pausing)),
-            Request::Change(fence, steps) => return Some(Errand::Change(fence, steps)),
+            RecoveryRequest::Survey(only) => return Some(Errand::Survey(only)),
+            RecoveryRequest::Positions(pausing) => return Some(Errand::Positions(pausing)),
+            RecoveryRequest::Change(fence, steps) => return Some(Errand::Change(fence, steps)),
         };
         self.read(number, read);
         None
@@ -246,7 +253,7 @@ impl Agent {
 
     fn read(&mut self, number: RequestNumber, read: Box<dyn FnOnce() -> Outcome + Send>) {
         self.jobs.push(TypedJob::background(move || {
-            Some(AgentDone(number, Finding::Read(read())))
+            Some(AgentDone(number, AgentJobResult::Read(read())))
         }));
     }
 
@@ -256,7 +263,7 @@ impl Agent {
         number: RequestNumber,
         only: Option<GroupId>,
         cluster: Inventory,
-        host: &Replicas<'_>,
+        host: &LocalReplicas<'_>,
     ) {
         let (knowledge, disk) = (host.knowledge(cluster, only), host.disk());
         self.read(
@@ -271,7 +278,7 @@ impl Agent {
         pausing: Pausing,
         nonce: u64,
         hosts: &Liveness,
-        host: &Replicas<'_>,
+        host: &LocalReplicas<'_>,
     ) {
         let positions = Positions {
             nonce,
@@ -285,10 +292,10 @@ impl Agent {
     pub(crate) fn change(
         &mut self,
         number: RequestNumber,
-        (fence, steps): (Option<Fence>, Vec<Step>),
+        (fence, steps): (Option<HostFence>, Vec<RecoveryStep>),
         hosts: &Liveness,
         transport: &mut Transport,
-        host: &mut Replicas<'_>,
+        host: &mut LocalReplicas<'_>,
     ) {
         match fence.map_or(Ok(()), |it| host.accept(it, hosts, transport)) {
             Ok(()) => drop(
@@ -314,14 +321,14 @@ impl Agent {
 
     fn answer(&mut self, number: RequestNumber, outcome: Outcome) {
         match self.askers.remove(&number) {
-            Some(Asker::Other(link)) => self.outbox.push((link, outcome)),
-            Some(Asker::Own(ticket)) => self.collect(ticket, outcome),
+            Some(Requester::Other(link)) => self.outbox.push((link, outcome)),
+            Some(Requester::Own(ticket)) => self.collect(ticket, outcome),
             None => {}
         }
     }
 
     /// Takes the next steps of a change, unless it waits for the log or for a job.
-    fn advance(&mut self, number: RequestNumber, host: &mut Replicas<'_>) {
+    fn advance(&mut self, number: RequestNumber, host: &mut LocalReplicas<'_>) {
         let outcome = self
             .changes
             .get_mut(&number)
@@ -334,22 +341,26 @@ impl Agent {
     }
 
     /// Continues a request whose changes have become durable.
-    pub(crate) fn written(&mut self, number: RequestNumber, host: &mut Replicas<'_>) {
+    pub(crate) fn written(&mut self, number: RequestNumber, host: &mut LocalReplicas<'_>) {
         self.changes.get_mut(&number).map(Changing::written);
         self.advance(number, host);
     }
 
-    pub(crate) fn done(&mut self, AgentDone(number, finding): AgentDone, host: &mut Replicas<'_>) {
+    pub(crate) fn done(
+        &mut self,
+        AgentDone(number, finding): AgentDone,
+        host: &mut LocalReplicas<'_>,
+    ) {
         match (finding, self.changes.get_mut(&number)) {
-            (Finding::Read(outcome), _) => self.answer(number, outcome),
-            (Finding::Prepared(batches), Some(changing)) => {
+            (AgentJobResult::Read(outcome), _) => self.answer(number, outcome),
+            (AgentJobResult::Prepared(batches), Some(changing)) => {
                 self.emptied_catalog = changing.prepared(number, batches, host)
             }
-            (Finding::Prepared(_), None) => {}
+            (AgentJobResult::Prepared(_), None) => {}
         }
     }
 
-    pub(crate) fn tick(&mut self, host: &mut Replicas<'_>) {
+    pub(crate) fn tick(&mut self, host: &mut LocalReplicas<'_>) {
         let now = host.groups.now();
         let (over, others): (Vec<_>, _) = mem::take(&mut self.pauses)
             .into_iter()

@@ -4,7 +4,7 @@ use almadia::{AppendEntries, Entry, LogId, LogIndex, Payload, Term};
 use bytes::{Bytes, BytesMut};
 
 use super::inventory::Disk;
-use super::protocol::{Action, Failure, Step, decode_entries, failed};
+use super::protocol::{Action, Failure, RecoveryStep, decode_entries, failed};
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::ReplicaBackup;
@@ -19,7 +19,7 @@ pub(super) fn last_entry(log: &GroupLog<AnyFiles>) -> Result<LogId, Failure> {
     Ok(LogId::new(log.term(index).map_err(failed)?.0, index.0))
 }
 
-impl Step {
+impl RecoveryStep {
     pub(super) const fn id(&self) -> GroupId {
         self.group
     }
@@ -72,7 +72,7 @@ impl Step {
 
 impl Disk {
     /// Takes a step with a closed replica. `hold` is its current one.
-    pub(super) fn change(&self, step: &Step, hold: Option<Hold>) -> Result<Batch, Failure> {
+    pub(super) fn change(&self, step: &RecoveryStep, hold: Option<Hold>) -> Result<Batch, Failure> {
         let (log, mut batch) = (self.log.other(step.id()), Batch::default());
         let hold = step.check(hold, log.hard_state().current_term)?;
         if let Some(entries) = step.entries(last_entry(&log)?)? {

@@ -24,14 +24,14 @@ pub(crate) const fn is_last_piece(piece: &[u8]) -> bool {
 }
 
 /// A state that another host fetches piece by piece.
-pub(super) struct Fetch {
+pub(super) struct ServedCopy {
     /// The group, and the number of the next piece.
     next: (GroupId, u64),
     position: Bytes,
     content: Box<dyn Read + Send>,
 }
 
-type State = (Snapshot, Box<dyn Read + Send>);
+type CopiedState = (Snapshot, Box<dyn Read + Send>);
 
 fn data(bytes: impl Into<Bytes>) -> Reply {
     Reply::Data(Bytes::new(), bytes.into())
@@ -43,7 +43,7 @@ impl Disk {
         &self,
         id: GroupId,
         open: Option<Arc<dyn AnyReplica>>,
-    ) -> Result<Option<State>, Failure> {
+    ) -> Result<Option<CopiedState>, Failure> {
         let (start, copy) = (self.log.other(id).begins_after(), open.map(|it| it.copy()));
         let error = match copy {
             Some(Ok(copy)) => return Ok(Some(copy)),
@@ -69,7 +69,7 @@ impl Disk {
 
     pub(super) fn piece_of_state(
         &self,
-        fetch: &mut Option<Fetch>,
+        fetch: &mut Option<ServedCopy>,
         next: (GroupId, u64),
         open: Option<Arc<dyn AnyReplica>>,
     ) -> Outcome {
@@ -78,7 +78,7 @@ impl Disk {
                 let (position, content) = self
                     .state(next.0, open)?
                     .ok_or_else(|| failed("it has no state"))?;
-                Fetch {
+                ServedCopy {
                     next,
                     position: position.encode(),
                     content,
@@ -102,7 +102,7 @@ impl Disk {
     /// Returns the data of the first groups, until it has about the size of one piece. Only an open replica has data.
     pub(super) fn copies(
         &self,
-        fetch: &mut Option<Fetch>,
+        fetch: &mut Option<ServedCopy>,
         wanted: Vec<(CopyRequest, Option<Arc<dyn AnyReplica>>)>,
     ) -> Vec<Copied> {
         let (mut copies, mut bytes) = (Vec::new(), 0);

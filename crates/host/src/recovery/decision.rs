@@ -1,26 +1,27 @@
 //! Which groups need a recovery, and with which copy each of them continues. These are pure functions of the inventories.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::protocol::{Inventory, Lineup, StoredReplica};
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, HostId, RESERVED, ReplicaId, era_of};
 use crate::placement::{Catalog, Record};
+use crate::small::SortedMap;
 use crate::storage::Reach;
 
 /// The inventory of each remaining host.
-pub(super) type Inventories = BTreeMap<HostId, Inventory>;
+pub(super) type Inventories = SortedMap<HostId, Inventory>;
 
 #[derive(Debug)]
-pub(super) enum Fate {
+pub(super) enum GroupFate {
     Unaffected,
-    Continues(Box<Choice>),
+    Continues(Box<ChosenCopy>),
     /// No remaining host has a readable copy. These hosts have damaged ones.
     NoCopy(Vec<HostId>),
 }
 
 #[derive(Debug)]
-pub(super) struct Choice {
+pub(super) struct ChosenCopy {
     /// The replica that becomes the only voter.
     pub(super) survivor: StoredReplica,
     /// The replica with the latest log. The survivor first gets the entries that it lacks.
@@ -29,7 +30,7 @@ pub(super) struct Choice {
 
 /// What a recovery knows about one group.
 #[derive(Default)]
-pub(super) struct Case<'a> {
+pub(super) struct GroupCase<'a> {
     pub(super) copies: Vec<&'a StoredReplica>,
     /// Whether the catalog decides about the replicas, and its record if it still has one.
     pub(super) is_placed: bool,
@@ -62,7 +63,7 @@ impl StoredReplica {
     }
 }
 
-impl<'a> Case<'a> {
+impl<'a> GroupCase<'a> {
     pub(super) fn with_logs(&self) -> Vec<&'a StoredReplica> {
         self.copies
             .iter()
@@ -153,7 +154,7 @@ impl<'a> Case<'a> {
     }
 
     /// Chooses the copy with which the group continues. `gatherer` is the host that has to get all data.
-    pub(super) fn choose(&self, may_be_empty: bool, gatherer: Option<HostId>) -> Fate {
+    pub(super) fn choose(&self, may_be_empty: bool, gatherer: Option<HostId>) -> GroupFate {
         let (bygone, current) = self
             .with_logs()
             .into_iter()
@@ -163,8 +164,8 @@ impl<'a> Case<'a> {
             .find_map(|logs| self.choose_among(logs, may_be_empty, gatherer));
         let damaged = self.copies.iter().filter(|it| !it.is_readable());
         choice.map_or_else(
-            || Fate::NoCopy(damaged.map(|it| it.host).collect()),
-            |it| Fate::Continues(Box::new(it)),
+            || GroupFate::NoCopy(damaged.map(|it| it.host).collect()),
+            |it| GroupFate::Continues(Box::new(it)),
         )
     }
 
@@ -173,7 +174,7 @@ impl<'a> Case<'a> {
         mut logs: Vec<&StoredReplica>,
         may_be_empty: bool,
         gatherer: Option<HostId>,
-    ) -> Option<Choice> {
+    ) -> Option<ChosenCopy> {
         if planted!(RecoveryAlone) {
             logs.truncate(1);
         }
@@ -187,7 +188,7 @@ impl<'a> Case<'a> {
                 let committed = logs.iter().map(|it| it.reach.committed).max().unwrap_or(0);
                 donor.reach.committed = donor.reach.committed.max(committed.min(donor.reach.index));
                 let survivor = survivor.clone();
-                return Some(Choice { survivor, donor });
+                return Some(ChosenCopy { survivor, donor });
             }
             logs.retain(|it| it.host != donor.host);
         }
@@ -222,11 +223,11 @@ impl<'a> Case<'a> {
 }
 
 /// Returns the copies of one group on all hosts.
-pub(super) fn case_of(group: GroupId, hosts: &Inventories) -> Case<'_> {
+pub(super) fn case_of(group: GroupId, hosts: &Inventories) -> GroupCase<'_> {
     let all = hosts.values().flat_map(|it| &it.replicas);
-    Case {
+    GroupCase {
         copies: all.filter(|it| it.group() == group).collect(),
-        ..Case::default()
+        ..GroupCase::default()
     }
 }
 
@@ -234,8 +235,8 @@ pub(super) fn case_of(group: GroupId, hosts: &Inventories) -> Case<'_> {
 pub(super) fn cases<'a>(
     hosts: &'a Inventories,
     catalog: &'a Catalog,
-) -> BTreeMap<GroupId, Case<'a>> {
-    let mut cases: BTreeMap<GroupId, Case<'_>> = BTreeMap::new();
+) -> SortedMap<GroupId, GroupCase<'a>> {
+    let mut cases: SortedMap<GroupId, GroupCase<'_>> = SortedMap::new();
     for (id, record) in catalog.groups() {
         let case = cases.entry(id).or_default();
         (case.is_placed, case.record) = (true, Some(record));
@@ -273,19 +274,19 @@ pub(super) fn cases<'a>(
 /// Decides about all groups. With a `gatherer`, all of them continue on this host, because the others may be emptied.
 pub(super) fn decide(
     hosts: &Inventories,
-    cases: &BTreeMap<GroupId, Case<'_>>,
+    cases: &SortedMap<GroupId, GroupCase<'_>>,
     gatherer: Option<HostId>,
-) -> BTreeMap<GroupId, Fate> {
-    let judge = |id: GroupId, case: &Case<'_>, is_forced: bool| {
+) -> SortedMap<GroupId, GroupFate> {
+    let judge = |id: GroupId, case: &GroupCase<'_>, is_forced: bool| {
         let is_affected = case.is_affected(hosts);
         // With a majority, a group without entries has never committed any.
         let is_new = case.record.is_some_and(|it| it.seed.is_none()) && case.has_majority(hosts);
         match is_affected || is_forced || gatherer.is_some() {
             true => case.choose(id == FIRST_GROUP || id == CATALOG || is_new, gatherer),
-            false => Fate::Unaffected,
+            false => GroupFate::Unaffected,
         }
     };
-    let mut fates: BTreeMap<GroupId, Fate> = cases
+    let mut fates: SortedMap<GroupId, GroupFate> = cases
         .iter()
         .map(|(&id, case)| (id, judge(id, case, false)))
         .collect();
@@ -298,37 +299,37 @@ pub(super) fn decide(
         .filter_map(|id| Some((id, cases.get(&id)?)))
     {
         let fate = match judge(id, case, is_forced) {
-            Fate::NoCopy(_) if id == CATALOG => empty_catalog(case, gatherer),
-            fate @ (Fate::Unaffected | Fate::Continues(_) | Fate::NoCopy(_)) => fate,
+            GroupFate::NoCopy(_) if id == CATALOG => empty_catalog(case, gatherer),
+            fate @ (GroupFate::Unaffected | GroupFate::Continues(_) | GroupFate::NoCopy(_)) => fate,
         };
-        is_forced = !matches!(fate, Fate::Unaffected);
+        is_forced = !matches!(fate, GroupFate::Unaffected);
         fates.insert(id, fate);
     }
     fates
 }
 
 /// Returns whether a group on all hosts has no data, and begins again when it is opened.
-pub(super) fn is_forgotten(id: GroupId, case: &Case<'_>, fate: &Fate) -> bool {
+pub(super) fn is_forgotten(id: GroupId, case: &GroupCase<'_>, fate: &GroupFate) -> bool {
     !case.is_placed
         && id > FIRST_GROUP
         && !RESERVED.contains(&id)
-        && matches!(fate, Fate::NoCopy(damaged) if damaged.is_empty())
+        && matches!(fate, GroupFate::NoCopy(damaged) if damaged.is_empty())
 }
 
 /// If all copies of the catalog are damaged, it begins again with the groups that the hosts have.
-fn empty_catalog(case: &Case<'_>, gatherer: Option<HostId>) -> Fate {
+fn empty_catalog(case: &GroupCase<'_>, gatherer: Option<HostId>) -> GroupFate {
     let Some(&copy) = case
         .copies
         .iter()
         .max_by_key(|it| gatherer == Some(it.host))
     else {
-        return Fate::NoCopy(Vec::new());
+        return GroupFate::NoCopy(Vec::new());
     };
     let blank = StoredReplica {
         reach: Reach::nothing(CATALOG.0),
         ..copy.clone()
     };
-    Fate::Continues(Box::new(Choice {
+    GroupFate::Continues(Box::new(ChosenCopy {
         survivor: blank.clone(),
         donor: blank,
     }))

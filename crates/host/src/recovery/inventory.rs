@@ -1,6 +1,6 @@
 //! Reads what a host has stored. This changes nothing, and needs no state machine.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use almadia::{ConfState, LogIndex, Membership, NodeId, Payload, Snapshot, StorageError};
@@ -12,6 +12,7 @@ use crate::log::{GroupId, GroupLog};
 use crate::machine::{child_in, first_voters, reset_in};
 use crate::membership::{FIRST_GROUP, HostId, Members, ReplicaId, era_of};
 use crate::placement::read_mark;
+use crate::small::SortedMap;
 use crate::snapshots::Snapshots;
 use crate::storage::{
     GroupStorage, Reach, entries_from, is_temporary, is_to_recover, read_acted, read_diverged,
@@ -27,7 +28,7 @@ pub(super) struct Disk {
 }
 
 /// What an open replica knows beyond its files.
-pub(super) struct Open {
+pub(super) struct OpenReplica {
     /// The members after the entry at this index.
     pub(super) members: (LogIndex, ConfState),
     pub(super) commit: LogIndex,
@@ -41,9 +42,9 @@ pub(super) struct Open {
 pub(super) struct Knowledge {
     /// Everything that does not come from the files.
     pub(super) inventory: Inventory,
-    pub(super) open: BTreeMap<GroupId, Open>,
+    pub(super) open: SortedMap<GroupId, OpenReplica>,
     /// The groups on all hosts with their first voters, even if they have no data here.
-    pub(super) listed: BTreeMap<GroupId, Bytes>,
+    pub(super) listed: SortedMap<GroupId, Bytes>,
     /// The groups whose data is being removed.
     pub(super) leaving: BTreeSet<GroupId>,
     /// The groups whose last opening has needed a damaged snapshot.
@@ -157,7 +158,7 @@ impl Disk {
             .map(|it| (it.last_included.index, it.conf_state.clone()))
             .max_by_key(|it| it.0);
         // A Raft node gets the members of a snapshot only when its state machine has restored it.
-        let has_restored = |it: &&Open| {
+        let has_restored = |it: &&OpenReplica| {
             snapshot
                 .iter()
                 .all(|file| file.last_included.index <= it.applied)

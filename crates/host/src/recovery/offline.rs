@@ -15,10 +15,10 @@ use almadia_proto::Decode;
 
 use self::stopped::Stopped;
 use super::copies::{PIECE_BYTES, is_last_piece};
-use super::decision::{Fate, case_of};
+use super::decision::{GroupFate, case_of};
 use super::plan::RecoveryOutcome;
-use super::procedure::{LogCopy, Recovery, Steps};
-use super::protocol::{Action, Hosts, Request, SessionId, StoredReplica};
+use super::procedure::{LogCopy, Recovery, StepsByHost};
+use super::protocol::{Action, HostClient, RecoveryRequest, SessionId, StoredReplica};
 use super::survey::{Lost, Survey};
 use crate::cluster::Network;
 use crate::error::OpenError;
@@ -27,7 +27,7 @@ use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId};
 use crate::machine::Machine;
 use crate::membership::{CATALOG, FIRST_GROUP};
-use crate::placement::{Mark, write_mark};
+use crate::placement::{ReplicaMark, write_mark};
 use crate::settings::Settings;
 use crate::storage::group::write;
 use crate::storage::pieces::Joined;
@@ -169,7 +169,8 @@ impl Offline<'_, '_> {
         let (sources, host) = (self.sources(), &self.survey.hosts);
         // Only the host of a parent can still copy the child of its split.
         let is_uncopied = |id: &GroupId| {
-            self.catalog.get(*id).is_some() && matches!(self.fates.get(id), Some(Fate::NoCopy(_)))
+            self.catalog.get(*id).is_some()
+                && matches!(self.fates.get(id), Some(GroupFate::NoCopy(_)))
         };
         let is_needed = |it: &&StoredReplica| !it.can_send || it.children.iter().any(is_uncopied);
         if let Some(source) = sources.iter().find(is_needed) {
@@ -268,7 +269,7 @@ impl Offline<'_, '_> {
             write_mark(
                 batch,
                 source.group(),
-                &Mark {
+                &ReplicaMark {
                     replica,
                     name,
                     kind,
@@ -284,8 +285,10 @@ impl Offline<'_, '_> {
             source.host,
             SessionId(self.survey.hosts.me().0),
         );
-        let (position, first) =
-            complete(self.survey.read(host, Request::State(session, group, 0)))?;
+        let (position, first) = complete(
+            self.survey
+                .read(host, RecoveryRequest::State(session, group, 0)),
+        )?;
         let snapshot = Snapshot::decode(position)
             .map_err(|_| RecoveryError::NeedsUpgrade(self.survey.name(host)))?;
         let (snapshots, mut number) = (self.survey.hosts.disk.snapshots.clone(), 0);
@@ -295,7 +298,7 @@ impl Offline<'_, '_> {
             number += 1;
             let piece = complete(
                 self.survey
-                    .read(host, Request::State(session, group, number)),
+                    .read(host, RecoveryRequest::State(session, group, number)),
             );
             let piece = piece.map(|it| it.1);
             Some(piece.map_err(|it| io::Error::other(failure.insert(it).to_string())))
@@ -316,10 +319,12 @@ impl Offline<'_, '_> {
         complete(self.fence())?;
         complete(self.prepare())?;
         let acted = match self.fates.get(&CATALOG) {
-            Some(Fate::Continues(choice)) => {
+            Some(GroupFate::Continues(choice)) => {
                 choice.donor.reach.index + 1 + self.amendments().len() as u64
             }
-            Some(Fate::Unaffected | Fate::NoCopy(_)) | None => return Ok(complete(self.finish())?),
+            Some(GroupFate::Unaffected | GroupFate::NoCopy(_)) | None => {
+                return Ok(complete(self.finish())?);
+            }
         };
         // After its start, the host must not act on the catalog before that contains the recovery.
         self.store_acted(acted.max(self.survey.inventories[&me].acted))?;
@@ -335,7 +340,7 @@ impl Offline<'_, '_> {
 
     /// Lets the other hosts set their damaged replicas aside, and copies all such files.
     fn gather_damaged(&mut self) -> Result<(), OpenError> {
-        let (me, mut steps) = (self.survey.hosts.me(), Steps::new());
+        let (me, mut steps) = (self.survey.hosts.me(), StepsByHost::new());
         let all = self.survey.inventories.values().flat_map(|it| &it.replicas);
         for copy in all
             .filter(|it| it.host != me && !it.is_readable() && self.holds.contains_key(&it.group()))
@@ -365,7 +370,10 @@ impl Offline<'_, '_> {
         {
             let snapshots = self.survey.hosts.disk.snapshots.clone();
             let pieces = (0..size).step_by(PIECE_BYTES as usize).map(|offset| {
-                let piece = complete(self.survey.read(host, Request::File(name.clone(), offset)));
+                let piece = complete(
+                    self.survey
+                        .read(host, RecoveryRequest::File(name.clone(), offset)),
+                );
                 piece.map(|it| it.1).map_err(io::Error::other)
             });
             let written = snapshots.write_set_aside(&name, pieces);

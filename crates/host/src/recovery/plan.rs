@@ -1,16 +1,17 @@
 //! The plan of a recovery, as users see it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::decision::{Case, Fate};
-use super::protocol::Hosts;
+use super::decision::{GroupCase, GroupFate};
+use super::protocol::HostClient;
 use super::survey::Survey;
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
 use crate::membership::HostId;
+use crate::small::{SortedMap, sort_by_key};
 use crate::status::problem::Label;
 
 /// What a recovery does with each group. [`Replicated::plan_recovery`](crate::Replicated::plan_recovery) returns it.
@@ -87,19 +88,19 @@ impl GroupRecovery {
 
 impl RecoveryPlan {
     pub(super) fn new(
-        survey: &Survey<'_, impl Hosts>,
-        cases: &BTreeMap<GroupId, Case<'_>>,
-        fates: &BTreeMap<GroupId, Fate>,
+        survey: &Survey<'_, impl HostClient>,
+        cases: &SortedMap<GroupId, GroupCase<'_>>,
+        fates: &SortedMap<GroupId, GroupFate>,
     ) -> Self {
         let names = |hosts: &mut dyn Iterator<Item = HostId>| {
             Vec::from_iter(BTreeSet::from_iter(hosts.map(|it| survey.name(it))))
         };
-        let group = |(&id, fate): (&GroupId, &Fate)| {
+        let group = |(&id, fate): (&GroupId, &GroupFate)| {
             let case = &cases[&id];
             let (outcome, damaged) = match fate {
-                Fate::Unaffected => (RecoveryOutcome::Unaffected, Vec::new()),
-                Fate::NoCopy(damaged) => (RecoveryOutcome::NoCopy, damaged.clone()),
-                Fate::Continues(choice) => {
+                GroupFate::Unaffected => (RecoveryOutcome::Unaffected, Vec::new()),
+                GroupFate::NoCopy(damaged) => (RecoveryOutcome::NoCopy, damaged.clone()),
+                GroupFate::Continues(choice) => {
                     let reach = &choice.donor.reach;
                     let outcome = RecoveryOutcome::Continues {
                         host: survey.name(choice.survivor.host),
@@ -158,7 +159,7 @@ impl RecoveryPlan {
             );
             return Err(RecoveryError::OutdatedPlan(reason));
         }
-        let planned: BTreeMap<u64, _> = self.groups.iter().map(|it| (it.id, it.kept())).collect();
+        let planned: SortedMap<u64, _> = self.groups.iter().map(|it| (it.id, it.kept())).collect();
         let is_worse = |it: &&GroupRecovery| match planned.get(&it.id) {
             Some(&kept) => it.kept() < kept,
             None => it.outcome != RecoveryOutcome::Unaffected,
@@ -215,7 +216,7 @@ impl fmt::Display for RecoveryPlan {
         )?;
         let mut groups = Vec::from_iter(&self.groups);
         // The worst news comes last, where it stays on the screen.
-        groups.sort_by_key(|it| {
+        sort_by_key(&mut groups, |it| {
             (
                 it.outcome == RecoveryOutcome::NoCopy,
                 !it.damaged.is_empty(),

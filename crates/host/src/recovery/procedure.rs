@@ -1,24 +1,25 @@
 //! The order of the steps of a recovery.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use almadia::LogIndex;
 use bytes::Bytes;
 
-use super::decision::{Case, Choice, Fate, case_of, cases, decide, is_forgotten};
+use super::decision::{ChosenCopy, GroupCase, GroupFate, case_of, cases, decide, is_forgotten};
 use super::plan::RecoveryPlan;
-use super::protocol::{Action, Hosts, Reply, Request, Step, decode_entries};
-use super::survey::{Lost, Result, Survey};
+use super::protocol::{Action, HostClient, RecoveryRequest, RecoveryStep, Reply, decode_entries};
+use super::survey::{Lost, RecoveryResult, Survey};
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
 use crate::machine::LogCommand;
 use crate::membership::{
-    CATALOG, Census, FIRST_GROUP, Fence, HostId, RESERVED, ReplicaId, Reset, Target, next_era,
+    CATALOG, Census, FIRST_GROUP, HostFence, HostId, RESERVED, ReplicaId, Reset, Target, next_era,
 };
 use crate::placement::machine::{encode, restore_catalog};
 use crate::placement::{
-    Amendment, Catalog, Change, Continuation, Description, Origin, Orphan, Policy,
+    Amendment, Catalog, CatalogChange, Continuation, Description, Orphan, Policy, RestoreOrigin,
 };
+use crate::small::SortedMap;
 use crate::tuning::ELECTION_TICKS;
 
 /// The number of groups in one command for the catalog.
@@ -28,7 +29,7 @@ const AMENDED_GROUPS: usize = 1000;
 const MAX_ROUNDS: usize = 10;
 
 /// The steps for each host.
-pub(super) type Steps = BTreeMap<HostId, Vec<Step>>;
+pub(super) type StepsByHost = SortedMap<HostId, Vec<RecoveryStep>>;
 
 /// The entries of a group that one host has to get from another one.
 pub(super) struct LogCopy {
@@ -50,25 +51,31 @@ pub(super) struct GroupHold {
 pub(super) struct Recovery<'h, H> {
     pub(super) survey: Survey<'h, H>,
     pub(super) catalog: Catalog,
-    pub(super) fates: BTreeMap<GroupId, Fate>,
+    pub(super) fates: SortedMap<GroupId, GroupFate>,
     /// The stopped host that has to get all data.
     gatherer: Option<HostId>,
     /// `None` until the hosts are fenced, and for a single group.
-    fence: Option<Fence>,
+    fence: Option<HostFence>,
     /// The affected groups.
-    pub(super) holds: BTreeMap<GroupId, GroupHold>,
+    pub(super) holds: SortedMap<GroupId, GroupHold>,
     /// Whether this is the recovery of a single group, with a given record.
     is_single: bool,
 }
 
 /// Returns what a recovery without these hosts would do.
-pub(crate) async fn plan(hosts: &mut impl Hosts, lost: &BTreeSet<String>) -> Result<RecoveryPlan> {
+pub(crate) async fn plan(
+    hosts: &mut impl HostClient,
+    lost: &BTreeSet<String>,
+) -> RecoveryResult<RecoveryPlan> {
     let survey = Survey::of_cluster(hosts, Lost::Named(lost)).await?;
     Ok(Recovery::of_cluster(survey, None).await?.plan())
 }
 
 /// Carries out a plan. Returns what has happened, which can be better than the plan.
-pub(crate) async fn apply(hosts: &mut impl Hosts, plan: &RecoveryPlan) -> Result<RecoveryPlan> {
+pub(crate) async fn apply(
+    hosts: &mut impl HostClient,
+    plan: &RecoveryPlan,
+) -> RecoveryResult<RecoveryPlan> {
     let survey = Survey::of_cluster(hosts, Lost::Known(plan.lost_ids())).await?;
     let mut recovery = Recovery::of_cluster(survey, None).await?;
     if recovery.has_work() {
@@ -81,7 +88,7 @@ pub(crate) async fn apply(hosts: &mut impl Hosts, plan: &RecoveryPlan) -> Result
     Ok(recovery.plan())
 }
 
-impl<'h, H: Hosts> Recovery<'h, H> {
+impl<'h, H: HostClient> Recovery<'h, H> {
     fn new(
         survey: Survey<'h, H>,
         catalog: Catalog,
@@ -91,10 +98,10 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         Self {
             survey,
             catalog,
-            fates: BTreeMap::new(),
+            fates: SortedMap::new(),
             gatherer,
             fence: None,
-            holds: BTreeMap::new(),
+            holds: SortedMap::new(),
             is_single,
         }
     }
@@ -102,29 +109,29 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     pub(super) async fn of_cluster(
         survey: Survey<'h, H>,
         gatherer: Option<HostId>,
-    ) -> Result<Self> {
+    ) -> RecoveryResult<Self> {
         let mut recovery = Self::new(survey, Catalog::default(), gatherer, false);
         recovery.decide().await?;
         Ok(recovery)
     }
 
     /// `catalog` contains only the record of the group.
-    pub(super) async fn of_group(survey: Survey<'h, H>, catalog: Catalog) -> Result<Self> {
+    pub(super) async fn of_group(survey: Survey<'h, H>, catalog: Catalog) -> RecoveryResult<Self> {
         let mut recovery = Self::new(survey, catalog, None, true);
         recovery.decide().await?;
         Ok(recovery)
     }
 
-    pub(super) fn cases(&self) -> BTreeMap<GroupId, Case<'_>> {
+    pub(super) fn cases(&self) -> SortedMap<GroupId, GroupCase<'_>> {
         cases(&self.survey.inventories, &self.catalog)
     }
 
-    async fn decide(&mut self) -> Result<()> {
+    async fn decide(&mut self) -> RecoveryResult<()> {
         if !self.is_single {
             self.catalog = self.read_catalog().await?;
         }
         self.fates = decide(&self.survey.inventories, &self.cases(), self.gatherer);
-        if let Some(Fate::NoCopy(damaged)) = self.fates.get(&FIRST_GROUP) {
+        if let Some(GroupFate::NoCopy(damaged)) = self.fates.get(&FIRST_GROUP) {
             let host = self
                 .survey
                 .name(damaged.first().copied().unwrap_or(self.survey.hosts.me()));
@@ -136,13 +143,13 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         Ok(())
     }
 
-    pub(super) async fn refresh(&mut self) -> Result<()> {
+    pub(super) async fn refresh(&mut self) -> RecoveryResult<()> {
         self.survey.refresh().await?;
         self.decide().await
     }
 
-    async fn read_catalog(&mut self) -> Result<Catalog> {
-        let Fate::Continues(choice) =
+    async fn read_catalog(&mut self) -> RecoveryResult<Catalog> {
+        let GroupFate::Continues(choice) =
             case_of(CATALOG, &self.survey.inventories).choose(false, None)
         else {
             return Ok(Catalog::default());
@@ -152,15 +159,15 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         } else {
             choice.survivor.host
         };
-        let (_, snapshot) = self.survey.read(host, Request::Catalog).await?;
+        let (_, snapshot) = self.survey.read(host, RecoveryRequest::Catalog).await?;
         restore_catalog(&snapshot)
             .ok_or_else(|| RecoveryError::NeedsUpgrade(self.survey.name(self.survey.hosts.me())))
     }
 
-    pub(super) fn choices(&self) -> impl Iterator<Item = (GroupId, &Choice)> {
+    pub(super) fn choices(&self) -> impl Iterator<Item = (GroupId, &ChosenCopy)> {
         self.fates.iter().filter_map(|(&id, fate)| match fate {
-            Fate::Continues(choice) => Some((id, &**choice)),
-            Fate::Unaffected | Fate::NoCopy(_) => None,
+            GroupFate::Continues(choice) => Some((id, &**choice)),
+            GroupFate::Unaffected | GroupFate::NoCopy(_) => None,
         })
     }
 
@@ -172,18 +179,18 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         RecoveryPlan::new(&self.survey, &self.cases(), &self.fates)
     }
 
-    pub(super) async fn change(&mut self, steps: Steps) -> Result<()> {
+    pub(super) async fn change(&mut self, steps: StepsByHost) -> RecoveryResult<()> {
         let requests = steps
             .into_iter()
-            .map(|(host, steps)| (host, Request::Change(self.fence.clone(), steps)));
+            .map(|(host, steps)| (host, RecoveryRequest::Change(self.fence.clone(), steps)));
         self.survey.ask_all(requests.collect()).await.map(drop)
     }
 
     /// Makes all remaining hosts refuse the others.
-    pub(super) async fn fence(&mut self) -> Result<()> {
+    pub(super) async fn fence(&mut self) -> RecoveryResult<()> {
         let inventories = &self.survey.inventories;
         let earlier = inventories.values().filter_map(|it| it.fence.as_ref());
-        self.fence = Some(Fence {
+        self.fence = Some(HostFence {
             id: inventories
                 .get(&self.survey.hosts.me())
                 .map_or(0, |it| it.nonce),
@@ -194,7 +201,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             remaining: inventories.keys().copied().collect(),
             lost: self.survey.lost.clone(),
         });
-        let all: Steps = inventories.keys().map(|&it| (it, Vec::new())).collect();
+        let all: StepsByHost = inventories.keys().map(|&it| (it, Vec::new())).collect();
         tracing::warn!(
             remaining = all.len(),
             "a recovery begins: it excludes the lost hosts"
@@ -206,11 +213,12 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 
     /// Returns the holds that the replicas of affected groups still lack.
-    fn missing_holds(&mut self) -> Steps {
-        let (mut holds, mut steps) = (std::mem::take(&mut self.holds), Steps::new());
+    fn missing_holds(&mut self) -> StepsByHost {
+        let (mut holds, mut steps) = (std::mem::take(&mut self.holds), StepsByHost::new());
         let cases = self.cases();
         // The hosts that will be emptied must not begin to serve a group that has no data yet.
-        let is_held = |fate: &Fate| matches!(fate, Fate::Continues(_)) || self.gatherer.is_some();
+        let is_held =
+            |fate: &GroupFate| matches!(fate, GroupFate::Continues(_)) || self.gatherer.is_some();
         for (&group, _) in self.fates.iter().filter(|it| is_held(it.1)) {
             let case = &cases[&group];
             let GroupHold { term, hosts } = holds.entry(group).or_insert_with(|| GroupHold {
@@ -224,7 +232,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             {
                 if hosts.insert(copy.host) || copy.era != *term {
                     let (term, action) = (*term, Action::Hold);
-                    steps.entry(copy.host).or_default().push(Step {
+                    steps.entry(copy.host).or_default().push(RecoveryStep {
                         group,
                         term,
                         action,
@@ -250,11 +258,11 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 
     /// Fails before anything has changed, if a host cannot read entries that another one needs.
-    pub(super) async fn try_donors(&mut self) -> Result<()> {
-        let one_each = BTreeMap::from_iter(
+    pub(super) async fn try_donors(&mut self) -> RecoveryResult<()> {
+        let one_each = SortedMap::from_iter(
             self.missing_entries()
                 .into_iter()
-                .map(|it| (it.from, Request::Entries(it.group, it.after.0))),
+                .map(|it| (it.from, RecoveryRequest::Entries(it.group, it.after.0))),
         );
         self.survey
             .ask_all(one_each.into_iter().collect())
@@ -263,7 +271,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 
     /// Holds all replicas of the affected groups, and gives each survivor the latest log.
-    pub(super) async fn prepare(&mut self) -> Result<()> {
+    pub(super) async fn prepare(&mut self) -> RecoveryResult<()> {
         for _ in 0..MAX_ROUNDS {
             let holds = self.missing_holds();
             let missing = self.missing_entries();
@@ -287,7 +295,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 
     /// Sends the entries after an index from one host to another one. Returns false if the first one has removed them meanwhile.
-    pub(super) async fn copy_entries(&mut self, copy: LogCopy) -> Result<bool> {
+    pub(super) async fn copy_entries(&mut self, copy: LogCopy) -> RecoveryResult<bool> {
         let LogCopy {
             group,
             from,
@@ -295,7 +303,7 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             mut after,
         } = copy;
         loop {
-            let request = vec![(from, Request::Entries(group, after.0))];
+            let request = vec![(from, RecoveryRequest::Entries(group, after.0))];
             let Some(Reply::Data(_, bytes)) = self.survey.ask_all(request).await?.pop() else {
                 return Ok(false);
             };
@@ -314,9 +322,9 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         self.holds.get(&group).map_or(0, |it| it.term)
     }
 
-    pub(super) fn step(&self, group: GroupId, action: Action) -> Step {
+    pub(super) fn step(&self, group: GroupId, action: Action) -> RecoveryStep {
         let term = self.term_of(group);
-        Step {
+        RecoveryStep {
             group,
             term,
             action,
@@ -324,15 +332,15 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 
     /// Lets the affected groups continue. The catalog comes first, so that it keeps the replicas of the others.
-    pub(super) async fn finish(&mut self) -> Result<()> {
+    pub(super) async fn finish(&mut self) -> RecoveryResult<()> {
         if self.survey.inventories.values().any(|it| it.has_leases) {
             self.survey.hosts.pause(2 * ELECTION_TICKS).await;
         }
         let amendments = self.amendments();
-        if matches!(self.fates.get(&CATALOG), Some(Fate::Continues(_))) {
+        if matches!(self.fates.get(&CATALOG), Some(GroupFate::Continues(_))) {
             let term = self.term_of(CATALOG);
             let commands = (term..).zip(amendments).map(|(number, it)| {
-                LogCommand::write_of_recovery(number, &encode(&Change::Amend(it)))
+                LogCommand::write_of_recovery(number, &encode(&CatalogChange::Amend(it)))
             });
             self.continue_groups(|id| id == CATALOG, commands.collect())
                 .await?;
@@ -351,31 +359,35 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         &mut self,
         is_due: impl Fn(GroupId) -> bool,
         commands: Vec<Bytes>,
-    ) -> Result<()> {
-        let (cases, mut others, mut resets) = (self.cases(), Steps::new(), Steps::new());
-        for (&id, fate) in self.fates.iter().rev().filter(|it| is_due(*it.0)) {
+    ) -> RecoveryResult<()> {
+        let (cases, mut others, mut resets) =
+            (self.cases(), StepsByHost::new(), StepsByHost::new());
+        let due = Vec::from_iter(self.fates.iter().filter(|&(&id, _)| is_due(id)));
+        for (&id, fate) in due.into_iter().rev() {
             for copy in cases[&id]
                 .copies
                 .iter()
                 .filter(|it| self.survey.takes_part(it.host))
             {
                 let action = match fate {
-                    Fate::Continues(choice) if !copy.is_readable() => Action::SetAside {
+                    GroupFate::Continues(choice) if !copy.is_readable() => Action::SetAside {
                         keeps_data: copy.has_disk && copy.is_later_than(&choice.donor.reach),
                         usable_from: choice.donor.reach.index + 1 + commands.len() as u64,
                     },
-                    Fate::Continues(choice) if !copy.is_running => {
+                    GroupFate::Continues(choice) if !copy.is_running => {
                         Action::Follow(choice.donor.reach.clone())
                     }
                     _ if is_forgotten(id, &cases[&id], fate) => Action::Forget,
-                    Fate::Continues(_) | Fate::Unaffected | Fate::NoCopy(_) => continue,
+                    GroupFate::Continues(_) | GroupFate::Unaffected | GroupFate::NoCopy(_) => {
+                        continue;
+                    }
                 };
                 others
                     .entry(copy.host)
                     .or_default()
                     .push(self.step(id, action));
             }
-            if let Fate::Continues(choice) = fate {
+            if let GroupFate::Continues(choice) = fate {
                 let reset = LogCommand::reset(&self.reset(id, choice, &cases));
                 let action =
                     Action::Continue([reset].into_iter().chain(commands.clone()).collect());
@@ -389,7 +401,12 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         self.change(resets).await
     }
 
-    fn reset(&self, id: GroupId, choice: &Choice, cases: &BTreeMap<GroupId, Case<'_>>) -> Reset {
+    fn reset(
+        &self,
+        id: GroupId,
+        choice: &ChosenCopy,
+        cases: &SortedMap<GroupId, GroupCase<'_>>,
+    ) -> Reset {
         let (case, voter) = (&cases[&id], choice.survivor.replica);
         let target = case.is_placed.then(|| Target {
             epoch: self.term_of(id),
@@ -417,8 +434,8 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         }
     }
 
-    fn census(&self, cases: &BTreeMap<GroupId, Case<'_>>) -> Census {
-        let mut groups: BTreeMap<Vec<ReplicaId>, Vec<GroupId>> = BTreeMap::new();
+    fn census(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> Census {
+        let mut groups: SortedMap<Vec<ReplicaId>, Vec<GroupId>> = SortedMap::new();
         let kept = cases.iter().filter(|(id, it)| {
             **id > FIRST_GROUP && !it.is_placed && !is_forgotten(**id, it, &self.fates[id])
         });
@@ -463,11 +480,11 @@ impl<'h, H: Hosts> Recovery<'h, H> {
             groups: it.to_vec(),
             ..Amendment::default()
         }));
-        if matches!(self.fates.get(&CATALOG), Some(Fate::Continues(_))) {
+        if matches!(self.fates.get(&CATALOG), Some(GroupFate::Continues(_))) {
             let unaffected = self
                 .fates
                 .iter()
-                .filter(|it| matches!(it.1, Fate::Unaffected) && cases[it.0].is_placed);
+                .filter(|it| matches!(it.1, GroupFate::Unaffected) && cases[it.0].is_placed);
             amendments.insert(
                 0,
                 Amendment {
@@ -480,12 +497,13 @@ impl<'h, H: Hosts> Recovery<'h, H> {
         amendments
     }
 
-    fn orphans(&self, cases: &BTreeMap<GroupId, Case<'_>>) -> Vec<Orphan> {
+    fn orphans(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> Vec<Orphan> {
         let is_orphan = |id: &GroupId| {
-            !self.catalog.has_issued(*id) && !matches!(self.fates.get(id), Some(Fate::Continues(_)))
+            !self.catalog.has_issued(*id)
+                && !matches!(self.fates.get(id), Some(GroupFate::Continues(_)))
         };
         let mut orphans = Vec::new();
-        for (parent, Choice { survivor, .. }) in self.choices() {
+        for (parent, ChosenCopy { survivor, .. }) in self.choices() {
             let children = survivor.children.iter().copied().filter(is_orphan);
             orphans.extend(BTreeSet::from_iter(children).into_iter().filter_map(|id| {
                 Some(Orphan {
@@ -499,16 +517,16 @@ impl<'h, H: Hosts> Recovery<'h, H> {
     }
 }
 
-impl Choice {
+impl ChosenCopy {
     /// Returns the index after which the survivor needs the entries of the donor.
     fn first_missing(&self) -> LogIndex {
         LogIndex(self.survivor.reach.committed).max(self.donor.start().index)
     }
 }
 
-impl Case<'_> {
+impl GroupCase<'_> {
     /// Returns the survivor, and the other replicas that can follow it.
-    fn target(&self, choice: &Choice) -> Vec<ReplicaId> {
+    fn target(&self, choice: &ChosenCopy) -> Vec<ReplicaId> {
         let others = self
             .copies
             .iter()
@@ -534,7 +552,7 @@ impl Case<'_> {
             .copies
             .iter()
             .any(|it| it.is_inert)
-            .then_some(Origin::INERT);
+            .then_some(RestoreOrigin::INERT);
         Some(Description {
             name,
             kind,
@@ -547,7 +565,7 @@ impl Case<'_> {
     /// not take part is lost too: it is neither held nor emptied, so it would serve its old history if it stayed in the record.
     fn continuation(
         &self,
-        choice: &Choice,
+        choice: &ChosenCopy,
         term: u64,
         may_return: bool,
         takes_part: impl Fn(HostId) -> bool,

@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
-use crate::membership::{Fence, HostId, Member, ReplicaId};
+use crate::membership::{HostFence, HostId, Member, ReplicaId};
 use crate::placement::Amendment;
-use crate::service::format::decode_own;
+use crate::service::own_types::decode_own;
+use crate::small::SortedMap;
 use crate::storage::{EntryId, Reach};
 use crate::transport::{NoReply, report_undecodable};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Request {
+pub(crate) enum RecoveryRequest {
     /// Asks for the [`Inventory`], with only this group or with all.
     Survey(Option<GroupId>),
     /// Asks for the state of the catalog at the end of its log.
@@ -31,12 +32,12 @@ pub(crate) enum Request {
     /// Asks for a piece of a file that was set aside, from this offset on.
     File(String, u64),
     /// Stores the fence, and takes the steps. The reply follows when all this is durable.
-    Change(Option<Fence>, Vec<Step>),
+    Change(Option<HostFence>, Vec<RecoveryStep>),
 }
 
 /// A change of one replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Step {
+pub(crate) struct RecoveryStep {
     pub(super) group: GroupId,
     /// The term of the recovery. A replica accepts only one hold for each term, and further steps only in the term of its hold.
     pub(super) term: u64,
@@ -91,7 +92,7 @@ pub(crate) struct Positions {
     pub(crate) nonce: u64,
     pub(crate) cluster: u64,
     /// The names of the other members that run.
-    pub(crate) members: BTreeMap<HostId, String>,
+    pub(crate) members: SortedMap<HostId, String>,
     pub(crate) replicas: Vec<ReplicaPosition>,
 }
 
@@ -160,11 +161,11 @@ pub(crate) struct AddressedRequest {
     pub(crate) to: HostId,
     /// The host may have joined after the last entry that this one has.
     pub(crate) member: Option<Member>,
-    pub(crate) request: Request,
+    pub(crate) request: RecoveryRequest,
 }
 
 /// How the procedure reaches the hosts, including its own.
-pub(crate) trait Hosts {
+pub(crate) trait HostClient {
     fn me(&self) -> HostId;
 
     /// Sends requests at the same time. Returns their outcomes in the same order.
@@ -181,7 +182,7 @@ pub(crate) trait Hosts {
 pub(crate) struct Inventory {
     /// A random number.
     pub(super) nonce: u64,
-    pub(super) fence: Option<Fence>,
+    pub(super) fence: Option<HostFence>,
     /// All hosts whose names this host knows, including its own.
     pub(super) names: BTreeMap<HostId, Member>,
     /// The members in the catalog.
@@ -300,6 +301,6 @@ pub(super) fn decode_entries(bytes: Bytes) -> Result<AppendEntries, Failure> {
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    samples::pin::<Request>("recovery-request", encode, |it| decode_own(it).ok());
+    samples::pin::<RecoveryRequest>("recovery-request", encode, |it| decode_own(it).ok());
     samples::pin::<Outcome>("recovery-reply", encode, |it| decode_own(it).ok());
 }

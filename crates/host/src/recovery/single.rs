@@ -1,22 +1,23 @@
 //! The recovery of one placed group. The catalog must work. Only the old replicas of the group are excluded, and not their hosts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::decision::Fate;
+use super::decision::GroupFate;
 use super::procedure::Recovery;
-use super::protocol::{Failure, Hosts, StoredReplica};
+use super::protocol::{Failure, HostClient, StoredReplica};
 use super::survey::Survey;
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
 use crate::placement::{Catalog, PlacementError};
+use crate::small::SortedMap;
 
 const STILL_ANSWERS: &str = "still answers. Remove it from the list of lost hosts";
 const SILENT: &str = "does not answer for the group. Start it, or list it as lost";
 
 /// Recovers the only group in `catalog` without the members in `lost`.
 pub(crate) async fn recover_group(
-    hosts: &mut impl Hosts,
+    hosts: &mut impl HostClient,
     catalog: Catalog,
     lost: &BTreeSet<String>,
 ) -> Result<(), PlacementError> {
@@ -59,17 +60,17 @@ pub(crate) async fn recover_group(
 
     let mut recovery = Recovery::of_group(survey, catalog).await?;
     match recovery.fates.get(&id) {
-        Some(Fate::Continues(_)) if is_old => return Err(PlacementError::NeedsUpgrade),
-        Some(Fate::Continues(_)) => {}
-        Some(Fate::NoCopy(damaged)) if damaged.iter().all(is_listed) => {
+        Some(GroupFate::Continues(_)) if is_old => return Err(PlacementError::NeedsUpgrade),
+        Some(GroupFate::Continues(_)) => {}
+        Some(GroupFate::NoCopy(damaged)) if damaged.iter().all(is_listed) => {
             return Err(PlacementError::NoData(record.about.name));
         }
-        Some(Fate::NoCopy(_)) => {
+        Some(GroupFate::NoCopy(_)) => {
             return Err(refuse(
                 "has only damaged copies. Keep the directories of their hosts, and restore a backup under another name",
             ));
         }
-        Some(Fate::Unaffected) | None => {
+        Some(GroupFate::Unaffected) | None => {
             return Err(refuse(
                 "still has a majority, and needs no recovery. If it does not work, check the status of its hosts",
             ));
@@ -81,7 +82,7 @@ pub(crate) async fn recover_group(
 
 /// Returns whether one of these hosts has readable data of a group, or neither answers nor is listed as lost.
 async fn may_have_data(
-    hosts: &mut impl Hosts,
+    hosts: &mut impl HostClient,
     group: GroupId,
     asked: &[HostId],
     is_listed: impl Fn(&HostId) -> bool,
@@ -94,9 +95,9 @@ async fn may_have_data(
 }
 
 fn check_hosts(
-    survey: &Survey<'_, impl Hosts>,
-    failures: &BTreeMap<HostId, Failure>,
-    members: &BTreeMap<HostId, String>,
+    survey: &Survey<'_, impl HostClient>,
+    failures: &SortedMap<HostId, Failure>,
+    members: &SortedMap<HostId, String>,
     is_listed: impl Fn(&HostId) -> bool,
 ) -> Result<(), PlacementError> {
     let name = |host: &HostId| members.get(host).cloned().unwrap_or_default();

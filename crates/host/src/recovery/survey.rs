@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::decision::{Inventories, case_of};
-use super::protocol::{AddressedRequest, Failure, Hosts, Outcome, Reply, Request};
+use super::protocol::{AddressedRequest, Failure, HostClient, Outcome, RecoveryRequest, Reply};
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Member, ReplicaId};
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::tuning::ELECTION_TICKS;
 
-pub(super) type Result<T> = std::result::Result<T, RecoveryError>;
+pub(super) type RecoveryResult<T> = std::result::Result<T, RecoveryError>;
 
 /// The hosts that the operator has declared lost.
 #[derive(Clone, Copy)]
@@ -43,7 +44,7 @@ pub(super) fn own_member(settings: &Settings) -> Member {
     Member { name, address }
 }
 
-impl<'h, H: Hosts> Survey<'h, H> {
+impl<'h, H: HostClient> Survey<'h, H> {
     pub(super) const fn new(hosts: &'h mut H, only: Option<GroupId>) -> Self {
         Self {
             hosts,
@@ -73,7 +74,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
         }
     }
 
-    async fn send(&mut self, requests: Vec<(HostId, Request)>) -> Vec<(HostId, Outcome)> {
+    async fn send(&mut self, requests: Vec<(HostId, RecoveryRequest)>) -> Vec<(HostId, Outcome)> {
         let asked = Vec::from_iter(requests.iter().map(|it| it.0));
         let question = |(to, request)| AddressedRequest {
             to,
@@ -88,7 +89,10 @@ impl<'h, H: Hosts> Survey<'h, H> {
     }
 
     /// Sends requests at the same time. Returns the first failure, after all of them have ended.
-    pub(super) async fn ask_all(&mut self, requests: Vec<(HostId, Request)>) -> Result<Vec<Reply>> {
+    pub(super) async fn ask_all(
+        &mut self,
+        requests: Vec<(HostId, RecoveryRequest)>,
+    ) -> RecoveryResult<Vec<Reply>> {
         let outcomes = self.send(requests).await.into_iter();
         outcomes
             .map(|(host, outcome)| outcome.map_err(|it| self.error(host, it)))
@@ -99,8 +103,8 @@ impl<'h, H: Hosts> Survey<'h, H> {
     pub(super) async fn read(
         &mut self,
         host: HostId,
-        request: Request,
-    ) -> Result<(bytes::Bytes, bytes::Bytes)> {
+        request: RecoveryRequest,
+    ) -> RecoveryResult<(bytes::Bytes, bytes::Bytes)> {
         match self.ask_all(vec![(host, request)]).await?.pop() {
             Some(Reply::Data(header, data)) => Ok((header, data)),
             Some(_) | None => Err(self.error(host, Failure::OldRelease)),
@@ -111,9 +115,11 @@ impl<'h, H: Hosts> Survey<'h, H> {
     pub(super) async fn collect(
         &mut self,
         hosts: impl Iterator<Item = HostId>,
-    ) -> BTreeMap<HostId, Failure> {
-        let requests = hosts.map(|it| (it, Request::Survey(self.only))).collect();
-        let mut failures = BTreeMap::new();
+    ) -> SortedMap<HostId, Failure> {
+        let requests = hosts
+            .map(|it| (it, RecoveryRequest::Survey(self.only)))
+            .collect();
+        let mut failures = SortedMap::new();
         for (host, outcome) in self.send(requests).await {
             match outcome {
                 Ok(Reply::Inventory(inventory)) => {
@@ -130,12 +136,12 @@ impl<'h, H: Hosts> Survey<'h, H> {
     }
 
     /// Asks these hosts, which all have to answer.
-    pub(super) async fn require(&mut self, hosts: Vec<HostId>) -> Result<()> {
+    pub(super) async fn require(&mut self, hosts: Vec<HostId>) -> RecoveryResult<()> {
         let first = self.collect(hosts.into_iter()).await.pop_first();
         first.map_or(Ok(()), |(host, failure)| Err(self.error(host, failure)))
     }
 
-    pub(super) async fn refresh(&mut self) -> Result<()> {
+    pub(super) async fn refresh(&mut self) -> RecoveryResult<()> {
         let hosts = self.inventories.keys().copied();
         self.require(hosts.filter(|it| self.takes_part(*it)).collect())
             .await
@@ -165,10 +171,10 @@ impl<'h, H: Hosts> Survey<'h, H> {
     }
 
     /// Asks each host that any inventory mentions. Returns the failures.
-    async fn explore(&mut self) -> Result<BTreeMap<HostId, Failure>> {
+    async fn explore(&mut self) -> RecoveryResult<SortedMap<HostId, Failure>> {
         self.inventories.clear();
         self.require(vec![self.hosts.me()]).await?;
-        let mut failures = BTreeMap::new();
+        let mut failures = SortedMap::new();
         loop {
             let mut new = BTreeSet::new();
             for inventory in self.inventories.values() {
@@ -192,12 +198,12 @@ impl<'h, H: Hosts> Survey<'h, H> {
             if new.is_empty() {
                 return Ok(failures);
             }
-            failures.append(&mut self.collect(new.into_iter()).await);
+            failures.extend(self.collect(new.into_iter()).await);
         }
     }
 
     /// Surveys the whole cluster.
-    pub(super) async fn of_cluster(hosts: &'h mut H, lost: Lost<'_>) -> Result<Self> {
+    pub(super) async fn of_cluster(hosts: &'h mut H, lost: Lost<'_>) -> RecoveryResult<Self> {
         let mut survey = Self::new(hosts, None);
         let mut failures = survey.explore().await?;
         if survey.heard(&failures).is_some() {
@@ -210,7 +216,7 @@ impl<'h, H: Hosts> Survey<'h, H> {
     }
 
     /// Returns a host that does not answer this one, but has just sent something to a remaining one.
-    pub(super) fn heard(&self, failures: &BTreeMap<HostId, Failure>) -> Option<HostId> {
+    pub(super) fn heard(&self, failures: &SortedMap<HostId, Failure>) -> Option<HostId> {
         let mut silent = failures
             .iter()
             .filter(|it| *it.1 == Failure::Silence)
@@ -218,7 +224,11 @@ impl<'h, H: Hosts> Survey<'h, H> {
         silent.find(|host| self.inventories.values().any(|it| it.heard.contains(host)))
     }
 
-    fn check(&mut self, lost: Lost<'_>, mut failures: BTreeMap<HostId, Failure>) -> Result<()> {
+    fn check(
+        &mut self,
+        lost: Lost<'_>,
+        mut failures: SortedMap<HostId, Failure>,
+    ) -> RecoveryResult<()> {
         let (me, fenced) = (self.hosts.me(), self.fenced());
         self.inventories.retain(|host, _| !fenced.contains(host));
         failures.retain(|host, _| !fenced.contains(host));

@@ -1,14 +1,14 @@
 use std::collections::BTreeSet;
 
-use super::decision::{Fate, Inventories, cases, decide};
+use super::decision::{GroupFate, Inventories, cases, decide};
 use super::procedure::plan;
 use super::protocol::{
-    AddressedRequest, Failure, Hosts, Inventory, Lineup, Outcome, Reply, StoredReplica,
+    AddressedRequest, Failure, HostClient, Inventory, Lineup, Outcome, Reply, StoredReplica,
 };
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Member, ReplicaId, next_era};
-use crate::placement::{Amendment, Catalog, Change, Continuation, Description, Policy};
+use crate::placement::{Amendment, Catalog, CatalogChange, Continuation, Description, Policy};
 use crate::runtime::block_on;
 use crate::storage::{EntryId, Reach};
 
@@ -46,7 +46,7 @@ fn copy(host: u64, term: u64, index: u64) -> StoredReplica {
     }
 }
 
-fn fate(copies: impl IntoIterator<Item = StoredReplica>, gatherer: Option<u64>) -> Fate {
+fn fate(copies: impl IntoIterator<Item = StoredReplica>, gatherer: Option<u64>) -> GroupFate {
     fate_in(&Catalog::default(), copies, gatherer)
 }
 
@@ -54,7 +54,7 @@ fn fate_in(
     catalog: &Catalog,
     copies: impl IntoIterator<Item = StoredReplica>,
     gatherer: Option<u64>,
-) -> Fate {
+) -> GroupFate {
     let inventory = |it: StoredReplica| {
         (
             it.host,
@@ -73,8 +73,8 @@ fn fate_in(
 /// Returns the hosts of the survivor and of the donor.
 fn chosen(copies: impl IntoIterator<Item = StoredReplica>, gatherer: Option<u64>) -> (u64, u64) {
     match fate(copies, gatherer) {
-        Fate::Continues(choice) => (choice.survivor.host.0, choice.donor.host.0),
-        other @ (Fate::Unaffected | Fate::NoCopy(_)) => panic!("{other:?}"),
+        GroupFate::Continues(choice) => (choice.survivor.host.0, choice.donor.host.0),
+        other @ (GroupFate::Unaffected | GroupFate::NoCopy(_)) => panic!("{other:?}"),
     }
 }
 
@@ -87,7 +87,7 @@ fn a_failed_replica_counts_for_the_majority() {
     };
     assert!(matches!(
         fate([copy(1, 2, 5), failed], None),
-        Fate::Unaffected
+        GroupFate::Unaffected
     ));
 }
 
@@ -156,7 +156,7 @@ fn only_damaged_copies_are_reported() {
         has_log: false,
         ..copy(1, 2, 9)
     };
-    assert!(matches!(fate([damaged], None), Fate::NoCopy(hosts) if hosts == [HostId(1)]));
+    assert!(matches!(fate([damaged], None), GroupFate::NoCopy(hosts) if hosts == [HostId(1)]));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
         policy: Policy::replicas(3),
         origin: None,
     };
-    catalog.apply(Change::Amend(Amendment {
+    catalog.apply(CatalogChange::Amend(Amendment {
         groups: vec![Continuation {
             id: GroupId(GROUP),
             term,
@@ -196,8 +196,8 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
         ..Amendment::default()
     }));
     let survivor = |copies: Vec<StoredReplica>| match fate_in(&catalog, copies, None) {
-        Fate::Continues(choice) => choice.survivor.host,
-        other @ (Fate::Unaffected | Fate::NoCopy(_)) => panic!("{other:?}"),
+        GroupFate::Continues(choice) => choice.survivor.host,
+        other @ (GroupFate::Unaffected | GroupFate::NoCopy(_)) => panic!("{other:?}"),
     };
     let (follower, given_up) = (copy(2, 2, 5), copy(3, 2, 9));
     assert_eq!(survivor(vec![follower, given_up.clone()]), HostId(2));
@@ -207,7 +207,7 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
 /// A host that reaches no other one.
 struct Alone(Inventory);
 
-impl Hosts for Alone {
+impl HostClient for Alone {
     fn me(&self) -> HostId {
         self.0.replicas[0].host
     }

@@ -11,8 +11,8 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep_until};
 
-use super::network::Network;
-use super::pool::Pool;
+use super::network::Sockets;
+use super::pool::ThreadPool;
 use crate::node::event::{Effect, Event, Job, Process};
 use crate::tuning::RELIEF_PERIOD;
 
@@ -30,7 +30,7 @@ async fn serve_connections() {
 pub(super) struct Driver<'a> {
     process: &'a mut dyn Process,
     events: &'a mut UnboundedReceiver<Event>,
-    network: &'a Network,
+    network: &'a Sockets,
     /// A new timer for each wait would cost two system calls.
     timer: Pin<Box<Sleep>>,
     omissions: u8,
@@ -41,7 +41,7 @@ impl<'a> Driver<'a> {
     pub(super) fn new(
         process: &'a mut dyn Process,
         events: &'a mut UnboundedReceiver<Event>,
-        network: &'a Network,
+        network: &'a Sockets,
         runtime: &Runtime,
     ) -> Self {
         let _entered = runtime.enter();
@@ -60,7 +60,7 @@ impl<'a> Driver<'a> {
     pub(super) async fn drive<T>(
         &mut self,
         start: impl Fn(Job) -> Option<T>,
-        appliers: Option<&Pool<Job>>,
+        appliers: Option<&ThreadPool<Job>>,
     ) -> Option<T> {
         if self.omissions >= MAX_OMISSIONS {
             self.omissions = 0;

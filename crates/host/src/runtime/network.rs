@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
 
-use super::tls::{Stream, Tls, is_tls_error};
+use super::tls::{PeerStream, Tls, is_tls_error};
 use crate::node::event::Event;
 use crate::transport::{ConnectionId, NetEffect, NetEvent};
 
@@ -30,21 +30,21 @@ const READ_BYTES: usize = 64 << 10;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
-pub(super) struct Network {
+pub(super) struct Sockets {
     runtime: Handle,
     events: UnboundedSender<Event>,
     tls: Option<Tls>,
-    connections: Arc<Mutex<HashMap<ConnectionId, Served>>>,
+    connections: Arc<Mutex<HashMap<ConnectionId, ServedConnection>>>,
 }
 
 /// A connection and its task.
-type Served = (Arc<Mutex<Connection>>, AbortHandle);
+type ServedConnection = (Arc<Mutex<SocketTask>>, AbortHandle);
 
-struct Connection {
+struct SocketTask {
     id: ConnectionId,
     events: UnboundedSender<Event>,
     /// `None` until the connection is open.
-    stream: Option<Stream>,
+    stream: Option<PeerStream>,
     unwritten: VecDeque<(Bytes, Option<u64>)>,
     buffer: BytesMut,
     is_reading: bool,
@@ -58,7 +58,7 @@ fn report(events: &UnboundedSender<Event>, event: NetEvent) {
     drop(events.send(Event::Net(event)));
 }
 
-impl Connection {
+impl SocketTask {
     fn poll_write(&mut self) -> Poll<io::Result<()>> {
         let Some(stream) = &mut self.stream else {
             return Poll::Pending;
@@ -104,7 +104,7 @@ impl Connection {
     }
 }
 
-impl Network {
+impl Sockets {
     pub(super) fn new(runtime: Handle, events: UnboundedSender<Event>, tls: Option<Tls>) -> Self {
         Self {
             runtime,
@@ -141,7 +141,7 @@ impl Network {
             stream.set_nodelay(true)?;
             match tls {
                 Some(tls) => tls.accept(stream).await,
-                None => Ok(Box::new(stream) as Stream),
+                None => Ok(Box::new(stream) as PeerStream),
             }
         });
     }
@@ -153,7 +153,7 @@ impl Network {
             stream.set_nodelay(true)?;
             match tls {
                 Some(tls) => tls.connect(&address, stream).await,
-                None => Ok(Box::new(stream) as Stream),
+                None => Ok(Box::new(stream) as PeerStream),
             }
         });
     }
@@ -162,9 +162,9 @@ impl Network {
         &self,
         id: ConnectionId,
         caller: Option<SocketAddr>,
-        open: impl Future<Output = io::Result<Stream>> + Send + 'static,
+        open: impl Future<Output = io::Result<PeerStream>> + Send + 'static,
     ) {
-        let connection = Arc::new(Mutex::new(Connection {
+        let connection = Arc::new(Mutex::new(SocketTask {
             id,
             events: self.events.clone(),
             stream: None,
@@ -194,7 +194,7 @@ impl Network {
         self.connections.lock().insert(id, served);
     }
 
-    fn with(&self, id: ConnectionId, change: impl FnOnce(&mut Connection)) {
+    fn with(&self, id: ConnectionId, change: impl FnOnce(&mut SocketTask)) {
         if let Some((connection, _)) = self.connections.lock().get(&id) {
             change(&mut connection.lock());
         }

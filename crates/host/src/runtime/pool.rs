@@ -1,4 +1,4 @@
-//! The threads that carry out a [`Schedule`].
+//! The threads that carry out a [`JobSchedule`].
 
 #[cfg(test)]
 mod tests;
@@ -11,26 +11,26 @@ use std::thread::JoinHandle;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::named_thread;
-use crate::jobs::Schedule;
+use crate::jobs::JobSchedule;
 
 /// Dropping this value waits until the threads have run the remaining jobs.
-pub(super) struct Pool<T>(Arc<Shared<T>>);
+pub(super) struct ThreadPool<T>(Arc<SharedPool<T>>);
 
-struct Shared<T> {
+struct SharedPool<T> {
     name: &'static str,
     run: Box<dyn Fn(T) + Send + Sync>,
-    state: Mutex<State<T>>,
+    state: Mutex<PoolState<T>>,
     is_changed: Condvar,
 }
 
-struct State<T> {
-    schedule: Schedule<T>,
+struct PoolState<T> {
+    schedule: JobSchedule<T>,
     threads: usize,
     handles: Vec<JoinHandle<()>>,
     is_closed: bool,
 }
 
-impl<T> Shared<T> {
+impl<T> SharedPool<T> {
     fn serve(&self) {
         let mut state = self.state.lock();
         while state.threads <= state.schedule.wanted_threads() {
@@ -50,19 +50,19 @@ impl<T> Shared<T> {
     }
 }
 
-impl<T: Send + 'static> Pool<T> {
+impl<T: Send + 'static> ThreadPool<T> {
     pub(super) fn start(
         name: &'static str,
         sizes: (usize, usize),
         run: impl Fn(T) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let state = State {
-            schedule: Schedule::new(sizes),
+        let state = PoolState {
+            schedule: JobSchedule::new(sizes),
             threads: 0,
             handles: Vec::new(),
             is_closed: false,
         };
-        let pool = Self(Arc::new(Shared {
+        let pool = Self(Arc::new(SharedPool {
             name,
             run: Box::new(run),
             state: Mutex::new(state),
@@ -72,7 +72,7 @@ impl<T: Send + 'static> Pool<T> {
         Ok(pool)
     }
 
-    fn fill(&self, state: &mut State<T>) -> io::Result<()> {
+    fn fill(&self, state: &mut PoolState<T>) -> io::Result<()> {
         while state.threads < state.schedule.wanted_threads() {
             let shared = Arc::clone(&self.0);
             let handle = named_thread(self.0.name).spawn(move || shared.serve())?;
@@ -115,7 +115,7 @@ impl<T: Send + 'static> Pool<T> {
     }
 }
 
-impl<T> Drop for Pool<T> {
+impl<T> Drop for ThreadPool<T> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.is_closed = true;

@@ -8,11 +8,11 @@ use parking_lot::{Condvar, Mutex};
 use crate::node::event::Job;
 
 pub(super) struct Standby<T> {
-    state: Mutex<State<T>>,
+    state: Mutex<StandbyState<T>>,
     is_changed: Condvar,
 }
 
-struct State<T> {
+struct StandbyState<T> {
     aside: Option<T>,
     /// The number of jobs for which the value was put aside.
     jobs: u64,
@@ -31,7 +31,7 @@ enum Other {
 
 impl<T> Standby<T> {
     pub(super) const fn new() -> Self {
-        let state = State {
+        let state = StandbyState {
             aside: None,
             jobs: 0,
             other: Other::Works,

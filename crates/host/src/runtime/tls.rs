@@ -31,7 +31,7 @@ use self::socket::Quiet;
 use crate::error::TlsError;
 
 /// A connection to another host, with or without encryption.
-pub(super) type Stream = Box<dyn Socket>;
+pub(super) type PeerStream = Box<dyn Socket>;
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -42,7 +42,7 @@ const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
 /// The TLS files of a host, in the PEM format.
 #[derive(Clone, Debug)]
-pub(crate) struct Files {
+pub(crate) struct TlsFiles {
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
     pub(crate) authority: PathBuf,
@@ -52,7 +52,7 @@ pub(crate) struct Files {
 #[derive(Clone)]
 pub(crate) struct Tls {
     /// The files with absolute paths, because the process can change its working directory.
-    files: Arc<Files>,
+    files: Arc<TlsFiles>,
     current: Arc<Mutex<Arc<Loaded>>>,
 }
 
@@ -66,7 +66,7 @@ struct Loaded {
     names: Vec<ServerName<'static>>,
 }
 
-impl Files {
+impl TlsFiles {
     fn read(&self) -> Result<[Vec<u8>; 3], TlsError> {
         Ok([
             pem::read(&self.authority)?,
@@ -78,7 +78,7 @@ impl Files {
 
 impl Loaded {
     fn new(
-        files: &Files,
+        files: &TlsFiles,
         content: [Vec<u8>; 3],
         mut names: Vec<ServerName<'static>>,
     ) -> Result<Self, TlsError> {
@@ -154,12 +154,12 @@ impl Loaded {
 
 impl Tls {
     /// The certificate has to be valid for one of the `addresses`.
-    pub(crate) fn open(files: &Files, addresses: &[String]) -> Result<Self, TlsError> {
+    pub(crate) fn open(files: &TlsFiles, addresses: &[String]) -> Result<Self, TlsError> {
         let names = addresses.iter().filter_map(|it| server_name(it).ok());
         let loaded = Loaded::new(files, files.read()?, names.collect())?;
         let current = Arc::new(Mutex::new(Arc::new(loaded)));
         let absolute = |path| std::path::absolute(path).map_err(|error| error_in(path, error));
-        let files = Arc::new(Files {
+        let files = Arc::new(TlsFiles {
             certificate: absolute(&files.certificate)?,
             key: absolute(&files.key)?,
             authority: absolute(&files.authority)?,
@@ -207,14 +207,14 @@ impl Tls {
     }
 
     /// Encrypts a connection to the host at this address.
-    pub(super) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<Stream> {
+    pub(super) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<PeerStream> {
         let name = server_name(address)?;
         let connector = self.current.lock().connector.clone();
         Ok(Box::new(connector.connect(name, Quiet(stream)).await?))
     }
 
     /// Encrypts a connection that another host has made.
-    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
+    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<PeerStream> {
         let acceptor = self.current.lock().acceptor.clone();
         Ok(Box::new(acceptor.accept(Quiet(stream)).await?))
     }

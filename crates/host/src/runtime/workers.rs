@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::pool::Pool;
+use super::pool::ThreadPool;
 use crate::jobs::Queue;
 use crate::node::event::{Event, Job, JobContext};
 use crate::tuning::{MAX_APPLIERS, MAX_HANGING_CALLS};
@@ -19,9 +19,9 @@ pub(super) const SAVE_THREAD: &str = "almadia-save";
 pub(super) const STACK_BYTES: usize = (if usize::BITS < 64 { 8 } else { 64 }) << 20;
 
 #[derive(Clone)]
-struct Context(UnboundedSender<Event>);
+struct WorkerContext(UnboundedSender<Event>);
 
-impl JobContext for Context {
+impl JobContext for WorkerContext {
     fn now(&self) -> Instant {
         Instant::now()
     }
@@ -38,12 +38,12 @@ impl JobContext for Context {
 
 /// Dropping this value waits until the threads have run their remaining jobs.
 pub(super) struct Workers {
-    log: Pool<Job>,
-    saves: Pool<Job>,
-    pub(super) appliers: Pool<Job>,
+    log: ThreadPool<Job>,
+    saves: ThreadPool<Job>,
+    pub(super) appliers: ThreadPool<Job>,
     /// Its pool of blocking threads runs the background jobs.
     runtime: Handle,
-    context: Context,
+    context: WorkerContext,
 }
 
 impl Workers {
@@ -52,10 +52,10 @@ impl Workers {
         events: UnboundedSender<Event>,
         appliers: Option<usize>,
     ) -> io::Result<Self> {
-        let context = Context(events);
+        let context = WorkerContext(events);
         let pool = |name, sizes| {
             let context = context.clone();
-            Pool::start(name, sizes, move |job: Job| (job.run)(&context))
+            ThreadPool::start(name, sizes, move |job: Job| (job.run)(&context))
         };
         let usual = || MAX_APPLIERS.min(available_parallelism().map_or(1, NonZero::get));
         let count = appliers.unwrap_or_else(usual);

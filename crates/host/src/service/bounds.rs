@@ -6,19 +6,19 @@
 //! A host need not have a replica, so it learns this clock only from refusals. It tries its last reading first. The clock runs no faster
 //! than real time, so any reading gives a bound, after subtracting the time between the first attempt and the arrival of that reading.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::envelope::{self, KeyTime};
+use crate::small::SortedMap;
 
 /// The number of groups whose readings a host keeps. A missing one costs a further write.
 const MAX_GROUPS: usize = 200_000;
 
 /// The last reading of each group, and the time of its arrival.
 #[derive(Debug, Default)]
-pub struct Bounds(BTreeMap<u64, (KeyTime, Instant)>);
+pub struct Bounds(SortedMap<u64, (KeyTime, Instant)>);
 
 fn bound((reading, arrival): (KeyTime, Instant), first: Instant) -> KeyTime {
     // The margins are for rounding, and for a leader whose clock is faster.

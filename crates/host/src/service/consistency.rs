@@ -26,13 +26,13 @@ use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::checksums::Checksum;
-use self::checksums::Checksums;
+use self::checksums::ChecksumRuns;
 pub(crate) use self::clocks::{Clocks, Moment};
 use self::settling::Settling;
 pub(crate) use self::stamps::Due;
-use self::stream::{Answer, Doubts, ItemRequest, Offer, Span, Stream, Verdict};
-pub(crate) use self::versions::{KindVersion, Progress};
-use super::format::decode_own;
+use self::stream::{ComparisonState, Doubts, ItemRequest, ItemResponse, ItemStream, Offer, Span};
+pub(crate) use self::versions::{KindVersion, LeaderProgress};
+use super::own_types::decode_own;
 use super::value::Value;
 use crate::clock::Tick;
 use crate::machine::{Agenda, CheckKind, IsSame, Items, Losses, Rules};
@@ -56,7 +56,7 @@ enum Note {
     Report(Box<DigestReport>),
     Question(CheckKind, ItemRequest),
     /// The number is the start of the sender.
-    Answer(CheckKind, u32, Answer),
+    Answer(CheckKind, u32, ItemResponse),
     /// All results that a sleeping follower keeps.
     Digest(Offer),
     /// All members have the same results up to this index. The flag asks for a pause before the next digest.
@@ -77,7 +77,7 @@ struct DigestReport {
     asks: bool,
     offers: [Offer; 2],
     /// The comparisons of the sender with each other replica. A placed sender also lists itself, unless it runs an earlier release.
-    verdicts: LiteMap<ReplicaId, [Verdict; 2]>,
+    verdicts: LiteMap<ReplicaId, [ComparisonState; 2]>,
 }
 
 impl DigestReport {
@@ -111,7 +111,7 @@ fn after_note(note: &[u8]) -> (Option<Supplement>, Vec<u64>) {
 }
 
 /// What a replica keeps of the last [`DigestReport`] of another one.
-struct Peer {
+struct PeerReport {
     start: u32,
     version: u32,
     is_paused: bool,
@@ -120,7 +120,7 @@ struct Peer {
     is_incomplete: bool,
     dropped_by: u32,
     /// The comparisons of the peer with this replica.
-    verdicts: [Verdict; 2],
+    verdicts: [ComparisonState; 2],
     /// The index of the last state that the peer has offered.
     last_state: u64,
     /// The indexes up to which the peer agrees with each third replica. Zero after a difference.
@@ -128,13 +128,13 @@ struct Peer {
     tick: Tick,
 }
 
-impl Peer {
+impl PeerReport {
     fn new(report: &DigestReport, more: Option<Supplement>, me: NodeId, tick: Tick) -> Self {
         let thirds = report
             .verdicts
             .iter()
             .filter(|it| *it.0 != ReplicaId::of(me));
-        let agreed = |it: Verdict| if it.differs.is_none() { it.compared } else { 0 };
+        let agreed = |it: ComparisonState| if it.differs.is_none() { it.compared } else { 0 };
         Self {
             start: report.start,
             version: report.version,
@@ -157,14 +157,14 @@ impl Peer {
 
 /// Items whose bytes differ. A job decodes them, because this runs code of the user.
 pub(crate) struct DecodedCheck {
-    case: Case,
+    case: Dispute,
     doubts: Doubts,
     is_same: Option<IsSame>,
     is_other_version: bool,
 }
 
 #[derive(Clone, Copy)]
-struct Case {
+struct Dispute {
     peer: NodeId,
     start: u32,
     kind: CheckKind,
@@ -172,7 +172,7 @@ struct Case {
 
 /// The result of a [`DecodedCheck`].
 pub(crate) struct CheckResult {
-    case: Case,
+    case: Dispute,
     last: u64,
     difference: Option<u64>,
     is_compared: bool,
@@ -211,7 +211,7 @@ pub(crate) struct Condition {
     pub(crate) is_verifying: bool,
     /// False for the first group, whose reports spread the clocks right after a start, and beside hosts of earlier releases.
     pub(crate) may_be_quiet: bool,
-    /// See [`Progress::has_read`].
+    /// See [`LeaderProgress::has_read`].
     pub(crate) has_read: bool,
 }
 
@@ -225,7 +225,7 @@ pub(crate) enum Likeness {
 
 /// The last agenda of a service. Other state machines need no memory for it.
 #[derive(Default)]
-struct Schedule {
+struct ServiceAgenda {
     agenda: Agenda,
     overdue: Option<Box<stamps::Overdue>>,
     /// Only a placed group has this.
@@ -244,7 +244,7 @@ pub(crate) struct Checks {
     start: u32,
     /// `None` for a state machine that is not a service.
     rules: Option<Box<Rules>>,
-    schedule: Option<Box<Schedule>>,
+    schedule: Option<Box<ServiceAgenda>>,
     pub(crate) divergence: Divergence,
     /// Only a host in the simulator that stands for an earlier release lacks some.
     features: Features,
@@ -252,11 +252,11 @@ pub(crate) struct Checks {
     /// The last entry that the replica had when it was opened.
     pub(crate) opened_with: u64,
     max_note_bytes: usize,
-    peers: LiteMap<NodeId, Peer>,
-    streams: [Stream; 2],
+    peers: LiteMap<NodeId, PeerReport>,
+    streams: [ItemStream; 2],
     settling: Settling,
     /// Exists while a call of `verify` waits, or a checksum is computed.
-    checksums: Option<Box<Checksums>>,
+    checksums: Option<Box<ChecksumRuns>>,
     /// The tick of the last reports.
     sent: Option<Tick>,
     /// The number of ticks from the last reports to the next ones.
@@ -289,7 +289,7 @@ impl Checks {
             opened_with: 0,
             max_note_bytes: settings.max_message_bytes() as usize,
             peers: LiteMap::new(),
-            streams: [&RESULT_LIMITS, &STATE_LIMITS].map(|limits| Stream::new(applied, limits)),
+            streams: [&RESULT_LIMITS, &STATE_LIMITS].map(|limits| ItemStream::new(applied, limits)),
             settling: Settling::default(),
             checksums: None,
             sent: None,
@@ -334,14 +334,14 @@ impl Checks {
 
     /// Asserts that this replica offers only what it has.
     pub(crate) fn check_invariants(&self) {
-        self.streams.iter().for_each(Stream::check_invariants);
+        self.streams.iter().for_each(ItemStream::check_invariants);
     }
 
     fn version(&self) -> u32 {
         self.rules.as_ref().map_or(0, |it| it.version)
     }
 
-    fn fresh(&self, id: NodeId, tick: Tick) -> Option<&Peer> {
+    fn fresh(&self, id: NodeId, tick: Tick) -> Option<&PeerReport> {
         let peer = self.peers.get(&id)?;
         (tick - peer.tick <= FRESH_REPORT_TICKS).then_some(peer)
     }
@@ -399,7 +399,7 @@ impl Checks {
 
     /// Returns whether everything is compared, and nothing differs.
     fn is_done(&self) -> bool {
-        self.streams.iter().all(Stream::is_done)
+        self.streams.iter().all(ItemStream::is_done)
     }
 
     /// Returns whether this replica neither compares nor has to answer.
@@ -502,7 +502,7 @@ impl Checks {
     pub(crate) fn forget_if_done(&mut self) {
         if self.is_done() {
             self.peers = LiteMap::new();
-            self.streams.iter_mut().for_each(Stream::forget_all);
+            self.streams.iter_mut().for_each(ItemStream::forget_all);
             self.end_inquiry();
         }
     }
@@ -539,7 +539,7 @@ impl Checks {
                 self.settling.until = Tick::START;
                 let is_new = self.start_of(from) != Some(report.start);
 
-                let peer = Peer::new(&report, more, self.me, tick);
+                let peer = PeerReport::new(&report, more, self.me, tick);
                 for (at, stream) in self.streams.iter_mut().enumerate() {
                     if is_new {
                         stream.forget(from);
@@ -578,7 +578,7 @@ impl Checks {
                 let version = peer.version;
                 let doubts = self.streams[kind as usize].answered(from, answer, tick);
                 check = doubts.map(|doubts| DecodedCheck {
-                    case: Case {
+                    case: Dispute {
                         peer: from,
                         start,
                         kind,
@@ -619,7 +619,7 @@ impl Checks {
                 .iter()
                 .map(|it| it.verdict(id))
                 .zip(peer.verdicts);
-            let is_denied = |other: Verdict, span: &Span| {
+            let is_denied = |other: ComparisonState, span: &Span| {
                 self.is_service() && other.differs.is_none() && other.compared >= span.last
             };
             verdicts.find_map(|(own, other)| {

@@ -8,12 +8,12 @@ use std::fmt::Display;
 use serde::ser::{self, Serialize, Serializer};
 use thiserror::Error;
 
-use crate::machine::Steps;
+use crate::machine::StepCounter;
 
 pub(super) const MAX_DEPTH: usize = 128;
 
 #[derive(Debug, Error)]
-enum Refusal {
+enum ShapeError {
     #[error("it has more than {MAX_DEPTH} levels. Use a list or a map in place of the nesting")]
     TooDeep,
     #[error(
@@ -24,19 +24,19 @@ enum Refusal {
     Other(String),
 }
 
-impl ser::Error for Refusal {
+impl ser::Error for ShapeError {
     fn custom<T: Display>(text: T) -> Self {
         Self::Other(text.to_string())
     }
 }
 
-pub(super) fn check(value: &impl Serialize, steps: &Steps) -> Result<(), String> {
+pub(super) fn check(value: &impl Serialize, steps: &StepCounter) -> Result<(), String> {
     let checked = value.serialize(Level(0, &(steps, None)));
     checked.map(drop).map_err(|it| it.to_string())
 }
 
 #[derive(Default)]
-pub(super) struct Shape {
+pub(super) struct ShapeNotes {
     /// The names of the fields that `skip_serializing_if` has left out.
     pub(super) skipped: Vec<&'static str>,
     /// Whether a `u128` has the bits of a negative `i64`.
@@ -48,24 +48,27 @@ pub(super) struct Shape {
 }
 
 /// Does the work of [`check`] and of [`shape`] in one pass.
-pub(super) fn checked_shape(value: &impl Serialize) -> Result<Shape, String> {
+pub(super) fn checked_shape(value: &impl Serialize) -> Result<ShapeNotes, String> {
     let shape = RefCell::default();
-    let checked = value.serialize(Level(0, &(&Steps::default(), Some(&shape))));
+    let checked = value.serialize(Level(0, &(&StepCounter::default(), Some(&shape))));
     checked.map_err(|it| it.to_string())?;
     Ok(shape.into_inner())
 }
 
-pub(super) fn shape(value: &impl Serialize, steps: &Steps) -> Shape {
+pub(super) fn shape(value: &impl Serialize, steps: &StepCounter) -> ShapeNotes {
     let shape = RefCell::default();
     drop(value.serialize(Level(0, &(steps, Some(&shape)))));
     shape.into_inner()
 }
 
 #[derive(Clone, Copy)]
-struct Level<'a>(usize, &'a (&'a Steps, Option<&'a RefCell<Shape>>));
+struct Level<'a>(
+    usize,
+    &'a (&'a StepCounter, Option<&'a RefCell<ShapeNotes>>),
+);
 
 /// Whether a value is encoded like `None`.
-type IsNil = Result<bool, Refusal>;
+type IsNil = Result<bool, ShapeError>;
 
 impl Level<'_> {
     fn skip(self, name: &'static str) {
@@ -90,24 +93,24 @@ impl Level<'_> {
         self.1.0.add();
         match self.0 < MAX_DEPTH {
             true => value.serialize(Self(self.0 + 1, self.1)),
-            false => Err(Refusal::TooDeep),
+            false => Err(ShapeError::TooDeep),
         }
     }
 }
 
 macro_rules! methods {
     ($result:ty = $value:expr; $($name:ident($($argument:ty),*))*) => {$(
-        fn $name(self, $(_: $argument),*) -> Result<$result, Refusal> {
+        fn $name(self, $(_: $argument),*) -> Result<$result, ShapeError> {
             Ok($value(self))
         }
     )*};
 }
 
-type Name = &'static str;
+type StaticName = &'static str;
 
 impl Serializer for Level<'_> {
     type Ok = bool;
-    type Error = Refusal;
+    type Error = ShapeError;
     type SerializeSeq = Self;
     type SerializeTuple = Self;
     type SerializeTupleStruct = Self;
@@ -120,19 +123,19 @@ impl Serializer for Level<'_> {
         serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
         serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
         serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64)
-        serialize_f32(f32) serialize_f64(f64) serialize_unit_variant(Name, u32, Name)
+        serialize_f32(f32) serialize_f64(f64) serialize_unit_variant(StaticName, u32, StaticName)
     }
     methods! { bool = |_| true; serialize_none() serialize_unit() }
     methods! { Self = std::convert::identity;
-        serialize_map(Option<usize>) serialize_struct(Name, usize) serialize_struct_variant(Name, u32, Name, usize)
+        serialize_map(Option<usize>) serialize_struct(StaticName, usize) serialize_struct_variant(StaticName, u32, StaticName, usize)
     }
     methods! { Self = Self::begin_list;
         serialize_seq(Option<usize>) serialize_tuple(usize)
-        serialize_tuple_struct(Name, usize) serialize_tuple_variant(Name, u32, Name, usize)
+        serialize_tuple_struct(StaticName, usize) serialize_tuple_variant(StaticName, u32, StaticName, usize)
     }
 
     /// It is encoded as an empty list.
-    fn serialize_unit_struct(self, _: Name) -> IsNil {
+    fn serialize_unit_struct(self, _: StaticName) -> IsNil {
         ser::SerializeSeq::end(self.begin_list())
     }
 
@@ -163,20 +166,20 @@ impl Serializer for Level<'_> {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
         match self.enter(value)? {
-            true => Err(Refusal::Ambiguous),
+            true => Err(ShapeError::Ambiguous),
             false => Ok(false),
         }
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> IsNil {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: StaticName, value: &T) -> IsNil {
         self.enter(value)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        _: Name,
+        _: StaticName,
         _: u32,
-        _: Name,
+        _: StaticName,
         value: &T,
     ) -> IsNil {
         self.enter(value).map(|_| false)
@@ -187,13 +190,13 @@ macro_rules! containers {
     ($($kind:ident { $($name:ident($($argument:ty)?))* } $(+ $skip:ident)?)*) => {$(
         impl ser::$kind for Level<'_> {
             type Ok = bool;
-            type Error = Refusal;
+            type Error = ShapeError;
 
-            $(fn $name<T: Serialize + ?Sized>(&mut self, $(_: $argument,)? value: &T) -> Result<(), Refusal> {
+            $(fn $name<T: Serialize + ?Sized>(&mut self, $(_: $argument,)? value: &T) -> Result<(), ShapeError> {
                 self.enter(value).map(drop)
             })*
 
-            $(fn $skip(&mut self, name: Name) -> Result<(), Refusal> {
+            $(fn $skip(&mut self, name: StaticName) -> Result<(), ShapeError> {
                 self.skip(name);
                 Ok(())
             })?
@@ -211,6 +214,6 @@ containers! {
     SerializeTupleStruct { serialize_field() }
     SerializeTupleVariant { serialize_field() }
     SerializeMap { serialize_key() serialize_value() }
-    SerializeStruct { serialize_field(Name) } + skip_field
-    SerializeStructVariant { serialize_field(Name) } + skip_field
+    SerializeStruct { serialize_field(StaticName) } + skip_field
+    SerializeStructVariant { serialize_field(StaticName) } + skip_field
 }

@@ -11,11 +11,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::reading::{self, Reading};
+use super::reading::{self, DecodedValue};
 use super::value::Value;
 use super::{Service, equality, format};
 use crate::error::{CallError, MAX_KEY_BYTES, MAX_WRITE_BYTES, WriteError};
-use crate::machine::Steps;
+use crate::machine::StepCounter;
 
 const CALL: u8 = 1;
 const KEYED_CALL: u8 = 2;
@@ -116,13 +116,13 @@ pub(super) fn decode_forgotten(result: &[u8]) -> Option<(KeyTime, u64)> {
     Some((now, rest.try_get_u64_le().ok()?))
 }
 
-pub(super) enum Kind {
+pub(super) enum CommandKind {
     Call(Option<Box<Key>>),
     Timer,
 }
 
 pub(super) struct Envelope<'a> {
-    pub(super) kind: Kind,
+    pub(super) kind: CommandKind,
     pub(super) writer: u32,
     pub(super) needs: u32,
     pub(super) bound: Option<KeyTime>,
@@ -131,7 +131,7 @@ pub(super) struct Envelope<'a> {
 
 impl<'a> Envelope<'a> {
     pub(super) fn is_strict(&self) -> bool {
-        matches!(&self.kind, Kind::Call(Some(key)) if key.is_strict)
+        matches!(&self.kind, CommandKind::Call(Some(key)) if key.is_strict)
     }
 
     pub(super) fn open(bytes: &'a [u8]) -> Option<Self> {
@@ -140,8 +140,8 @@ impl<'a> Envelope<'a> {
         let kind = bytes.try_get_u8().ok()?;
         let (writer, needs) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?);
         let kind = match kind {
-            CALL => Kind::Call(None),
-            TIMER => Kind::Timer,
+            CALL => CommandKind::Call(None),
+            TIMER => CommandKind::Timer,
             KEYED_CALL | STRICT_CALL => {
                 let (keep_milliseconds, max_bytes) =
                     (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
@@ -149,7 +149,7 @@ impl<'a> Envelope<'a> {
                 let name;
                 (name, bytes) = bytes.split_at_checked(length)?;
                 let name = Bytes::copy_from_slice(name);
-                Kind::Call(Some(Box::new(Key {
+                CommandKind::Call(Some(Box::new(Key {
                     name,
                     keep_milliseconds,
                     max_bytes,
@@ -253,10 +253,10 @@ impl Encoder {
 
     /// Marks the encoded reply if the caller would get another one. A reply that cannot be decoded needs no mark.
     fn check_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) {
-        let (bytes, steps) = (&self.encoded[1..], Steps::default());
+        let (bytes, steps) = (&self.encoded[1..], StepCounter::default());
         let has_changed = format::decode::<R>(bytes).is_ok_and(|it| it != *reply);
         let back = has_changed
-            .then(|| Reading::of(bytes, &steps).ok())
+            .then(|| DecodedValue::of(bytes, &steps).ok())
             .flatten();
         let mismatch = back.and_then(|it| equality::mismatch(reply, &it));
         if let Some(mismatch) = mismatch.filter(|it| !it.has_nan) {

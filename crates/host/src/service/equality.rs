@@ -8,10 +8,10 @@ use serde::de::DeserializeOwned;
 
 use super::depth::shape;
 use super::format::decode;
-use super::reading::{Reading, describe};
-use super::structure::{Change, Difference};
+use super::reading::{DecodedValue, describe};
+use super::structure::{Difference, DifferenceKind};
 use super::value::Value;
-use crate::machine::{Mismatch, Steps};
+use crate::machine::{Mismatch, StepCounter};
 
 /// Returns false for a value that contains NaN.
 fn is_comparable<T: PartialEq>(value: &T) -> bool {
@@ -38,8 +38,8 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     other: &[u8],
     is_other_version: bool,
 ) -> Option<bool> {
-    let steps = Steps::default();
-    let [mine, theirs] = [own, other].map(|it| Reading::<T>::of(it, &steps).ok());
+    let steps = StepCounter::default();
+    let [mine, theirs] = [own, other].map(|it| DecodedValue::<T>::of(it, &steps).ok());
     let (mine, theirs) = (mine?, theirs?);
     if mine.value == theirs.value {
         return Some(true);
@@ -50,7 +50,9 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
             .all(|own| (own.change, &own.field) != (it.change, &it.field))
     };
     let foreign = Vec::from_iter(theirs.differences.iter().filter(is_foreign));
-    let gained = foreign.iter().filter(|it| it.change == Change::Gained);
+    let gained = foreign
+        .iter()
+        .filter(|it| it.change == DifferenceKind::Gained);
     let mut hidden = Vec::from_iter(gained.map(|it| &*it.field));
     let needs_rewrite =
         !hidden.is_empty() || !is_comparable(&mine.value) || !is_comparable(&theirs.value);
@@ -66,8 +68,12 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     };
     // The other program may not know a field that this one leaves out.
     hidden.extend(&skipped);
-    let is_known =
-        |it: &&Difference| matches!(it.change, Change::Lost | Change::Gained | Change::Renamed);
+    let is_known = |it: &&Difference| {
+        matches!(
+            it.change,
+            DifferenceKind::Lost | DifferenceKind::Gained | DifferenceKind::Renamed
+        )
+    };
     let is_certain = foreign.iter().all(is_known)
         && (skipped.is_empty() || !are_equal_without::<T>([own, other], &hidden)?);
     is_certain.then_some(false)
@@ -76,7 +82,7 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
 /// Returns how a value differs from what has come back from its encoding. Only `has_nan` keeps this from being certain.
 pub(super) fn mismatch<T: Serialize + DeserializeOwned + PartialEq>(
     value: &T,
-    back: &Reading<'_, T>,
+    back: &DecodedValue<'_, T>,
 ) -> Option<Mismatch> {
     if back.value == *value {
         return None;

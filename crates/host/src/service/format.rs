@@ -2,20 +2,20 @@
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use super::depth::{self, MAX_DEPTH};
 use super::fingerprint::{Fingerprint, Traced};
 use super::structure::{Difference, differences};
 use super::value::{MAX_LEVELS, is_too_deep};
-use crate::machine::Steps;
+use crate::machine::StepCounter;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Appends a value to `out`.
 pub(crate) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), String> {
-    depth::check(value, &Steps::default())?;
+    depth::check(value, &StepCounter::default())?;
     write(value, out)
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), St
 pub(super) fn encode_within(
     value: &impl Serialize,
     (out, max_bytes): (&mut Vec<u8>, usize),
-    steps: &Steps,
+    steps: &StepCounter,
 ) -> Result<bool, String> {
     depth::check(value, steps)?;
     let mut limited = Counted(Limited(out, Some(max_bytes)), steps);
@@ -35,7 +35,7 @@ pub(super) fn encode_within(
 pub(super) fn stream(
     value: &impl Serialize,
     out: &mut dyn Write,
-    steps: &Steps,
+    steps: &StepCounter,
 ) -> Result<Fingerprint, String> {
     let traced = Traced(out, Fingerprint::default());
     let mut out = Counted(BufWriter::with_capacity(BUFFER_BYTES, traced), steps);
@@ -48,7 +48,7 @@ pub(super) fn stream(
 /// harmless, for example a type that borrows from its bytes, or a new field.
 pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
     from: &mut dyn Read,
-    steps: &Steps,
+    steps: &StepCounter,
 ) -> Option<T> {
     let mut from = BufReader::with_capacity(BUFFER_BYTES, Traced(from, Fingerprint::default()));
     let mut deserializer = rmp_serde::Deserializer::new(&mut from).with_human_readable();
@@ -77,17 +77,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     T::deserialize(&mut deserializer).map_err(|error| error.to_string().chars().take(200).collect())
 }
 
-/// Decodes one of the host's own types. These are not recursive, but an unknown field can have any depth. The default limit of rmp-serde
-/// is too high for the stack of an unoptimized program.
-pub(crate) fn decode_own<'a, T: Deserialize<'a>>(
-    bytes: &'a [u8],
-) -> Result<T, rmp_serde::decode::Error> {
-    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
-    deserializer.set_max_depth(MAX_DEPTH);
-    T::deserialize(&mut deserializer)
-}
-
-struct Counted<'a, W>(W, &'a Steps);
+struct Counted<'a, W>(W, &'a StepCounter);
 
 impl<W: Write> Write for Counted<'_, W> {
     #[inline]
@@ -135,7 +125,7 @@ impl Write for Expected<'_> {
 /// Decodes a value, and returns how it differs from `bytes`.
 pub(super) fn decode_and_compare<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
-    steps: &Steps,
+    steps: &StepCounter,
 ) -> Result<(T, Vec<Difference>), String> {
     let (value, mut expected) = (decode(bytes)?, Counted(Expected(Some(bytes)), steps));
     write(&value, &mut expected)?;
@@ -156,6 +146,7 @@ pub(super) fn encoded(value: &impl Serialize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use serde::Deserialize;
     use std::collections::{BTreeMap, HashSet};
 
     use serde_json::json;
@@ -165,7 +156,7 @@ mod tests {
 
     fn comes_back<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> bool {
         let (copy, differences) =
-            decode_and_compare::<T>(&encoded(value), &Steps::default()).unwrap();
+            decode_and_compare::<T>(&encoded(value), &StepCounter::default()).unwrap();
         copy == *value && differences.is_empty()
     }
 
@@ -214,7 +205,7 @@ mod tests {
                 let bytes = [&level.repeat(count), &b"\x81\xa3All\x80"[..]].concat();
                 assert_eq!(decode::<Filter>(&bytes).is_ok(), is_valid);
                 assert_eq!(Value::split(&bytes).is_some(), is_valid);
-                let streamed = decode_stream::<Filter>(&mut &bytes[..], &Steps::default());
+                let streamed = decode_stream::<Filter>(&mut &bytes[..], &StepCounter::default());
                 assert_eq!(streamed.is_some(), is_valid && level == levels[0]);
                 assert!(decode::<Filter>(&level.repeat(count)).is_err());
             }
@@ -231,14 +222,13 @@ mod tests {
         assert!(comes_back(&nested(MAX_DEPTH)));
         assert!(comes_back(&vec![nested(MAX_DEPTH - 1); 3]));
         let bytes = encoded(&nested(MAX_DEPTH));
-        assert!(decode_stream::<Filter>(&mut &bytes[..], &Steps::default()).is_some());
+        assert!(decode_stream::<Filter>(&mut &bytes[..], &StepCounter::default()).is_some());
     }
 
     #[test]
     fn a_deep_unknown_field_is_not_decoded() {
         let nested = |count| [&b"\x81\xa3All\x81\xa1x"[..], &vec![0x91; count], &[0]].concat();
-        assert!(decode_own::<Filter>(&nested(100)).is_ok());
-        assert!(decode_own::<Filter>(&nested(MAX_DEPTH)).is_err());
+        assert!(decode::<Filter>(&nested(100)).is_ok());
         assert!(decode::<Filter>(&nested(200_000)).is_err());
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Kept {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Keys {
+pub(super) struct IdempotencyKeys {
     /// The keys from the oldest to the newest. They are numbered from `first` on.
     list: VecDeque<Kept>,
     first: u64,
@@ -45,7 +45,7 @@ pub(super) struct Keys {
     pub(super) horizon: Option<u64>,
 }
 
-impl Keys {
+impl IdempotencyKeys {
     pub(super) fn of(list: Vec<Kept>, horizon: Option<u64>) -> Self {
         let mut keys = Self {
             horizon,
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_reply_that_cannot_be_kept_leaves_the_others() {
-        let mut keys = Keys::default();
+        let mut keys = IdempotencyKeys::default();
         for (name, reply_bytes) in [("small", 1), ("large", 2001)] {
             let key = Key {
                 name: name.into(),
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn the_span_contains_no_dropped_key() {
-        let (mut keys, limits) = (Keys::default(), (1000, 100 * (KEY_BYTES + 1)));
+        let (mut keys, limits) = (IdempotencyKeys::default(), (1000, 100 * (KEY_BYTES + 1)));
         for number in 0..200 {
             let key = Key {
                 name: vec![number].into(),
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn the_size_of_replies_does_not_decide_which_keys_stay() {
         for (reply_bytes, replies) in [(1, 10), (1000, 2)] {
-            let mut keys = Keys::default();
+            let mut keys = IdempotencyKeys::default();
             for number in 0..100 {
                 let key = Key {
                     name: vec![number].into(),
@@ -201,9 +201,9 @@ mod tests {
                     max_bytes: 20 * (KEY_BYTES + 1),
                 };
                 keys.add(key, None, vec![0; reply_bytes].into(), number.into());
-                keys = Keys::of(keys.list(), None);
+                keys = IdempotencyKeys::of(keys.list(), None);
             }
-            let results = |keys: &Keys| {
+            let results = |keys: &IdempotencyKeys| {
                 (0..100)
                     .filter_map(|it| keys.result(&[it], None))
                     .collect::<Vec<_>>()

@@ -13,11 +13,11 @@ use std::ops::Range;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::depth::{Shape, shape};
+use super::depth::{ShapeNotes, shape};
 use super::format::{decode, decode_and_compare, encode};
-use super::structure::{Change, Difference, has_all_values};
+use super::structure::{Difference, DifferenceKind, has_all_values};
 use super::value::Value;
-use crate::machine::Steps;
+use crate::machine::StepCounter;
 use crate::status::notice::LostValue;
 
 /// With more missing fields than this, an unknown field counts as renamed without a test. Further changed names count as lost.
@@ -34,43 +34,51 @@ pub(super) fn describe(difference: &Difference) -> String {
         false => format!("`{path}`"),
     };
     match difference.change {
-        Change::Lost | Change::Renamed => format!("unknown field or value `{field}` at {place}"),
-        Change::Gained => format!("{place} appears"),
-        Change::Corrupted | Change::Widened => format!("{place} becomes another number"),
-        Change::Converted => format!("{place} is unknown, or has another type"),
+        DifferenceKind::Lost | DifferenceKind::Renamed => {
+            format!("unknown field or value `{field}` at {place}")
+        }
+        DifferenceKind::Gained => format!("{place} appears"),
+        DifferenceKind::Corrupted | DifferenceKind::Widened => {
+            format!("{place} becomes another number")
+        }
+        DifferenceKind::Converted => format!("{place} is unknown, or has another type"),
     }
 }
 
 /// A decoded value, and how it differs from its bytes.
-pub(super) struct Reading<'a, T> {
+pub(super) struct DecodedValue<'a, T> {
     bytes: &'a [u8],
-    steps: &'a Steps,
+    steps: &'a StepCounter,
     pub(super) value: T,
     pub(super) differences: Vec<Difference>,
     /// The fields that the program knows, but has left out because of `skip_serializing_if`.
     skipped: Vec<&'static str>,
 }
 
-impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
-    pub(super) fn of(bytes: &'a [u8], steps: &'a Steps) -> Result<Self, String> {
+impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
+    pub(super) fn of(bytes: &'a [u8], steps: &'a StepCounter) -> Result<Self, String> {
         decode_and_compare(bytes, steps).map(|it| Self::new(bytes, steps, it))
     }
 
-    fn new(bytes: &'a [u8], steps: &'a Steps, decoded: (T, Vec<Difference>)) -> Self {
+    fn new(bytes: &'a [u8], steps: &'a StepCounter, decoded: (T, Vec<Difference>)) -> Self {
         let (value, mut differences) = decoded;
-        let needs_survey = |it: &Difference| matches!(it.change, Change::Lost | Change::Widened);
-        let Shape {
+        let needs_survey =
+            |it: &Difference| matches!(it.change, DifferenceKind::Lost | DifferenceKind::Widened);
+        let ShapeNotes {
             skipped,
             has_huge_number,
             ..
         } = match differences.iter().any(needs_survey) {
             true => shape(&value, steps),
-            false => Shape::default(),
+            false => ShapeNotes::default(),
         };
         differences.retain(|it| match it.change {
-            Change::Lost => !(it.is_blank && skipped.contains(&&*it.field)),
-            Change::Widened => has_huge_number,
-            Change::Gained | Change::Renamed | Change::Corrupted | Change::Converted => true,
+            DifferenceKind::Lost => !(it.is_blank && skipped.contains(&&*it.field)),
+            DifferenceKind::Widened => has_huge_number,
+            DifferenceKind::Gained
+            | DifferenceKind::Renamed
+            | DifferenceKind::Corrupted
+            | DifferenceKind::Converted => true,
         });
         Self {
             bytes,
@@ -83,7 +91,12 @@ impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
 
     /// Returns an error for the first number that has changed, and for the first difference that `is_refused` selects.
     fn refuse(&self, is_refused: impl Fn(&Difference) -> bool) -> Result<(), String> {
-        let is_number = |it: &Difference| matches!(it.change, Change::Corrupted | Change::Widened);
+        let is_number = |it: &Difference| {
+            matches!(
+                it.change,
+                DifferenceKind::Corrupted | DifferenceKind::Widened
+            )
+        };
         let refused = self
             .differences
             .iter()
@@ -100,12 +113,13 @@ impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
             drop(encode(&name, &mut bytes));
             bytes.extend_from_slice(&self.bytes[lost.key.end..]);
             // The name can belong to another struct.
-            let is_unknown =
-                |it: &Difference| it.change == Change::Lost && it.key.start == lost.key.start;
+            let is_unknown = |it: &Difference| {
+                it.change == DifferenceKind::Lost && it.key.start == lost.key.start
+            };
             let read = decode_and_compare::<T>(&bytes, self.steps);
             read.is_ok_and(|it| !it.1.iter().any(is_unknown))
         };
-        lost.change == Change::Lost
+        lost.change == DifferenceKind::Lost
             && (names.clone().count() > MAX_PROBES || names.clone().any(fits))
     }
 
@@ -119,7 +133,7 @@ impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
     /// Returns whether the program knows the former name of a field or a variant, usually as an alias.
     fn knows_name(&self, difference: &Difference) -> bool {
         let Range { start, end } = difference.key;
-        if difference.change == Change::Converted {
+        if difference.change == DifferenceKind::Converted {
             // Otherwise the type accepts any text, for example with `serde(other)`.
             let error = self.error_with(start..end, ODD_NAME);
             return error.is_some_and(|it| it.starts_with("unknown variant"));
@@ -133,12 +147,19 @@ impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
         let (mut differences, mut probes) = (std::mem::take(&mut self.differences), 0..MAX_PROBES);
         for it in differences.iter_mut().filter(|it| !it.key.is_empty()) {
             let loss = match it.change {
-                Change::Renamed => Change::Lost,
-                Change::Converted => Change::Converted,
-                Change::Lost | Change::Gained | Change::Corrupted | Change::Widened => continue,
+                DifferenceKind::Renamed => DifferenceKind::Lost,
+                DifferenceKind::Converted => DifferenceKind::Converted,
+                DifferenceKind::Lost
+                | DifferenceKind::Gained
+                | DifferenceKind::Corrupted
+                | DifferenceKind::Widened => continue,
             };
             let is_known = probes.next().is_some() && self.knows_name(it);
-            it.change = if is_known { Change::Renamed } else { loss };
+            it.change = if is_known {
+                DifferenceKind::Renamed
+            } else {
+                loss
+            };
         }
         self.differences = differences;
     }
@@ -150,7 +171,10 @@ impl<'a, T: Serialize + DeserializeOwned> Reading<'a, T> {
 }
 
 const fn is_loss(difference: &Difference) -> bool {
-    matches!(difference.change, Change::Lost | Change::Converted)
+    matches!(
+        difference.change,
+        DifferenceKind::Lost | DifferenceKind::Converted
+    )
 }
 
 /// Decodes a command or a state, and returns the values that it lacks. `writer` compares the version of its writer with the own one.
@@ -159,17 +183,17 @@ pub(super) fn stored<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     writer: Ordering,
 ) -> Result<(T, Vec<LostValue>), String> {
-    let steps = Steps::default();
+    let steps = StepCounter::default();
     match decode_and_compare::<T>(bytes, &steps)? {
         (value, differences) if differences.is_empty() => Ok((value, Vec::new())),
-        decoded => accept(Reading::new(bytes, &steps, decoded), writer),
+        decoded => accept(DecodedValue::new(bytes, &steps, decoded), writer),
     }
 }
 
 /// Applies the rules for [`stored`] data.
 #[cold]
 fn accept<T: Serialize + DeserializeOwned>(
-    mut reading: Reading<'_, T>,
+    mut reading: DecodedValue<'_, T>,
     writer: Ordering,
 ) -> Result<(T, Vec<LostValue>), String> {
     if writer.is_le() {
@@ -180,14 +204,14 @@ fn accept<T: Serialize + DeserializeOwned>(
         Ordering::Equal if planted!(ServiceUnknownField) => Ok(()),
         Ordering::Equal => reading.check_complete(),
         Ordering::Greater => reading.refuse(|it| {
-            it.change == Change::Converted
+            it.change == DifferenceKind::Converted
                 || reading.may_be_renamed(it) && !planted!(ServiceRenamedField)
         }),
     }?;
     // To an older program, a new field can look like a renamed one by chance.
     reading
         .differences
-        .retain(|it| is_loss(it) || it.change == Change::Renamed && writer.is_gt());
+        .retain(|it| is_loss(it) || it.change == DifferenceKind::Renamed && writer.is_gt());
     let lost = reading.differences.into_iter().map(|it| LostValue {
         field: it.field,
         path: it.path,
@@ -226,19 +250,19 @@ pub(super) fn first_state<T: Serialize + DeserializeOwned>(
 
 /// Returns an error unless a command comes back complete from its encoding.
 pub(super) fn check_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<(), String> {
-    let steps = Steps::default();
+    let steps = StepCounter::default();
     match decode_and_compare::<T>(bytes, &steps)? {
         (_, differences) if differences.is_empty() => Ok(()),
-        decoded => Reading::new(bytes, &steps, decoded).check_complete(),
+        decoded => DecodedValue::new(bytes, &steps, decoded).check_complete(),
     }
 }
 
 /// Decodes a reply or an answer.
 pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let steps = Steps::default();
+    let steps = StepCounter::default();
     let reading = match decode_and_compare::<T>(bytes, &steps)? {
         (value, differences) if differences.is_empty() => return Ok(value),
-        decoded => Reading::new(bytes, &steps, decoded),
+        decoded => DecodedValue::new(bytes, &steps, decoded),
     };
     reading.refuse(|it| reading.may_be_renamed(it))?;
     Ok(reading.value)
@@ -246,8 +270,8 @@ pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, 
 
 /// Decodes a question. An unknown field would often make the answer wrong, unless it is `None`.
 pub(crate) fn question<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let steps = Steps::default();
-    let checked = Reading::<T>::of(bytes, &steps).and_then(|mut reading| {
+    let steps = StepCounter::default();
+    let checked = DecodedValue::<T>::of(bytes, &steps).and_then(|mut reading| {
         reading.examine_names();
         reading.refuse(|it| is_loss(it) && (!it.is_nil || reading.may_be_renamed(it)))?;
         Ok(reading.value)

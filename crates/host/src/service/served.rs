@@ -14,15 +14,15 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::envelope::{self, Envelope, Key, KeyTime, Kind, NOTHING, REPLY, STAMP, has_key};
-use super::keys::{Digest, Keys};
-use super::snapshot::{self, Header, Lazy, Remarks};
+use super::envelope::{self, CommandKind, Envelope, Key, KeyTime, NOTHING, REPLY, STAMP, has_key};
+use super::keys::{Digest, IdempotencyKeys};
+use super::snapshot::{self, Lazy, Remarks, SnapshotHeader};
 use super::value::{Value, hash_of};
 use super::{Context, Service, equality, format, milliseconds_of, reading, time_of};
 use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{
     Agenda, CheckKind, Command, Flaw, HasKey, Inspection, Losses, Machine, Mismatch, NeedsVersion,
-    Rules, Stamp, Steps,
+    Rules, Stamp, StepCounter,
 };
 use crate::status::notice::LostValue;
 
@@ -40,9 +40,9 @@ pub struct Served<S: Service> {
     /// That of the last [stamp](Stamp::lineage).
     lineage: u64,
     /// `None` until the first key.
-    keys: Option<Box<Keys>>,
+    keys: Option<Box<IdempotencyKeys>>,
     /// The last decoded command. This is never locked: the type only makes the command `Sync`.
-    prepared: Mutex<Option<Action<S::Command>>>,
+    prepared: Mutex<Option<PendingCall<S::Command>>>,
     /// The encoding of the supplied state, until the first stamp.
     supplied: Option<Box<OnceLock<Option<Bytes>>>>,
     losses: Arc<Losses>,
@@ -55,7 +55,7 @@ const fn _is_unwind_safe<S: Service<Command: UnwindSafe> + UnwindSafe>(
     served
 }
 
-enum Action<C> {
+enum PendingCall<C> {
     Nothing,
     /// Contains the command, or the version that it needs.
     Call(Option<Keyed>, Result<C, u32>),
@@ -217,7 +217,7 @@ impl<S: Service> Served<S> {
     fn apply(&mut self, index: LogIndex) -> Bytes {
         let action = self.prepared.get_mut().take();
         let action = action.expect("each command is prepared before it is applied");
-        let Action::Call(keyed, command) = action else {
+        let PendingCall::Call(keyed, command) = action else {
             self.expire_keys();
             return Bytes::from_static(NOTHING);
         };
@@ -254,7 +254,7 @@ impl<S: Service> Served<S> {
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         };
         let unknown = |reason| io::Error::new(io::ErrorKind::Unsupported, reason);
-        let header = Header::decode(header).map_err(unknown)?;
+        let header = SnapshotHeader::decode(header).map_err(unknown)?;
         Self::check_version(header.version).map_err(unknown)?;
         let (state, lost) = decode(state, header.writer.cmp(&S::VERSION)).map_err(unknown)?;
         self.losses.begin_again(header.version, remarks.dropped_by);
@@ -265,7 +265,7 @@ impl<S: Service> Served<S> {
             passed: header.passed,
             lineage: remarks.lineage,
             keys: (!header.keys.is_empty() || header.horizon.is_some())
-                .then(|| Box::new(Keys::of(header.keys, header.horizon))),
+                .then(|| Box::new(IdempotencyKeys::of(header.keys, header.horizon))),
             // Other replicas may still have their own first states.
             supplied: (header.time == 0).then(Box::default),
             losses: Arc::clone(&self.losses),
@@ -330,7 +330,7 @@ impl<S: Service> Machine for Served<S> {
         let version = stamp.version.max(self.version);
         Self::check_version(version)?;
         let action = match Envelope::open(command.data) {
-            None if command.data == STAMP => Action::Nothing,
+            None if command.data == STAMP => PendingCall::Nothing,
             None => return Err("it is not a command of a `Service` in a known format".to_owned()),
             Some(it) => {
                 let command = match it.needs > version && !planted!(ServiceEarlyCommand) {
@@ -341,14 +341,14 @@ impl<S: Service> Machine for Served<S> {
                 let (digest, bound) = (value.map(|value| (it.writer, value.0.digest())), it.bound);
                 match (it.kind, command) {
                     // Earlier releases refuse such a command before they look for its key.
-                    (_, Err(needs)) if bound.is_none() => Action::Call(None, Err(needs)),
-                    (Kind::Call(key), command) => {
-                        Action::Call(key.map(|key| Keyed { key, digest, bound }), command)
+                    (_, Err(needs)) if bound.is_none() => PendingCall::Call(None, Err(needs)),
+                    (CommandKind::Call(key), command) => {
+                        PendingCall::Call(key.map(|key| Keyed { key, digest, bound }), command)
                     }
-                    (Kind::Timer, Err(needs)) => Action::Call(None, Err(needs)),
-                    (Kind::Timer, Ok(command)) => self
+                    (CommandKind::Timer, Err(needs)) => PendingCall::Call(None, Err(needs)),
+                    (CommandKind::Timer, Ok(command)) => self
                         .due_timer((it.writer, &command), stamp.time.max(self.time), version)?
-                        .map_or(Action::Nothing, |due| Action::Call(None, Ok(due))),
+                        .map_or(PendingCall::Nothing, |due| PendingCall::Call(None, Ok(due))),
                 }
             }
         };
@@ -404,12 +404,16 @@ impl<S: Service> Machine for Served<S> {
     }
 
     fn save_inspected(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
-        let header = Header {
+        let header = SnapshotHeader {
             writer: S::VERSION,
             version: self.version,
             time: self.time,
             passed: self.passed,
-            keys: self.keys.as_deref().map(Keys::list).unwrap_or_default(),
+            keys: self
+                .keys
+                .as_deref()
+                .map(IdempotencyKeys::list)
+                .unwrap_or_default(),
             horizon: self.keys.as_ref().and_then(|it| it.horizon),
         };
         let remarks = Remarks {
@@ -434,7 +438,7 @@ impl<S: Service> Machine for Served<S> {
     fn load_stream(&mut self, from: &mut dyn Read, _: &[u8]) -> io::Result<()> {
         let first = snapshot::read_first_part(&mut *from)?;
         self.restore(&first, |_, _| {
-            let state = format::decode_stream(from, &Steps::default());
+            let state = format::decode_stream(from, &StepCounter::default());
             Ok((state.ok_or("it needs a closer look")?, Vec::new()))
         })
     }

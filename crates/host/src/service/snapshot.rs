@@ -1,6 +1,6 @@
 //! The snapshot of a service.
 //!
-//! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The first part is a [`Header`], which
+//! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The first part is a [`SnapshotHeader`], which
 //! [`Remarks`] can follow. Earlier releases ignore these. All three are encoded with `format`.
 
 use std::fmt::Display;
@@ -11,10 +11,10 @@ use bytes::Buf;
 use serde::{Deserialize, Serialize};
 
 use super::keys::Kept;
-use super::reading::Reading;
+use super::reading::DecodedValue;
 use super::value::Value;
 use super::{Service, equality, format};
-use crate::machine::{Flaw, Inspection, Spool, Steps};
+use crate::machine::{Flaw, Inspection, Spool, StepCounter};
 use crate::snapshots::LARGE_BYTES;
 
 /// A larger state is dropped before its encoding is decoded, so it is not compared with the result.
@@ -22,7 +22,7 @@ const MAX_COMPARED_BYTES: usize = LARGE_BYTES as usize;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Header {
+pub(super) struct SnapshotHeader {
     /// The version of the program that has written the snapshot.
     pub(super) writer: u32,
     pub(super) version: u32,
@@ -34,14 +34,14 @@ pub(super) struct Header {
     pub(super) horizon: Option<u64>,
 }
 
-impl Header {
+impl SnapshotHeader {
     /// Its callers are generic, and would otherwise compile this decoder again in the crate of each service.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         format::decode(bytes)
     }
 }
 
-/// The time in a [`Header`], without the keys.
+/// The time in a [`SnapshotHeader`], without the keys.
 #[derive(Deserialize)]
 struct Time {
     time: u64,
@@ -83,7 +83,11 @@ pub(super) fn is_same<S: Service>(
 }
 
 /// Returns the size of the first part, and that part.
-fn first_part(header: &Header, remarks: Remarks, steps: &Steps) -> Result<Vec<u8>, String> {
+fn first_part(
+    header: &SnapshotHeader,
+    remarks: Remarks,
+    steps: &StepCounter,
+) -> Result<Vec<u8>, String> {
     let mut out = vec![0; 8];
     format::encode_within(header, (&mut out, usize::MAX), steps)?;
     if remarks != Remarks::default() {
@@ -112,7 +116,7 @@ fn unsavable(why: impl Display) -> io::Error {
 
 /// Returns the first part and the state. Returns `None` if the state is large, and the `inspection` has got a stream for both.
 fn write<S: Service>(
-    header: &Header,
+    header: &SnapshotHeader,
     mut remarks: Remarks,
     state: S,
     inspection: &Inspection,
@@ -131,7 +135,7 @@ fn write<S: Service>(
     }
     let state = (out.len() <= MAX_COMPARED_BYTES).then_some(state);
     // The snapshot replaces log entries, so it must be possible to restore it.
-    let back = Reading::<S>::of(&out, steps)?;
+    let back = DecodedValue::<S>::of(&out, steps)?;
     back.check_complete()?;
     let mismatch = state.and_then(|it| equality::mismatch(&it, &back));
     drop(back);
@@ -146,7 +150,7 @@ fn stream<S: Service>(
     first: &[u8],
     state: S,
     spool: &mut dyn Spool,
-    steps: &Steps,
+    steps: &StepCounter,
 ) -> Result<(), String> {
     spool.write_all(first).map_err(|it| it.to_string())?;
     format::stream(&state, &mut &mut *spool, steps)?;
@@ -162,20 +166,20 @@ fn stream<S: Service>(
     rewind(spool)?;
     let mut bytes = Vec::new();
     spool.read_to_end(&mut bytes).map_err(|it| it.to_string())?;
-    Reading::<S>::of(&bytes, steps)?.check_complete()
+    DecodedValue::<S>::of(&bytes, steps)?.check_complete()
 }
 
 type Encoded = Chain<Cursor<Vec<u8>>, Cursor<Vec<u8>>>;
 
 /// A snapshot that is encoded by the thread that reads it.
 pub(super) struct Lazy<S>(
-    Option<(Header, Remarks, S, Arc<Inspection>)>,
+    Option<(SnapshotHeader, Remarks, S, Arc<Inspection>)>,
     Option<Encoded>,
 );
 
 impl<S> Lazy<S> {
     pub(super) const fn new(
-        header: Header,
+        header: SnapshotHeader,
         remarks: Remarks,
         state: S,
         inspection: Arc<Inspection>,
@@ -200,7 +204,7 @@ impl<S: Service> Read for Lazy<S> {
 fn the_released_bytes_stay() {
     use crate::testing::samples;
     samples::pin("service-header", format::encoded, |it| {
-        Header::decode(it).ok()
+        SnapshotHeader::decode(it).ok()
     });
     samples::pin::<Remarks>("service-remarks", format::encoded, |it| {
         format::decode(it).ok()

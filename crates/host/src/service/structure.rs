@@ -16,7 +16,7 @@ const MAX_TEXTS: usize = 16;
 const MAX_NAME_CHARS: usize = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Change {
+pub(super) enum DifferenceKind {
     /// The copy lacks a field.
     Lost,
     /// Only the copy has a field.
@@ -34,7 +34,7 @@ pub(super) enum Change {
 /// All places at which the same field of the same struct has the same change.
 #[derive(Debug)]
 pub(super) struct Difference {
-    pub(super) change: Change,
+    pub(super) change: DifferenceKind,
     pub(super) field: String,
     /// The first place.
     pub(super) path: String,
@@ -49,24 +49,24 @@ pub(super) struct Difference {
 }
 
 #[derive(Clone, Copy)]
-enum Step<'a> {
+enum PathStep<'a> {
     Key(Value<'a>),
     Index(usize),
 }
 
 type Entry<'a> = (Value<'a>, Value<'a>);
 
-struct Walk<'a> {
+struct DifferenceWalk<'a> {
     original: &'a [u8],
-    path: Vec<Step<'a>>,
+    path: Vec<PathStep<'a>>,
     found: Vec<Difference>,
-    positions: HashMap<(Change, u64), usize>,
+    positions: HashMap<(DifferenceKind, u64), usize>,
     texts: Vec<Value<'a>>,
 }
 
 /// Returns how `copy` differs from the first value in `original`.
 pub(super) fn differences(original: &[u8], copy: &[u8]) -> Vec<Difference> {
-    let mut walk = Walk::new(original);
+    let mut walk = DifferenceWalk::new(original);
     if let Some(((original, _), (copy, _))) = Value::split(original).zip(Value::split(copy)) {
         // This is the usual case with a `HashMap`, and it needs no memory.
         if original.0.len() != copy.0.len() || hash(original) != hash(copy) {
@@ -89,7 +89,7 @@ fn label(key: Value<'_>) -> String {
 }
 
 /// Returns how a value has changed, if the two are not both lists or both maps. A wider type is no change.
-fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<Change> {
+fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<DifferenceKind> {
     let are_same_bytes = |list: Values<'_>, bytes: &[u8]| {
         let byte = |it: Value<'_>| {
             if let Shape::Integer(it) = it.shape() {
@@ -108,7 +108,7 @@ fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<Change> {
         (Shape::Integer(integer), Shape::Float(float))
         | (Shape::Float(float), Shape::Integer(integer)) => whole(float) == Some(integer),
         (Shape::Integer(integer @ ..0), Shape::Blob(bytes)) if bytes == integer.to_be_bytes() => {
-            return Some(Change::Widened);
+            return Some(DifferenceKind::Widened);
         }
         (Shape::Integer(integer), Shape::Blob(bytes))
         | (Shape::Blob(bytes), Shape::Integer(integer))
@@ -126,9 +126,9 @@ fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<Change> {
         {
             true
         }
-        _ => return (!contains_all(copy, original, true)).then_some(Change::Converted),
+        _ => return (!contains_all(copy, original, true)).then_some(DifferenceKind::Converted),
     };
-    (!is_same_number).then_some(Change::Corrupted)
+    (!is_same_number).then_some(DifferenceKind::Corrupted)
 }
 
 /// Returns whether a value has all simple values of another one, under any names.
@@ -179,7 +179,7 @@ fn pair<T: Copy>(
     (pairs, single, others.into_iter().map(|it| it.1).collect())
 }
 
-impl<'a> Walk<'a> {
+impl<'a> DifferenceWalk<'a> {
     fn new(original: &'a [u8]) -> Self {
         Self {
             original,
@@ -193,7 +193,7 @@ impl<'a> Walk<'a> {
     /// Records a change of the value under a key, or of a text, together with the position of that name.
     fn note_name(
         &mut self,
-        change: Change,
+        change: DifferenceKind,
         (name, value): Entry<'a>,
         owner: u64,
     ) -> Option<&mut Difference> {
@@ -203,7 +203,7 @@ impl<'a> Walk<'a> {
         Some(&mut self.found[at])
     }
 
-    fn note_value(&mut self, change: Change, value: Value<'a>) {
+    fn note_value(&mut self, change: DifferenceKind, value: Value<'a>) {
         let has_room = value.name().is_some() && self.texts.len() < MAX_TEXTS;
         if has_room && !self.texts.contains(&value) {
             self.texts.push(value);
@@ -227,7 +227,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn inside<R>(&mut self, step: Step<'a>, work: impl FnOnce(&mut Self) -> R) -> R {
+    fn inside<R>(&mut self, step: PathStep<'a>, work: impl FnOnce(&mut Self) -> R) -> R {
         self.path.push(step);
         let result = work(self);
         self.path.pop();
@@ -246,7 +246,7 @@ impl<'a> Walk<'a> {
             match [&mut original, &mut copy].map(|it| it.next().zip(it.next())) {
                 [None, None] => break,
                 [Some(old), Some(new)] if old.0 == new.0 => {
-                    self.inside(Step::Key(old.0), |it| it.compare(old.1, new.1))
+                    self.inside(PathStep::Key(old.0), |it| it.compare(old.1, new.1))
                 }
                 [old, new] => {
                     lost.extend(old);
@@ -259,7 +259,7 @@ impl<'a> Walk<'a> {
         }
         let (pairs, lost, gained) = pair(lost, gained, |it| it.0.digest());
         for (old, new) in pairs {
-            self.inside(Step::Key(old.0), |it| it.compare(old.1, new.1));
+            self.inside(PathStep::Key(old.0), |it| it.compare(old.1, new.1));
         }
         let (lost, gained) = self.compare_complex_keys(lost, gained);
         self.note_fields(lost, &gained, owner);
@@ -278,12 +278,12 @@ impl<'a> Walk<'a> {
             new,
             |it: &Entry<'a>| it.0,
             |walk, old, new| {
-                walk.inside(Step::Key(old.0), |it| match new {
+                walk.inside(PathStep::Key(old.0), |it| match new {
                     Some(new) => {
                         it.compare(old.0, new.0);
                         it.compare(old.1, new.1);
                     }
-                    None => drop(it.note(Change::Converted, old.1, 0)),
+                    None => drop(it.note(DifferenceKind::Converted, old.1, 0)),
                 });
             },
         );
@@ -299,26 +299,28 @@ impl<'a> Walk<'a> {
             if inner
                 .found
                 .iter()
-                .all(|it| matches!(it.change, Change::Gained | Change::Renamed))
+                .all(|it| matches!(it.change, DifferenceKind::Gained | DifferenceKind::Renamed))
             {
                 renamed.extend(lost.pop().zip(gained.pop()));
             }
         }
         for (old, _) in renamed {
-            self.inside(Step::Key(old.0), |it| {
-                it.note_name(Change::Renamed, old, owner);
+            self.inside(PathStep::Key(old.0), |it| {
+                it.note_name(DifferenceKind::Renamed, old, owner);
             });
         }
         for old in lost {
-            self.inside(Step::Key(old.0), |it| {
-                if let Some(difference) = it.note_name(Change::Lost, old, owner) {
+            self.inside(PathStep::Key(old.0), |it| {
+                if let Some(difference) = it.note_name(DifferenceKind::Lost, old, owner) {
                     let names = gained.iter().take(64).filter_map(|it| it.0.name());
                     difference.rivals = names.map(str::to_owned).collect();
                 }
             });
         }
         for (key, value) in gained {
-            self.inside(Step::Key(key), |it| it.note(Change::Gained, value, owner));
+            self.inside(PathStep::Key(key), |it| {
+                it.note(DifferenceKind::Gained, value, owner)
+            });
         }
     }
 
@@ -330,9 +332,9 @@ impl<'a> Walk<'a> {
             new,
             |it: &(usize, Value<'a>)| it.1,
             |walk, old, new| {
-                walk.inside(Step::Index(old.0), |it| match new {
+                walk.inside(PathStep::Index(old.0), |it| match new {
                     Some(new) => it.compare(old.1, new.1),
-                    None => drop(it.note(Change::Converted, old.1, 0)),
+                    None => drop(it.note(DifferenceKind::Converted, old.1, 0)),
                 });
             },
         );
@@ -364,9 +366,9 @@ impl<'a> Walk<'a> {
     }
 
     /// Records a change at the current path. Returns the position of its difference if this value is the best example until now.
-    fn note(&mut self, change: Change, value: Value<'a>, owner: u64) -> Option<usize> {
-        let key = |it: &Step<'a>| {
-            if let Step::Key(key) = it {
+    fn note(&mut self, change: DifferenceKind, value: Value<'a>, owner: u64) -> Option<usize> {
+        let key = |it: &PathStep<'a>| {
+            if let PathStep::Key(key) = it {
                 key.name().map(|_| *key)
             } else {
                 None
@@ -416,10 +418,10 @@ impl<'a> Walk<'a> {
         let mut text = String::new();
         for step in &self.path {
             let _infallible = match *step {
-                Step::Key(key) if key.name().is_none() => write!(text, "[{}]", label(key)),
-                Step::Key(key) if text.is_empty() => write!(text, "{}", label(key)),
-                Step::Key(key) => write!(text, ".{}", label(key)),
-                Step::Index(at) => write!(text, "[{at}]"),
+                PathStep::Key(key) if key.name().is_none() => write!(text, "[{}]", label(key)),
+                PathStep::Key(key) if text.is_empty() => write!(text, "{}", label(key)),
+                PathStep::Key(key) => write!(text, ".{}", label(key)),
+                PathStep::Index(at) => write!(text, "[{at}]"),
             };
         }
         text
@@ -435,7 +437,7 @@ mod tests {
     fn changes(
         original: &impl serde::Serialize,
         copy: &impl serde::Serialize,
-    ) -> Vec<(Change, String, u64)> {
+    ) -> Vec<(DifferenceKind, String, u64)> {
         let (original, copy) = (
             rmp_serde::to_vec(original).unwrap(),
             rmp_serde::to_vec(copy).unwrap(),
@@ -450,7 +452,7 @@ mod tests {
         let copy = json!({"users": [{"id": 3}, {"id": 1}, {"id": 2}]});
         assert_eq!(
             changes(&original, &copy),
-            [(Change::Lost, "users[0].note".into(), 3)]
+            [(DifferenceKind::Lost, "users[0].note".into(), 3)]
         );
     }
 
@@ -459,14 +461,14 @@ mod tests {
         let original = json!({"id": 1, "mail": "a"});
         assert_eq!(
             changes(&original, &json!({"email": "a", "id": 1})),
-            [(Change::Renamed, "mail".into(), 1)]
+            [(DifferenceKind::Renamed, "mail".into(), 1)]
         );
         let forgotten = changes(&original, &json!({"email": null, "id": 1}));
         assert_eq!(
             forgotten,
             [
-                (Change::Lost, "mail".into(), 1),
-                (Change::Gained, "email".into(), 1)
+                (DifferenceKind::Lost, "mail".into(), 1),
+                (DifferenceKind::Gained, "email".into(), 1)
             ]
         );
     }
@@ -481,7 +483,7 @@ mod tests {
         let large = (1_u64 << 53) + 1;
         assert_eq!(
             changes(&json!({"n": large}), &json!({"n": large as f64})),
-            [(Change::Corrupted, "n".into(), 1)]
+            [(DifferenceKind::Corrupted, "n".into(), 1)]
         );
     }
 
@@ -489,12 +491,12 @@ mod tests {
     fn a_missing_item_or_entry_is_a_change() {
         assert_eq!(
             changes(&[1, 2, 2], &[2, 1]),
-            [(Change::Converted, "[2]".into(), 1)]
+            [(DifferenceKind::Converted, "[2]".into(), 1)]
         );
         let (original, copy) = (BTreeMap::from([(1, 5), (2, 6)]), BTreeMap::from([(2, 6)]));
         assert_eq!(
             changes(&original, &copy),
-            [(Change::Converted, "[1]".into(), 1)]
+            [(DifferenceKind::Converted, "[1]".into(), 1)]
         );
     }
 

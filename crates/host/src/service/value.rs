@@ -32,7 +32,7 @@ pub(super) enum Shape<'a> {
 pub(super) struct Values<'a>(&'a [u8]);
 
 /// The sizes of the header of a value and of its own data, and the number of the values that it contains.
-pub(super) struct Head {
+pub(super) struct ValueSizes {
     pub(super) header: usize,
     pub(super) data: usize,
     pub(super) parts: usize,
@@ -42,7 +42,7 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |all, &it| all << 8 | u64::from(it))
 }
 
-pub(super) fn head(bytes: &[u8]) -> Option<Head> {
+pub(super) fn head(bytes: &[u8]) -> Option<ValueSizes> {
     let length = |size: usize| Some(number(bytes.get(1..=size)?) as usize);
     let (size, data, parts) = match Marker::from_u8(*bytes.first()?) {
         Marker::FixArray(count) => (0, 0, count.into()),
@@ -72,7 +72,7 @@ pub(super) fn head(bytes: &[u8]) -> Option<Head> {
         Marker::Reserved => return None,
     };
     let header = 1 + size;
-    Some(Head {
+    Some(ValueSizes {
         header,
         data,
         parts,

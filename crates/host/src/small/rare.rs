@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut};
 
+use super::SortedMap;
+
 pub(crate) trait Collection: Default + 'static {
     const EMPTY: &'static Self;
     fn is_unused(&self) -> bool;
@@ -23,6 +25,7 @@ macro_rules! collection {
 collection!(Vec<T>);
 collection!(VecDeque<T>);
 collection!(BTreeMap<K, V>);
+collection!(SortedMap<K, V>);
 
 /// Each mutable use allocates. So remove elements with [`reduce`](Self::reduce) or [`take`](Self::take).
 #[derive(Debug, Default)]

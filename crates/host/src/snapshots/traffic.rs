@@ -14,11 +14,11 @@ use crate::log::GroupId;
 pub(crate) struct Traffic(Arc<AssertUnwindSafe<Mutex<BTreeSet<GroupId>>>>);
 
 /// A reader that shows the progress of its group.
-pub(crate) struct Watched<R>(R, GroupId, Traffic);
+pub(crate) struct ProgressReader<R>(R, GroupId, Traffic);
 
 impl Traffic {
-    pub(crate) fn watch<R>(&self, group: GroupId, reader: R) -> Watched<R> {
-        Watched(reader, group, self.clone())
+    pub(crate) fn watch<R>(&self, group: GroupId, reader: R) -> ProgressReader<R> {
+        ProgressReader(reader, group, self.clone())
     }
 
     /// Returns the groups that have read something since the last call.
@@ -27,7 +27,7 @@ impl Traffic {
     }
 }
 
-impl<R: Read> Read for Watched<R> {
+impl<R: Read> Read for ProgressReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Self(reader, group, traffic) = self;
         let length = reader.read(buffer)?;

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use super::Status;
+use crate::small::sort_by_key;
 use crate::status::problem::{Label, Problem};
 
 impl Status {
@@ -26,7 +27,7 @@ struct Explained<'a> {
 }
 
 #[derive(serde::Serialize)]
-struct Transfer<'a> {
+struct ShownTransfer<'a> {
     group: u64,
     member: Option<&'a str>,
     is_sending: bool,
@@ -41,7 +42,7 @@ impl Serialize for Status {
             text: Problem::to_string(problem),
             remedy: problem.remedy(),
         };
-        let transfers = self.transfers.iter().map(|it| Transfer {
+        let transfers = self.transfers.iter().map(|it| ShownTransfer {
             group: it.group,
             member: self.name_of(it.replica),
             is_sending: it.is_sending,
@@ -97,7 +98,7 @@ impl fmt::Display for Status {
             write!(f, "\nheld version: {version}")?;
         }
         let mut replicas = Vec::from_iter(self.replicas.values().filter(|it| !it.name.is_empty()));
-        replicas.sort_by_key(|it| &it.name);
+        sort_by_key(&mut replicas, |it| &it.name);
         for replica in replicas {
             let role = if replica.is_voter {
                 ""

@@ -16,6 +16,7 @@ use crate::clock::WallClock;
 use crate::journal::Journal;
 use crate::log::GroupId;
 use crate::membership::{HostId, Members, ReplicaId};
+use crate::small::SortedMap;
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
 
@@ -32,7 +33,7 @@ pub(crate) struct GroupStatus {
     pub(crate) log_entries: u64,
     pub(crate) is_idle: bool,
     pub(crate) is_disk_hanging: bool,
-    pub(crate) replicas: Vec<Replica>,
+    pub(crate) replicas: Vec<PublishedReplica>,
     pub(crate) version: Option<u32>,
     /// The members for which the next version waits.
     pub(crate) awaited: Box<[String]>,
@@ -59,7 +60,7 @@ impl Leader {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Replica {
+pub(crate) struct PublishedReplica {
     pub(crate) id: ReplicaId,
     pub(crate) is_voter: bool,
     pub(crate) last_entry: Option<u64>,
@@ -67,11 +68,11 @@ pub(crate) struct Replica {
 
 /// The facts about this host and the other ones that can change at any tick.
 #[derive(Clone, Debug)]
-pub(crate) struct Hosts {
+pub(crate) struct HostFacts {
     pub(crate) replica: HostId,
     pub(crate) cluster: Option<u64>,
     pub(crate) members: Arc<Members>,
-    pub(crate) contacts: BTreeMap<HostId, Contact>,
+    pub(crate) contacts: SortedMap<HostId, Contact>,
     pub(crate) is_disk_hanging: bool,
     pub(crate) updated: Instant,
 }
@@ -102,13 +103,13 @@ pub(crate) struct HostStatus {
     pub(crate) max_log_bytes: u64,
 }
 
-impl Hosts {
+impl HostFacts {
     pub(crate) fn new(replica: HostId, updated: Instant) -> Self {
         Self {
             replica,
             cluster: None,
             members: Arc::default(),
-            contacts: BTreeMap::new(),
+            contacts: SortedMap::new(),
             is_disk_hanging: false,
             updated,
         }
@@ -140,7 +141,7 @@ impl Hosts {
         format!("asks for {sort}: yes [{yes}], no [{no}], silent [{silent}]")
     }
 
-    fn describe(&self, replica: &Replica) -> (u64, ReplicaStatus) {
+    fn describe(&self, replica: &PublishedReplica) -> (u64, ReplicaStatus) {
         let contact = self
             .contacts
             .get(&replica.id.member_host())
@@ -215,7 +216,7 @@ impl GroupStatus {
         voters.map(|it| it.id)
     }
 
-    pub(crate) fn complete(self, hosts: &Hosts, host: HostStatus) -> Status {
+    pub(crate) fn complete(self, hosts: &HostFacts, host: HostStatus) -> Status {
         let (leader, no_leader) = match &self.leader {
             Leader::Known(id) => (Some(id.0), None),
             Leader::Unknown(reason) => (None, Some(hosts.explain(reason))),
@@ -269,7 +270,7 @@ impl GroupStatus {
 pub(crate) struct Published {
     /// The status of the first group.
     pub(crate) first: Arc<Mutex<GroupStatus>>,
-    pub(crate) hosts: Mutex<Hosts>,
+    pub(crate) hosts: Mutex<HostFacts>,
     pub(crate) host: Mutex<HostStatus>,
     /// The groups in the directory or in the list of the cluster, without the first one.
     pub(crate) groups: Mutex<BTreeSet<GroupId>>,
@@ -294,7 +295,7 @@ impl Published {
     ) -> Self {
         Self {
             first: Arc::new(Mutex::new(GroupStatus::new(now))),
-            hosts: Mutex::new(Hosts::new(replica, now)),
+            hosts: Mutex::new(HostFacts::new(replica, now)),
             host: Mutex::default(),
             groups: Mutex::default(),
             ticked: Notify::new(),

@@ -12,10 +12,10 @@ const SCAN_BYTES: u64 = 16 << 20;
 
 /// Has at most one fetch for each purpose.
 #[derive(Debug, Default)]
-pub(super) struct Fetches(Rare<Vec<(Purpose, Fetch)>>);
+pub(super) struct Fetches(Rare<Vec<(Purpose, EntriesFetch)>>);
 
 #[derive(Debug)]
-enum Fetch {
+enum EntriesFetch {
     Wanted(EntriesRequest),
     Running,
     Arrived(Entries),
@@ -37,37 +37,38 @@ impl Fetches {
         if let Some(entries) = self.0.iter().find_map(|it| it.1.part(log, &request)) {
             return Ok(entries);
         }
-        let is_running = |it: &(_, _)| it.0 == request.purpose && matches!(it.1, Fetch::Running);
+        let is_running =
+            |it: &(_, _)| it.0 == request.purpose && matches!(it.1, EntriesFetch::Running);
         if !self.0.iter().any(is_running) {
             if request.purpose == Purpose::Scan {
                 request.max_bytes = SCAN_BYTES;
             }
-            self.set(request.purpose, Some(Fetch::Wanted(request)));
+            self.set(request.purpose, Some(EntriesFetch::Wanted(request)));
         }
         Err(StorageError::TemporarilyUnavailable)
     }
 
-    fn set(&mut self, purpose: Purpose, fetch: Option<Fetch>) {
+    fn set(&mut self, purpose: Purpose, fetch: Option<EntriesFetch>) {
         self.0.retain(|it| it.0 != purpose);
         self.0.extend(fetch.map(|it| (purpose, it)));
     }
 
     /// Ends a fetch. Without entries, the next request begins another one.
     pub(super) fn finish(&mut self, purpose: Purpose, entries: Option<Entries>) {
-        self.set(purpose, entries.map(Fetch::Arrived));
+        self.set(purpose, entries.map(EntriesFetch::Arrived));
     }
 
     /// Passes the new requests to `start`, and drops the entries that the node has had the chance to take. It repeats its searches, so their
     /// entries stay until they are applied.
     pub(super) fn review(&mut self, applied: LogIndex, mut start: impl FnMut(EntriesRequest)) {
-        let stays = |(purpose, fetch): &mut (Purpose, Fetch)| match fetch {
-            Fetch::Wanted(request) => {
+        let stays = |(purpose, fetch): &mut (Purpose, EntriesFetch)| match fetch {
+            EntriesFetch::Wanted(request) => {
                 start(*request);
-                *fetch = Fetch::Running;
+                *fetch = EntriesFetch::Running;
                 true
             }
-            Fetch::Running => true,
-            Fetch::Arrived(entries) => {
+            EntriesFetch::Running => true,
+            EntriesFetch::Arrived(entries) => {
                 *purpose == Purpose::Scan && entries.last_id().is_some_and(|it| it.index > applied)
             }
         };
@@ -75,7 +76,7 @@ impl Fetches {
     }
 }
 
-impl Fetch {
+impl EntriesFetch {
     /// Returns the beginning of the requested entries, if this fetch has it and the log has not replaced it.
     fn part<F: Files>(&self, log: &GroupLog<F>, request: &EntriesRequest) -> Option<Entries> {
         let Self::Arrived(entries) = self else {

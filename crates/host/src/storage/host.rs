@@ -1,6 +1,5 @@
 //! The directory of a host, and the data that the host stores about itself in the log.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use rand::rngs::Xoshiro256PlusPlus;
@@ -12,8 +11,9 @@ use crate::clock::Tick;
 use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId, GroupLog, Log, LogError};
-use crate::membership::{Features, Fence, HostId, Identity, Start, Starts};
+use crate::membership::{Features, HostFence, HostId, Identity, Start, Starts};
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::snapshots::Snapshots;
 
 /// The group id under which the log contains the data that the host stores about itself. No Raft group has this id.
@@ -179,11 +179,11 @@ impl HostDirectory {
     }
 
     /// Returns the features that each other host has announced last.
-    pub(crate) fn features(&self) -> BTreeMap<HostId, Features> {
+    pub(crate) fn features(&self) -> SortedMap<HostId, Features> {
         self.get(FEATURES)
     }
 
-    pub(crate) fn fence(&self) -> Option<Fence> {
+    pub(crate) fn fence(&self) -> Option<HostFence> {
         self.get(FENCE)
     }
 
@@ -204,20 +204,20 @@ fn put(batch: &mut Batch, key: u8, value: &impl Serialize) {
 
 /// Stores the starts and the features of the other hosts. No limit holds these writes back, and many hosts can start at once.
 #[derive(Default)]
-pub(super) struct Others {
+pub(super) struct PeerRecordWriter {
     written: [Vec<u8>; 2],
     next_tick: Tick,
     /// Whether a change waits for a later tick.
     pub(super) is_due: bool,
 }
 
-impl Others {
+impl PeerRecordWriter {
     /// Adds only what has changed, and at most once in a tick.
     pub(super) fn write(
         &mut self,
         (batch, now): (&mut Batch, Tick),
         starts: &Starts,
-        features: &BTreeMap<HostId, Features>,
+        features: &SortedMap<HostId, Features>,
     ) {
         self.is_due = now < self.next_tick;
         if self.is_due {
@@ -243,7 +243,7 @@ pub(super) fn write_starts(batch: &mut Batch, starts: &Starts) {
     put(batch, STARTS, starts);
 }
 
-pub(crate) fn write_fence(batch: &mut Batch, fence: Option<&Fence>) {
+pub(crate) fn write_fence(batch: &mut Batch, fence: Option<&HostFence>) {
     put(batch, FENCE, &fence);
 }
 
@@ -261,8 +261,8 @@ fn the_released_bytes_stay() {
     use crate::testing::samples;
     samples::pin_json::<About>("about");
     samples::pin_json::<Starts>("starts");
-    samples::pin_json::<BTreeMap<HostId, Features>>("features");
-    samples::pin_json::<Fence>("fence");
+    samples::pin_json::<SortedMap<HostId, Features>>("features");
+    samples::pin_json::<HostFence>("fence");
     samples::pin_bytes(
         "host-keys",
         &[[ABOUT, STARTS, OUTDATED, FEATURES, ACTED, FENCE]],

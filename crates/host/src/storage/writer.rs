@@ -81,13 +81,13 @@ impl LogState {
 }
 
 /// The log, and the batches that wait to be written to it.
-pub(crate) struct Writer {
+pub(crate) struct LogWriter {
     log: Mutex<Log<AnyFiles>>,
     waiting: Mutex<VecDeque<Batch>>,
     snapshots: Snapshots<AnyFiles>,
 }
 
-impl Writer {
+impl LogWriter {
     pub(crate) fn new(log: Log<AnyFiles>, snapshots: Snapshots<AnyFiles>) -> Self {
         Self {
             log: Mutex::new(log),

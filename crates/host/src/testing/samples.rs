@@ -11,18 +11,35 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::examples;
+use crate::service::own_types::decode_own;
 
-/// The names of types are in no format. These have changed since their descriptions were recorded.
-const RENAMED: [(&str, &str); 9] = [
-    ("catalog type Stored(", "catalog type StoredCatalog("),
-    ("checkup type Lead:", "checkup type LeaderReport:"),
-    ("checkup type Standing:", "checkup type ReplicaReport:"),
-    ("note type Question:", "note type ItemRequest:"),
-    ("note type Standing:", "note type DigestReport:"),
-    ("relay type Question::", "relay type ReadRequest::"),
-    ("reply type Lead:", "reply type LeaderPosition:"),
-    ("reply type Stored:", "reply type StoredReplica:"),
-    ("request type Wanted:", "request type CopyRequest:"),
+/// The names of types are in no format. These have changed since their descriptions were recorded: the end of the name of a format,
+/// the old name, and the new one.
+const RENAMED: [(&str, &str, &str); 24] = [
+    ("answer", "Answer:", "HelloAnswer:"),
+    ("catalog", "Purpose:", "ReservationPurpose:"),
+    ("catalog", "Stored(", "StoredCatalog("),
+    ("catalog", "Origin:", "RestoreOrigin:"),
+    ("catalog-change", "Change:", "CatalogChange:"),
+    ("catalog-change", "Origin:", "RestoreOrigin:"),
+    ("catalog-change", "Purpose:", "ReservationPurpose:"),
+    ("checkup", "Lead:", "LeaderReport:"),
+    ("checkup", "Standing:", "ReplicaReport:"),
+    ("", "Fence:", "HostFence:"),
+    ("mark", "Mark:", "ReplicaMark:"),
+    ("note", "Answer:", "ItemResponse:"),
+    ("note", "Question:", "ItemRequest:"),
+    ("note", "Standing:", "DigestReport:"),
+    ("note", "Verdict:", "ComparisonState:"),
+    ("provisional", "Record:", "LossRecord:"),
+    ("relay", "Question:", "ReadRequest:"),
+    ("reply", "Lead:", "LeaderPosition:"),
+    ("reply", "Stored:", "StoredReplica:"),
+    ("request", "Request:", "RecoveryRequest:"),
+    ("request", "Step:", "RecoveryStep:"),
+    ("request", "Wanted:", "CopyRequest:"),
+    ("service-header", "Header:", "SnapshotHeader:"),
+    ("state-parts", "Mark:", "FilePrefix:"),
 ];
 
 /// The description of the id of a host. That type is transparent, so it has none.
@@ -34,7 +51,12 @@ static LINES: LazyLock<String> = LazyLock::new(|| {
         ["c0cd8d3b.txt", "added.txt"].map(|it| fs::read_to_string(folder.join(it)).unwrap());
     RENAMED
         .iter()
-        .fold(files.concat(), |lines, (old, new)| lines.replace(old, new))
+        .fold(files.concat(), |lines, (format, old, new)| {
+            lines.replace(
+                &format!("{format} type {old}"),
+                &format!("{format} type {new}"),
+            )
+        })
 });
 
 fn line(name: &str, bytes: &[u8]) -> String {
@@ -105,7 +127,7 @@ pub(crate) fn pin_msgpack<T: Serialize + DeserializeOwned>(name: &str) {
     pin::<T>(
         name,
         |it| rmp_serde::to_vec(it).unwrap(),
-        |it| rmp_serde::from_slice(it).ok(),
+        |it| decode_own(it).ok(),
     );
 }
 

@@ -7,14 +7,14 @@ use std::time::Duration;
 use almadia::{Body, LogIndex};
 use bytes::Bytes;
 
-use super::asking::Exchange;
+use super::asking::RequestStream;
 use super::connections::Connections;
 use super::lane::Lane;
 use super::net::Link;
 use super::wire::{
-    Answer, Frame, Hello, MAX_FRAME_BYTES, Purpose, VERSION, read_frame, report_undecodable,
+    Frame, Hello, HelloAnswer, MAX_FRAME_BYTES, Purpose, VERSION, read_frame, report_undecodable,
 };
-use super::{Report, Role, Transport};
+use super::{Role, Transport, TransportEvent};
 use crate::membership::{ClusterId, Features, HostId, Member, Start, Verdict};
 use crate::tuning::{
     CONFIRM_INTERVAL, INBOUND_SILENCE_TIMEOUT, MAX_CALLERS, SILENCE_TIMEOUT,
@@ -64,7 +64,7 @@ impl Transport {
             .from
             .member_node()
             .zip(self.identity().replica.member_node());
-        let is_welcome = matches!(answer, Answer::Welcome | Answer::WelcomeWith(_));
+        let is_welcome = matches!(answer, HelloAnswer::Welcome | HelloAnswer::WelcomeWith(_));
         let Some((caller, me)) = nodes.filter(|_| is_welcome) else {
             return self.connections.close(link);
         };
@@ -91,7 +91,7 @@ impl Transport {
                 Role::Receiving
             }
             Purpose::Compare(..) if features.has(Features::RECOVERY) => {
-                Role::Asked(Exchange::accepted(now))
+                Role::Asked(RequestStream::accepted(now))
             }
             Purpose::Compare(..) => {
                 self.comparing.opened(link, me, caller, now);
@@ -102,9 +102,9 @@ impl Transport {
         self.roles.insert(link, role);
     }
 
-    fn answer(&mut self, hello: &Hello, features: Features) -> Answer {
+    fn answer(&mut self, hello: &Hello, features: Features) -> HelloAnswer {
         if hello.version != VERSION {
-            return Answer::Refused(format!(
+            return HelloAnswer::Refused(format!(
                 "this host uses version {VERSION} of the protocol, but the other host uses version {}; install the same release on both",
                 hello.version
             ));
@@ -127,13 +127,13 @@ impl Transport {
         | Purpose::Compare(cluster, to)) = hello.purpose
         else {
             self.was_greeted(hello);
-            return Answer::Greeting(self.greeting.clone());
+            return HelloAnswer::Greeting(self.greeting.clone());
         };
         if let Some(refusal) = self.refusal(cluster, to) {
             return refusal;
         }
         if self.are_both_new(hello) {
-            return Answer::Other;
+            return HelloAnswer::Other;
         }
         let verdict = self.starts.admit(hello.from, hello.start);
         if verdict == Verdict::Outdated {
@@ -141,15 +141,15 @@ impl Transport {
                 replica = hello.from.0,
                 "another host uses an old copy of its directory. Give it its current directory, or a new one"
             );
-            return Answer::Outdated;
+            return HelloAnswer::Outdated;
         }
         if verdict == Verdict::New {
-            self.reports.push_back(Report::OthersChanged);
+            self.reports.push_back(TransportEvent::OthersChanged);
         }
         self.note_features(hello);
         match features {
-            Features::NONE => Answer::Welcome,
-            features => Answer::WelcomeWith(features),
+            Features::NONE => HelloAnswer::Welcome,
+            features => HelloAnswer::WelcomeWith(features),
         }
     }
 
@@ -177,7 +177,7 @@ impl Transport {
         }
         let old = self.features.insert(hello.from, hello.features);
         if old != Some(hello.features) || self.features.len() > count {
-            self.reports.push_back(Report::OthersChanged);
+            self.reports.push_back(TransportEvent::OthersChanged);
         }
     }
 
@@ -197,7 +197,7 @@ impl Transport {
             self.note_features(hello);
             let name = hello.name.as_ref().unwrap_or(address).clone();
             let address = address.clone();
-            let candidate = Report::Candidate(hello.from, Member { name, address });
+            let candidate = TransportEvent::Candidate(hello.from, Member { name, address });
             self.reports.push_back(candidate);
             if let Some(peer) = hello.from.non_zero().and_then(|id| self.peers.get_mut(&id)) {
                 peer.lanes.iter_mut().for_each(Lane::hurry);
@@ -205,16 +205,16 @@ impl Transport {
         }
     }
 
-    fn refusal(&self, ClusterId(cluster): ClusterId, to: HostId) -> Option<Answer> {
+    fn refusal(&self, ClusterId(cluster): ClusterId, to: HostId) -> Option<HelloAnswer> {
         let Some(ClusterId(own)) = self.cluster else {
-            return Some(Answer::Other);
+            return Some(HelloAnswer::Other);
         };
         if own != cluster {
-            return Some(Answer::Refused(format!(
+            return Some(HelloAnswer::Refused(format!(
                 "this host belongs to cluster {own}, but the other host belongs to cluster {cluster}; correct the addresses"
             )));
         }
-        (self.identity().replica != to).then_some(Answer::Other)
+        (self.identity().replica != to).then_some(HelloAnswer::Other)
     }
 
     pub(super) fn receive_frames(&mut self, link: Link) {
@@ -253,7 +253,7 @@ impl Transport {
                 distrust_commit(&mut frame);
             }
             if !is_blocked && peer.one_way.problem.is_none() {
-                self.reports.push_back(Report::Frame(from, frame));
+                self.reports.push_back(TransportEvent::Frame(from, frame));
             }
         }
     }

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::connections::Connections;
 use super::net::Link;
 use super::wire::{MAX_FRAME_BYTES, Purpose, read_frame, report_undecodable, write_frame};
-use super::{Report, Role, Transport};
+use super::{Role, Transport, TransportEvent};
 use crate::membership::{Features, HostId, Member, Members};
 use crate::tuning::SPARE_LINK_TIME;
 use crate::tuning::{CONFIRM_INTERVAL, REPLY_TIMEOUT};
@@ -23,7 +23,7 @@ pub(crate) enum NoReply {
 }
 
 /// One end of the link of a request.
-pub(super) struct Exchange {
+pub(super) struct RequestStream {
     /// The request, until it is sent.
     request: Option<Bytes>,
     /// Whether this host is working on the reply.
@@ -41,7 +41,7 @@ fn frame(content: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-impl Exchange {
+impl RequestStream {
     pub(super) const fn accepted(now: Duration) -> Self {
         Self {
             request: None,
@@ -72,7 +72,7 @@ impl Exchange {
 }
 
 impl Transport {
-    /// Sends a request to a host. One [`Report::Replied`] with the returned link follows. `member` has the address of a host
+    /// Sends a request to a host. One [`TransportEvent::Replied`] with the returned link follows. `member` has the address of a host
     /// that this one may not know.
     pub(crate) fn ask(&mut self, to: HostId, member: Option<Member>, request: &[u8]) -> Link {
         let known = member.map(|it| (to, it)).into_iter().collect();
@@ -80,7 +80,7 @@ impl Transport {
             known,
             ..Members::default()
         });
-        let exchange = Exchange {
+        let exchange = RequestStream {
             request: Some(frame(request)),
             is_working: false,
             is_reused: false,
@@ -110,10 +110,10 @@ impl Transport {
         link
     }
 
-    /// Answers a [`Report::Asked`]. The caller then closes the link, or sends its next request.
+    /// Answers a [`TransportEvent::Asked`]. The caller then closes the link, or sends its next request.
     pub(crate) fn reply(&mut self, link: Link, reply: &[u8]) {
         if let Some(Role::Asked(exchange)) = self.roles.get_mut(&link) {
-            *exchange = Exchange::accepted(self.connections.now);
+            *exchange = RequestStream::accepted(self.connections.now);
             self.connections.send(link, frame(reply));
         }
     }
@@ -133,7 +133,8 @@ impl Transport {
     fn end_request(&mut self, link: Link, result: Result<Bytes, NoReply>) {
         self.roles.remove(&link);
         self.connections.close(link);
-        self.reports.push_back(Report::Replied(link, result));
+        self.reports
+            .push_back(TransportEvent::Replied(link, result));
     }
 
     pub(super) fn receive_exchange(&mut self, link: Link) {
@@ -151,12 +152,13 @@ impl Transport {
                 Ok(Some(content)) if content.is_empty() => {}
                 Ok(Some(reply)) if exchange.is_reused => {
                     exchange.is_spare = true;
-                    self.reports.push_back(Report::Replied(link, Ok(reply)));
+                    self.reports
+                        .push_back(TransportEvent::Replied(link, Ok(reply)));
                 }
                 Ok(Some(reply)) if is_caller => self.end_request(link, Ok(reply)),
                 Ok(Some(request)) => {
                     exchange.is_working = true;
-                    self.reports.push_back(Report::Asked(link, request));
+                    self.reports.push_back(TransportEvent::Asked(link, request));
                 }
                 Err(_) => {
                     report_undecodable("frame", None);

@@ -2,7 +2,6 @@
 //!
 //! The other host first reports where each of its logs ends. Jobs then read the entries that it lacks, one message at a time.
 
-use std::collections::BTreeMap;
 use std::iter;
 use std::time::Duration;
 
@@ -12,51 +11,54 @@ use bytes::BytesMut;
 use super::connections::Connections;
 use super::net::Link;
 use super::wire::{Frame, MAX_FRAME_BYTES, read_frame, report_undecodable, write_frame};
-use super::{Done, Job, job};
+use super::{TransferJobResult, TransportJob, job};
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::membership::HostId;
+use crate::small::SortedMap;
 use crate::storage::{Reach, is_placed, later_entries, reaches};
 use crate::tuning::TRANSFER_PROGRESS_TIMEOUT;
 
-type Frames = Box<dyn Iterator<Item = Result<Frame, StorageError>> + Send>;
+type FrameSource = Box<dyn Iterator<Item = Result<Frame, StorageError>> + Send>;
 
-pub(super) struct Compared(Link, Frames, Option<Result<Frame, StorageError>>);
+pub(super) struct ComparisonStep(Link, FrameSource, Option<Result<Frame, StorageError>>);
 
 /// Returns a job that reads the next message.
-fn read_next(link: Link, mut frames: Frames) -> Job {
+fn read_next(link: Link, mut frames: FrameSource) -> TransportJob {
     job(move || {
         let next = frames.next();
-        Some(Done::Compared(Compared(link, frames, next)))
+        Some(TransferJobResult::Compared(ComparisonStep(
+            link, frames, next,
+        )))
     })
 }
 
-enum Stage {
+enum ComparisonStage {
     AwaitsReaches { from: NodeId, to: NodeId },
     Reading,
-    Sending(Frames),
+    Sending(FrameSource),
     SendingEnd,
 }
 
 pub(super) struct Comparing {
     log: GroupLog<AnyFiles>,
     /// The stage of each link, and the time of its last progress.
-    links: BTreeMap<Link, (Stage, Duration)>,
-    pub(super) jobs: Vec<Job>,
+    links: SortedMap<Link, (ComparisonStage, Duration)>,
+    pub(super) jobs: Vec<TransportJob>,
 }
 
 impl Comparing {
     pub(super) const fn new(log: GroupLog<AnyFiles>) -> Self {
         Self {
             log,
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             jobs: Vec::new(),
         }
     }
 
     pub(super) fn opened(&mut self, link: Link, from: NodeId, to: NodeId, now: Duration) {
         self.links
-            .insert(link, (Stage::AwaitsReaches { from, to }, now));
+            .insert(link, (ComparisonStage::AwaitsReaches { from, to }, now));
     }
 
     pub(super) fn received(&mut self, link: Link, connections: &mut Connections) {
@@ -65,7 +67,7 @@ impl Comparing {
         else {
             return;
         };
-        let Stage::AwaitsReaches { from, to } = *stage else {
+        let ComparisonStage::AwaitsReaches { from, to } = *stage else {
             return connections.close(link);
         };
         let others = match read_frame(buffer, MAX_FRAME_BYTES) {
@@ -77,14 +79,14 @@ impl Comparing {
             report_undecodable("request", Some(HostId::of_member(to)));
             return connections.close(link);
         };
-        *stage = Stage::Reading;
+        *stage = ComparisonStage::Reading;
         let log = self.log.clone();
         let frames = iter::once_with(move || frames(log, others, from, to)).flatten();
         self.jobs.push(read_next(link, Box::new(frames)));
     }
 
-    pub(super) fn was_read(&mut self, compared: Compared, connections: &mut Connections) {
-        let Compared(link, rest, next) = compared;
+    pub(super) fn was_read(&mut self, compared: ComparisonStep, connections: &mut Connections) {
+        let ComparisonStep(link, rest, next) = compared;
         let Some(state) = self.links.get_mut(&link) else {
             return;
         };
@@ -92,12 +94,12 @@ impl Comparing {
         let stage = match next {
             Some(Ok(frame)) => {
                 frame.encode(&mut bytes);
-                Stage::Sending(rest)
+                ComparisonStage::Sending(rest)
             }
             Some(Err(_)) => return connections.close(link),
             None => {
                 write_frame(&mut bytes, |_| {});
-                Stage::SendingEnd
+                ComparisonStage::SendingEnd
             }
         };
         *state = (stage, connections.now);
@@ -108,10 +110,12 @@ impl Comparing {
         let Some((stage, _)) = self.links.get_mut(&link) else {
             return;
         };
-        match std::mem::replace(stage, Stage::Reading) {
-            Stage::Sending(rest) => self.jobs.push(read_next(link, rest)),
-            Stage::SendingEnd => connections.close(link),
-            other @ (Stage::AwaitsReaches { .. } | Stage::Reading) => *stage = other,
+        match std::mem::replace(stage, ComparisonStage::Reading) {
+            ComparisonStage::Sending(rest) => self.jobs.push(read_next(link, rest)),
+            ComparisonStage::SendingEnd => connections.close(link),
+            other @ (ComparisonStage::AwaitsReaches { .. } | ComparisonStage::Reading) => {
+                *stage = other
+            }
         }
     }
 
@@ -129,12 +133,12 @@ impl Comparing {
 }
 
 /// Returns the messages that bring all logs of another host up to date. `others` describes these logs.
-fn frames(log: GroupLog<AnyFiles>, others: Vec<Reach>, from: NodeId, to: NodeId) -> Frames {
+fn frames(log: GroupLog<AnyFiles>, others: Vec<Reach>, from: NodeId, to: NodeId) -> FrameSource {
     let mut owns = match reaches(&log) {
         Ok(owns) => owns,
         Err(error) => return Box::new(iter::once(Err(error))),
     };
-    let mut others: BTreeMap<u64, Reach> = others.into_iter().map(|it| (it.group, it)).collect();
+    let mut others: SortedMap<u64, Reach> = others.into_iter().map(|it| (it.group, it)).collect();
     // Only the catalog gives a host a replica of a placed group.
     owns.retain(|it| others.contains_key(&it.group) || !is_placed(&log.other(GroupId(it.group))));
     Box::new(owns.into_iter().flat_map(move |own| {

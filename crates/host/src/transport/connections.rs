@@ -3,26 +3,29 @@
 //! A dialed link tries a list of addresses, until the wanted host answers its [`Hello`]. The other modules of `transport` then decide
 //! what the bytes mean.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
 use super::names::Names;
 use super::net::{ConnectionId, Link, NetEffect, NetEvent};
-use super::wire::{Answer, Hello, MAX_HELLO_BYTES, read_frame, report_undecodable, write_json};
+use super::wire::{
+    Hello, HelloAnswer, MAX_HELLO_BYTES, read_frame, report_undecodable, write_json,
+};
 use crate::membership::HostId;
 use crate::settings::Limits;
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::status::problem::Problem;
 use crate::tuning::{CONNECT_TIMEOUT, INCOMING, PROBLEM_TIME, RECEIPT_BYTES};
 
 /// Something that has happened on a link.
-pub(super) enum Notice {
+pub(super) enum LinkEvent {
     /// Another host has opened the link, and waits for an [answer](Connections::answer).
     Called(Link, Box<Hello>),
     /// The host at this address has answered.
-    Answered(Link, String, Box<Answer>),
+    Answered(Link, String, Box<HelloAnswer>),
     /// The [buffer](Connections::buffer) contains new bytes.
     Received(Link),
     /// The [backlog](Connections::backlog) has become smaller.
@@ -40,13 +43,13 @@ pub(super) struct Connections {
     /// The time for which the host has run. A pause of the process does not count, because the host could not read during it.
     pub(super) now: Duration,
     pub(super) effects: VecDeque<NetEffect>,
-    pub(super) notices: VecDeque<Notice>,
-    all: BTreeMap<Link, Connection>,
+    pub(super) notices: VecDeque<LinkEvent>,
+    all: SortedMap<Link, Connection>,
     dialed: u64,
     names: Names,
     /// The last problem at each address, and its time.
-    problems: BTreeMap<String, (Problem, Duration)>,
-    pub(super) traffic: BTreeMap<HostId, ByteCounts>,
+    problems: SortedMap<String, (Problem, Duration)>,
+    pub(super) traffic: SortedMap<HostId, ByteCounts>,
 }
 
 #[derive(Default)]
@@ -58,7 +61,7 @@ pub(super) struct ByteCounts {
 #[derive(Default)]
 struct Connection {
     attempt: u32,
-    stage: Stage,
+    stage: ConnectionStage,
     /// The end of the time for the handshake.
     deadline: Duration,
     buffer: BytesMut,
@@ -78,7 +81,7 @@ impl Connection {
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Stage {
+enum ConnectionStage {
     /// There is no connection, because the socket addresses are not known.
     #[default]
     Resolving,
@@ -136,7 +139,7 @@ impl Connections {
         let Some(mut dial) = previous.dial else {
             return;
         };
-        if previous.stage != Stage::Resolving {
+        if previous.stage != ConnectionStage::Resolving {
             self.look_up(&dial.address);
         }
         while let Some(address) = dial.untried.pop_front() {
@@ -155,7 +158,7 @@ impl Connections {
                 return self.connect(link);
             }
         }
-        self.notices.push_back(Notice::Ended(link));
+        self.notices.push_back(LinkEvent::Ended(link));
     }
 
     fn look_up(&mut self, address: &str) {
@@ -182,7 +185,7 @@ impl Connections {
         let sockets = self.names.sockets(address);
         if !sockets.is_empty() {
             let id = connection.id(link);
-            connection.stage = Stage::Handshake;
+            connection.stage = ConnectionStage::Handshake;
             connection.deadline = deadline;
             self.effects
                 .push_back(NetEffect::Connect(id, address.clone(), sockets));
@@ -198,7 +201,7 @@ impl Connections {
         }
     }
 
-    pub(super) fn answer(&mut self, link: Link, answer: &Answer) {
+    pub(super) fn answer(&mut self, link: Link, answer: &HelloAnswer) {
         self.send(link, json(answer));
     }
 
@@ -206,7 +209,7 @@ impl Connections {
         self.queue(link, bytes, RECEIPT_BYTES);
     }
 
-    /// Like [`send`](Self::send), but always causes a [`Notice::Sent`].
+    /// Like [`send`](Self::send), but always causes a [`LinkEvent::Sent`].
     pub(super) fn send_watched(&mut self, link: Link, bytes: Bytes) {
         self.queue(link, bytes, 0);
     }
@@ -242,16 +245,16 @@ impl Connections {
         }
     }
 
-    /// Closes a link. A [`Notice::Ended`] follows, as if the other host had closed it.
+    /// Closes a link. A [`LinkEvent::Ended`] follows, as if the other host had closed it.
     pub(super) fn close(&mut self, link: Link) {
         if self.remove(link).is_some() {
-            self.notices.push_back(Notice::Ended(link));
+            self.notices.push_back(LinkEvent::Ended(link));
         }
     }
 
     fn remove(&mut self, link: Link) -> Option<Connection> {
         let connection = self.all.remove(&link)?;
-        if connection.stage != Stage::Resolving {
+        if connection.stage != ConnectionStage::Resolving {
             let id = connection.id(link);
             self.effects.push_back(NetEffect::Close(id));
         }
@@ -261,7 +264,7 @@ impl Connections {
     pub(super) fn tick(&mut self, elapsed: Duration) {
         self.now += elapsed;
         let now = self.now;
-        let is_late = |it: &Connection| it.stage != Stage::Open && now >= it.deadline;
+        let is_late = |it: &Connection| it.stage != ConnectionStage::Open && now >= it.deadline;
         let late = self.all.iter().filter(|(_, it)| is_late(it));
         for link in late.map(|(&link, _)| link).collect::<Vec<_>>() {
             self.try_next(link);
@@ -274,14 +277,14 @@ impl Connections {
         match event {
             NetEvent::Resolved(address, sockets) => self.resolved(&address, sockets),
             NetEvent::Accepted(id)
-                if self.all.range(Link::Accepted(0)..).count() >= self.limits.accepted =>
+                if self.all.iter_from(&Link::Accepted(0)).count() >= self.limits.accepted =>
             {
                 self.has_refused = true;
                 self.effects.push_back(NetEffect::Close(id));
             }
             NetEvent::Accepted(id) => {
                 let connection = Connection {
-                    stage: Stage::Handshake,
+                    stage: ConnectionStage::Handshake,
                     deadline: self.now + self.extended(CONNECT_TIMEOUT),
                     ..Connection::default()
                 };
@@ -292,8 +295,12 @@ impl Connections {
                     let (peer, size) = (connection.peer, bytes.len() as u64);
                     connection.buffer.unsplit(bytes);
                     match connection.stage {
-                        Stage::Open => self.notices.push_back(Notice::Received(id.link)),
-                        Stage::Resolving | Stage::Handshake => self.shake_hands(id.link),
+                        ConnectionStage::Open => {
+                            self.notices.push_back(LinkEvent::Received(id.link))
+                        }
+                        ConnectionStage::Resolving | ConnectionStage::Handshake => {
+                            self.shake_hands(id.link)
+                        }
                     }
                     if let Some(peer) = peer {
                         self.traffic.entry(peer).or_default().received += size;
@@ -303,7 +310,7 @@ impl Connections {
             NetEvent::Sent(id, sent) => {
                 if let Some(connection) = self.current(id) {
                     connection.sent = sent;
-                    self.notices.push_back(Notice::Sent(id.link));
+                    self.notices.push_back(LinkEvent::Sent(id.link));
                 }
             }
             NetEvent::Closed(id, tls_error) => self.closed(id, tls_error),
@@ -336,8 +343,8 @@ impl Connections {
             );
         }
         match stage {
-            Stage::Open => self.close(id.link),
-            Stage::Resolving | Stage::Handshake => self.try_next(id.link),
+            ConnectionStage::Open => self.close(id.link),
+            ConnectionStage::Resolving | ConnectionStage::Handshake => self.try_next(id.link),
         }
     }
 
@@ -345,7 +352,8 @@ impl Connections {
         self.names
             .resolved(address, sockets.as_deref().unwrap_or_default(), self.now);
         let waits = |it: &Connection| {
-            it.stage == Stage::Resolving && it.dial.as_ref().is_some_and(|it| it.address == address)
+            it.stage == ConnectionStage::Resolving
+                && it.dial.as_ref().is_some_and(|it| it.address == address)
         };
         let waiting = self.all.iter().filter(|(_, it)| waits(it));
         for link in waiting.map(|(&link, _)| link).collect::<Vec<_>>() {
@@ -381,17 +389,17 @@ impl Connections {
         };
         let notice = match &connection.dial {
             Some(dial) => serde_json::from_slice(&frame)
-                .map(|answer| Notice::Answered(link, dial.address.clone(), answer)),
-            None => serde_json::from_slice(&frame).map(|hello| Notice::Called(link, hello)),
+                .map(|answer| LinkEvent::Answered(link, dial.address.clone(), answer)),
+            None => serde_json::from_slice(&frame).map(|hello| LinkEvent::Called(link, hello)),
         };
         let Ok(notice) = notice else {
             report_undecodable("handshake", None);
             return self.try_next(link);
         };
-        connection.stage = Stage::Open;
+        connection.stage = ConnectionStage::Open;
         let has_more = !connection.buffer.is_empty();
-        if let Notice::Answered(_, address, answer) = &notice {
-            if let Answer::Refused(reason) = &**answer {
+        if let LinkEvent::Answered(_, address, answer) = &notice {
+            if let HelloAnswer::Refused(reason) = &**answer {
                 let (address, reason) = (address.clone(), reason.clone());
                 self.report(
                     &address.clone(),
@@ -407,7 +415,7 @@ impl Connections {
         }
         self.notices.push_back(notice);
         self.notices
-            .extend(has_more.then_some(Notice::Received(link)));
+            .extend(has_more.then_some(LinkEvent::Received(link)));
     }
 
     fn report(&mut self, address: &str, problem: Problem) {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::lane::Kind;
+use super::lane::LaneKind;
 use super::net::Link;
-use super::wire::{Answer, Hello, Purpose, VERSION};
-use super::{Report, Role, Transport};
+use super::wire::{Hello, HelloAnswer, Purpose, VERSION};
+use super::{Role, Transport, TransportEvent};
 use crate::journal::LogLine;
 use crate::membership::{ClusterId, Features, HostId};
 use crate::tuning::MAX_OTHERS;
@@ -85,37 +85,37 @@ impl Transport {
         addresses.into_iter().for_each(|address| self.call(address));
     }
 
-    pub(super) fn answered(&mut self, link: Link, address: String, answer: Answer) {
+    pub(super) fn answered(&mut self, link: Link, address: String, answer: HelloAnswer) {
         let features = match answer {
-            Answer::Welcome => Features::NONE,
-            Answer::WelcomeWith(features) => features.shared_with(self.own_features),
-            Answer::Greeting(greeting)
+            HelloAnswer::Welcome => Features::NONE,
+            HelloAnswer::WelcomeWith(features) => features.shared_with(self.own_features),
+            HelloAnswer::Greeting(greeting)
                 if matches!(self.roles.get(&link), Some(Role::Greeting(_))) =>
             {
                 if greeting.identity.replica == self.identity().replica {
                     self.address = Some(address.clone());
                 }
                 self.reports
-                    .push_back(Report::Greeted(address, Box::new(greeting)));
+                    .push_back(TransportEvent::Greeted(address, Box::new(greeting)));
                 return self.connections.close(link);
             }
-            Answer::Outdated => {
-                self.reports.push_back(Report::Outdated);
+            HelloAnswer::Outdated => {
+                self.reports.push_back(TransportEvent::Outdated);
                 return self.connections.close(link);
             }
-            Answer::Greeting(_) | Answer::Other | Answer::Refused(_) => {
+            HelloAnswer::Greeting(_) | HelloAnswer::Other | HelloAnswer::Refused(_) => {
                 return self.connections.try_next(link);
             }
         };
         let now = self.connections.now;
         let peer = match self.roles.get(&link) {
             Some(&Role::Lane(peer, kind)) => {
-                if self.lane(peer, kind).is_lost && kind == Kind::Control {
+                if self.lane(peer, kind).is_lost && kind == LaneKind::Control {
                     self.journal
                         .record(LogLine::info("a connection works again").host(peer));
                 }
                 self.lane(peer, kind).opened(features, now);
-                if kind == Kind::Data {
+                if kind == LaneKind::Data {
                     self.budget(peer).reconnect();
                 }
                 self.written.push(peer);

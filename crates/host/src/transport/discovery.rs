@@ -1,25 +1,25 @@
 //! Asking other hosts for their greetings, without a running host.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::connections::{Connections, Notice};
+use super::connections::{Connections, LinkEvent};
 use super::net::{Link, NetEffect, NetEvent};
-use super::wire::{Answer, Hello, Purpose, VERSION};
+use super::wire::{Hello, HelloAnswer, Purpose, VERSION};
 use crate::membership::{Features, Greeting, HostId, Start};
+use crate::small::SortedMap;
 use crate::tuning::GREETING_INTERVAL;
 
 /// Asks each address at least once, and again until a given time has passed.
 pub(crate) struct Discovery {
     connections: Connections,
     duration: Duration,
-    addresses: BTreeMap<String, Probe>,
+    addresses: SortedMap<String, AddressProbe>,
     /// The last greeting from each address.
-    pub(crate) greetings: BTreeMap<String, Greeting>,
+    pub(crate) greetings: SortedMap<String, Greeting>,
 }
 
 #[derive(Default)]
-struct Probe {
+struct AddressProbe {
     link: Option<Link>,
     next: Duration,
     /// Whether an attempt has ended. An attempt that still waits for DNS does not count, because a host may run there.
@@ -31,8 +31,8 @@ impl Discovery {
         let mut discovery = Self {
             connections: Connections::default(),
             duration,
-            addresses: addresses.map(|it| (it, Probe::default())).collect(),
-            greetings: BTreeMap::new(),
+            addresses: addresses.map(|it| (it, AddressProbe::default())).collect(),
+            greetings: SortedMap::new(),
         };
         discovery.tick(Duration::ZERO);
         discovery
@@ -72,13 +72,13 @@ impl Discovery {
     fn take_notices(&mut self) {
         while let Some(notice) = self.connections.notices.pop_front() {
             match notice {
-                Notice::Answered(link, address, answer) => {
-                    if let Answer::Greeting(greeting) = *answer {
+                LinkEvent::Answered(link, address, answer) => {
+                    if let HelloAnswer::Greeting(greeting) = *answer {
                         self.greetings.insert(address, greeting);
                     }
                     self.connections.close(link);
                 }
-                Notice::Ended(link) => {
+                LinkEvent::Ended(link) => {
                     let all = self.addresses.iter_mut();
                     for (address, probe) in all.filter(|it| it.1.link == Some(link)) {
                         probe.link = None;
@@ -86,8 +86,8 @@ impl Discovery {
                         probe.was_asked |= !self.connections.is_resolving(address);
                     }
                 }
-                Notice::Called(link, _) => self.connections.close(link),
-                Notice::Received(_) | Notice::Sent(_) => {}
+                LinkEvent::Called(link, _) => self.connections.close(link),
+                LinkEvent::Received(_) | LinkEvent::Sent(_) => {}
             }
         }
     }

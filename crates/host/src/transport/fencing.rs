@@ -1,11 +1,11 @@
 //! The links with hosts that a recovery has excluded.
 
-use super::wire::{Answer, Hello};
-use super::{Report, Role, Transport};
-use crate::membership::{Features, Fence, FenceStatus};
+use super::wire::{Hello, HelloAnswer};
+use super::{Role, Transport, TransportEvent};
+use crate::membership::{Features, FenceStatus, HostFence};
 
 impl Transport {
-    pub(crate) const fn fence(&self) -> Option<&Fence> {
+    pub(crate) const fn fence(&self) -> Option<&HostFence> {
         self.fence.as_ref()
     }
 
@@ -28,7 +28,7 @@ impl Transport {
     }
 
     /// Refuses the hosts that a fence excludes from now on. The caller has to store it.
-    pub(crate) fn set_fence(&mut self, fence: Fence) {
+    pub(crate) fn set_fence(&mut self, fence: HostFence) {
         for (&link, role) in &self.roles {
             let stays = match role {
                 Role::Inbound(inbound) => fence.remaining.contains(&inbound.from),
@@ -48,7 +48,7 @@ impl Transport {
     }
 
     /// Compares the fences of this host and of a caller from the same cluster. Returns the answer if one of them is excluded.
-    pub(super) fn check_fences(&mut self, hello: &Hello) -> Option<Answer> {
+    pub(super) fn check_fences(&mut self, hello: &Hello) -> Option<HelloAnswer> {
         let caller = FenceStatus {
             host: hello.from,
             fence: hello.fence.as_ref(),
@@ -57,24 +57,24 @@ impl Transport {
         let own = self.fence_status();
         let is_lost = own.fence.is_some_and(|it| it.lost.contains(&caller.host));
         match (own.excludes(caller) && !planted!(Unfenced), caller.excludes(own)) {
-            (true, true) => Some(Answer::Refused(
+            (true, true) => Some(HelloAnswer::Refused(
                 "two recoveries have declared each other's hosts lost, so there are two clusters. Stop the hosts of one of them, and keep \
                  their directories"
                     .to_owned(),
             )),
             // Such a host cannot say that it is new.
-            (true, false) if !is_lost && !hello.features.has(Features::RECOVERY) => Some(Answer::Refused(
+            (true, false) if !is_lost && !hello.features.has(Features::RECOVERY) => Some(HelloAnswer::Refused(
                 "this cluster was recovered, which the release of the other host does not know. Upgrade that host".to_owned(),
             )),
-            (true, false) => Some(Answer::Outdated),
+            (true, false) => Some(HelloAnswer::Outdated),
             (false, true) => {
-                self.reports.push_back(Report::Outdated);
-                Some(Answer::Other)
+                self.reports.push_back(TransportEvent::Outdated);
+                Some(HelloAnswer::Other)
             }
             (false, false) => {
                 if let Some(later) = caller.fence.filter(|it| it.follows(own.fence)) {
                     self.set_fence(later.clone());
-                    self.reports.push_back(Report::Fenced);
+                    self.reports.push_back(TransportEvent::Fenced);
                 }
                 None
             }

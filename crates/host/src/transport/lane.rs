@@ -22,14 +22,14 @@ use crate::tuning::{
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum LaneKind {
     /// Small frames that keep leaders in place.
     Control,
     /// Entries, commands, and the frames that must keep their order with them.
     Data,
 }
 
-impl Kind {
+impl LaneKind {
     pub(super) const fn other(self) -> Self {
         match self {
             Self::Control => Self::Data,

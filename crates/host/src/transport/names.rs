@@ -4,16 +4,16 @@
 //! lookup at a time.
 
 use core::net::SocketAddr;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::small::SortedMap;
 use crate::tuning::LOOKUP_INTERVAL;
 
 #[derive(Default)]
-pub(super) struct Names(BTreeMap<String, Name>);
+pub(super) struct Names(SortedMap<String, ResolvedName>);
 
 #[derive(Default)]
-struct Name {
+struct ResolvedName {
     sockets: Vec<SocketAddr>,
     is_looked_up: bool,
     next_lookup: Duration,

@@ -9,8 +9,8 @@
 use std::mem;
 use std::time::Duration;
 
-use super::lane::Kind;
-use super::{Peer, Report, Role, Transport};
+use super::lane::LaneKind;
+use super::{Peer, Role, Transport, TransportEvent};
 use crate::membership::{Features, HostId};
 use crate::status::problem::Problem;
 use crate::tuning::{CONFIRM_TIMEOUT, PROBLEM_TIME};
@@ -37,7 +37,7 @@ impl Transport {
                 problem: None,
             };
             self.path_tests.insert(to, test);
-            self.lane(to, Kind::Data).forget_padding();
+            self.lane(to, LaneKind::Data).forget_padding();
         }
     }
 
@@ -51,12 +51,12 @@ impl Transport {
     pub(super) fn continue_test(&mut self, to: HostId) {
         if self.path_tests.contains_key(&to) {
             let now = self.connections.now;
-            self.lane(to, Kind::Data).pad(now);
+            self.lane(to, LaneKind::Data).pad(now);
         }
     }
 
     /// Call this before the lane forgets the link that has ended.
-    pub(super) fn note_failure(&mut self, to: HostId, kind: Kind) {
+    pub(super) fn note_failure(&mut self, to: HostId, kind: LaneKind) {
         let now = self.connections.now;
         let lane = self.lane(to, kind);
         let (has_stalled, was_open) = (lane.has_stalled(now), lane.has(Features::SUPERVISION));
@@ -71,7 +71,7 @@ impl Transport {
         }
     }
 
-    pub(super) fn note_confirmation(&mut self, to: HostId, kind: Kind) {
+    pub(super) fn note_confirmation(&mut self, to: HostId, kind: LaneKind) {
         let (now, lane) = (self.connections.now, self.lane(to, kind));
         lane.confirmed();
         let (is_alone, has_passed) = (
@@ -82,7 +82,7 @@ impl Transport {
             None if is_alone => self.test_path(to),
             Some(_) if has_passed => self.end_test(to),
             Some(test)
-                if is_alone && kind == Kind::Control && now - test.began >= CONFIRM_TIMEOUT =>
+                if is_alone && kind == LaneKind::Control && now - test.began >= CONFIRM_TIMEOUT =>
             {
                 self.block(to)
             }
@@ -102,7 +102,7 @@ impl Transport {
                 member: None,
             });
         }
-        for kind in [Kind::Control, Kind::Data] {
+        for kind in [LaneKind::Control, LaneKind::Data] {
             if let Some(link) = self.lane(to, kind).link {
                 self.connections.close(link);
             }
@@ -110,7 +110,7 @@ impl Transport {
             self.lose(to, kind);
         }
         self.close_links_from(to);
-        self.reports.push_back(Report::Blocked(to));
+        self.reports.push_back(TransportEvent::Blocked(to));
     }
 
     fn end_test(&mut self, to: HostId) {
@@ -120,8 +120,8 @@ impl Transport {
             .is_some_and(|it| it.problem.is_some())
         {
             self.close_links_from(to);
-            if self.lane(to, Kind::Data).has(Features::SUPERVISION) {
-                self.regain(to, Kind::Data);
+            if self.lane(to, LaneKind::Data).has(Features::SUPERVISION) {
+                self.regain(to, LaneKind::Data);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use almadia::NodeId;
 
-use super::lane::Kind;
+use super::lane::LaneKind;
 use super::{Peer, Role, Transport};
 use crate::flow::{Budget, Resource, Sender};
 use crate::membership::{Features, HostId};
@@ -19,7 +19,7 @@ const LATE_RECEIPT: u8 = 2;
 impl Peer {
     /// Adds a mark to the lane for data, if the budget wants one now.
     pub(super) fn mark(&mut self, now: Option<Instant>, takes: fn(&mut Budget, Instant) -> bool) {
-        let lane = &mut self.lanes[Kind::Data as usize];
+        let lane = &mut self.lanes[LaneKind::Data as usize];
         if lane.has(Features::FLOW)
             && self
                 .budget
@@ -34,7 +34,7 @@ impl Peer {
     fn budget(&mut self, unit_bytes: u64) -> &mut Budget {
         let budget = self.budget.get_or_insert_with(|| Budget::new(unit_bytes));
         budget.is_limited =
-            self.lanes[Kind::Data as usize].expects_receipts() && !planted!(UnlimitedLinks);
+            self.lanes[LaneKind::Data as usize].expects_receipts() && !planted!(UnlimitedLinks);
         budget
     }
 }
@@ -60,14 +60,14 @@ impl Transport {
         }
     }
 
-    /// Returns whether commands for a host arrive, unless a [`Report`](super::Report) or a new epoch shows their loss.
+    /// Returns whether commands for a host arrive, unless a [`Report`](super::TransportEvent) or a new epoch shows their loss.
     pub(crate) fn is_reliable(&self, to: HostId) -> bool {
         let to = self.known(to.member());
         to == self.identity().replica
             || self
                 .peers
                 .get(&to)
-                .is_some_and(|it| it.lanes[Kind::Data as usize].has(Features::FLOW))
+                .is_some_and(|it| it.lanes[LaneKind::Data as usize].has(Features::FLOW))
     }
 
     /// Returns a peer whose budget has room, and the sender that has its turn now.
@@ -142,7 +142,7 @@ impl Transport {
     pub(crate) fn longest_round_trip(&self, unknown: Duration) -> Duration {
         let connected = self
             .budgets()
-            .filter(|(id, _)| self.peers[id].lanes[Kind::Data as usize].has(Features::NONE));
+            .filter(|(id, _)| self.peers[id].lanes[LaneKind::Data as usize].has(Features::NONE));
         connected
             .map(|(id, it)| {
                 if self.is_reliable(id) {

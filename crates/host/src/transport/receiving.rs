@@ -3,7 +3,6 @@
 //! Jobs write the arriving bytes into a file. The Raft node gets the `InstallSnapshot` message only when this file is complete,
 //! checked and durable. The file of an interrupted transfer stays for a while, so that the next attempt can continue it.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -15,17 +14,18 @@ use super::connections::Connections;
 use super::net::Link;
 use super::streams::{PIECE_WRITTEN, UNKNOWN_SIZE, take_pieces};
 use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, report_undecodable, snapshot_id};
-use super::{Done, Job, job};
+use super::{TransferJobResult, TransportJob, job};
 use crate::files::{AnyFiles, is_disk_full};
 use crate::log::GroupId;
 use crate::membership::{CATALOG, Features, HostId};
+use crate::small::SortedMap;
 use crate::snapshots::{Partial, Snapshots, damaged};
 use crate::status::SnapshotTransfer;
 use crate::tuning::{CONFIRM_INTERVAL, KEEP_PARTIAL_TIME, TRANSFER_PROGRESS_TIMEOUT};
 
 /// Identifies the content of a snapshot. Two replicas can write different bytes for the same state.
 #[derive(Clone, Copy, PartialEq)]
-struct Name {
+struct SnapshotDigest {
     group: GroupId,
     id: LogId,
     from: HostId,
@@ -48,7 +48,7 @@ pub(crate) type Accepts<'a> = &'a mut dyn FnMut(&Announcement) -> bool;
 
 /// The part of a snapshot that has arrived.
 pub(super) struct Download {
-    name: Name,
+    name: SnapshotDigest,
     file: Option<Partial<AnyFiles>>,
     received: u64,
     hasher: Hasher,
@@ -62,7 +62,7 @@ pub(super) struct Appended {
 
 impl Download {
     /// Returns a job that removes the file.
-    fn discard(self) -> Job {
+    fn discard(self) -> TransportJob {
         job(move || {
             drop(self);
             None
@@ -95,12 +95,12 @@ impl Download {
     }
 }
 
-struct Transfer {
+struct IncomingTransfer {
     from: HostId,
     resumes: bool,
     message: Option<(GroupId, Message)>,
     /// `None` until the size has arrived.
-    name: Option<Name>,
+    name: Option<SnapshotDigest>,
     /// `None` before the name is known, and while a job has it.
     download: Option<Download>,
     received: u64,
@@ -113,22 +113,22 @@ struct Transfer {
 }
 
 /// The end of a transfer: the message for the Raft node, or the error of the disk.
-pub(super) type Outcome = (GroupId, HostId, io::Result<Message>);
+pub(super) type TransferEnd = (GroupId, HostId, io::Result<Message>);
 
 pub(super) struct Receiving {
     snapshots: Snapshots<AnyFiles>,
     /// The link is not read while more bytes than this wait for the disk.
     buffer_bytes: usize,
     max_transfers: usize,
-    transfers: BTreeMap<Link, Transfer>,
+    transfers: SortedMap<Link, IncomingTransfer>,
     /// The interrupted transfers, and the time until which they are kept.
-    interrupted: BTreeMap<GroupId, (Download, Duration)>,
+    interrupted: SortedMap<GroupId, (Download, Duration)>,
     /// The groups whose last transfers have filled the disk. Their next ones begin only if they fit into `scarce_bytes`.
     /// For a stream, the size that it has reached has to fit.
-    too_large: BTreeMap<GroupId, u64>,
+    too_large: SortedMap<GroupId, u64>,
     pub(super) scarce_bytes: Option<u64>,
-    pub(super) jobs: Vec<Job>,
-    pub(super) outcomes: Vec<Outcome>,
+    pub(super) jobs: Vec<TransportJob>,
+    pub(super) outcomes: Vec<TransferEnd>,
 }
 
 impl Receiving {
@@ -141,9 +141,9 @@ impl Receiving {
             snapshots,
             buffer_bytes,
             max_transfers,
-            transfers: BTreeMap::new(),
-            interrupted: BTreeMap::new(),
-            too_large: BTreeMap::new(),
+            transfers: SortedMap::new(),
+            interrupted: SortedMap::new(),
+            too_large: SortedMap::new(),
             scarce_bytes: None,
             jobs: Vec::new(),
             outcomes: Vec::new(),
@@ -160,7 +160,7 @@ impl Receiving {
         if self.transfers.len() >= self.max_transfers {
             return connections.close(link);
         }
-        let transfer = Transfer {
+        let transfer = IncomingTransfer {
             from,
             resumes: features.has(Features::RESUMPTION),
             message: None,
@@ -221,9 +221,9 @@ impl Receiving {
         self.write(link, connections);
     }
 
-    fn begin(&mut self, link: Link, name: Name, connections: &mut Connections) {
+    fn begin(&mut self, link: Link, name: SnapshotDigest, connections: &mut Connections) {
         // The sender has given up an earlier link, which may not have ended on this side.
-        let is_of_group = |it: &Transfer| it.name.is_some_and(|it| it.group == name.group);
+        let is_of_group = |it: &IncomingTransfer| it.name.is_some_and(|it| it.group == name.group);
         let earlier = self.transfers.iter().find(|(_, it)| is_of_group(it));
         if let Some((&earlier, transfer)) = earlier {
             let is_writing = transfer.download.is_none();
@@ -276,7 +276,7 @@ impl Receiving {
             let snapshots = self.snapshots.clone();
             self.jobs.push(job(move || {
                 let result = download.append(&snapshots, &content, checksum);
-                Some(Done::Appended(Appended { link, result }))
+                Some(TransferJobResult::Appended(Appended { link, result }))
             }));
         }
         // One piece of a stream can be larger than the buffer.
@@ -321,7 +321,11 @@ impl Receiving {
 
     /// Keeps the file of a transfer whose link has ended. If a job has the file, this happens after the job.
     pub(super) fn ended(&mut self, link: Link, now: Duration) {
-        if self.transfers.get(&link).is_none_or(Transfer::is_writing) {
+        if self
+            .transfers
+            .get(&link)
+            .is_none_or(IncomingTransfer::is_writing)
+        {
             return;
         }
         if let Some(download) = self.transfers.remove(&link).and_then(|it| it.download) {
@@ -383,7 +387,7 @@ impl Receiving {
     }
 }
 
-impl Transfer {
+impl IncomingTransfer {
     const fn is_writing(&self) -> bool {
         self.name.is_some() && self.download.is_none()
     }
@@ -413,7 +417,7 @@ impl Transfer {
     }
 
     /// Reads the message and the size with which a transfer begins. Returns `None` if they have not arrived completely.
-    fn read_name(&mut self, buffer: &mut BytesMut) -> Result<Option<Name>, Malformed> {
+    fn read_name(&mut self, buffer: &mut BytesMut) -> Result<Option<SnapshotDigest>, Malformed> {
         if self.message.is_none() {
             let Some(frame) = read_frame(buffer, MAX_HELLO_BYTES)? else {
                 return Ok(None);
@@ -434,7 +438,7 @@ impl Transfer {
             (Ok(size), _) => (size, None),
         };
         buffer.advance(if stream.is_some() { 16 } else { 8 });
-        Ok(Some(Name {
+        Ok(Some(SnapshotDigest {
             group,
             id,
             from,

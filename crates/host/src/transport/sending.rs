@@ -5,7 +5,7 @@
 
 mod streamed;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::time::Duration;
 
@@ -17,17 +17,18 @@ use super::connections::Connections;
 use super::net::Link;
 use super::streams::{PIECE_WRITTEN, Streams};
 use super::wire::{Frame, snapshot_id};
-use super::{Done, Job, job};
+use super::{TransferJobResult, TransportJob, job};
 use crate::files::{AnyFile, AnyFiles, File};
 use crate::log::GroupId;
 use crate::membership::{Features, HostId, ReplicaKey};
+use crate::small::{SortedMap, sort_by_key};
 use crate::snapshots::{Snapshots, damaged};
 use crate::status::SnapshotTransfer;
 use crate::tuning::MAX_PIECE_TICKS;
 use crate::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIMEOUT};
 
 /// A snapshot that has to be sent.
-pub(super) struct Offer {
+pub(super) struct OutgoingSnapshot {
     pub(super) key: ReplicaKey,
     pub(super) message: Message,
     pub(super) last_child: GroupId,
@@ -35,7 +36,7 @@ pub(super) struct Offer {
     pub(super) stream: Option<u64>,
 }
 
-impl Offer {
+impl OutgoingSnapshot {
     fn host(&self) -> HostId {
         HostId::of_node(self.message.to)
     }
@@ -77,7 +78,7 @@ pub(crate) enum SendError {
 
 /// The part of a snapshot file that was not read yet.
 #[derive(Default)]
-pub(super) struct Source {
+pub(super) struct UnreadSnapshot {
     file: Option<AnyFile>,
     size: u64,
     offset: u64,
@@ -88,12 +89,12 @@ pub(super) struct Source {
 
 pub(super) struct Piece {
     link: Link,
-    source: Source,
+    source: UnreadSnapshot,
     /// The bytes, and whether they end with the checksum. `None` if the job has opened the file.
     read: io::Result<Option<(Bytes, bool)>>,
 }
 
-impl Source {
+impl UnreadSnapshot {
     /// Opens the file of a snapshot, or reads its next piece of at most `max_bytes` bytes.
     fn read(
         &mut self,
@@ -120,7 +121,7 @@ impl Source {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Stage {
+enum SendStage {
     Connecting,
     /// A stream waits for its state.
     Capturing,
@@ -130,11 +131,11 @@ enum Stage {
     AwaitsEnd,
 }
 
-struct Transfer {
-    offer: Offer,
-    stage: Stage,
+struct OutgoingTransfer {
+    offer: OutgoingSnapshot,
+    stage: SendStage,
     /// `None` while a job has it.
-    source: Option<Source>,
+    source: Option<UnreadSnapshot>,
     resumes: bool,
     /// Copies of the offset and the size in `source`.
     done_bytes: u64,
@@ -148,14 +149,14 @@ struct Transfer {
 
 pub(super) struct Sending {
     snapshots: Snapshots<AnyFiles>,
-    waiting: VecDeque<Offer>,
-    transfers: BTreeMap<Link, Transfer>,
+    waiting: VecDeque<OutgoingSnapshot>,
+    transfers: SortedMap<Link, OutgoingTransfer>,
     bytes_per_second: u64,
     piece_bytes: u64,
     /// The number of bytes that the rate limit still allows. It becomes negative by at most one piece for each transfer.
     allowance: i64,
     pub(super) streams: Streams,
-    pub(super) jobs: Vec<Job>,
+    pub(super) jobs: Vec<TransportJob>,
     pub(super) outcomes: Vec<Transferred>,
 }
 
@@ -170,7 +171,7 @@ impl Sending {
         Self {
             snapshots,
             waiting: VecDeque::new(),
-            transfers: BTreeMap::new(),
+            transfers: SortedMap::new(),
             bytes_per_second,
             piece_bytes,
             streams: Streams::new(start, piece_bytes),
@@ -181,14 +182,14 @@ impl Sending {
     }
 
     /// Adds a snapshot. It replaces an earlier one of the same group for the same replica.
-    pub(super) fn offer(&mut self, offer: Offer, connections: &mut Connections) {
+    pub(super) fn offer(&mut self, offer: OutgoingSnapshot, connections: &mut Connections) {
         let (group, to) = (offer.key.group, offer.message.to);
-        let is_replaced = |it: &Offer| it.key.group == group && it.message.to == to;
+        let is_replaced = |it: &OutgoingSnapshot| it.key.group == group && it.message.to == to;
         self.cancel(is_replaced, connections);
         self.waiting.push_back(offer);
     }
 
-    fn offers(&self) -> impl Iterator<Item = &Offer> {
+    fn offers(&self) -> impl Iterator<Item = &OutgoingSnapshot> {
         self.transfers
             .values()
             .map(|it| &it.offer)
@@ -198,7 +199,7 @@ impl Sending {
     /// Ends transfers without a [`Transferred`].
     pub(super) fn cancel(
         &mut self,
-        is_cancelled: impl Fn(&Offer) -> bool,
+        is_cancelled: impl Fn(&OutgoingSnapshot) -> bool,
         connections: &mut Connections,
     ) {
         self.waiting.retain(|offer| !is_cancelled(offer));
@@ -219,7 +220,7 @@ impl Sending {
         connections: &mut Connections,
     ) -> Vec<(ReplicaKey, NodeId)> {
         let transfers = self.transfers.values();
-        let connecting = transfers.filter(|it| it.stage == Stage::Connecting);
+        let connecting = transfers.filter(|it| it.stage == SendStage::Connecting);
         let offers = connecting.map(|it| &it.offer).chain(&self.waiting);
         let is_old = |message| snapshot_id(message).is_some_and(|it| it.index < before.index);
         let old = offers.filter(|it| it.key.group == group && is_old(&it.message));
@@ -229,7 +230,7 @@ impl Sending {
     }
 
     /// Removes and returns a waiting snapshot, if another transfer may begin.
-    pub(super) fn next_offer(&mut self) -> Option<Offer> {
+    pub(super) fn next_offer(&mut self) -> Option<OutgoingSnapshot> {
         let stalled = self.stalled_hosts();
         let is_for_other = self
             .waiting
@@ -247,10 +248,10 @@ impl Sending {
         stalled.map(|it| it.offer.host()).collect()
     }
 
-    pub(super) fn begin(&mut self, link: Link, offer: Offer) {
-        let transfer = Transfer {
+    pub(super) fn begin(&mut self, link: Link, offer: OutgoingSnapshot) {
+        let transfer = OutgoingTransfer {
             offer,
-            stage: Stage::Connecting,
+            stage: SendStage::Connecting,
             source: None,
             resumes: false,
             done_bytes: 0,
@@ -269,25 +270,25 @@ impl Sending {
                 transfer.offer.last_child = GroupId::NONE;
             }
             let Some(id) = transfer.offer.stream else {
-                return self.read(link, Source::default());
+                return self.read(link, UnreadSnapshot::default());
             };
-            transfer.stage = Stage::Capturing;
+            transfer.stage = SendStage::Capturing;
             self.begin_stream(id, features.has(Features::STREAMS), connections);
         }
     }
 
-    fn read(&mut self, link: Link, mut source: Source) {
+    fn read(&mut self, link: Link, mut source: UnreadSnapshot) {
         let offer = self.transfers.get(&link).map(|it| &it.offer);
         if let Some(name) = offer.and_then(|it| Some((it.key.group, snapshot_id(&it.message)?))) {
             let (snapshots, max_bytes) = (self.snapshots.clone(), self.piece_bytes);
             self.jobs.push(job(move || {
                 let read = source.read(&snapshots, name, max_bytes);
-                Some(Done::Read(Piece { link, source, read }))
+                Some(TransferJobResult::Read(Piece { link, source, read }))
             }));
         }
     }
 
-    /// Sends the result of [`Source::read`].
+    /// Sends the result of [`UnreadSnapshot::read`].
     pub(super) fn was_read(&mut self, piece: Piece, connections: &mut Connections) {
         let Piece { link, source, read } = piece;
         let Some(transfer) = self.transfers.get_mut(&link) else {
@@ -297,8 +298,8 @@ impl Sending {
             Ok(None) => {
                 connections.send(link, transfer.offer.header(source.size).freeze());
                 transfer.stage = match transfer.resumes {
-                    true => Stage::AwaitsOffset,
-                    false => Stage::Content,
+                    true => SendStage::AwaitsOffset,
+                    false => SendStage::Content,
                 };
                 transfer.extend(connections.now);
             }
@@ -327,7 +328,7 @@ impl Sending {
             return;
         };
         transfer.extend(now);
-        if transfer.stage == Stage::AwaitsOffset {
+        if transfer.stage == SendStage::AwaitsOffset {
             if buffer.len() < 12 {
                 return;
             }
@@ -342,14 +343,14 @@ impl Sending {
                 }
                 (None, _) => transfer.done_bytes = offset,
             }
-            transfer.stage = Stage::Content;
+            transfer.stage = SendStage::Content;
         }
         let answers = buffer.split();
         if let Some(id) = transfer.offer.stream {
             let written = answers.iter().filter(|&&it| it == PIECE_WRITTEN);
             self.streams.confirm(id, written.count());
         }
-        match answers.contains(&1) && transfer.stage == Stage::AwaitsEnd {
+        match answers.contains(&1) && transfer.stage == SendStage::AwaitsEnd {
             true => self.finish(link, Ok(()), connections),
             false => self.continue_all(connections),
         }
@@ -371,7 +372,7 @@ impl Sending {
         }
         let mut ready = Vec::new();
         for (&link, transfer) in &mut self.transfers {
-            if transfer.stage == Stage::Content
+            if transfer.stage == SendStage::Content
                 && transfer.has_credit()
                 && connections.backlog(link) <= self.piece_bytes
             {
@@ -400,7 +401,7 @@ impl Sending {
     }
 
     fn finish(&mut self, link: Link, result: Result<(), SendError>, connections: &mut Connections) {
-        if let Some(Transfer { offer, .. }) = self.transfers.remove(&link) {
+        if let Some(OutgoingTransfer { offer, .. }) = self.transfers.remove(&link) {
             connections.close(link);
             if let (Some(id), Ok(())) = (offer.stream, &result) {
                 self.streams.close(id);
@@ -429,7 +430,7 @@ impl Sending {
         let stalled = self.stalled_hosts();
         if !stalled.is_empty() {
             let waiting = self.waiting.make_contiguous();
-            waiting.sort_by_key(|it| stalled.contains(&it.host()));
+            sort_by_key(waiting, |it| stalled.contains(&it.host()));
         }
         self.continue_all(connections);
     }
@@ -468,15 +469,15 @@ impl Sending {
     }
 }
 
-impl Transfer {
+impl OutgoingTransfer {
     fn send(&mut self, link: Link, (piece, is_last): (Bytes, bool), connections: &mut Connections) {
         metrics::counter!("almadia_snapshot_bytes_sent").increment(piece.len() as u64);
         self.credit = self.credit.map(|it| it - piece.len() as i64);
         connections.send_watched(link, piece);
         self.stage = if is_last {
-            Stage::AwaitsEnd
+            SendStage::AwaitsEnd
         } else {
-            Stage::Content
+            SendStage::Content
         };
     }
 

@@ -12,7 +12,7 @@
 //! | pieces: a length (4 bytes), and the content | [`PIECE_WRITTEN`] for each one |
 //! | the length 0, and the checksum (4 bytes each) | as for a file: 1 when the file is durable |
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Read};
 use std::time::Duration;
 
@@ -21,9 +21,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use crc32fast::Hasher;
 
 use super::wire::{Malformed, snapshot_id};
-use super::{Done, Job, job};
+use super::{TransferJobResult, TransportJob, job};
 use crate::jobs::Queue;
 use crate::log::GroupId;
+use crate::small::SortedMap;
 use crate::tuning::{KEEP_PARTIAL_TIME, MAX_PIECE_BYTES, STREAM_HANG_TIME, STREAM_WINDOW};
 
 pub(super) const UNKNOWN_SIZE: u64 = u64::MAX;
@@ -63,7 +64,7 @@ enum Product {
 /// The result of a job of the stream with this id.
 pub(super) struct Produced(u64, io::Result<(Producer, Product)>);
 
-struct Stream {
+struct SnapshotStream {
     group: GroupId,
     to: NodeId,
     /// The log of the sender continues each state from this index on.
@@ -80,13 +81,13 @@ struct Stream {
 }
 
 pub(super) struct Streams {
-    open: BTreeMap<u64, Stream>,
+    open: SortedMap<u64, SnapshotStream>,
     /// The closed streams whose jobs still run: their groups, and the beginnings of the jobs.
-    closing: BTreeMap<u64, (GroupId, Duration)>,
+    closing: SortedMap<u64, (GroupId, Duration)>,
     last_id: u64,
     piece_bytes: u64,
     now: Duration,
-    pub(super) jobs: Vec<Job>,
+    pub(super) jobs: Vec<TransportJob>,
 }
 
 fn read_piece(
@@ -132,7 +133,7 @@ pub(super) fn take_pieces(buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u
     Ok((contents, None))
 }
 
-impl Stream {
+impl SnapshotStream {
     /// Returns false if the receiver cannot use the captured state, because it is too old.
     fn is_usable(&self) -> bool {
         self.head
@@ -157,8 +158,8 @@ impl Streams {
     /// `start` is the number of this start of the host.
     pub(super) fn new(start: u32, piece_bytes: u64) -> Self {
         Self {
-            open: BTreeMap::new(),
-            closing: BTreeMap::new(),
+            open: SortedMap::new(),
+            closing: SortedMap::new(),
             last_id: u64::from(start) << 32,
             piece_bytes,
             now: Duration::ZERO,
@@ -188,7 +189,7 @@ impl Streams {
             }
             self.close(id);
         }
-        let stream = Stream {
+        let stream = SnapshotStream {
             group,
             to,
             least_index,
@@ -217,7 +218,7 @@ impl Streams {
         self.close_if(|it| it.group == group)
     }
 
-    fn close_if(&mut self, condition: impl Fn(&Stream) -> bool) -> bool {
+    fn close_if(&mut self, condition: impl Fn(&SnapshotStream) -> bool) -> bool {
         let ids = Vec::from_iter(
             self.open
                 .iter()
@@ -232,7 +233,7 @@ impl Streams {
     fn discard(&mut self, group: GroupId, reader: impl Send + 'static) {
         self.jobs.push(job(move || {
             drop(reader);
-            Some(Done::StreamDropped(group))
+            Some(TransferJobResult::StreamDropped(group))
         }));
     }
 
@@ -258,7 +259,7 @@ impl Streams {
             return;
         };
         let (done, max_bytes) = (
-            move |result| Some(Done::Produced(Produced(id, result))),
+            move |result| Some(TransferJobResult::Produced(Produced(id, result))),
             self.piece_bytes,
         );
         match std::mem::replace(&mut stream.producer, Producer::Busy(self.now)) {
@@ -271,7 +272,7 @@ impl Streams {
                 };
                 // So the state has the entry that has added the receiver.
                 let queue = Queue::Apply(stream.group.0);
-                self.jobs.push(Job {
+                self.jobs.push(TransportJob {
                     queue,
                     ..job(move || done(capture().map(begin)))
                 });

@@ -1,16 +1,17 @@
 //! What follows from the settings and the releases of other hosts: whether an upgrade may end, and whether leases are safe.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Transport;
-use super::wire::{Answer, Hello, Terms};
+use super::wire::{Hello, HelloAnswer, Terms};
 use crate::membership::{Features, HostId};
 use crate::settings::Settings;
+use crate::small::SortedMap;
 
 pub(super) struct AllTerms {
     pub(super) own: Terms,
-    others: BTreeMap<HostId, Terms>,
+    others: SortedMap<HostId, Terms>,
     /// The hosts that can vote for another leader while a lease of this one lasts.
     hasty: BTreeSet<HostId>,
     /// The formats that the cluster has begun, and the hosts that it has removed.
@@ -25,7 +26,7 @@ impl AllTerms {
                 formats: settings.allowed_formats(),
                 lease_millis: settings.lease_millis(),
             },
-            others: BTreeMap::new(),
+            others: SortedMap::new(),
             hasty: BTreeSet::new(),
             required: Features::NONE,
             removed: BTreeSet::new(),
@@ -43,7 +44,7 @@ impl AllTerms {
     }
 
     /// Refuses an earlier release after the end of an upgrade. A removed host can still have to leave further groups.
-    pub(super) fn refusal(&self, hello: &Hello) -> Option<Answer> {
+    pub(super) fn refusal(&self, hello: &Hello) -> Option<HelloAnswer> {
         let is_admitted = hello.features.has(self.required) || self.removed.contains(&hello.from);
         let host = hello
             .name
@@ -51,7 +52,7 @@ impl AllTerms {
             .or(hello.address.as_ref())
             .map_or("a host", String::as_str);
         (!is_admitted).then(|| {
-            Answer::Refused(format!(
+            HelloAnswer::Refused(format!(
                 "the cluster has ended an upgrade, so {host} needs the current release"
             ))
         })

@@ -3,9 +3,9 @@ use tempfile::TempDir;
 
 use super::net::{ConnectionId, NetEffect, NetEvent};
 use super::wire::{Frame, Sign};
-use super::{Report, Transport};
+use super::{Transport, TransportEvent};
 use crate::log::GroupId;
-use crate::membership::{ClusterId, Features, Fence, HostId, Member, Members};
+use crate::membership::{ClusterId, Features, HostFence, HostId, Member, Members};
 use crate::testing::directory;
 use crate::tuning::MAX_TRANSPORT_TICK;
 
@@ -16,7 +16,7 @@ struct Pair {
     /// The id of each connection at both ends.
     connections: Vec<[ConnectionId; 2]>,
     accepted: u64,
-    reports: [Vec<Report>; 2],
+    reports: [Vec<TransportEvent>; 2],
     _folders: [TempDir; 2],
 }
 
@@ -110,7 +110,7 @@ impl Pair {
         self.run(8);
         let mut arrived = Vec::new();
         for report in self.reports[1].drain(..) {
-            if let Report::Frame(from, frame) = report {
+            if let TransportEvent::Frame(from, frame) = report {
                 assert_eq!(from, self.ids[0]);
                 arrived.extend(Some(frame).filter(|it| *it != Frame::Ping));
             }
@@ -142,7 +142,7 @@ fn a_host_of_another_cluster_gets_no_frames() {
 fn a_host_that_a_recovery_has_excluded_is_refused_and_learns_it() {
     let mut pair = Pair::new([1, 1], [Features::ALL; 2]);
     assert_eq!(pair.send(&commands()), commands());
-    pair.ends[1].set_fence(Fence {
+    pair.ends[1].set_fence(HostFence {
         id: 7,
         earlier: [].into(),
         remaining: [pair.ids[1]].into(),
@@ -156,7 +156,7 @@ fn a_host_that_a_recovery_has_excluded_is_refused_and_learns_it() {
     assert!(
         pair.reports[0]
             .iter()
-            .any(|it| matches!(it, Report::Outdated))
+            .any(|it| matches!(it, TransportEvent::Outdated))
     );
     assert!(
         pair.ends[1].address(pair.ids[0]).is_none(),
@@ -197,7 +197,7 @@ fn a_lost_connection_is_reported_changes_the_epoch_and_is_replaced() {
     assert!(
         pair.reports[0]
             .iter()
-            .any(|it| matches!(it, Report::Unreachable(id) if *id == peer))
+            .any(|it| matches!(it, TransportEvent::Unreachable(id) if *id == peer))
     );
     assert_ne!(pair.ends[0].epoch(peer), epoch);
 
@@ -205,6 +205,6 @@ fn a_lost_connection_is_reported_changes_the_epoch_and_is_replaced() {
     assert!(
         pair.reports[0]
             .iter()
-            .any(|it| matches!(it, Report::Reachable(id) if *id == peer))
+            .any(|it| matches!(it, TransportEvent::Reachable(id) if *id == peer))
     );
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use metrics::{Label, counter, gauge, histogram};
 
 use super::Transport;
-use super::lane::Kind;
+use super::lane::LaneKind;
 use crate::journal::LogLine;
 use crate::membership::{Features, HostId};
 use crate::tuning::LOGGED_DELAY;
@@ -25,7 +25,7 @@ pub(super) struct Measurements {
 
 impl Transport {
     /// Call this before the lane forgets the link that has ended.
-    pub(super) fn log_failure(&mut self, to: HostId, kind: Kind) {
+    pub(super) fn log_failure(&mut self, to: HostId, kind: LaneKind) {
         let peer = self.peers.entry(to).or_default();
         peer.measurements.failures += 1;
         let (lane, broken) = (

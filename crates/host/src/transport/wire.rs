@@ -3,7 +3,7 @@
 //! Owns the format of all data on a connection. Knows no sockets.
 //!
 //! A frame consists of the length of its content, a CRC-32 of the content, and the content itself. The length and the CRC-32 have
-//! 4 bytes each. A connection begins with a [`Hello`], which the other host answers with an [`Answer`], both as JSON. All
+//! 4 bytes each. A connection begins with a [`Hello`], which the other host answers with an [`HelloAnswer`], both as JSON. All
 //! integers are little-endian.
 //!
 //! A host closes a connection on a frame that it does not know. So each host announces its [`Features`] in its `Hello`, and the
@@ -17,13 +17,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::log::GroupId;
-use crate::membership::{ClusterId, Features, Fence, Greeting, HostId, Member, Start};
+use crate::membership::{ClusterId, Features, Greeting, HostFence, HostId, Member, Start};
 
 /// The version of the message format. Two hosts can exchange messages only if they have the same version.
 pub(crate) const VERSION: u32 = 1;
 /// The size of the header before the content of a frame, in bytes.
 const HEADER_BYTES: usize = 8;
-/// The maximum size of a [`Hello`] or an [`Answer`], in bytes. A host refuses a larger one.
+/// The maximum size of a [`Hello`] or an [`HelloAnswer`], in bytes. A host refuses a larger one.
 pub(super) const MAX_HELLO_BYTES: usize = 64 << 10;
 /// The maximum size of the content of a frame, in bytes. A host refuses a larger one. The largest Raft message contains one entry
 /// of [`MAX_WRITE_BYTES`](crate::MAX_WRITE_BYTES).
@@ -73,7 +73,7 @@ pub(crate) struct Hello {
     pub(crate) others: Vec<(HostId, Features)>,
     /// The last recovery that the sender knows, and whether no host has ever sent data to its directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) fence: Option<Fence>,
+    pub(crate) fence: Option<HostFence>,
     #[serde(default)]
     pub(crate) is_blank: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,7 +92,7 @@ pub(crate) struct Terms {
 /// The purpose for which a host has opened a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
-    /// To ask the other host for its greeting. The answer is an [`Answer::Greeting`].
+    /// To ask the other host for its greeting. The answer is an [`HelloAnswer::Greeting`].
     Greet,
     /// To send any number of frames to this replica of this cluster.
     Frames(ClusterId, HostId),
@@ -114,7 +114,7 @@ pub(crate) enum Purpose {
 
 /// The answer to a [`Hello`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum HelloAnswer {
     Greeting(Greeting),
     /// The caller may send its data.
     Welcome,
@@ -246,7 +246,7 @@ pub(crate) fn read_frame(
     }
 }
 
-/// Appends a [`Hello`] or an [`Answer`] as a frame.
+/// Appends a [`Hello`] or an [`HelloAnswer`] as a frame.
 pub(crate) fn write_json(out: &mut BytesMut, value: &impl Serialize) {
     let json = serde_json::to_vec(value).expect("all keys are text");
     write_frame(out, |out| out.put_slice(&json));
@@ -516,7 +516,7 @@ mod tests {
             include_str!("wire.rs"),
         );
         samples::pin_json::<Hello>("hello");
-        samples::pin_json::<Answer>("answer");
+        samples::pin_json::<HelloAnswer>("answer");
     }
 
     #[test]

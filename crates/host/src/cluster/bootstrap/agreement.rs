@@ -15,6 +15,7 @@ use std::fmt;
 
 use crate::clock::Tick;
 use crate::membership::{ClusterId, Greeting, HostId, Identity, Member, Plan};
+use crate::small::SortedMap;
 use crate::tuning::GREETING_TICKS;
 
 /// The next step of a host: see [`Formation::decide`].
@@ -83,7 +84,7 @@ pub struct Formation {
     /// The id that the new cluster gets if this host plans it.
     random: ClusterId,
     /// The last greeting from each address, and the tick at which it arrived.
-    greetings: BTreeMap<String, (Greeting, Tick)>,
+    greetings: SortedMap<String, (Greeting, Tick)>,
     /// The addresses at which the same replica has answered as at another one, until it answers there again. Either a host has two
     /// addresses, or it has moved. In the second case, a plan would lack the host that has the old address now.
     doubtful: BTreeSet<String>,
@@ -104,7 +105,7 @@ impl Formation {
         Self {
             greeting,
             random,
-            greetings: BTreeMap::new(),
+            greetings: SortedMap::new(),
             doubtful: BTreeSet::new(),
             now: Tick::START,
             only_joins: false,

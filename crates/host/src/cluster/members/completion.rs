@@ -1,7 +1,5 @@
 //! When a call that changes the members ends.
 
-use std::collections::BTreeMap;
-
 use almadia::LogIndex;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
@@ -13,6 +11,7 @@ use crate::log::GroupId;
 use crate::machine::Delivery;
 use crate::machine::Waiter;
 use crate::membership::{CATALOG, FIRST_GROUP, NamesChange, RoleChange, Wanted};
+use crate::small::SortedMap;
 use crate::status::problem::Obstacle;
 use crate::tuning::{BLIND_TICKS, ELECTION_TICKS, NEEDED_PERIODS};
 
@@ -23,7 +22,7 @@ pub(super) struct MemberCall {
     is_learner: bool,
     pub(super) caller: Waiter,
     /// A read of each group. Before it is answered (`None`), this host may still see the members of an earlier time.
-    reads: BTreeMap<GroupId, Option<Receiver<Result<Delivery, ReadError>>>>,
+    reads: SortedMap<GroupId, Option<Receiver<Result<Delivery, ReadError>>>>,
     /// The last entry of the first group when it had completed the change. Groups that are created later have the new members.
     completed_at: Option<LogIndex>,
     /// The number of ticks for which this host has been removed, and has had no news of an incomplete group.
@@ -39,7 +38,7 @@ impl MemberCall {
             change,
             is_learner,
             caller,
-            reads: BTreeMap::new(),
+            reads: SortedMap::new(),
             completed_at: None,
             blind_ticks: 0,
             needed_periods: 0,

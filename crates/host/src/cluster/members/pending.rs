@@ -9,6 +9,7 @@ use crate::cluster::health::Neighbors;
 use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Wanted};
+use crate::small::{SortedMap, sort_by_key};
 use crate::status::PendingChange;
 use crate::status::problem::Obstacle;
 use crate::storage::Storage;
@@ -54,7 +55,7 @@ impl MemberChanges {
             }
         }
         // The removal in a replacement waits for the addition, so the cause comes first.
-        all.sort_by_key(|it| !it.is_addition);
+        sort_by_key(&mut all, |it| !it.is_addition);
         all
     }
 }
@@ -68,7 +69,7 @@ fn of_other_groups(
     storage: &Storage,
 ) -> Vec<PendingChange> {
     let (me, voters) = (first.replica(), first.members().incoming());
-    let mut differences: BTreeMap<(bool, NodeId), Vec<u64>> = BTreeMap::new();
+    let mut differences: SortedMap<(bool, NodeId), Vec<u64>> = SortedMap::new();
     for group in groups.irregular().filter(|it| !it.is_removed()) {
         let own = group.members().incoming();
         let lacking = voters.iter().filter(|it| !own.contains(it));

@@ -16,7 +16,7 @@ struct Command {
     refusal: Refusal,
 }
 
-impl Write for Command {
+impl QueuedWrite for Command {
     fn cost_bytes(&self) -> u64 {
         2 * UNIT
     }
@@ -59,7 +59,7 @@ impl Outlet<u8, Command> for InFlight {
 }
 
 struct Host {
-    admission: Admission<u8, Command>,
+    admission: AdmissionControl<u8, Command>,
     groups: InFlight,
     now: Instant,
 }
@@ -68,7 +68,7 @@ impl Host {
     /// The groups 1 to 4 fill their windows, and that of their pool.
     fn full() -> Self {
         let mut host = Self {
-            admission: Admission::new(UNIT, Duration::from_secs(1)),
+            admission: AdmissionControl::new(UNIT, Duration::from_secs(1)),
             groups: InFlight::default(),
             now: Instant::now(),
         };

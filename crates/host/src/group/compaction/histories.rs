@@ -10,7 +10,8 @@ use super::Compaction;
 use crate::group::groups::{Groups, GroupsView};
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
-use crate::machine::{Leave, Purpose};
+use crate::machine::{Leave, SaveReason};
+use crate::small::SortedMap;
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
 use crate::tuning::{ELECTION_TICKS, KEPT_LOGS, MAX_GROUP_PROBLEMS};
@@ -18,12 +19,12 @@ use crate::tuning::{ELECTION_TICKS, KEPT_LOGS, MAX_GROUP_PROBLEMS};
 #[derive(Default)]
 pub(super) struct Histories {
     /// The groups that keep their entries, each with their size at its last provisional snapshot.
-    pub(super) keeping: BTreeMap<GroupId, u64>,
+    pub(super) keeping: SortedMap<GroupId, u64>,
     bytes: u64,
     /// The groups that write a snapshot as soon as they may.
     waiting: BTreeSet<GroupId>,
     /// The first notice about each field. The flag is true if a newer program has written it.
-    notices: BTreeMap<(String, bool), Notice>,
+    notices: SortedMap<(String, bool), Notice>,
 }
 
 impl Compaction {
@@ -77,7 +78,7 @@ impl Compaction {
             let mut saved_at = earlier.get(&id).map_or(0, |&it| it.min(kept_bytes));
             if kept_bytes - saved_at > self.settings.max_log_bytes / 8 {
                 saved_at = kept_bytes;
-                self.want(group, Purpose::Log);
+                self.want(group, SaveReason::Log);
             }
             self.histories.keeping.insert(id, saved_at);
             self.demands
@@ -111,7 +112,7 @@ impl Compaction {
                 |it: &&RunningGroup| it.lacks().is_some_and(|it| it.needs_snapshot());
             if let Some(group) = groups.get(id).filter(needs_snapshot) {
                 if !self.keeps_entries(group) {
-                    self.want(group, Purpose::Log);
+                    self.want(group, SaveReason::Log);
                 }
                 self.histories.waiting.insert(id);
             }

@@ -4,7 +4,6 @@
 //! * Cleaning begins early, and the replicas of a group take turns. So a majority works at full speed.
 //! * If the log still fills during a save, the writers are slowed down more and more, so that the rest of its room lasts.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use almadia::Membership;
@@ -15,8 +14,9 @@ use crate::group::groups::GroupsView;
 use crate::group::running::RunningGroup;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
-use crate::machine::Purpose;
+use crate::machine::SaveReason;
 use crate::membership::HostId;
+use crate::small::SortedMap;
 use crate::snapshots::DiskSpace;
 use crate::storage::Storage;
 use crate::transport::{Frame, Transport};
@@ -54,17 +54,17 @@ struct PeerSave {
 #[derive(Default)]
 pub(super) struct Large {
     /// The snapshots of the states in memory that were saved during the last few turns of the log, and their total size.
-    sizes: BTreeMap<GroupId, Size>,
+    sizes: SortedMap<GroupId, Size>,
     total_bytes: u64,
     has_large: bool,
     space: Option<DiskSpace>,
     next_measurement: Tick,
-    waiting: BTreeMap<GroupId, Wait>,
+    waiting: SortedMap<GroupId, Wait>,
     /// The hosts that are saving each group.
-    others: BTreeMap<GroupId, BTreeMap<HostId, PeerSave>>,
+    others: SortedMap<GroupId, SortedMap<HostId, PeerSave>>,
     /// The bytes that this host accepts in a tick, if that is limited. The same for the groups whose majority accepts less.
     allowance: Option<u64>,
-    group_allowances: BTreeMap<GroupId, u64>,
+    group_allowances: SortedMap<GroupId, u64>,
     /// The value of [`Storage::appended_bytes`] at the last tick, and the ticks of this save that have used up their allowance.
     appended_bytes: u64,
     braked_ticks: u64,
@@ -92,7 +92,7 @@ impl Large {
 }
 
 /// Returns the largest allowance that a majority has. `saving` contains the hosts that have reported theirs.
-fn allowance_of_majority(members: &Membership, saving: &BTreeMap<HostId, PeerSave>) -> u64 {
+fn allowance_of_majority(members: &Membership, saving: &SortedMap<HostId, PeerSave>) -> u64 {
     let of = |id| {
         saving
             .get(&HostId::of_node(id))
@@ -161,7 +161,7 @@ impl Compaction {
     pub(super) fn want_in_turn(&mut self, group: &RunningGroup, now: Tick) {
         let id = group.id();
         if !self.is_large(id) || self.saves.is_under_way(id) || planted!(SavesAtOnce) {
-            return self.want(group, Purpose::Log);
+            return self.want(group, SaveReason::Log);
         }
         self.large.waiting.entry(id).or_insert(Wait {
             since: now,
@@ -261,7 +261,8 @@ impl Compaction {
             due.extend(is_due.then_some(group));
             !is_due
         });
-        due.into_iter().for_each(|it| self.want(it, Purpose::Log));
+        due.into_iter()
+            .for_each(|it| self.want(it, SaveReason::Log));
     }
 
     /// Divides the free part of the log among the ticks that a save may still take.

@@ -17,7 +17,7 @@ use crate::storage::Storage;
 use crate::tuning::{ELECTION_TICKS, GROUP_BYTES};
 
 #[derive(Default)]
-pub(super) struct Room {
+pub(super) struct RoomWaiters {
     /// The groups whose writes wait for room in the log, in the order in which they get it.
     queued: VecDeque<GroupId>,
     /// The groups that may append one write without room. Each failed attempt to save a state allows one, because a command can
@@ -29,7 +29,7 @@ pub(super) struct Room {
     is_paused: bool,
 }
 
-impl Room {
+impl RoomWaiters {
     /// Records that a group has used up its room.
     pub(super) fn wait(&mut self, group: &mut RunningGroup) {
         self.probes.remove(&group.id());

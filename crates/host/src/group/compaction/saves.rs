@@ -3,7 +3,7 @@
 //! A large snapshot would take the whole disk, and the writes of the log would wait behind it. So it pauses after each fsync, as long as
 //! the log is in use and has room.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -21,15 +21,18 @@ use crate::group::watchdog::Watchdog;
 use crate::jobs::{Queue, TypedJob};
 use crate::journal::LogLine;
 use crate::log::GroupId;
-use crate::machine::{Applier, Flaw, Inspection, Pace, Purpose, Saved, Saving, pause_after};
+use crate::machine::{
+    Applier, Flaw, Inspection, SaveReason, Saved, Saving, SnapshotPacer, pause_after,
+};
 use crate::membership::ReplicaKey;
+use crate::small::SortedMap;
 use crate::status::problem::Operation;
 use crate::storage::{Replacement, Storage, Written};
 use crate::tuning::{MAX_HANGING_SAVES, MAX_SAVES, STUCK_TICKS};
 
 struct Save {
     applier: Arc<Applier>,
-    purpose: Purpose,
+    purpose: SaveReason,
     /// The place of its steps, except for those after a pause.
     queue: Queue,
     since: Tick,
@@ -44,8 +47,8 @@ struct Save {
 pub(super) struct Saves {
     /// The groups whose state has to be saved, in the order of their requests.
     order: VecDeque<GroupId>,
-    wanted: BTreeMap<GroupId, Purpose>,
-    running: BTreeMap<GroupId, Save>,
+    wanted: SortedMap<GroupId, SaveReason>,
+    running: SortedMap<GroupId, Save>,
     /// The groups that wait for the removal of their snapshots: see [`Replacement::holds_saves`].
     pub(super) held: BTreeSet<GroupId>,
 }
@@ -132,8 +135,8 @@ fn report(save: Option<&Save>, saved: Option<&Saved>, groups: &Groups) {
     let took = groups.instant - save.began;
     histogram!("almadia_snapshot_seconds").record(took);
     let reason = match save.purpose {
-        Purpose::Log => "it replaces entries of the log",
-        Purpose::Host => "a file is needed",
+        SaveReason::Log => "it replaces entries of the log",
+        SaveReason::Host => "a file is needed",
     };
     let line = LogLine::info("a snapshot was saved")
         .group(save.applier.key.group)
@@ -201,7 +204,7 @@ impl Compaction {
     }
 
     /// Requests that a group saves its state, unless it pauses after a failure.
-    pub(crate) fn want(&mut self, group: &RunningGroup, purpose: Purpose) {
+    pub(crate) fn want(&mut self, group: &RunningGroup, purpose: SaveReason) {
         let (id, saves) = (group.id(), &mut self.saves);
         let is_running = saves
             .running
@@ -274,7 +277,7 @@ impl Compaction {
             if let Queue::After(time) = queue {
                 pause(time);
             }
-            let report = applier.write(saving, &Pace { tick, now, pause });
+            let report = applier.write(saving, &SnapshotPacer { tick, now, pause });
             (worker.report)(CompactionDone::Save(key, report));
         }));
     }
@@ -298,7 +301,7 @@ impl Compaction {
             self.note_size(id, save.watchdog.inspection.written_bytes(), ticks, storage);
         }
 
-        let (purpose, flaw) = save.map_or((Purpose::Log, None), |it| {
+        let (purpose, flaw) = save.map_or((SaveReason::Log, None), |it| {
             (it.purpose, it.watchdog.inspection.flaw())
         });
         let is_unsavable = matches!(flaw, Some(Flaw::Unsavable));
@@ -320,7 +323,7 @@ impl Compaction {
             Ok(Saved::File(file)) => {
                 // The file also serves the requests that came meanwhile.
                 self.saves.wanted.remove(&id);
-                let compacted = group.raft.compact(batch, file, purpose == Purpose::Log);
+                let compacted = group.raft.compact(batch, file, purpose == SaveReason::Log);
                 (compacted, file.last_included, false)
             }
             Ok(Saved::OnDisk(position)) => {

@@ -3,7 +3,6 @@
 //! A job tries the groups that have applied commands, one after the other. A pause follows that is much longer than the job. A large
 //! state can be decoded only from a file, so it gets a snapshot instead.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +11,9 @@ use crate::clock::Tick;
 use crate::group::groups::Groups;
 use crate::jobs::{Queue, TypedJob};
 use crate::log::GroupId;
-use crate::machine::{Flaw, Purpose, Trial};
+use crate::machine::{Flaw, SaveReason, TrialEncoding};
 use crate::membership::ReplicaKey;
+use crate::small::SortedMap;
 use crate::status::problem::{Operation, Problem};
 use crate::storage::Storage;
 use crate::tuning::{
@@ -30,7 +30,7 @@ pub(super) struct Trials {
     /// The tick since which a job occupies [`Queue::Save`].
     pub(super) thread_since: Option<Tick>,
     /// The replicas whose last encoding has changed their state, with the description.
-    mismatches: BTreeMap<GroupId, (ReplicaKey, String)>,
+    mismatches: SortedMap<GroupId, (ReplicaKey, String)>,
 }
 
 impl Trials {
@@ -114,7 +114,7 @@ impl Compaction {
 
     pub(super) fn tried(
         &mut self,
-        results: Vec<Trial>,
+        results: Vec<TrialEncoding>,
         took: Duration,
         groups: &mut Groups,
         storage: &Storage,
@@ -124,7 +124,7 @@ impl Compaction {
         let pause = |factor: f64| TRIAL_TICKS.max((factor * ticks) as u64);
         self.trials.next = groups.now() + pause(TRIAL_PAUSE_FACTOR);
         self.trials.busy_ticks_left = pause(BUSY_TRIAL_PAUSE_FACTOR);
-        for Trial { key, result, flaw } in results {
+        for TrialEncoding { key, result, flaw } in results {
             let Some(group) = groups.get_mut(key.group).filter(|it| it.key() == key) else {
                 continue;
             };
@@ -140,7 +140,7 @@ impl Compaction {
                     self.try_large(group, now);
                 }
                 Err(error) if matches!(flaw, Some(Flaw::Unsavable)) => {
-                    group.save_failed(Purpose::Log, Operation::Snapshot, error.to_string());
+                    group.save_failed(SaveReason::Log, Operation::Snapshot, error.to_string());
                     group.is_unsavable = true;
                     groups.wake(key.group);
                     groups.has_new_problem = true;

@@ -17,7 +17,7 @@ use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::journal::LogLine;
 use crate::log::GroupId;
-use crate::machine::{Applied, Applier, CheckKind, MachineReport, Summary, Task};
+use crate::machine::{Applied, Applier, CheckKind, MachineReport, StateSummary, Task};
 use crate::membership::ReplicaKey;
 use crate::storage::Storage;
 use crate::transport::Transport;
@@ -31,9 +31,9 @@ pub(super) struct Collected {
 }
 
 /// What a task of a state machine means for other parts.
-pub(crate) struct Finished {
+pub(crate) struct FinishedTask {
     pub(crate) id: GroupId,
-    pub(crate) summary: Summary,
+    pub(crate) summary: StateSummary,
     pub(crate) results: Vec<WriteResult>,
     /// Whether a split has reached another stage.
     pub(crate) has_split_changed: bool,
@@ -114,7 +114,7 @@ impl Groups {
         done: GroupDone,
         storage: &mut Storage,
         transport: &mut Transport,
-    ) -> Option<Finished> {
+    ) -> Option<FinishedTask> {
         match done {
             GroupDone::Machine(key, MachineReport::Applied(writes, summary, is_restored)) => {
                 let mut finished = self.applied(key, writes, summary, is_restored)?;
@@ -159,9 +159,9 @@ impl Groups {
         &mut self,
         key: ReplicaKey,
         writes: Vec<Applied>,
-        mut summary: Summary,
+        mut summary: StateSummary,
         is_restored: bool,
-    ) -> Option<Finished> {
+    ) -> Option<FinishedTask> {
         let (group, index) = (self.touch_run(key)?, summary.last_applied.index);
         let results = match group.raft.applied(index, writes, &summary.members) {
             Ok(results) => {
@@ -194,7 +194,7 @@ impl Groups {
         } else {
             self.usage.count(group, count);
         }
-        Some(Finished {
+        Some(FinishedTask {
             id: key.group,
             summary,
             results,

@@ -4,8 +4,6 @@
 //! So it gets only one entry at a time, and an unhealthy one gets it after growing pauses. The retries never end, because the news of
 //! its recovery can be lost.
 
-use std::collections::BTreeMap;
-
 use almadia::{AppendEntriesResponse, Body, LogIndex, Message, NodeId, Progress, ProgressState};
 
 use crate::clock::Tick;
@@ -13,6 +11,7 @@ use crate::flow::{Priority, Sender};
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, Features, HostId, Liveness};
+use crate::small::SortedMap;
 use crate::transport::Transport;
 use crate::tuning::{ELECTION_TICKS, FUTILE_REPEAT_TICKS, REPEAT_TICKS};
 
@@ -27,9 +26,9 @@ struct Rejections {
 #[derive(Default)]
 pub(super) struct Budgets {
     now: Tick,
-    rejections: BTreeMap<(GroupId, NodeId), Rejections>,
+    rejections: SortedMap<(GroupId, NodeId), Rejections>,
     /// The sizes of the entries that were just read from the disk. They have had their turn.
-    fetched: BTreeMap<GroupId, Vec<(NodeId, u64)>>,
+    fetched: SortedMap<GroupId, Vec<(NodeId, u64)>>,
     /// The peers of the current group that only the budget of their link limits.
     peers: Vec<NodeId>,
 }
@@ -116,16 +115,19 @@ impl Budgets {
         hosts: &Liveness,
         transport: &mut Transport,
     ) {
-        let (id, members, mut peers) =
-            (group.id(), group.members(), std::mem::take(&mut self.peers));
-        peers.clear();
+        let id = group.id();
+        let fetched = self.fetched.remove(&id).unwrap_or_default();
+        self.peers.clear();
+        if !group.is_leader() {
+            group.raft.spares_full_disks = false;
+            return;
+        }
+        let (members, mut peers) = (group.members(), std::mem::take(&mut self.peers));
         match members.is_joint() {
-            _ if !group.is_leader() => {}
             true => peers.extend(members.members()),
             false => peers.extend(members.incoming().iter().chain(members.learners())),
         }
         let mut spares_all = None;
-        let fetched = self.fetched.remove(&id).unwrap_or_default();
         peers.retain(|&to| {
             let Some(progress) = group.raft.node().progress(to) else {
                 return false;

@@ -7,11 +7,11 @@ use std::mem;
 use std::sync::Arc;
 
 use super::{GroupDone, Groups, current};
-use crate::group::running::{Activity, Line, Pause};
+use crate::group::running::{Activity, Pause, WakeReason};
 use crate::jobs::TypedJob;
 use crate::journal::LogLine;
 use crate::log::GroupId;
-use crate::machine::{CheckKind, ComparedCopy, Items, Summary};
+use crate::machine::{CheckKind, ComparedCopy, Items, StateSummary};
 use crate::membership::{FIRST_GROUP, HostId, Liveness, ReplicaKey};
 use crate::service::{Checks, KindVersion, Moment};
 use crate::settings::{Divergence, Settings};
@@ -37,7 +37,7 @@ impl Groups {
             let earlier = mem::replace(&mut checks.held_version, self.view.held_version);
             if earlier != self.view.held_version && checks.is_ahead() {
                 group.is_checking = true;
-                self.timetable.line_up(group, Line::Host);
+                self.timetable.line_up(group, WakeReason::Host);
             }
         }
     }
@@ -56,7 +56,7 @@ impl Groups {
                 group.planned_timer = None;
                 self.timetable.set_timer(group, self.clocks.horizon());
                 if group.has_near_timer && group.is_leader() {
-                    self.timetable.line_up(group, Line::Callers);
+                    self.timetable.line_up(group, WakeReason::Callers);
                 }
             }
         }
@@ -105,7 +105,7 @@ impl Groups {
             );
             // A group that is awake gets no turn, and its next tick could otherwise let it sleep.
             group.is_checking = true;
-            self.timetable.line_up(group, Line::Host);
+            self.timetable.line_up(group, WakeReason::Host);
         }
         Some(())
     }
@@ -192,7 +192,7 @@ impl Groups {
     pub(super) fn take_findings(
         &mut self,
         key: ReplicaKey,
-        summary: &mut Summary,
+        summary: &mut StateSummary,
         storage: &mut Storage,
     ) -> Option<()> {
         let (findings, id) = (*summary.findings.take()?, key.group);

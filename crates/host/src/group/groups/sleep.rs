@@ -5,7 +5,7 @@
 //! So this host doubts another one whenever that falls silent, comes back, or shows another epoch.
 
 use super::{Groups, current};
-use crate::group::running::{Line, RunningGroup};
+use crate::group::running::{RunningGroup, WakeReason};
 use crate::log::GroupId;
 use crate::membership::{HostId, Liveness};
 use crate::transport::{Frame, Lull, Sign, Transport};
@@ -58,7 +58,7 @@ impl Groups {
             let compares = open.is_some_and(|it| it.ask_once(group.is_checking));
             group.is_checking |= compares;
             if group.raft.doubt(replica) || compares {
-                self.timetable.line_up(group, Line::Host);
+                self.timetable.line_up(group, WakeReason::Host);
             }
         }
     }
@@ -69,7 +69,7 @@ impl Groups {
         for group in leaders.filter(|it| has_successor(it)) {
             group.catch_up(self.view.now);
             group.raft.wake();
-            self.timetable.line_up(group, Line::Host);
+            self.timetable.line_up(group, WakeReason::Host);
         }
     }
 

@@ -1,7 +1,6 @@
 //! The status of each group, and the metrics of all groups.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::mem;
 
@@ -13,6 +12,7 @@ use crate::group::running::RunningGroup;
 use crate::journal::{Journal, LogLine};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, ReplicaId};
+use crate::small::SortedMap;
 use crate::status::State;
 use crate::status::problem::Problem;
 use crate::status::published::{self, GroupStatus, Leader};
@@ -23,7 +23,7 @@ use crate::tuning::ADVICE_TICKS;
 pub(super) struct Leaders {
     led: u32,
     leaderless: u32,
-    lags: BTreeMap<HostId, u64>,
+    lags: SortedMap<HostId, u64>,
 }
 
 impl Leaders {
@@ -159,7 +159,7 @@ impl Groups {
         status.replicas.clear();
         status
             .replicas
-            .extend(members.iter().map(|&id| published::Replica {
+            .extend(members.iter().map(|&id| published::PublishedReplica {
                 id: ReplicaId::of(id),
                 is_voter: membership.is_voter(id),
                 last_entry: node.progress(id).map(|it| it.match_index().0),
@@ -220,7 +220,7 @@ impl Groups {
         };
         // A gauge cannot be removed, so that of a former member becomes 0.
         let known = self.view.wanted.members.known.values();
-        let mut by_name: BTreeMap<&str, u64> = known.map(|it| (&*it.name, 0)).collect();
+        let mut by_name: SortedMap<&str, u64> = known.map(|it| (&*it.name, 0)).collect();
         for (id, lag) in lags {
             let known = first.host_name(id).and_then(|it| by_name.get_mut(&*it));
             known.into_iter().for_each(|it| *it = lag.max(*it));

@@ -5,12 +5,12 @@ use std::mem;
 use super::Groups;
 use super::applying::apply_job;
 use super::timetable::{Conditions, Timetable};
-use super::turns::Load;
+use super::turns::TurnLoad;
 use crate::journal::LogLine;
 
-use crate::group::running::{Activity, Line, RunningGroup};
+use crate::group::running::{Activity, RunningGroup, WakeReason};
 use crate::log::GroupId;
-use crate::machine::Purpose;
+use crate::machine::SaveReason;
 use crate::membership::{Features, HostId, Liveness};
 use crate::service::Moment;
 use crate::storage::Storage;
@@ -20,7 +20,7 @@ use crate::tuning::DECLINE_TICKS;
 /// What has to happen after a group has had its tick.
 pub(crate) struct Ticked {
     /// The purpose for which an earlier attempt has left the state unsaved.
-    pub(crate) unsaved: Option<Purpose>,
+    pub(crate) unsaved: Option<SaveReason>,
     /// The state of a leader that has fallen asleep. Its output has to be collected before [`Groups::announce_sleep`].
     pub(crate) lull: Option<Lull>,
     has_work: bool,
@@ -58,27 +58,27 @@ impl Groups {
     /// Wakes a group in its turn.
     pub(crate) fn line_up(&mut self, id: GroupId) {
         if let Some(group) = self.view.running.get_mut(&id) {
-            self.timetable.line_up(group, Line::Host);
+            self.timetable.line_up(group, WakeReason::Host);
         }
     }
 
     /// Moves a group that waits for its turn to the line of the callers. It may need its first election.
     pub(crate) fn hurry(&mut self, id: GroupId) {
         let group = self.view.running.get_mut(&id);
-        if let Some(group) = group.filter(|it| it.activity == Activity::InLine(Line::Host)) {
-            self.timetable.line_up(group, Line::Callers);
+        if let Some(group) = group.filter(|it| it.activity == Activity::InLine(WakeReason::Host)) {
+            self.timetable.line_up(group, WakeReason::Callers);
         }
     }
 
     pub(super) fn wake_all(&mut self) {
         for group in self.view.running.values_mut() {
             self.timetable.check_members(group);
-            self.timetable.line_up(group, Line::Host);
+            self.timetable.line_up(group, WakeReason::Host);
             group.is_checking |= group.is_service && !self.timetable.conditions.can_be_quiet;
         }
     }
 
-    fn load(&self) -> Load {
+    fn load(&self) -> TurnLoad {
         self.timetable.load(self.view.settings.limits.turns)
     }
 
@@ -89,7 +89,7 @@ impl Groups {
 
     /// Returns whether many groups wait for a turn that no caller has asked for, as after a restart.
     pub(crate) fn is_behind(&self) -> bool {
-        self.timetable.turns.waiting(Line::Host) > 4 * self.view.settings.limits.turns
+        self.timetable.turns.waiting(WakeReason::Host) > 4 * self.view.settings.limits.turns
     }
 
     pub(crate) fn has_due_turns(&self) -> bool {

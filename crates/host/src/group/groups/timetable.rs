@@ -3,25 +3,26 @@
 //! The engine does not look at a group whose Raft node sleeps, unless the group has callers, problems, a near timer or results to compare. An idle
 //! group that cannot sleep *rests*: it gets only some of the ticks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::mem;
 use std::num::NonZeroU64;
 
 use almadia::{Membership, NodeId};
 
-use super::turns::{Load, Turns};
+use super::turns::{TurnLoad, Turns};
 use crate::clock::Tick;
-use crate::group::running::{Activity, Line, Rest, RunningGroup};
+use crate::group::running::{Activity, Rest, RunningGroup, WakeReason};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Liveness};
 use crate::service::Checks;
+use crate::small::SortedMap;
 use crate::transport::Lull;
 
 #[derive(Default)]
 pub(super) struct Timetable {
     pub(super) awake: BTreeSet<GroupId>,
     /// The resting groups, by their next tick. Some of them may have woken up or ended.
-    pub(super) resting: BTreeMap<Tick, Vec<GroupId>>,
+    pub(super) resting: SortedMap<Tick, Vec<GroupId>>,
     pub(super) turns: Turns,
     /// The number of the groups that have rested right after their work. Each tick halves it.
     pub(super) served: usize,
@@ -49,9 +50,9 @@ pub(super) struct Conditions {
 }
 
 impl Timetable {
-    pub(super) fn load(&self, turns: usize) -> Load {
+    pub(super) fn load(&self, turns: usize) -> TurnLoad {
         let awake = self.awake.len();
-        Load { turns, awake }
+        TurnLoad { turns, awake }
     }
 
     pub(super) fn wake(&mut self, group: &mut RunningGroup) {
@@ -99,8 +100,8 @@ impl Timetable {
     }
 
     /// Makes a group wait for its turn, unless it is awake.
-    pub(super) fn line_up(&mut self, group: &mut RunningGroup, line: Line) {
-        group.needs_tick |= line == Line::Host;
+    pub(super) fn line_up(&mut self, group: &mut RunningGroup, line: WakeReason) {
+        group.needs_tick |= line == WakeReason::Host;
         match group.activity {
             Activity::Awake => {}
             Activity::InLine(earlier) if earlier <= line => {}

@@ -7,33 +7,34 @@
 //! A group stays awake for some ticks after its turn. If many do so, their ticks and heartbeats delay each other, and they stay awake even
 //! longer. So a *crowded* host has fewer turns at a time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::clock::Tick;
-use crate::group::running::Line;
+use crate::group::running::WakeReason;
 use crate::log::GroupId;
+use crate::small::SortedMap;
 use crate::tuning::TURN_TICKS;
 
-/// Each [`Line`] has its own turns. So callers do not wait for the elections in other groups.
+/// Each [`WakeReason`] has its own turns. So callers do not wait for the elections in other groups.
 #[derive(Default)]
-pub(crate) struct Turns([Queue; 2]);
+pub(crate) struct Turns([TurnQueue; 2]);
 
 #[derive(Default)]
-struct Queue {
+struct TurnQueue {
     /// Some of these groups may have woken up or ended.
     waiting: VecDeque<GroupId>,
     /// The tick at which each turn has begun.
-    running: BTreeMap<GroupId, Tick>,
+    running: SortedMap<GroupId, Tick>,
 }
 
 /// The number of turns in a line of a host that is not crowded, and the number of the groups that are awake.
 #[derive(Clone, Copy)]
-pub(crate) struct Load {
+pub(crate) struct TurnLoad {
     pub(crate) turns: usize,
     pub(crate) awake: usize,
 }
 
-impl Load {
+impl TurnLoad {
     pub(crate) const fn is_many(self, groups: usize) -> bool {
         groups > self.turns / 4 + 1
     }
@@ -50,30 +51,30 @@ impl Load {
     }
 }
 
-impl Queue {
-    fn is_due(&self, load: Load) -> bool {
+impl TurnQueue {
+    fn is_due(&self, load: TurnLoad) -> bool {
         self.running.len() < load.open_turns() && !self.waiting.is_empty()
     }
 }
 
 impl Turns {
-    pub(crate) fn add(&mut self, line: Line, id: GroupId) {
+    pub(crate) fn add(&mut self, line: WakeReason, id: GroupId) {
         self.0[line as usize].waiting.push_back(id);
     }
 
-    pub(crate) fn waiting(&self, line: Line) -> usize {
+    pub(crate) fn waiting(&self, line: WakeReason) -> usize {
         self.0[line as usize].waiting.len()
     }
 
     /// Returns whether a group waits although it could have a turn.
-    pub(crate) fn is_due(&self, load: Load) -> bool {
+    pub(crate) fn is_due(&self, load: TurnLoad) -> bool {
         self.0.iter().any(|it| it.is_due(load))
     }
 
     /// Begins all turns that are due. `wake` returns false if the group no longer waits.
     pub(crate) fn begin(
         &mut self,
-        mut load: Load,
+        mut load: TurnLoad,
         tick: Tick,
         mut wake: impl FnMut(GroupId) -> bool,
     ) {
@@ -111,10 +112,10 @@ mod tests {
     fn a_crowded_host_has_fewer_turns_in_each_line() {
         for (awake, expected) in [(0, [256, 256]), (2000, [64, 64])] {
             let mut turns = Turns::default();
-            for line in [Line::Callers, Line::Host] {
+            for line in [WakeReason::Callers, WakeReason::Host] {
                 (0..1000).for_each(|id| turns.add(line, GroupId(id)));
             }
-            turns.begin(Load { turns: 256, awake }, Tick::START, |_| true);
+            turns.begin(TurnLoad { turns: 256, awake }, Tick::START, |_| true);
             assert_eq!(turns.0.map(|it| it.running.len()), expected);
         }
     }

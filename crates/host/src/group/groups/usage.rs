@@ -23,7 +23,7 @@ const LISTED_GROUPS: usize = 5;
 const HOT_RATE: u64 = 20;
 
 /// An entry whose commit is being measured.
-struct Sample {
+struct CommitSample {
     group: GroupId,
     index: LogIndex,
     appended: Instant,
@@ -36,7 +36,7 @@ pub(super) struct Usage {
     called: Vec<GroupId>,
     busiest: Vec<BusyGroup>,
     hot: Option<u64>,
-    sample: Option<Sample>,
+    sample: Option<CommitSample>,
     /// There is at most one sample in a tick.
     sampled_tick: Tick,
 }
@@ -55,7 +55,7 @@ impl Usage {
     /// Call this after the output of a group was collected.
     pub(super) fn note(&mut self, group: &mut RunningGroup, work: &Work, tick: Tick, now: Instant) {
         self.count(group, work.reads.len() as u64);
-        let has_ended = |it: &mut Sample| {
+        let has_ended = |it: &mut CommitSample| {
             it.group == group.id() && (group.committed() >= it.index || !group.is_leader())
         };
         if let Some(sample) = self.sample.take_if(has_ended).filter(|_| group.is_leader()) {
@@ -68,7 +68,7 @@ impl Usage {
             && group.last_entry().index > group.committed()
         {
             self.sampled_tick = tick;
-            self.sample = Some(Sample {
+            self.sample = Some(CommitSample {
                 group: group.id(),
                 index: group.last_entry().index,
                 appended: now,

@@ -2,8 +2,7 @@
 //!
 //! An attempt asks the first group for the first voters, unless the log has them, and then restores the state in a job.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
@@ -26,7 +25,7 @@ use crate::machine::{
 };
 use crate::membership::{FIRST_GROUP, HostId, Members, Plan, ReplicaKey};
 use crate::settings::Divergence;
-use crate::small::IdSet;
+use crate::small::{IdSet, SortedMap};
 use crate::status::State;
 use crate::status::published::GroupStatus;
 use crate::storage::{Random, Storage, Written, has_state, read_first_voters, write_first_voters};
@@ -45,7 +44,7 @@ pub(crate) struct OpenRequest {
 }
 
 /// A group that is being opened.
-struct Attempt {
+struct OpenAttempt {
     replica: Arc<dyn AnyReplica>,
     /// `None` as soon as a job has it, or the caller has given up.
     beginning: Option<Beginning>,
@@ -55,7 +54,7 @@ struct Attempt {
 }
 
 /// An attempt that a job has.
-struct Work {
+struct OpenJob {
     /// Zero if the attempt hangs, and has made room for others.
     weight: usize,
     /// The tick at which the job was last seen to read or write a state. `None` before the first tick.
@@ -63,20 +62,20 @@ struct Work {
 }
 
 /// An opening that ends with an error.
-type Refusal = (GroupId, Arc<dyn AnyReplica>, OpenCaller, OpenError);
+type RefusedOpening = (GroupId, Arc<dyn AnyReplica>, OpenCaller, OpenError);
 
 pub(super) struct Attempts {
-    all: BTreeMap<GroupId, Attempt>,
+    all: SortedMap<GroupId, OpenAttempt>,
     /// The attempts that wait for a job, those in jobs, and their summed weight.
     ready: VecDeque<GroupId>,
-    work: BTreeMap<GroupId, Work>,
+    work: SortedMap<GroupId, OpenJob>,
     weight: usize,
     /// Requests that wait for the first group, until their group is closed, or until a cancelled attempt has ended.
-    deferred: BTreeMap<GroupId, Vec<OpenRequest>>,
+    deferred: SortedMap<GroupId, Vec<OpenRequest>>,
     /// Whether the first group was opened.
     has_begun: bool,
     /// The number of refused openings whose state machines jobs are dropping, and the callers of `close` that wait for this.
-    refusing: BTreeMap<GroupId, (usize, Vec<Waiter>)>,
+    refusing: SortedMap<GroupId, (usize, Vec<Waiter>)>,
     /// The number of the start of this process, and the groups that were open in it. A recovery can bring a deleted one back.
     start: u32,
     used: IdSet,
@@ -88,13 +87,13 @@ pub(super) struct Attempts {
 impl Attempts {
     pub(super) fn new(storage: &Storage) -> Self {
         Self {
-            all: BTreeMap::new(),
+            all: SortedMap::new(),
             ready: VecDeque::new(),
-            work: BTreeMap::new(),
+            work: SortedMap::new(),
             weight: 0,
-            deferred: BTreeMap::new(),
+            deferred: SortedMap::new(),
             has_begun: false,
-            refusing: BTreeMap::new(),
+            refusing: SortedMap::new(),
             start: storage.about.starts,
             used: IdSet::default(),
             first_members: Arc::default(),
@@ -158,19 +157,19 @@ impl Attempts {
     }
 
     pub(super) fn refused(&mut self, id: GroupId) {
-        if let Entry::Occupied(mut refusing) = self.refusing.entry(id) {
-            refusing.get_mut().0 -= 1;
-            if refusing.get().0 == 0 {
-                let (_, closers) = refusing.remove();
-                closers.into_iter().for_each(|it| reply(it, Ok(())));
+        if let Some((unfinished, closers)) = self.refusing.get_mut(&id) {
+            *unfinished -= 1;
+            if *unfinished == 0 {
+                closers.drain(..).for_each(|it| reply(it, Ok(())));
+                self.refusing.remove(&id);
             }
         }
     }
 }
 
-impl Attempt {
+impl OpenAttempt {
     /// Takes the caller away, unless a job has the attempt. The attempt itself stays until its requests are answered.
-    fn cancel(&mut self, id: GroupId) -> Option<Refusal> {
+    fn cancel(&mut self, id: GroupId) -> Option<RefusedOpening> {
         self.beginning.take()?;
         let caller = mem::replace(&mut self.caller, oneshot::channel().0);
         let replica = Arc::clone(&self.replica);
@@ -179,7 +178,7 @@ impl Attempt {
 }
 
 impl OpenRequest {
-    fn cancel(self) -> Refusal {
+    fn cancel(self) -> RefusedOpening {
         let id = self.group;
         (id, self.replica, self.caller, OpenError::GroupClosed(id.0))
     }
@@ -353,7 +352,7 @@ impl LifeCycle {
     }
 
     /// Drops state machines, and then answers. A caller may open its data again as soon as it has the error.
-    fn refuse(&mut self, refusals: Vec<Refusal>) {
+    fn refuse(&mut self, refusals: Vec<RefusedOpening>) {
         if refusals.is_empty() {
             return;
         }
@@ -398,7 +397,7 @@ impl LifeCycle {
 
     fn begin_attempt(&mut self, request: OpenRequest, groups: &GroupsView, storage: &mut Storage) {
         let id = request.group;
-        let attempt = Attempt {
+        let attempt = OpenAttempt {
             replica: request.replica,
             beginning: Some(request.beginning),
             caller: request.caller,
@@ -492,7 +491,7 @@ impl LifeCycle {
             let is_light =
                 beginning.is_empty() && !replica.has_disk() && !has_state(&storage.log(group));
             let (weight, progressed) = (if is_light { 1 } else { HEAVY_OPENING }, None);
-            attempts.work.insert(group, Work { weight, progressed });
+            attempts.work.insert(group, OpenJob { weight, progressed });
             attempts.weight += weight;
             let is_placed = beginning.placed().is_some();
             let voters = first_voters(&attempt.voters);
@@ -529,7 +528,7 @@ impl LifeCycle {
             Ok(opened) => opened,
             Err(error) => return self.end_attempt(id, error),
         };
-        let Some(Attempt { caller, voters, .. }) = self.attempts.all.remove(&id) else {
+        let Some(OpenAttempt { caller, voters, .. }) = self.attempts.all.remove(&id) else {
             return;
         };
         if !group.raft.is_placed() {

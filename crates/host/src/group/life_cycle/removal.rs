@@ -3,7 +3,7 @@
 //! A deleted group first leaves the log, and then loses its snapshots: after a crash, the first group reports the deletion again.
 //! A placed replica loses its files first, because only its mark in the log names them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use crate::clock::Tick;
 use crate::jobs::{TypedJob, reply};
 use crate::log::GroupId;
 use crate::machine::Waiter;
+use crate::small::SortedMap;
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::tuning::{LOADING_TICKS, MAX_HANGING_CALLS, REMOVAL_TICKS};
@@ -23,13 +24,13 @@ pub(crate) type RemoveData = Box<dyn FnOnce() -> io::Result<()> + Send>;
 pub(super) struct Removals {
     deleted: BTreeSet<GroupId>,
     /// The deleted groups whose data may still be in the directory, and the callers that wait for its removal.
-    callers: BTreeMap<GroupId, Vec<Waiter>>,
+    callers: SortedMap<GroupId, Vec<Waiter>>,
     /// The groups whose files have to be removed. Only placed replicas have a function.
     waiting: Vec<(GroupId, Option<RemoveData>)>,
     is_removing_files: bool,
     /// The functions that have to be called, each with the result for the files. The tick at which each running call has begun.
     uncalled: VecDeque<(GroupId, RemoveData, Result<(), String>)>,
-    calls: BTreeMap<GroupId, Tick>,
+    calls: SortedMap<GroupId, Tick>,
 }
 
 impl Removals {

@@ -54,7 +54,7 @@ impl<F: Files> Group<F> {
     /// Follows the changes of the log. A follower needs this too, because it gets the repetitions if it is elected.
     pub(super) fn note_unapplied(&mut self, ready: &Ready) {
         if ready.snapshot.is_some() {
-            self.unapplied = Unapplied::new();
+            self.unapplied = Unapplied::Empty;
         }
         let Some(first) = ready
             .entries

@@ -18,7 +18,7 @@ use crate::membership::{
 use crate::tuning::TRANSFER_TICKS;
 
 #[derive(Debug, Default)]
-pub(super) struct Placed {
+pub(super) struct PlacedState {
     directed: Arc<Directed>,
     /// The target of the current move and the wanted leader, as this host has them from the catalog.
     target: Option<Box<Target>>,
@@ -31,7 +31,7 @@ pub(super) struct Placed {
     thaw: Option<Box<Bytes>>,
 }
 
-impl Placed {
+impl PlacedState {
     /// Returns the target from the catalog, if the log of the group does not contain it yet.
     fn unassigned(&self) -> Option<&Target> {
         let target = self.target.as_deref();
@@ -117,12 +117,12 @@ impl<F: Files> Group<F> {
             && !self.pipeline.has_snapshot()
     }
 
-    pub(super) fn is_in_place(&self, placed: &Placed) -> bool {
+    pub(super) fn is_in_place(&self, placed: &PlacedState) -> bool {
         placed.unassigned().is_none() && self.unreached(placed).is_none()
     }
 
     /// Returns the target in the log of the group and its index, if the members still differ from it.
-    fn unreached<'a>(&self, placed: &'a Placed) -> Option<&'a (Target, u64)> {
+    fn unreached<'a>(&self, placed: &'a PlacedState) -> Option<&'a (Target, u64)> {
         let target = placed.directed.target.as_ref();
         target.filter(|it| !self.has_only(&it.0))
     }
@@ -130,7 +130,7 @@ impl<F: Files> Group<F> {
     /// Returns whether this replica leads, and has applied all directives in its log.
     fn may_direct(&self) -> bool {
         let (term, index) = (self.node.current_term(), self.applied);
-        let is_applied = |it: &Placed| it.last_directive <= LogId { term, index };
+        let is_applied = |it: &PlacedState| it.last_directive <= LogId { term, index };
         self.node.role() == RoleKind::Leader
             && self.node.term(index).is_ok_and(|it| it == Some(term))
             && self.placed.as_deref().is_some_and(is_applied)

@@ -167,7 +167,7 @@ impl<F: Files> Group<F> {
         self.reads.shrink_to_fit();
         self.pipeline.shrink_to_fit();
         if self.applied >= self.node.last_log().index {
-            self.unapplied = Unapplied::new();
+            self.unapplied = Unapplied::Empty;
         }
         self.forwarded.take_if(|it| it.is_empty());
     }

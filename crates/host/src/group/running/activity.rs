@@ -20,12 +20,12 @@ pub(crate) enum Activity {
     /// The group gets no ticks.
     Asleep,
     /// The group gets no ticks until its turn.
-    InLine(Line),
+    InLine(WakeReason),
 }
 
 /// The reason why a group has to wake up. The first one is more urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Line {
+pub(crate) enum WakeReason {
     /// A caller waits.
     Callers,
     /// The group was opened, or a host has changed.

@@ -17,7 +17,7 @@ use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
 use crate::machine::{CheckKind, Inspection, Items, Lacks, Stamp};
 use crate::membership::Liveness;
-use crate::service::{Checks, Checksum, Clocks, Condition, Due, Likeness, Moment, Progress};
+use crate::service::{Checks, Checksum, Clocks, Condition, Due, LeaderProgress, Likeness, Moment};
 use crate::settings::{Divergence, Settings};
 use crate::status::Verification;
 use crate::status::problem::Problem;
@@ -151,7 +151,7 @@ impl RunningGroup {
             return;
         }
         let tick = self.raft.current_tick();
-        let own = is_ahead.then(|| Progress {
+        let own = is_ahead.then(|| LeaderProgress {
             // An adopted group can shrink before its host has taken it over, and so before it follows its kind.
             is_complete: !self.raft.is_placed() && self.raft.is_complete(),
             has_read: self.has_read(),

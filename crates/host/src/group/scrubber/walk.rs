@@ -14,19 +14,19 @@ use crate::machine::GroupFile;
 use crate::machine::state::check_identity;
 use crate::membership::FIRST_GROUP;
 use crate::snapshots::{self, PIECE_BYTES, Snapshots, is_permanent};
-use crate::storage::{Storage, Writer, snapshot_id};
+use crate::storage::{LogWriter, Storage, snapshot_id};
 use crate::tuning::{SCRUB_ATTEMPTS, SCRUB_FILES, SCRUB_GROUPS, SCRUB_HEAD_BYTES};
 
 /// A stored file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Subject {
+pub(super) enum StoredFile {
     End,
     Groups,
     Log(FileId),
     Snapshot(GroupId, LogId),
 }
 
-impl Subject {
+impl StoredFile {
     pub(super) fn name(self) -> String {
         match self {
             Self::End => END_FILE.to_owned(),
@@ -38,11 +38,11 @@ impl Subject {
 }
 
 #[derive(Default)]
-pub(super) struct Report {
+pub(super) struct ScrubReport {
     pub(super) read_bytes: u64,
     /// Also counts the work for each file and for each group.
     pub(super) cost_bytes: u64,
-    pub(super) damaged: Vec<(Subject, String)>,
+    pub(super) damaged: Vec<(StoredFile, String)>,
     pub(super) stop: Stop,
 }
 
@@ -67,8 +67,8 @@ enum Position {
     After(GroupId),
 }
 
-pub(super) struct Walk {
-    writer: Arc<Writer>,
+pub(super) struct ScrubWalk {
+    writer: Arc<LogWriter>,
     log: GroupLog<AnyFiles>,
     snapshots: Arc<Snapshots<AnyFiles>>,
     group_file: Arc<GroupFile>,
@@ -78,7 +78,7 @@ pub(super) struct Walk {
     failures: u8,
 }
 
-impl Walk {
+impl ScrubWalk {
     pub(super) fn new(storage: &Storage, group_file: Arc<GroupFile>, step_bytes: u64) -> Self {
         Self {
             writer: Arc::clone(&storage.writer),
@@ -92,8 +92,8 @@ impl Walk {
     }
 
     /// Continues for about `max_bytes`.
-    pub(super) fn step(&mut self, max_bytes: u64) -> Report {
-        let mut report = Report::default();
+    pub(super) fn step(&mut self, max_bytes: u64) -> ScrubReport {
+        let mut report = ScrubReport::default();
         while report.cost_bytes < max_bytes && matches!(report.stop, Stop::Limit) {
             let mut read_bytes = 0;
             let result = self.read(max_bytes - report.cost_bytes, &mut read_bytes);
@@ -169,26 +169,29 @@ impl Walk {
     }
 
     /// Returns the current file and its damage, unless the host no longer needs the file, or has replaced it at once.
-    fn confirm(&self, error: &io::Error) -> Option<(Subject, String)> {
+    fn confirm(&self, error: &io::Error) -> Option<(StoredFile, String)> {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let (subject, is_needed) = match self.position {
             Position::End => {
                 let replaced = self.writer.log().replace_end_file();
-                (Subject::End, stays(Subject::End, error, replaced))
+                (StoredFile::End, stays(StoredFile::End, error, replaced))
             }
             Position::Groups => {
                 let replaced = self.group_file.replace();
-                (Subject::Groups, stays(Subject::Groups, error, replaced))
+                (
+                    StoredFile::Groups,
+                    stays(StoredFile::Groups, error, replaced),
+                )
             }
             // The writer notices a missing file by itself.
             Position::Log(FileCheck { id, .. }) => {
                 // The lock waits for a cleaning that is replacing the file.
                 let _log = self.writer.log();
-                (Subject::Log(id), !is_missing && self.log.has_file(id))
+                (StoredFile::Log(id), !is_missing && self.log.has_file(id))
             }
             Position::Snapshot(group, last, _) => {
                 let is_needed = snapshot_id(&self.log.other(group)) == Some(last);
-                (Subject::Snapshot(group, last), is_needed)
+                (StoredFile::Snapshot(group, last), is_needed)
             }
             Position::After(_) => return None,
         };
@@ -218,7 +221,7 @@ impl Walk {
 }
 
 /// Records the attempt to replace a small file, and returns whether it has failed.
-fn stays(subject: Subject, error: &io::Error, replaced: io::Result<()>) -> bool {
+fn stays(subject: StoredFile, error: &io::Error, replaced: io::Result<()>) -> bool {
     if replaced.is_ok() {
         let (file, error) = (subject.name(), describe(subject, error));
         tracing::warn!(file, error, "a damaged file was replaced");
@@ -227,11 +230,13 @@ fn stays(subject: Subject, error: &io::Error, replaced: io::Result<()>) -> bool 
     replaced.is_err()
 }
 
-fn describe(subject: Subject, error: &io::Error) -> String {
+fn describe(subject: StoredFile, error: &io::Error) -> String {
     match (error.kind(), subject) {
         (io::ErrorKind::NotFound, _) => "it is missing".to_owned(),
         (io::ErrorKind::UnexpectedEof, _) => "it is too short".to_owned(),
-        (io::ErrorKind::InvalidData, Subject::Snapshot(..)) => "it was changed or cut".to_owned(),
+        (io::ErrorKind::InvalidData, StoredFile::Snapshot(..)) => {
+            "it was changed or cut".to_owned()
+        }
         _ => error.to_string(),
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::Replica;
 use crate::error::replica::ReplicaError;
 use crate::machine::Machine;
-use crate::machine::state::State;
+use crate::machine::state::ReplicatedState;
 
 const MAGIC: [u8; 8] = *b"almadia+";
 
@@ -93,7 +93,7 @@ impl<M: Machine> Replica<M> {
             .ok_or(ReplicaError::UnknownSnapshot)?;
         if size > 0 {
             // The entries may continue a split, so this keeps the whole state.
-            let (mut state, mut snapshot) = (State::default(), (&mut *from).take(size));
+            let (mut state, mut snapshot) = (ReplicatedState::default(), (&mut *from).take(size));
             state.read(&mut snapshot)?;
             self.install(state, &mut snapshot, M::load)?;
         }

@@ -8,7 +8,7 @@ use almadia::{ConfState, LogId};
 use super::Replica;
 use crate::error::replica::ReplicaError;
 use crate::log::GroupId;
-use crate::machine::state::State;
+use crate::machine::state::ReplicatedState;
 use crate::machine::{Machine, Period};
 use crate::membership::{Directed, Roles, Split};
 
@@ -47,19 +47,19 @@ impl<M: Machine> Replica<M> {
             self.load_with_entries(&mut from)?;
             self.machine.leave_cluster();
             let last_applied = LogId::new(1, self.state.last_applied.index.0 + 1);
-            self.state = State {
+            self.state = ReplicatedState {
                 replicas,
                 last_applied,
                 owner: self.owner,
-                ..State::default()
+                ..ReplicatedState::default()
             };
             return Ok(());
         }
-        let mut copied = State::default();
+        let mut copied = ReplicatedState::default();
         copied.read(&mut from)?;
-        let mut state = State {
+        let mut state = ReplicatedState {
             replicas,
-            ..State::default()
+            ..ReplicatedState::default()
         };
         let mut index = copied.last_applied.index.0 + 1;
         if let Some(child) = child {

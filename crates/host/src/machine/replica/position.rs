@@ -10,7 +10,7 @@ use super::Replica;
 use crate::error::replica::ReplicaError;
 use crate::machine::Machine;
 use crate::machine::group_file::GroupFile;
-use crate::machine::state::State;
+use crate::machine::state::ReplicatedState;
 
 impl<M: Machine> Replica<M> {
     /// Returns whether the position on the disk of the state machine lacks applied entries. Only commands update this position.
@@ -58,7 +58,7 @@ impl<M: Machine> Replica<M> {
         let Some(position) = self.stored_position()? else {
             return Ok(false);
         };
-        let mark = State::default().read_position(&mut &*position.data)?;
+        let mark = ReplicatedState::default().read_position(&mut &*position.data)?;
         Ok(mark.is_some())
     }
 

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Catalog;
 use crate::log::GroupId;
-use crate::placement::record::{Description, Origin, Record};
+use crate::placement::record::{Description, Record, RestoreOrigin};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Purpose {
+pub(crate) enum ReservationPurpose {
     /// A group under another name. The cluster lacks nothing without it.
     Copy,
     /// Groups for a cluster that serves others meanwhile.
@@ -21,10 +21,10 @@ pub(crate) enum Purpose {
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Reservation {
-    pub(crate) origin: Origin,
+    pub(crate) origin: RestoreOrigin,
     /// The moment that the backup shows, by which an operator finds its file.
     pub(crate) unix_millis: u64,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: ReservationPurpose,
     /// The number of voters with which the group counts as restored.
     least_voters: usize,
     /// The exception to the invariant: a recovery may have brought back a reservation that had ended. No restore deletes such a group.
@@ -32,7 +32,11 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    pub(crate) const fn new(origin: Origin, unix_millis: u64, purpose: Purpose) -> Self {
+    pub(crate) const fn new(
+        origin: RestoreOrigin,
+        unix_millis: u64,
+        purpose: ReservationPurpose,
+    ) -> Self {
         Self {
             origin,
             unix_millis,
@@ -62,7 +66,7 @@ impl Catalog {
     pub(crate) fn is_rebuilding(&self) -> bool {
         self.reserved
             .values()
-            .any(|it| it.purpose == Purpose::Cluster)
+            .any(|it| it.purpose == ReservationPurpose::Cluster)
     }
 
     /// Returns the groups without which a backup would be incomplete.
@@ -70,7 +74,7 @@ impl Catalog {
         let needed = self
             .reserved
             .iter()
-            .filter(|it| it.1.purpose != Purpose::Copy);
+            .filter(|it| it.1.purpose != ReservationPurpose::Copy);
         needed.map(|it| it.0.clone()).collect()
     }
 
@@ -101,7 +105,7 @@ impl Catalog {
     pub(super) fn may_take_name(&self, about: &Description) -> bool {
         let reserved = self.reserved.get(&about.name).map(|it| it.origin);
         !self.names.contains_key(&about.name)
-            && reserved == about.origin.filter(|it| *it != Origin::INERT)
+            && reserved == about.origin.filter(|it| *it != RestoreOrigin::INERT)
     }
 
     fn change_reservation(

@@ -2,21 +2,21 @@ mod weights;
 
 use std::collections::BTreeSet;
 
-use super::Scope;
+use super::BalanceScope;
 use crate::log::GroupId;
 use crate::membership::{Cuts, HostId};
-use crate::placement::catalog::{Change, GroupChange, Profile, Roster, RosterVersion};
+use crate::placement::catalog::{CatalogChange, GroupChange, Profile, Roster, RosterVersion};
 use crate::placement::record::{Description, hosts_of};
 use crate::placement::view::ClusterView;
 use crate::{MoveReason, Policy};
 
-fn plan(view: ClusterView, max_moves: usize, is_calm: bool) -> Vec<Change> {
+fn plan(view: ClusterView, max_moves: usize, is_calm: bool) -> Vec<CatalogChange> {
     super::plan(
         view,
         max_moves,
-        Scope {
+        BalanceScope {
             is_calm,
-            ..Scope::ALL
+            ..BalanceScope::ALL
         },
     )
     .0
@@ -28,7 +28,7 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
     let names = (1..=zones.len() as u64)
         .map(|it| (HostId(it), it.to_string()))
         .collect();
-    let mut changes = vec![Change::Roster(Roster {
+    let mut changes = vec![CatalogChange::Roster(Roster {
         version: RosterVersion {
             cluster: 1,
             index: 1,
@@ -42,7 +42,7 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
             kinds: ["kind".to_owned()].into(),
             ..Profile::default()
         };
-        changes.push(Change::Register(HostId(host), profile));
+        changes.push(CatalogChange::Register(HostId(host), profile));
     }
     for name in 0..groups {
         let about = Description {
@@ -51,7 +51,11 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
             policy: Policy::replicas(3),
             origin: None,
         };
-        changes.push(Change::Create(about, [1, 2, 3].map(HostId).to_vec(), None));
+        changes.push(CatalogChange::Create(
+            about,
+            [1, 2, 3].map(HostId).to_vec(),
+            None,
+        ));
     }
     changes
         .into_iter()
@@ -87,7 +91,7 @@ fn settle(view: &mut ClusterView, may_balance: bool) -> Vec<MoveReason> {
             {
                 let confirm = GroupChange::Confirm(voter, moving.target.epoch);
                 view.catalog
-                    .apply(Change::Group(GroupId(id), None, confirm));
+                    .apply(CatalogChange::Group(GroupId(id), None, confirm));
             }
         }
     }
@@ -143,7 +147,8 @@ fn a_group_without_a_majority_keeps_its_replicas() {
 fn a_host_takes_part_in_a_limited_number_of_moves() {
     let mut view = cluster("aaaa", 20);
     lose(&mut view, &[3]);
-    let is_move = |it: &Change| matches!(it, Change::Group(_, _, GroupChange::Retarget(..)));
+    let is_move =
+        |it: &CatalogChange| matches!(it, CatalogChange::Group(_, _, GroupChange::Retarget(..)));
     assert_eq!(plan(view, 4, true).into_iter().filter(is_move).count(), 4);
 }
 
@@ -192,7 +197,8 @@ fn a_host_on_which_replicas_have_failed_is_the_last_choice() {
 fn a_move_ends_without_a_lost_voter_that_a_majority_can_do_without() {
     let mut view = cluster("aaaaaa", 1);
     let id = view.catalog.groups().next().unwrap().0;
-    let change = |view: &mut ClusterView, it| view.catalog.apply(Change::Group(id, None, it));
+    let change =
+        |view: &mut ClusterView, it| view.catalog.apply(CatalogChange::Group(id, None, it));
     change(&mut view, GroupChange::Policy(Policy::replicas(5)));
     settle(&mut view, false);
     let hosts = hosts_of(&view.catalog.records[&id].voters);
@@ -212,7 +218,7 @@ fn a_move_that_drops_no_replica_keeps_a_lost_voter() {
         .map(|it| (it.0, it.1.voters.clone()))
         .unwrap();
     lose(&mut view, &[3]);
-    let mut change = |it| view.catalog.apply(Change::Group(id, None, it));
+    let mut change = |it| view.catalog.apply(CatalogChange::Group(id, None, it));
     change(GroupChange::Retarget(
         [2, 1, 3].map(HostId).to_vec(),
         MoveReason::Operator,
@@ -230,11 +236,13 @@ fn the_successor_of_a_lost_directory_keeps_its_vote_while_it_is_absent() {
     let mut view = cluster("aaaa", 2);
     let id = *view.catalog.records.keys().next().unwrap();
     let moved = GroupChange::Retarget([1, 2, 4].map(HostId).to_vec(), MoveReason::Repair);
-    view.catalog.apply(Change::Group(id, None, moved)).unwrap();
+    view.catalog
+        .apply(CatalogChange::Group(id, None, moved))
+        .unwrap();
     let record = view.catalog.records[&id].clone();
     assert!(record.replica_on(HostId(3)).is_some());
     for &voter in record.target().iter().filter(|&&it| it.host() != HostId(4)) {
-        view.catalog.apply(Change::Group(
+        view.catalog.apply(CatalogChange::Group(
             id,
             None,
             GroupChange::Confirm(voter, record.epoch),
@@ -245,7 +253,7 @@ fn the_successor_of_a_lost_directory_keeps_its_vote_while_it_is_absent() {
         .remove(&HostId(3));
     lose(&mut view, &[4]);
     let absent = record.replica_on(HostId(4)).unwrap();
-    let is_confirmed = |it: &Change| matches!(it, Change::Group(_, _, GroupChange::Confirm(it, _)) if *it == absent);
+    let is_confirmed = |it: &CatalogChange| matches!(it, CatalogChange::Group(_, _, GroupChange::Confirm(it, _)) if *it == absent);
     assert!(plan(view, 16, false).iter().any(is_confirmed));
 }
 
@@ -259,7 +267,7 @@ fn the_letter_case_of_a_zone_makes_no_difference() {
         ..Profile::default()
     };
     view.catalog
-        .apply(Change::Register(HostId(3), profile))
+        .apply(CatalogChange::Register(HostId(3), profile))
         .unwrap();
     assert!((1..=3).all(|it| view.is_in_zone(HostId(it), "a")));
 }
@@ -270,12 +278,15 @@ fn a_paused_planner_ends_moves_without_new_replicas() {
         let mut view = cluster("aaaaa", 2);
         let id = *view.catalog.records.keys().next().unwrap();
         let moved = GroupChange::Retarget([1, 2, 4].map(HostId).to_vec(), MoveReason::Operator);
-        for change in [Change::Pause(true), Change::Group(id, None, moved)] {
+        for change in [
+            CatalogChange::Pause(true),
+            CatalogChange::Group(id, None, moved),
+        ] {
             view.catalog.apply(change).unwrap();
         }
         let epoch = view.catalog.records[&id].epoch;
         for voter in view.catalog.records[&id].target().to_vec() {
-            let confirm = Change::Group(id, None, GroupChange::Confirm(voter, epoch));
+            let confirm = CatalogChange::Group(id, None, GroupChange::Confirm(voter, epoch));
             (lost == 2 && voter.host() != HostId(2)).then(|| view.catalog.apply(confirm));
         }
         lose(&mut view, &[lost]);
@@ -293,7 +304,11 @@ fn a_group_does_not_shrink_to_the_ends_of_a_cut() {
     {
         let mut view = cluster("abc", 1);
         let id = view.catalog.groups().next().unwrap().0;
-        let mut change = |it| view.catalog.apply(Change::Group(id, None, it)).unwrap();
+        let mut change = |it| {
+            view.catalog
+                .apply(CatalogChange::Group(id, None, it))
+                .unwrap()
+        };
         change(GroupChange::Policy(Policy::replicas(2)));
         if !is_known_in_time {
             change(GroupChange::Retarget(

@@ -11,6 +11,7 @@ use crate::membership::HostId;
 use crate::placement::MoveReason;
 use crate::placement::catalog::GroupChange;
 use crate::placement::record::{Record, hosts_of};
+use crate::small::sort_by_key;
 use crate::tuning::{LEADERS_PER_MOVE, LOAD_MARGIN, SIZE_MARGIN};
 
 /// Returns whether two hosts differ by the margin, and by a third more than the replica.
@@ -69,7 +70,7 @@ impl Planner {
 
     /// Moves the leaders of busy groups, and begins with the busiest one.
     pub(super) fn even_loads(&mut self, records: &mut Records) {
-        records.sort_by_key(|it| (Reverse(it.1.weight.calls), it.0));
+        sort_by_key(records, |it| (Reverse(it.1.weight.calls), it.0));
         let mut allowed = self.max_moves.saturating_mul(LEADERS_PER_MOVE);
         self.decide(records, |planner, id, record| {
             let leader = planner.less_busy_leader(id, record)?;
@@ -78,7 +79,7 @@ impl Planner {
                 .checked_sub(1)
                 .filter(|_| planner.scope.lasting.loads)?;
             let mut hosts = hosts_of(&record.voters);
-            hosts.sort_by_key(|&it| it != leader);
+            sort_by_key(&mut hosts, |&it| it != leader);
             planner.count_change(record, &hosts);
             // Unlike `Lead`, a move without new replicas has a reason.
             Some(GroupChange::Retarget(hosts, MoveReason::Load))

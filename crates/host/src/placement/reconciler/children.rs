@@ -8,7 +8,7 @@
 //! a group cannot be copied from the parent. If the other hosts get lost meanwhile, the parent sets its whole state aside, and continues.
 //! It does the same if its child is deleted while no other replica of the parent runs.
 
-use super::{Local, Reconciler, Stage};
+use super::{Local, Reconciler, ReplicaStage};
 use crate::clock::Tick;
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::log::GroupId;
@@ -113,9 +113,9 @@ impl Reconciler {
         incarnation.parent = Some(parent);
         let running = local.groups.get(child);
         let is_blank = running.is_some_and(|it| it.last_entry().index.0 == 0);
-        if is_blank && matches!(incarnation.stage, Stage::Running) {
+        if is_blank && matches!(incarnation.stage, ReplicaStage::Running) {
             local.life_cycle.close_at_once(child, local.groups);
-            incarnation.stage = Stage::Closing;
+            incarnation.stage = ReplicaStage::Closing;
             self.due.insert(child);
         }
     }

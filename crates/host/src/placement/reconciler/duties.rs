@@ -1,6 +1,6 @@
 //! What a running replica does for the moves of its group, and what it reports about its health.
 
-use super::{Local, Reconciler, Stage};
+use super::{Local, Reconciler, ReplicaStage};
 use crate::group::{GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{RESERVED, ReplicaId, era_of};
@@ -107,7 +107,7 @@ impl Reconciler {
         });
         // A closed replica waits for a recovery.
         let (new, now) = (
-            new.filter(|_| !matches!(old.stage, Stage::Closed)),
+            new.filter(|_| !matches!(old.stage, ReplicaStage::Closed)),
             local.groups.now(),
         );
         old.blocks_since = new.map(|_| old.blocks_since.unwrap_or(now));

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use almadia::LogId;
 
-use super::{Local, Reconciler, Stage};
+use super::{Local, Reconciler, ReplicaStage};
 use crate::clock::Tick;
 use crate::log::GroupId;
 use crate::machine::Replaced;
@@ -44,7 +44,7 @@ impl Reconciler {
         let file = Arc::new(OnceLock::new());
         self.enter(
             id,
-            Stage::SettingAside(Arc::clone(&file), self.is_leaving(id)),
+            ReplicaStage::SettingAside(Arc::clone(&file), self.is_leaving(id)),
         );
         let work = move || {
             let written = replica.set_aside(|| match kind {
@@ -71,7 +71,7 @@ impl Reconciler {
         now: Tick,
     ) -> Option<()> {
         let incarnation = self.incarnations.get_mut(&id)?;
-        let Stage::SettingAside(file, is_condemned) = &incarnation.stage else {
+        let ReplicaStage::SettingAside(file, is_condemned) = &incarnation.stage else {
             return None;
         };
         if let Some(file) = file.get().cloned() {
@@ -82,9 +82,9 @@ impl Reconciler {
             self.set_aside.truncate(MAX_GROUP_PROBLEMS);
         }
         let stage = if *is_condemned {
-            Stage::Condemned
+            ReplicaStage::Condemned
         } else {
-            Stage::Closed
+            ReplicaStage::Closed
         };
         (incarnation.stage, incarnation.is_set_aside) = (stage, result.is_ok());
         self.due.insert(id);

@@ -8,7 +8,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
 use super::children::may_copy;
-use super::{Local, Reconciler, Stage};
+use super::{Local, Reconciler, ReplicaStage};
 use crate::error::OpenError;
 use crate::error::replica::ReplicaError;
 use crate::group::{OpenRequest, Opened};
@@ -23,7 +23,7 @@ use crate::placement::record::{BackupTicket, Record, Seed};
 use crate::situations::situation;
 use crate::tuning::HANGING_TICKS;
 
-pub(super) struct Attempt {
+pub(super) struct PendingOpen {
     result: Receiver<Result<Opened, OpenError>>,
     /// The group whose state is being copied.
     parent: Option<GroupId>,
@@ -66,7 +66,7 @@ impl Reconciler {
             return self.fail(id, Some(error.to_string()), local.groups.now());
         };
         let (caller, result) = oneshot::channel();
-        let mut attempt = Box::new(Attempt {
+        let mut attempt = Box::new(PendingOpen {
             result,
             parent: None,
             restorer: None,
@@ -96,7 +96,7 @@ impl Reconciler {
             is_inert: local.catalog.catalog().is_inert(record),
             campaigns: record.leader == local.storage.me(),
         }));
-        self.enter(id, Stage::Opening(attempt));
+        self.enter(id, ReplicaStage::Opening(attempt));
         let request = OpenRequest {
             group: id,
             replica,
@@ -111,7 +111,7 @@ impl Reconciler {
         &mut self,
         id: GroupId,
         record: &Record,
-        attempt: &mut Attempt,
+        attempt: &mut PendingOpen,
         local: &mut Local<'_>,
     ) -> Option<Option<Backup>> {
         let offered = self.incarnations[&id].parent;
@@ -170,7 +170,7 @@ impl Reconciler {
             return;
         };
         let (stage, has_leftovers) = (&mut incarnation.stage, &mut incarnation.has_leftovers);
-        let Stage::Opening(attempt) = stage else {
+        let ReplicaStage::Opening(attempt) = stage else {
             return;
         };
         let error = match attempt.result.try_recv() {
@@ -183,7 +183,9 @@ impl Reconciler {
             opened => opened.unwrap_or(Err(OpenError::Stopped)).err(),
         };
         let (parent, restorer) = (attempt.parent, attempt.restorer.take());
-        *stage = error.as_ref().map_or(Stage::Running, |_| Stage::Closed);
+        *stage = error
+            .as_ref()
+            .map_or(ReplicaStage::Running, |_| ReplicaStage::Closed);
         incarnation.lacks_state =
             matches!(&error, Some(OpenError::State(it)) if it.is_lost_state());
         // The data names this cluster and this group. It is from a lost directory, or from an interrupted copy.

@@ -11,7 +11,7 @@
 //!
 //! The command of the parent usually drops data. `children` decides when a host may apply it.
 
-use super::{Local, Reconciler, Stage};
+use super::{Local, Reconciler, ReplicaStage};
 use crate::group::GroupsView;
 use crate::log::GroupId;
 use crate::membership::{Directive, Split, SplitStage};
@@ -141,7 +141,7 @@ impl Reconciler {
             return false;
         }
         let stage = self.incarnations.get(&child).map(|it| &it.stage);
-        let is_copying = matches!(stage, Some(Stage::Opening(_)))
+        let is_copying = matches!(stage, Some(ReplicaStage::Opening(_)))
             && !self.failures.contains_key(&child)
             && local.life_cycle.stalled_ticks(child, now) <= LOADING_TICKS;
         self.incarnations.get_mut(&id).is_some_and(|it| {

@@ -10,7 +10,7 @@ use crate::clock::Tick;
 use crate::group::LifeEvent;
 use crate::log::GroupId;
 use crate::membership::{Directed, HostId, Split, SplitStage, next_era};
-use crate::placement::catalog::{Change, GroupChange, Roster, RosterVersion};
+use crate::placement::catalog::{CatalogChange, GroupChange, Roster, RosterVersion};
 use crate::placement::copy::{Author, CatalogCopy};
 use crate::placement::record::{Continuation, Description};
 use crate::placement::{Amendment, Orphan};
@@ -62,7 +62,7 @@ impl Subject {
         }
     }
 
-    fn apply(&mut self, change: Change) -> GroupId {
+    fn apply(&mut self, change: CatalogChange) -> GroupId {
         let catalog = &mut self.catalog.view.catalog;
         catalog.head.index += 1;
         let id = GroupId(catalog.apply(change).unwrap());
@@ -72,7 +72,7 @@ impl Subject {
 
     fn join(&mut self) {
         let names = [(self.parts.storage.me(), "a".to_owned())].into();
-        self.apply(Change::Roster(Roster {
+        self.apply(CatalogChange::Roster(Roster {
             version: RosterVersion {
                 cluster: 1,
                 index: 1,
@@ -89,7 +89,11 @@ impl Subject {
             policy: Policy::replicas(1),
             origin: None,
         };
-        self.apply(Change::Create(about, vec![self.parts.storage.me()], None))
+        self.apply(CatalogChange::Create(
+            about,
+            vec![self.parts.storage.me()],
+            None,
+        ))
     }
 
     fn review(&mut self) {
@@ -170,7 +174,7 @@ fn the_mark_of_a_deleted_replica_stays_until_its_data_is_removed() {
     let id = subject.create();
     subject.run(3);
     subject.removals.1.store(true, Relaxed);
-    subject.apply(Change::Group(id, None, GroupChange::Delete));
+    subject.apply(CatalogChange::Group(id, None, GroupChange::Delete));
     subject.run(20);
     assert!(subject.removals() > 1 && subject.is_marked(id));
     let error = "its data cannot be removed: it is busy".to_owned();
@@ -232,12 +236,12 @@ fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
         ..Amendment::default()
     };
     let catalog = &mut subject.catalog.view.catalog;
-    catalog.apply(Change::Amend(amendment));
+    catalog.apply(CatalogChange::Amend(amendment));
     subject.reconciler.due.insert(id);
     subject.run(30);
     assert!(subject.removals() == 0 && subject.is_marked(id) && !subject.parts.groups.contains(id));
 
-    subject.apply(Change::Group(id, None, GroupChange::Delete));
+    subject.apply(CatalogChange::Group(id, None, GroupChange::Delete));
     subject.run(30);
     assert_eq!(subject.removals(), 1);
 }
@@ -255,7 +259,7 @@ fn a_lost_split_is_deleted_only_if_its_parent_has_dropped_the_data() {
         about: subject.catalog.record(parent).unwrap().about.clone(),
         host: subject.parts.storage.me(),
     }];
-    subject.apply(Change::Amend(Amendment {
+    subject.apply(CatalogChange::Amend(Amendment {
         orphans,
         ..Amendment::default()
     }));

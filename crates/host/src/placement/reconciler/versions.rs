@@ -6,30 +6,29 @@
 //!
 //! A host also reports the version that it holds, because it may lack a kind. No other host then gets ready for a higher one.
 
-use std::collections::BTreeMap;
-
-use super::{Reconciler, Stage};
+use super::{Reconciler, ReplicaStage};
 use crate::group::{Groups, GroupsView};
 use crate::log::GroupId;
 use crate::placement::catalog::{HELD, Program};
 use crate::placement::copy::CatalogCopy;
 use crate::service::KindVersion;
+use crate::small::SortedMap;
 use crate::status::notice::Notice;
 use crate::storage::{Storage, read_version};
 use crate::tuning::PLAN_TICKS;
 
 /// What the replicas of one kind on this host show.
 #[derive(Clone, Copy, Default)]
-struct Replicas {
+struct KindReplicas {
     have_read: bool,
     version: u32,
 }
 
 #[derive(Default)]
 pub(super) struct Versions {
-    replicas: BTreeMap<String, Replicas>,
-    kinds: BTreeMap<String, KindVersion>,
-    programs: BTreeMap<String, Program>,
+    replicas: SortedMap<String, KindReplicas>,
+    kinds: SortedMap<String, KindVersion>,
+    programs: SortedMap<String, Program>,
 }
 
 impl Versions {
@@ -44,15 +43,15 @@ impl Versions {
 }
 
 impl Reconciler {
-    fn replicas_of(&self, kind: &str, groups: &GroupsView, storage: &Storage) -> Replicas {
-        let mut all = Replicas {
+    fn replicas_of(&self, kind: &str, groups: &GroupsView, storage: &Storage) -> KindReplicas {
+        let mut all = KindReplicas {
             have_read: true,
             version: 1,
         };
         for (&id, incarnation) in self.incarnations.iter().filter(|it| it.1.mark.kind == kind) {
             let running = groups
                 .get(id)
-                .filter(|_| matches!(incarnation.stage, Stage::Running));
+                .filter(|_| matches!(incarnation.stage, ReplicaStage::Running));
             all.have_read &= running.map_or_else(
                 || self.is_leaving(id) || !storage.has_entries(id),
                 |it| it.has_read(),
@@ -130,7 +129,7 @@ impl Reconciler {
     }
 
     /// Returns the programs for the profile of this host.
-    pub(crate) const fn programs(&self) -> &BTreeMap<String, Program> {
+    pub(crate) const fn programs(&self) -> &SortedMap<String, Program> {
         &self.versions.programs
     }
 

@@ -18,17 +18,17 @@ use crate::jobs::reply;
 use crate::machine::{Caller, LogCommand};
 use crate::membership::{HostId, ReplicaId};
 use crate::placement::relay::{ReadRequest, Relay, Ticket};
-use crate::placement::request::Asker;
+use crate::placement::request::AnswerSender;
 use crate::tuning::{ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS};
 
 /// A leader that answers fewer sleeping groups than this in a tick is probably not only busy.
 const SLOWEST_RATE: u64 = 64;
 
 /// The callers of finished writes, each with the host of its leader, and their results.
-pub(super) type Finished = Vec<((Caller, HostId), Option<Bytes>)>;
+pub(super) type FinishedWrites = Vec<((Caller, HostId), Option<Bytes>)>;
 
 /// The limits for the messages of a route, in bytes.
-pub(super) struct Room {
+pub(super) struct SendLimits {
     pub(super) message_bytes: u64,
     /// What the lane to the leader still takes.
     pub(super) lane_bytes: u64,
@@ -48,10 +48,10 @@ pub(super) struct Route {
     has_sent: bool,
     /// Whether the last writes have ended with an error.
     pub(super) has_failed: bool,
-    questions: BTreeMap<u64, (ReadRequest, Asker)>,
+    questions: BTreeMap<u64, (ReadRequest, AnswerSender)>,
     unasked: u64,
     /// The questions that the leader holds, and the tick since which it has had the oldest one.
-    held: BTreeMap<u64, (ReadRequest, Asker)>,
+    held: BTreeMap<u64, (ReadRequest, AnswerSender)>,
     held_since: Tick,
     /// Whether a caller may have given up a held question, and the numbers of such questions that the leader still has.
     pub(super) has_quitters: bool,
@@ -108,7 +108,7 @@ impl Route {
         self.sent_at = now + (routes as u64 / SLOWEST_RATE).min(MAX_ROUTE_PATIENCE);
     }
 
-    pub(super) fn ask(&mut self, number: u64, question: ReadRequest, caller: Asker) {
+    pub(super) fn ask(&mut self, number: u64, question: ReadRequest, caller: AnswerSender) {
         self.questions.insert(number, (question, caller));
     }
 
@@ -191,7 +191,7 @@ impl Route {
     pub(super) fn finish(
         &mut self,
         results: impl Iterator<Item = (u64, Option<Bytes>)>,
-        finished: &mut Finished,
+        finished: &mut FinishedWrites,
     ) {
         (self.pause, self.has_failed) = (0, false);
         let leader = self.leader.map_or(HostId::NONE, ReplicaId::host);
@@ -279,7 +279,7 @@ impl Route {
     pub(super) fn send(
         &mut self,
         replicas: &[ReplicaId],
-        room: &mut Room,
+        room: &mut SendLimits,
         now: Tick,
         mut send: impl FnMut(ReplicaId, Relay),
     ) {
@@ -317,7 +317,7 @@ impl Route {
         }
     }
 
-    fn next_calls(&mut self, leader: ReplicaId, room: &mut Room) -> Option<Relay> {
+    fn next_calls(&mut self, leader: ReplicaId, room: &mut SendLimits) -> Option<Relay> {
         let max_bytes = room.message_bytes.min(room.lane_bytes);
         let (mut commands, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let (oldest, mut chunk) = (self.writes.numbers().start, BytesMut::new());

@@ -1,7 +1,5 @@
 //! The calls of `verify` that the leaders on this host carry out for any host.
 
-use std::collections::BTreeMap;
-
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
@@ -12,13 +10,14 @@ use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::HostId;
 use crate::placement::machine::{decode, encode};
-use crate::placement::relay::{Outbox, Relay};
+use crate::placement::relay::{Relay, RelayOutbox};
+use crate::small::SortedMap;
 use crate::status::Verification;
 
-type Verified = Receiver<Result<Verification, WriteError>>;
+type HeldVerification = Receiver<Result<Verification, WriteError>>;
 
 #[derive(Default)]
-pub(super) struct Verifications(BTreeMap<(GroupId, Asked), Verified>);
+pub(super) struct Verifications(SortedMap<(GroupId, Asked), HeldVerification>);
 
 /// The checksums and the failures follow as a value of their own, which earlier releases ignore.
 fn encode_verification(it: &Verification) -> Vec<u8> {
@@ -59,12 +58,12 @@ impl Verifications {
     }
 
     pub(super) fn has_host(&self, id: GroupId, host: HostId) -> bool {
-        let next = self.0.range((id, (host, Ticket::default()))..).next();
+        let next = self.0.iter_from(&(id, (host, Ticket::default()))).next();
         next.is_some_and(|((group, asked), _)| (*group, asked.0) == (id, host))
     }
 
     /// Sends the results of the comparisons that have ended.
-    pub(super) fn tick(&mut self, groups: &GroupsView, outbox: &mut Outbox) {
+    pub(super) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
         self.0.retain(|&(id, (host, ticket)), verified| {
             let Some(group) = groups.get(id) else {
                 return false;

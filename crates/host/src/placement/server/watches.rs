@@ -3,7 +3,6 @@
 //! After each batch of commands, a job *reviews* them. A watcher asks again only when it wants the next answer, so nothing piles up for
 //! a slow one.
 
-use std::collections::BTreeMap;
 use std::mem;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use crate::membership::HostId;
 use crate::placement::kinds::Kind;
 use crate::placement::relay::Ticket;
 use crate::service::digest_of;
+use crate::small::{SortedMap, sort_by};
 use crate::tuning::RENEWAL_TICKS;
 
 /// A host, and its ticket for a question.
@@ -21,7 +21,7 @@ pub(super) type Asked = (HostId, Ticket);
 
 /// A question, and the digest of the answer that its watcher has.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Watched {
+pub(super) struct WatchedQuery {
     pub(super) question: Bytes,
     pub(super) digest: u64,
 }
@@ -32,7 +32,7 @@ pub(super) type Changes = Vec<(Asked, Option<Result<Bytes, String>>)>;
 #[derive(Default)]
 pub(super) struct Watches {
     /// Each watch, with the tick of its last renewal.
-    held: BTreeMap<Asked, (Watched, Tick)>,
+    held: SortedMap<Asked, (WatchedQuery, Tick)>,
     is_reviewing: bool,
     /// Whether the state has changed since the last review was ordered.
     is_outdated: bool,
@@ -44,11 +44,13 @@ pub(super) fn is_unchanged(answer: &Option<Result<Bytes, String>>, seen: u64) ->
 
 /// Returns the answers that have changed. Equal questions are answered once.
 pub(super) fn review(
-    mut watches: Vec<(Asked, Watched)>,
+    mut watches: Vec<(Asked, WatchedQuery)>,
     kind: &Kind,
     replica: &dyn AnyReplica,
 ) -> Changes {
-    watches.sort_by(|first, second| first.1.question.cmp(&second.1.question));
+    sort_by(&mut watches, |first, second| {
+        first.1.question.cmp(&second.1.question)
+    });
     let mut changes = Changes::new();
     for equal in watches.chunk_by(|first, second| first.1.question == second.1.question) {
         let answer = kind.answer(replica, &equal[0].1.question);
@@ -60,7 +62,7 @@ pub(super) fn review(
 }
 
 impl Watches {
-    pub(super) fn hold(&mut self, asked: Asked, watched: Watched, now: Tick) {
+    pub(super) fn hold(&mut self, asked: Asked, watched: WatchedQuery, now: Tick) {
         self.held.insert(asked, (watched, now));
     }
 
@@ -78,7 +80,7 @@ impl Watches {
     }
 
     pub(super) fn has_host(&self, host: HostId) -> bool {
-        let next = self.held.range((host, Ticket::default())..).next();
+        let next = self.held.iter_from(&(host, Ticket::default())).next();
         next.is_some_and(|it| it.0.0 == host)
     }
 
@@ -93,7 +95,7 @@ impl Watches {
     }
 
     /// Returns the watches for a review, if one is due and none is running.
-    pub(super) fn begin_review(&mut self) -> Option<Vec<(Asked, Watched)>> {
+    pub(super) fn begin_review(&mut self) -> Option<Vec<(Asked, WatchedQuery)>> {
         (!self.is_reviewing && mem::take(&mut self.is_outdated)).then_some(())?;
         self.is_reviewing = !self.held.is_empty();
         let all = self.held.iter().map(|(&asked, it)| (asked, it.0.clone()));
@@ -119,11 +121,11 @@ mod tests {
     #[test]
     fn a_change_during_a_review_causes_another_one() {
         let (mut watches, [early, late]) = (Watches::default(), ASKED);
-        watches.hold(early, Watched::default(), Tick::START);
+        watches.hold(early, WatchedQuery::default(), Tick::START);
         assert_eq!(watches.begin_review(), None);
         watches.note_change();
         assert_eq!(watches.begin_review().unwrap().len(), 1);
-        watches.hold(late, Watched::default(), Tick::START);
+        watches.hold(late, WatchedQuery::default(), Tick::START);
         watches.note_change();
         assert_eq!(watches.begin_review(), None);
         watches.end_review(&vec![(early, None)]);
@@ -134,7 +136,7 @@ mod tests {
     fn only_a_renewed_watch_stays() {
         let (mut watches, [renewed, other]) = (Watches::default(), ASKED);
         for asked in [renewed, other] {
-            watches.hold(asked, Watched::default(), Tick::START);
+            watches.hold(asked, WatchedQuery::default(), Tick::START);
         }
         assert!(watches.renew(renewed, Tick::after_start(RENEWAL_TICKS)));
         assert!(!watches.expire(Tick::after_start(2 * RENEWAL_TICKS)));

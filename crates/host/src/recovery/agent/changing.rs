@@ -4,20 +4,20 @@ use std::mem;
 
 use almadia::{LogId, Term};
 
-use super::{AgentDone, Finding, Replicas};
+use super::{AgentDone, AgentJobResult, LocalReplicas};
 use crate::clock::Tick;
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::{Batch, GroupId};
-use crate::membership::{CATALOG, Fence, HostId, Liveness, RESERVED};
-use crate::recovery::protocol::{Action, Failure, Outcome, Reply, Step, failed};
+use crate::membership::{CATALOG, HostFence, HostId, Liveness, RESERVED};
+use crate::recovery::protocol::{Action, Failure, Outcome, RecoveryStep, Reply, failed};
 use crate::storage::{RequestNumber, Written, write_diverged, write_fence};
 use crate::transport::Transport;
 use crate::tuning::REQUEST_TICKS;
 
 pub(super) struct Changing {
-    pending: Vec<Step>,
+    pending: Vec<RecoveryStep>,
     /// The steps for replicas that were closed before the last write began.
-    closed: Vec<Step>,
+    closed: Vec<RecoveryStep>,
     /// The entries that open replicas have received, and must have stored after that write.
     expected: Vec<(GroupId, LogId)>,
     changes_logs: bool,
@@ -28,9 +28,9 @@ pub(super) struct Changing {
     failure: Option<Failure>,
 }
 
-impl Replicas<'_> {
+impl LocalReplicas<'_> {
     /// Returns whether a host has joined since the survey. The fence would exclude it.
-    fn has_member_beyond(&self, fence: &Fence, hosts: &Liveness) -> bool {
+    fn has_member_beyond(&self, fence: &HostFence, hosts: &Liveness) -> bool {
         let (members, mut running) = (self.groups.member_ids(), hosts.running());
         let is_known = |id: &HostId| fence.remaining.contains(id) || fence.lost.contains(id);
         running.any(|it| members.contains(&it) && !is_known(&it))
@@ -39,7 +39,7 @@ impl Replicas<'_> {
     /// Excludes the lost hosts, unless another recovery has come first.
     pub(super) fn accept(
         &mut self,
-        fence: Fence,
+        fence: HostFence,
         hosts: &Liveness,
         transport: &mut Transport,
     ) -> Result<(), Failure> {
@@ -62,9 +62,9 @@ impl Replicas<'_> {
 }
 
 impl Changing {
-    pub(super) fn new(steps: Vec<Step>, now: Tick) -> Self {
+    pub(super) fn new(steps: Vec<RecoveryStep>, now: Tick) -> Self {
         Self {
-            changes_logs: steps.iter().any(Step::changes_log),
+            changes_logs: steps.iter().any(RecoveryStep::changes_log),
             pending: steps,
             closed: Vec::new(),
             expected: Vec::new(),
@@ -95,7 +95,7 @@ impl Changing {
     pub(super) fn advance(
         &mut self,
         number: RequestNumber,
-        host: &mut Replicas<'_>,
+        host: &mut LocalReplicas<'_>,
         jobs: &mut Jobs<AgentDone>,
     ) -> Option<Outcome> {
         if self.is_waiting {
@@ -119,7 +119,7 @@ impl Changing {
                     .map(|(hold, step)| (disk.change(&step, hold), step));
                 Some(AgentDone(
                     number,
-                    Finding::Prepared(batches.map(|(batch, step)| (step, batch)).collect()),
+                    AgentJobResult::Prepared(batches.map(|(batch, step)| (step, batch)).collect()),
                 ))
             }));
             self.is_waiting = true;
@@ -148,7 +148,7 @@ impl Changing {
         }
     }
 
-    fn take(&mut self, step: Step, host: &mut Replicas<'_>) -> Result<(), Failure> {
+    fn take(&mut self, step: RecoveryStep, host: &mut LocalReplicas<'_>) -> Result<(), Failure> {
         let id = step.id();
         let open = host.groups.get(id).map(|it| (it.term(), it.last_entry()));
         if matches!(step.action, Action::Forget) && open.is_none_or(|it| it.1 == LogId::ZERO) {
@@ -192,8 +192,8 @@ impl Changing {
     pub(super) fn prepared(
         &mut self,
         number: RequestNumber,
-        batches: Vec<(Step, Result<Batch, Failure>)>,
-        host: &mut Replicas<'_>,
+        batches: Vec<(RecoveryStep, Result<Batch, Failure>)>,
+        host: &mut LocalReplicas<'_>,
     ) -> Option<u64> {
         let mut emptied_catalog = None;
         for (step, batch) in batches

@@ -1,17 +1,17 @@
 //! The part of an inventory that a running host has in its memory.
 
-use super::Replicas;
+use super::LocalReplicas;
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, Features, HostId, Liveness};
 use crate::placement::CatalogCopy;
-use crate::recovery::inventory::{Knowledge, Open};
+use crate::recovery::inventory::{Knowledge, OpenReplica};
 use crate::recovery::protocol::Inventory;
 use crate::recovery::survey::own_member;
 use crate::transport::Transport;
 
-fn open(group: &RunningGroup) -> Open {
-    Open {
+fn open(group: &RunningGroup) -> OpenReplica {
+    OpenReplica {
         members: (group.members_index(), group.members().to_conf_state()),
         commit: group.committed(),
         applied: group.applied,
@@ -47,7 +47,7 @@ pub(crate) fn describe_cluster(
     }
 }
 
-impl Replicas<'_> {
+impl LocalReplicas<'_> {
     pub(super) fn knowledge(&self, mut inventory: Inventory, only: Option<GroupId>) -> Knowledge {
         let (groups, storage) = (&*self.groups, &*self.storage);
         inventory

@@ -1,6 +1,5 @@
 //! The positions of the groups for a backup, the pause of all writes while it chooses its cut, and that of new splits before.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use almadia::{LogId, Term};
@@ -10,20 +9,21 @@ use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{HostId, Liveness};
 use crate::recovery::protocol::{LeaderPosition, Pausing, ReplicaPosition, SessionId};
+use crate::small::SortedMap;
 use crate::tuning::{BACKUP_SPLIT_TICKS, MAX_WRITE_PAUSE, SPLIT_DELAY_TICKS};
 
 /// The pauses by their tickets.
 #[derive(Default)]
 pub(crate) struct Pauses {
     /// Each has the time at which it ends by itself, and the terms of the groups that this host has led since.
-    writes: BTreeMap<SessionId, (Instant, BTreeMap<GroupId, Term>)>,
+    writes: SortedMap<SessionId, (Instant, SortedMap<GroupId, Term>)>,
     /// Each has the tick at which it ends by itself.
-    splits: BTreeMap<SessionId, Tick>,
+    splits: SortedMap<SessionId, Tick>,
     /// The last tick at which no backup has delayed the splits.
     splits_free_at: Tick,
 }
 
-fn position(group: &RunningGroup, led: Option<&BTreeMap<GroupId, Term>>) -> ReplicaPosition {
+fn position(group: &RunningGroup, led: Option<&SortedMap<GroupId, Term>>) -> ReplicaPosition {
     let (term, commit) = (group.term(), group.committed());
     // Before its first commit, a leader may not know those of earlier terms.
     let is_informed = || group.term_at(commit) == Some(term);
@@ -43,7 +43,7 @@ fn position(group: &RunningGroup, led: Option<&BTreeMap<GroupId, Term>>) -> Repl
     }
 }
 
-pub(super) fn running_members(groups: &GroupsView, hosts: &Liveness) -> BTreeMap<HostId, String> {
+pub(super) fn running_members(groups: &GroupsView, hosts: &Liveness) -> SortedMap<HostId, String> {
     let name = |id: HostId| {
         groups
             .first()

@@ -1,6 +1,6 @@
 //! A host without an engine. It serves its own requests from its directory, and sends the others in conversations.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,15 +17,16 @@ use crate::log::{Batch, GroupId};
 use crate::machine::{Machine, while_opening};
 use crate::membership::{FIRST_GROUP, HostId, Members};
 use crate::placement::Amendment;
-use crate::recovery::inventory::{Disk, Knowledge, Open};
+use crate::recovery::inventory::{Disk, Knowledge, OpenReplica};
 use crate::recovery::protocol::{
-    AddressedRequest, Failure, Hosts, Inventory, Outcome, Reply, Request, decode_outcome, encode,
-    failed,
+    AddressedRequest, Failure, HostClient, Inventory, Outcome, RecoveryRequest, Reply,
+    decode_outcome, encode, failed,
 };
 use crate::recovery::survey::own_member;
 use crate::settings::Settings;
+use crate::small::SortedMap;
 use crate::storage::{GroupStorage, HostDirectory, read_hold, write_fence};
-use crate::transport::{Link, NetEffect, NetEvent, Report, Transport};
+use crate::transport::{Link, NetEffect, NetEvent, Transport, TransportEvent};
 use crate::tuning::MAX_TRANSPORT_TICK;
 
 pub(super) struct Stopped<'n> {
@@ -43,22 +44,22 @@ pub(super) struct Stopped<'n> {
 struct FirstState {
     members: Arc<Members>,
     replicas: (LogIndex, almadia::ConfState),
-    listed: BTreeMap<GroupId, bytes::Bytes>,
+    listed: SortedMap<GroupId, bytes::Bytes>,
     deleted: Vec<GroupId>,
     has_disk: bool,
 }
 
 /// Waits for the replies to some requests, and at least until a given time.
-struct Exchange<'a> {
+struct PendingReplies<'a> {
     transport: &'a mut Transport,
     clock: Clock,
-    replies: BTreeMap<Link, Option<Outcome>>,
+    replies: SortedMap<Link, Option<Outcome>>,
     effects: VecDeque<NetEffect>,
     until: Option<Instant>,
     is_outdated: bool,
 }
 
-impl Conversation for Exchange<'_> {
+impl Conversation for PendingReplies<'_> {
     fn handle(&mut self, event: NetEvent) {
         self.transport.handle(event);
     }
@@ -69,8 +70,8 @@ impl Conversation for Exchange<'_> {
         }
         self.until.take_if(|it| *it <= now);
         while let Some(report) = self.transport.next_report(&mut |_| false) {
-            self.is_outdated |= matches!(report, Report::Outdated);
-            if let Report::Replied(link, reply) = report {
+            self.is_outdated |= matches!(report, TransportEvent::Outdated);
+            if let TransportEvent::Replied(link, reply) = report {
                 self.replies.insert(link, Some(decode_outcome(reply)));
             }
         }
@@ -166,7 +167,7 @@ impl<'n> Stopped<'n> {
             .names
             .entry(me)
             .or_insert_with(|| own_member(&self.settings));
-        let open = Open {
+        let open = OpenReplica {
             members: first.replicas.clone(),
             commit: first.replicas.0,
             applied: first.replicas.0,
@@ -187,23 +188,23 @@ impl<'n> Stopped<'n> {
         }
     }
 
-    fn serve(&mut self, request: Request) -> Outcome {
+    fn serve(&mut self, request: RecoveryRequest) -> Outcome {
         let (fence, steps) = match request {
-            Request::Survey(only) => {
+            RecoveryRequest::Survey(only) => {
                 let knowledge = self.knowledge();
                 return Ok(Reply::Inventory(Box::new(
                     self.disk.inventory(knowledge, only)?,
                 )));
             }
-            Request::Catalog => return self.disk.catalog(None),
-            Request::Entries(id, after) => return self.disk.entries(id, LogIndex(after)),
-            Request::State(..)
-            | Request::File(..)
-            | Request::Positions(_)
-            | Request::Copies(..) => {
+            RecoveryRequest::Catalog => return self.disk.catalog(None),
+            RecoveryRequest::Entries(id, after) => return self.disk.entries(id, LogIndex(after)),
+            RecoveryRequest::State(..)
+            | RecoveryRequest::File(..)
+            | RecoveryRequest::Positions(_)
+            | RecoveryRequest::Copies(..) => {
                 return Err(failed("it fetches its own data"));
             }
-            Request::Change(fence, steps) => (fence, steps),
+            RecoveryRequest::Change(fence, steps) => (fence, steps),
         };
         let mut batch = Batch::default();
         if let Some(fence) = fence {
@@ -228,8 +229,8 @@ impl<'n> Stopped<'n> {
         &mut self,
         links: impl Iterator<Item = Link>,
         until: Option<Instant>,
-    ) -> BTreeMap<Link, Option<Outcome>> {
-        let mut exchange = Exchange {
+    ) -> SortedMap<Link, Option<Outcome>> {
+        let mut exchange = PendingReplies {
             transport: &mut self.transport,
             clock: Clock::new(self.network.time(), MAX_TRANSPORT_TICK, false),
             replies: links.map(|it| (it, None)).collect(),
@@ -250,7 +251,7 @@ impl<'n> Stopped<'n> {
     }
 }
 
-impl Hosts for Stopped<'_> {
+impl HostClient for Stopped<'_> {
     fn me(&self) -> HostId {
         self.disk.me
     }

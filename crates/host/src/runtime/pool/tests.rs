@@ -3,12 +3,13 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{sleep, yield_now};
 use std::time::Duration;
 
-use super::Pool;
+use super::ThreadPool;
+use crate::small::sort_by_key;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-fn pool(sizes: (usize, usize)) -> Pool<Job> {
-    Pool::start("test", sizes, |job: Job| job()).unwrap()
+fn pool(sizes: (usize, usize)) -> ThreadPool<Job> {
+    ThreadPool::start("test", sizes, |job: Job| job()).unwrap()
 }
 
 fn report<T: Send + 'static>(done: &Sender<T>, value: T) -> Job {
@@ -17,14 +18,14 @@ fn report<T: Send + 'static>(done: &Sender<T>, value: T) -> Job {
 }
 
 /// The job ends when the result is dropped.
-fn hang(pool: &Pool<Job>, queue: u64) -> Sender<()> {
+fn hang(pool: &ThreadPool<Job>, queue: u64) -> Sender<()> {
     let (end, ended) = channel();
     pool.send(queue, Box::new(move || assert!(ended.recv().is_err())));
     end
 }
 
 /// Relieves the pool for this number of milliseconds, or until a job reports.
-fn next(pool: &Pool<Job>, results: &Receiver<u64>, limit: usize) -> Option<u64> {
+fn next(pool: &ThreadPool<Job>, results: &Receiver<u64>, limit: usize) -> Option<u64> {
     (0..limit).find_map(|_| {
         pool.relieve();
         sleep(Duration::from_millis(1));
@@ -32,7 +33,7 @@ fn next(pool: &Pool<Job>, results: &Receiver<u64>, limit: usize) -> Option<u64> 
     })
 }
 
-impl<T: Send + 'static> Pool<T> {
+impl<T: Send + 'static> ThreadPool<T> {
     fn send(&self, queue: u64, job: T) {
         self.add(queue, job);
         self.wake();
@@ -59,7 +60,7 @@ fn the_jobs_of_each_queue_run_in_order() {
     }
     drop((pool, done));
     let mut all = Vec::from_iter(results);
-    all.sort_by_key(|it| it / 2 % 4);
+    sort_by_key(&mut all, |it| it / 2 % 4);
     assert_eq!(all.len(), 20_000);
     assert!(all.is_sorted_by_key(|&it| (it / 2 % 4, it)));
 }

@@ -3,7 +3,6 @@
 //! Each replica sends its checksum once to all others, and only those with a waiting call keep it. The stream of states skips the index,
 //! because another program would compare the checksum with that of its snapshot. So the reports also show that no checksum will follow.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use almadia::{Membership, NodeId};
@@ -11,18 +10,19 @@ use almadia::{Membership, NodeId};
 use super::{Checks, Likeness, Note};
 use crate::clock::Tick;
 use crate::machine::{CheckKind, Inspection};
+use crate::small::SortedMap;
 use crate::tuning::MAX_FAILURE_CHARS;
 
 /// The CRC-32 and the second hash of a replica, or the reason why it cannot read its data.
 pub(crate) type Checksum = Result<(u32, Option<u64>), String>;
 
 #[derive(Default)]
-pub(super) struct Checksums {
+pub(super) struct ChecksumRuns {
     /// The jobs of this replica, by their indexes. They can end in any order.
-    running: BTreeMap<u64, Arc<Inspection>>,
+    running: SortedMap<u64, Arc<Inspection>>,
     /// The highest index whose job has ended.
     ended: u64,
-    found: BTreeMap<(u64, NodeId), Checksum>,
+    found: SortedMap<(u64, NodeId), Checksum>,
     /// The replicas whose hosts were silent at the last tick.
     lost: Vec<NodeId>,
 }

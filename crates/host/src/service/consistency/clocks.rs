@@ -14,14 +14,14 @@ use crate::membership::{HostId, ReplicaId, known_host};
 use crate::settings::Settings;
 use crate::tuning::{AHEAD_MILLISECONDS, FIRST_CLOCKS_TICKS, FRESH_REPORT_TICKS};
 
-struct Reading {
+struct ClockReading {
     /// The milliseconds since 1970.
     clock: u64,
     received: Instant,
     age_ticks: u64,
 }
 
-impl Reading {
+impl ClockReading {
     fn at(&self, now: Instant) -> u64 {
         let passed = now.saturating_duration_since(self.received);
         self.clock.saturating_add(passed.as_millis() as u64)
@@ -44,11 +44,11 @@ impl Moment {
 }
 
 pub(crate) struct Clocks {
-    others: LiteMap<HostId, Reading>,
+    others: LiteMap<HostId, ClockReading>,
     /// The other members of the cluster, including the learners.
     members: Vec<HostId>,
     /// The latest time that most of the heard members, including this one, had reached at the last tick. `None` if it hears no other.
-    common: Option<Reading>,
+    common: Option<ClockReading>,
     ticks: u64,
     /// In milliseconds.
     max_offset: u64,
@@ -72,7 +72,7 @@ impl Clocks {
     }
 
     pub(crate) fn note(&mut self, host: HostId, clock: u64, received: Instant) {
-        let reading = Reading {
+        let reading = ClockReading {
             clock,
             received,
             age_ticks: 0,
@@ -80,11 +80,11 @@ impl Clocks {
         self.others.insert(host, reading);
     }
 
-    fn reading(&self, replica: NodeId) -> Option<&Reading> {
+    fn reading(&self, replica: NodeId) -> Option<&ClockReading> {
         self.reading_of(ReplicaId::of(replica))
     }
 
-    fn reading_of(&self, replica: ReplicaId) -> Option<&Reading> {
+    fn reading_of(&self, replica: ReplicaId) -> Option<&ClockReading> {
         let host = known_host(replica, |it| self.others.contains_key(it));
         self.others.get(&host)
     }
@@ -131,7 +131,8 @@ impl Clocks {
     }
 
     fn time_of_voters(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
-        let is_close = |it: &Reading| it.at(now.instant).abs_diff(now.clock) <= self.max_offset;
+        let is_close =
+            |it: &ClockReading| it.at(now.instant).abs_diff(now.clock) <= self.max_offset;
         if members.has_quorum(|id| id == me || self.reading(id).is_some_and(is_close)) {
             // Majorities overlap, so the agreed time is close too.
             return Some(now.clock);
@@ -167,7 +168,7 @@ impl Clocks {
         let common = self
             .reached_by(|known| known / 2 + 1, now)
             .filter(|_| hears_others);
-        self.common = common.map(|clock| Reading {
+        self.common = common.map(|clock| ClockReading {
             clock,
             received: now.instant,
             age_ticks: 0,

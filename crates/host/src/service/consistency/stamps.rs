@@ -3,7 +3,7 @@
 use almadia::Membership;
 use bytes::Bytes;
 
-use super::versions::Progress;
+use super::versions::LeaderProgress;
 use super::{Checks, Clocks, Moment};
 use crate::clock::Tick;
 use crate::machine::{Agenda, Stamp};
@@ -113,7 +113,7 @@ impl Checks {
         &mut self,
         members: &Membership,
         (clocks, now, tick): (&Clocks, Moment, Tick),
-        own: Option<Progress>,
+        own: Option<LeaderProgress>,
     ) -> Option<Stamp> {
         let time = clocks.time(members, self.me, now);
         self.schedule.get_or_insert_default().lacks_clocks = time.is_none();

@@ -32,7 +32,7 @@ impl Span {
     }
 }
 
-struct Item {
+struct HashedItem {
     index: u64,
     /// The sum of the hashes of all items up to this one. The digest of a span is the difference of two sums.
     sum: Hashes,
@@ -40,7 +40,7 @@ struct Item {
 
 /// How far a replica has compared its items with those of one other replica.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Verdict {
+pub(super) struct ComparisonState {
     /// The items up to this index were compared, or cannot be compared.
     pub(super) done: u64,
     /// The last index that was compared.
@@ -78,7 +78,7 @@ pub(super) struct ItemRequest {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Answer {
+pub(super) struct ItemResponse {
     question: ItemRequest,
     /// The part of the span that this answer covers. `None` if it only contains a piece of a large item.
     last: Option<u64>,
@@ -95,8 +95,8 @@ pub(super) struct Doubts {
 }
 
 #[derive(Default)]
-struct Peer {
-    verdict: Verdict,
+struct PeerComparison {
+    verdict: ComparisonState,
     /// The peer is done with the items of this replica up to this index.
     acknowledged: u64,
     /// The offer that waits until this replica has reached its end.
@@ -112,7 +112,7 @@ struct Inquiry {
     asks_at: Option<Tick>,
 }
 
-impl Peer {
+impl PeerComparison {
     fn question(&self) -> Option<ItemRequest> {
         let inquiry = self.inquiry.as_ref().filter(|it| it.asks_at.is_some())?;
         let span = Span {
@@ -124,9 +124,9 @@ impl Peer {
     }
 }
 
-pub(super) struct Stream {
+pub(super) struct ItemStream {
     /// All items in `span`.
-    items: VecDeque<Item>,
+    items: VecDeque<HashedItem>,
     /// The content of each item, or nothing if the replicas cannot decode it.
     contents: Option<Box<Contents>>,
     /// The ticks at which items have arrived, and the last index at each.
@@ -138,10 +138,10 @@ pub(super) struct Stream {
     agreed: u64,
     /// The oldest items are dropped beyond this size in bytes, except for the last one, and after this number of ticks.
     limits: &'static (usize, u64),
-    peers: LiteMap<NodeId, Peer>,
+    peers: LiteMap<NodeId, PeerComparison>,
 }
 
-impl Stream {
+impl ItemStream {
     pub(super) fn new(start: u64, limits: &'static (usize, u64)) -> Self {
         Self {
             items: VecDeque::new(),
@@ -168,7 +168,7 @@ impl Stream {
         self.items.extend(items.list.iter().map(|it| {
             sum = [0, 1].map(|at| sum[at].wrapping_add(it.hashes[at]));
             let index = it.index;
-            Item { index, sum }
+            HashedItem { index, sum }
         }));
         if items.have_contents() {
             self.contents.get_or_insert_default().push(items);
@@ -187,7 +187,7 @@ impl Stream {
     }
 
     pub(super) fn size_bytes(&self) -> usize {
-        self.items.len() * size_of::<Item>()
+        self.items.len() * size_of::<HashedItem>()
             + self.contents.as_ref().map_or(0, |it| it.size_bytes())
     }
 
@@ -224,7 +224,7 @@ impl Stream {
 
     /// Returns whether items wait for their comparison with a peer, or have shown a difference.
     pub(super) fn is_open(&self, with: NodeId) -> bool {
-        let is_needed = |it: &Item| it.index > self.needed_after(with);
+        let is_needed = |it: &HashedItem| it.index > self.needed_after(with);
         self.items.back().is_some_and(is_needed) || self.verdict(with).differs.is_some()
     }
 
@@ -281,7 +281,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn verdict(&self, of: NodeId) -> Verdict {
+    pub(super) fn verdict(&self, of: NodeId) -> ComparisonState {
         self.peers.get(&of).map(|it| it.verdict).unwrap_or_default()
     }
 
@@ -320,7 +320,7 @@ impl Stream {
 
     /// Returns whether this replica keeps no items, and knows no difference.
     pub(super) fn is_done(&self) -> bool {
-        let is_done = |it: &Peer| it.verdict.differs.is_none() && it.inquiry.is_none();
+        let is_done = |it: &PeerComparison| it.verdict.differs.is_none() && it.inquiry.is_none();
         self.items.is_empty() && self.peers.values().all(is_done)
     }
 
@@ -376,9 +376,9 @@ impl Stream {
     }
 
     /// Returns the first items that a question asks for, with about `max_bytes` bytes.
-    pub(super) fn answer(&self, question: ItemRequest, max_bytes: usize) -> Answer {
+    pub(super) fn answer(&self, question: ItemRequest, max_bytes: usize) -> ItemResponse {
         let Span { after, last } = question.span;
-        let mut answer = Answer {
+        let mut answer = ItemResponse {
             question,
             last: Some(last),
             items: Vec::new(),
@@ -415,7 +415,7 @@ impl Stream {
     pub(super) fn answered(
         &mut self,
         from: NodeId,
-        mut answer: Answer,
+        mut answer: ItemResponse,
         tick: Tick,
     ) -> Option<Doubts> {
         let peer = self.peers.get_mut(&from);
@@ -464,8 +464,8 @@ impl Stream {
         tick: Tick,
     ) {
         let is_checked =
-            |it: &&mut Peer| it.inquiry.as_ref().is_some_and(|it| it.asks_at.is_none());
-        if let Some(Peer { verdict, .. }) = self.peers.get_mut(&with).filter(is_checked) {
+            |it: &&mut PeerComparison| it.inquiry.as_ref().is_some_and(|it| it.asks_at.is_none());
+        if let Some(PeerComparison { verdict, .. }) = self.peers.get_mut(&with).filter(is_checked) {
             // A peer that was started again repeats earlier items.
             let agreed = Some(self.agreed).filter(|&it| Some(it) < difference);
             let after = verdict.compared.max(agreed.unwrap_or(0));

@@ -4,7 +4,7 @@
 
 use almadia::{Membership, NodeId};
 
-use super::{Checks, Clocks, Schedule};
+use super::{Checks, Clocks, ServiceAgenda};
 use crate::clock::Tick;
 use crate::tuning::{ELECTION_TICKS, FRESH_REPORT_TICKS, UNDONE_TICKS};
 
@@ -29,7 +29,7 @@ impl KindVersion {
 
 /// What a leader knows about its own replica.
 #[derive(Clone, Copy)]
-pub(crate) struct Progress {
+pub(crate) struct LeaderProgress {
     /// Whether the group has all members of the cluster.
     pub(crate) is_complete: bool,
     /// Whether the program has read all data that the replica had when it was opened.
@@ -142,7 +142,7 @@ impl Checks {
     }
 
     /// Returns the version that everything allows now, and whether it may be higher in a moment.
-    fn allowed(&self, members: &Membership, own: Progress, tick: Tick) -> (u32, bool) {
+    fn allowed(&self, members: &Membership, own: LeaderProgress, tick: Tick) -> (u32, bool) {
         let others = members.members().into_iter().filter(|&it| it != self.me);
         let peers = Vec::from_iter(others.map(|id| self.fresh(id, tick)));
         let known = peers.iter().flatten();
@@ -169,7 +169,7 @@ impl Checks {
     pub(super) fn next_version(
         &mut self,
         members: &Membership,
-        own: Progress,
+        own: LeaderProgress,
         clocks: &Clocks,
         tick: Tick,
     ) -> Option<u32> {
@@ -220,7 +220,7 @@ impl Checks {
     }
 
     pub(crate) fn is_upgrade_undone(&self, tick: Tick) -> bool {
-        let is_long_ago = |it: &Schedule| tick - it.newer_seen > UNDONE_TICKS;
+        let is_long_ago = |it: &ServiceAgenda| tick - it.newer_seen > UNDONE_TICKS;
         self.kind().is_none_or(|it| it.newest <= self.version())
             && self.schedule.as_deref().is_some_and(is_long_ago)
     }

@@ -15,7 +15,7 @@ pub(crate) const MAX_WINDOW: usize = 64 * WINDOW;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct EffectLimits {
     /// The numbers of the attempts that can run at the same time.
     pub(crate) total: usize,
     pub(crate) per_group: usize,
@@ -23,7 +23,7 @@ pub(crate) struct Limits {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Stage {
+enum EffectStage {
     /// With its place in the line.
     Due(u64),
     Running,
@@ -32,11 +32,11 @@ enum Stage {
     Paused(Instant),
 }
 
-struct Group<T> {
+struct GroupEffects<T> {
     source: T,
     /// The stage of each effect, and the number of its attempts.
-    effects: BTreeMap<EffectId, (Stage, u32)>,
-    due: Line,
+    effects: BTreeMap<EffectId, (EffectStage, u32)>,
+    due: EffectQueue,
     running: usize,
     /// The number of the effects that have needed a second attempt.
     retried: usize,
@@ -46,30 +46,30 @@ struct Group<T> {
 }
 
 #[derive(Default)]
-struct Line {
+struct EffectQueue {
     waiting: BTreeMap<u64, EffectId>,
     places: u64,
 }
 
-impl Line {
-    fn push(&mut self, effect: EffectId) -> Stage {
+impl EffectQueue {
+    fn push(&mut self, effect: EffectId) -> EffectStage {
         self.places += 1;
         self.waiting.insert(self.places, effect);
-        Stage::Due(self.places)
+        EffectStage::Due(self.places)
     }
 }
 
 /// Keeps a `T` for each group with effects.
-pub(crate) struct Schedule<T> {
-    limits: Limits,
-    groups: BTreeMap<GroupId, Group<T>>,
+pub(crate) struct EffectSchedule<T> {
+    limits: EffectLimits,
+    groups: BTreeMap<GroupId, GroupEffects<T>>,
     turns: VecDeque<GroupId>,
     pauses: BTreeSet<(Instant, GroupId, EffectId)>,
     running: usize,
 }
 
-impl<T> Schedule<T> {
-    pub(crate) const fn new(limits: Limits) -> Self {
+impl<T> EffectSchedule<T> {
+    pub(crate) const fn new(limits: EffectLimits) -> Self {
         Self {
             limits,
             groups: BTreeMap::new(),
@@ -119,10 +119,10 @@ impl<T> Schedule<T> {
     ) where
         T: Clone,
     {
-        let group = self.groups.entry(id).or_insert_with(|| Group {
+        let group = self.groups.entry(id).or_insert_with(|| GroupEffects {
             source: source.clone(),
             effects: BTreeMap::new(),
-            due: Line::default(),
+            due: EffectQueue::default(),
             running: 0,
             retried: 0,
             filled: None,
@@ -132,11 +132,13 @@ impl<T> Schedule<T> {
         group.effects.retain(|effect, (stage, _)| {
             let is_pending = pending.contains(effect);
             match *stage {
-                Stage::Running | Stage::Obsolete if is_pending => *stage = Stage::Running,
-                Stage::Running | Stage::Obsolete => *stage = Stage::Obsolete,
-                Stage::Due(_) | Stage::Paused(_) if is_pending => {}
-                Stage::Due(place) => return group.due.waiting.remove(&place).is_none(),
-                Stage::Paused(end) => return !self.pauses.remove(&(end, id, *effect)),
+                EffectStage::Running | EffectStage::Obsolete if is_pending => {
+                    *stage = EffectStage::Running
+                }
+                EffectStage::Running | EffectStage::Obsolete => *stage = EffectStage::Obsolete,
+                EffectStage::Due(_) | EffectStage::Paused(_) if is_pending => {}
+                EffectStage::Due(place) => return group.due.waiting.remove(&place).is_none(),
+                EffectStage::Paused(end) => return !self.pauses.remove(&(end, id, *effect)),
             }
             true
         });
@@ -166,7 +168,7 @@ impl<T> Schedule<T> {
                 continue;
             };
             let (stage, attempts) = group.effects.get_mut(&effect)?;
-            (*stage, *attempts) = (Stage::Running, attempts.saturating_add(1));
+            (*stage, *attempts) = (EffectStage::Running, attempts.saturating_add(1));
             let number = *attempts;
             group.retried += usize::from(number == 2);
             (group.running, self.running) = (group.running + 1, self.running + 1);
@@ -181,10 +183,12 @@ impl<T> Schedule<T> {
         let group = self.groups.get_mut(&id)?;
         let (stage, attempts) = group.effects.remove(&effect)?;
         (group.running, self.running) = (group.running - 1, self.running - 1);
-        if stage == Stage::Running {
+        if stage == EffectStage::Running {
             let pause = FIRST_PAUSE * (1 << (attempts - 1).min(20));
             let end = now + pause.min(self.limits.max_pause);
-            group.effects.insert(effect, (Stage::Paused(end), attempts));
+            group
+                .effects
+                .insert(effect, (EffectStage::Paused(end), attempts));
             self.pauses.insert((end, id, effect));
         }
         self.review(id);
@@ -196,7 +200,7 @@ impl<T> Schedule<T> {
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits {
+    const LIMITS: EffectLimits = EffectLimits {
         total: 3,
         per_group: 2,
         max_pause: Duration::from_millis(500),
@@ -212,13 +216,13 @@ mod tests {
         indexes.into_iter().map(id).collect()
     }
 
-    fn begun(schedule: &mut Schedule<u64>, now: Instant) -> Vec<(u64, u64)> {
+    fn begun(schedule: &mut EffectSchedule<u64>, now: Instant) -> Vec<(u64, u64)> {
         std::iter::from_fn(|| schedule.begin(now).map(|it| (*it.0, it.1.index))).collect()
     }
 
     #[test]
     fn groups_take_turns_within_the_limits() {
-        let (mut schedule, now) = (Schedule::new(LIMITS), Instant::now());
+        let (mut schedule, now) = (EffectSchedule::new(LIMITS), Instant::now());
         schedule.found(GroupId(7), 7, &ids(0..9), WINDOW);
         assert_eq!(begun(&mut schedule, now), [(7, 0), (7, 1)]);
         schedule.found(GroupId(8), 8, &ids(10..19), WINDOW);
@@ -229,7 +233,7 @@ mod tests {
 
     #[test]
     fn the_pauses_double_up_to_their_limit() {
-        let (mut schedule, start) = (Schedule::new(LIMITS), Instant::now());
+        let (mut schedule, start) = (EffectSchedule::new(LIMITS), Instant::now());
         schedule.found(GroupId(7), 7, &ids([1]), WINDOW);
         let mut times = Vec::new();
         for passed in 0..1800 {
@@ -245,8 +249,8 @@ mod tests {
 
     #[test]
     fn effects_that_keep_failing_block_no_later_one() {
-        let (mut schedule, mut now) = (Schedule::new(LIMITS), Instant::now());
-        let list = |schedule: &mut Schedule<u64>| {
+        let (mut schedule, mut now) = (EffectSchedule::new(LIMITS), Instant::now());
+        let list = |schedule: &mut EffectSchedule<u64>| {
             let window = schedule.window(GroupId(7));
             schedule.found(GroupId(7), 7, &ids((0..=1000).take(window)), window);
         };
@@ -266,7 +270,7 @@ mod tests {
 
     #[test]
     fn nothing_remains_of_removed_effects() {
-        let (mut schedule, now) = (Schedule::new(LIMITS), Instant::now());
+        let (mut schedule, now) = (EffectSchedule::new(LIMITS), Instant::now());
         let [paused, running] = [0, 1].map(|it| *ids([it]).first().unwrap());
         schedule.found(GroupId(7), 7, &ids(0..3), WINDOW);
         begun(&mut schedule, now);

@@ -5,7 +5,7 @@ use std::io;
 use almadia::Body;
 use bytes::BufMut;
 
-use super::{SendError, Sending, Stage, Transferred};
+use super::{SendError, SendStage, Sending, Transferred};
 use crate::transport::connections::Connections;
 use crate::transport::net::Link;
 use crate::transport::streams::{Produced, UNKNOWN_SIZE};
@@ -78,19 +78,19 @@ impl Sending {
         connections: &mut Connections,
     ) -> Option<()> {
         let transfer = self.transfers.get_mut(&link)?;
-        if transfer.stage == Stage::Capturing {
+        if transfer.stage == SendStage::Capturing {
             let (head, offer) = (self.streams.head(id)?, &mut transfer.offer);
             offer.message.body = Body::InstallSnapshot(Box::new(head.snapshot.clone()));
             offer.last_child = head.last_child;
             let mut header = offer.header(UNKNOWN_SIZE);
             header.put_u64_le(id);
             connections.send(link, header.freeze());
-            transfer.stage = Stage::AwaitsOffset;
+            transfer.stage = SendStage::AwaitsOffset;
             transfer.extend(connections.now);
         }
         let has_room =
             has_allowance && transfer.has_credit() && connections.backlog(link) <= self.piece_bytes;
-        (transfer.stage == Stage::Content && has_room).then_some(())?;
+        (transfer.stage == SendStage::Content && has_room).then_some(())?;
         let piece = self.streams.next_piece(id)?;
         self.allowance -= piece.content_bytes as i64;
         transfer.done_bytes += piece.content_bytes;

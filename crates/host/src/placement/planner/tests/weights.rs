@@ -6,9 +6,9 @@ use rand::{RngExt, SeedableRng};
 use super::{cluster, lose, settle};
 use crate::MoveReason::{Drain, Load, Repair, Size, Space};
 use crate::membership::HostId;
-use crate::placement::catalog::{Change, GroupChange, GroupWeight, Head};
+use crate::placement::catalog::{CatalogChange, GroupChange, GroupWeight, Head};
 use crate::placement::machine::{decode, encode};
-use crate::placement::planner::{Imbalance, Scope, plan};
+use crate::placement::planner::{BalanceScope, Imbalance, plan};
 use crate::placement::record::Record;
 use crate::placement::view::ClusterView;
 use crate::placement::weight::{Trend, Weight, room};
@@ -31,7 +31,7 @@ fn weigh(view: &mut ClusterView, mut weight: impl FnMut(usize, &Record) -> (u64,
         }
     });
     view.catalog
-        .apply(Change::Weigh(weights.collect()))
+        .apply(CatalogChange::Weigh(weights.collect()))
         .unwrap();
 }
 
@@ -65,9 +65,9 @@ fn large_replicas_and_busy_leaders_spread() {
 
 #[test]
 fn an_imbalance_has_to_last() {
-    let scope = Scope {
+    let scope = BalanceScope {
         lasting: Imbalance::default(),
-        ..Scope::ALL
+        ..BalanceScope::ALL
     };
     let (changes, uneven) = plan(lopsided(), 4, scope);
     assert!(changes.is_empty() && uneven.sizes && uneven.loads);
@@ -96,7 +96,9 @@ fn weights_do_not_override_zones() {
     let mut view = balanced("abcc", 8);
     for id in Vec::from_iter(view.catalog.records.keys().copied()) {
         let policy = GroupChange::Policy(crate::Policy::replicas(3).leader_zone("a"));
-        view.catalog.apply(Change::Group(id, None, policy)).unwrap();
+        view.catalog
+            .apply(CatalogChange::Group(id, None, policy))
+            .unwrap();
     }
     settle(&mut view, true);
     weigh(&mut view, |_, _| (100 * MIB, 100));
@@ -111,8 +113,8 @@ fn weights_do_not_override_zones() {
 fn without_balancing_repairs_and_drains_continue() {
     let mut view = cluster("aaaaa", 6);
     weigh(&mut view, |at, _| (at as u64 * MIB, 10 * at as u32));
-    let (mut planned, _) = plan(view.for_job(), 4, Scope::ALL);
-    view.catalog.apply(Change::Balance(false)).unwrap();
+    let (mut planned, _) = plan(view.for_job(), 4, BalanceScope::ALL);
+    view.catalog.apply(CatalogChange::Balance(false)).unwrap();
     assert_eq!(view.catalog.apply(planned.remove(0)), None);
     assert_eq!(
         (settle(&mut view, true), view.leaders(HostId(1))),
@@ -131,7 +133,7 @@ fn set_free(view: &mut ClusterView, host: u64, free: u64) {
     profile.is_nearly_full = free < 200 * MIB;
     profile.room_bytes = Some(room(profile.room_bytes, free, 200 * MIB));
     view.catalog
-        .apply(Change::Register(HostId(host), profile))
+        .apply(CatalogChange::Register(HostId(host), profile))
         .unwrap();
 }
 
@@ -142,9 +144,9 @@ fn a_nearly_full_host_gives_one_replica_at_a_time_and_gets_back_only_what_fits()
         weigh(&mut view, |_, _| (bytes, 0));
         set_free(&mut view, 1, 100 * MIB);
         let moves = |view: &ClusterView| {
-            let changes = plan(view.for_job(), 16, Scope::ALL).0.into_iter();
+            let changes = plan(view.for_job(), 16, BalanceScope::ALL).0.into_iter();
             changes
-                .filter(|it| matches!(it, Change::Group(.., GroupChange::Retarget(..))))
+                .filter(|it| matches!(it, CatalogChange::Group(.., GroupChange::Retarget(..))))
                 .count()
         };
         assert_eq!(moves(&view), 1);
@@ -226,7 +228,7 @@ fn only_a_catalog_with_weights_has_further_fields() {
     };
     let mut view = cluster("aaa", 1);
     assert_eq!(fields(&view), [5, 13, 3]);
-    view.catalog.apply(Change::Balance(false)).unwrap();
+    view.catalog.apply(CatalogChange::Balance(false)).unwrap();
     weigh(&mut view, |_, _| (MIB, 5));
     set_free(&mut view, 1, 0);
     assert_eq!(fields(&view), [7, 15, 6]);
