@@ -86,6 +86,7 @@ impl Gate {
         self.in_flight < self.window.bytes
     }
 
+    /// Adapts the window to the latency of a finished batch. The latency estimate rises at once, but falls only slowly.
     fn observe(&mut self, sample: LatencySample, target: Duration, now: Instant) {
         self.window.adjust(sample, target);
         (self.latency, self.progressed) = (sample.took.max(self.latency - self.latency / 16), now);
@@ -145,11 +146,13 @@ struct LeaderPool<K> {
 }
 
 impl<K> LeaderPool<K> {
-    /// Returns whether a clearly later write has got its result.
+    /// Returns whether a write that was sent more than `target` after `batch` has its result. The pool then works, and only that flow is
+    /// stuck.
     fn has_overtaken(&self, batch: &SentBatch, target: Duration) -> bool {
         self.answered > Some(batch.sent + target)
     }
 
+    /// Records a batch that has its results. If no queue can have delayed the batch, its latency replaces `fastest` even if it is higher.
     fn observe(&mut self, batch: &SentBatch, target: Duration, now: Instant) {
         let (bytes, took) = (batch.bytes, now.saturating_duration_since(batch.sent));
         if took < self.fastest || batch.in_pool == bytes || self.gate.window.is_smallest() {
@@ -237,6 +240,7 @@ impl<W: QueuedWrite> Flow<W> {
         self.pooled = bytes;
     }
 
+    /// Updates the bytes of this flow that count against the window of its pool. Overdue bytes and stalled flows do not count.
     fn update<K>(&mut self, pool: &mut LeaderPool<K>) {
         self.set_pooled(
             if self.is_stalled {
@@ -259,7 +263,8 @@ impl<W: QueuedWrite> Flow<W> {
         }
     }
 
-    /// Returns whether a write can be sent without a turn.
+    /// Returns whether the next write can be sent without queueing for the pool. The window of the flow must be open. A stalled flow
+    /// ignores the pool, and so does the first write of a flow that has priority or few competitors.
     fn may_send<K>(&self, pool: &LeaderPool<K>) -> bool {
         let is_exempt = self.is_stalled
             || self.batches.is_empty()
@@ -267,6 +272,7 @@ impl<W: QueuedWrite> Flow<W> {
         self.gate.is_open() && (is_exempt || pool.gate.is_open() && pool.line.is_empty())
     }
 
+    /// Sends a write, and counts it in both windows. Small writes of the same instant share one batch, and so one latency sample.
     fn send<K>(
         &mut self,
         (key, write): (K, W),
@@ -410,6 +416,7 @@ impl<W: QueuedWrite> Flow<W> {
         write.refuse(error);
     }
 
+    /// Adds a write to the queue. If it can time out before its predecessor, `shed_all` later checks the whole queue.
     fn enqueue(&mut self, arrival: Instant, write: W) {
         let new = write.patience();
         self.is_unordered |= new.timeout().is_some()
@@ -473,6 +480,8 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         }
     }
 
+    /// Sends a new write if the windows have room, and otherwise queues it. If its caller prefers an error to waiting, and the queue is
+    /// older than the target latency, the write fails with `Busy`.
     pub(crate) fn add(&mut self, key: K, write: W, outlet: &mut impl Outlet<K, W>, now: Instant) {
         let (rules, patience) = (&self.rules, write.patience());
         let flow = self
@@ -518,6 +527,7 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         }
     }
 
+    /// Lets the flows that wait for a pool send in round-robin order, while its window has room.
     fn give_turns(
         (leader, pool): (Option<HostId>, &mut LeaderPool<K>),
         flows: &mut BTreeMap<K, Box<Flow<W>>>,
@@ -588,6 +598,7 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         busy
     }
 
+    /// Returns the groups whose oldest queued write is late, or that have shed writes since the last call.
     pub(crate) fn take_delays(&mut self, now: Instant) -> impl Iterator<Item = Delay<K>> {
         let target = self.rules.longest_target();
         self.flows.iter_mut().filter_map(move |(&key, flow)| {

@@ -37,6 +37,7 @@ impl Backlog {
         applied.0.saturating_sub(self.period_start.0)
     }
 
+    /// Measures the rate and the delay of the state machine. `handed` is the last entry that it has received.
     pub(crate) fn tick(&mut self, applied: LogIndex, handed: LogIndex) {
         self.period_ticks += 1;
         if u64::from(self.period_ticks) == ELECTION_TICKS {
@@ -60,6 +61,7 @@ impl Backlog {
         u64::from(self.period_ticks) % DECLINE_TICKS == 0
     }
 
+    /// Returns true only in the tick in which the watched entry becomes late, so that the delay is logged once.
     pub(crate) const fn has_become_late(&self) -> bool {
         self.awaited_ticks == LATE_TICKS
     }

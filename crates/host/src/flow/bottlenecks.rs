@@ -27,6 +27,7 @@ struct Score {
 pub(crate) struct Bottlenecks(SortedMap<Resource, Score>);
 
 impl Bottlenecks {
+    /// Raises the scores of the resources for which work waits in this tick, and lowers all others.
     pub(crate) fn tick(&mut self, full: impl Iterator<Item = Resource>) {
         for resource in full {
             self.0.entry(resource).or_default().ticks += 2;
@@ -38,7 +39,8 @@ impl Bottlenecks {
         });
     }
 
-    /// Names a leader only if this host knows no cause.
+    /// Returns the lasting bottlenecks. A slow leader is only a symptom, so it is omitted if a link, a disk or a state machine is
+    /// overloaded.
     fn reported(&self) -> impl Iterator<Item = Resource> {
         let all = self
             .0

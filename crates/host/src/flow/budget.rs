@@ -155,6 +155,7 @@ impl Budget {
         }
     }
 
+    /// Charges bytes to the priority of the sender whose turn it is. This delays the next turn of that priority.
     fn charge_turn(&mut self, bytes: u64) {
         if let Some((priority, _)) = self.turn {
             self.lines[priority as usize].debt += bytes * priority.cost();
@@ -182,6 +183,8 @@ impl Budget {
         !self.waiting.is_empty()
     }
 
+    /// Chooses the next waiting sender by weighted fair queueing: the priority with the least debt goes first. Returns `None` if the
+    /// window is full or no sender waits.
     pub(crate) fn begin_turn(&mut self) -> Option<Sender> {
         self.has_room().then_some(())?;
         let occupied = Priority::ALL
@@ -203,7 +206,8 @@ impl Budget {
         self.turn = None;
     }
 
-    /// Returns whether a mark has to precede the next frame.
+    /// Returns whether to send an empty mark before the next frame, and records it as sent. Its receipt measures the round trip without a
+    /// queue.
     pub(crate) fn takes_probe(&mut self, now: Instant) -> bool {
         let is_due = self.marks.is_empty() && self.next_probe <= Some(now);
         if is_due {
@@ -218,7 +222,8 @@ impl Budget {
         is_due
     }
 
-    /// Returns whether a mark has to follow the last frame.
+    /// Returns whether to request a receipt after the last frame, and records that mark as sent. One is due after each eighth of the
+    /// window.
     pub(crate) fn takes_mark(&mut self, now: Instant) -> bool {
         let is_due = self.unmarked >= self.window.bytes / 8;
         if is_due {
@@ -231,7 +236,8 @@ impl Budget {
         is_due
     }
 
-    /// Processes a receipt. One that has waited for the disk of the peer says nothing about the link.
+    /// Frees the bytes of the oldest mark when its receipt arrives, and adapts the window to the latency. `has_waited` means that the
+    /// peer has delayed the receipt for its disk, so the latency says nothing about the link.
     pub(crate) fn receive(&mut self, has_waited: bool, now: Instant) {
         let Some(SentMark {
             sent,
@@ -318,7 +324,7 @@ impl Budget {
         (self.contention_ticks > 0).then_some(share)
     }
 
-    /// Returns whether senders wait although the link works. If callers wait, their whole queue can also be on the link.
+    /// Returns whether this link is a bottleneck: senders wait although receipts arrive, or callers wait while the latency shows a queue.
     pub(crate) fn is_full(&self, do_callers_wait: bool) -> bool {
         self.has_senders() && self.working_ticks > 0 || do_callers_wait && self.queue_ticks > 0
     }

@@ -104,7 +104,8 @@ impl PeerDisks {
             .unwrap_or_default()
     }
 
-    /// Returns the hosts that should lead instead of this one. `hosts` returns those that would announce a slow disk.
+    /// Returns the hosts whose disks have long been clearly faster than the sync time `own`, so that they should lead instead of this
+    /// host. `hosts` returns the peers that would announce a slow disk. Without an announcement, they count as fast.
     pub(crate) fn faster(
         &mut self,
         own: Duration,

@@ -88,6 +88,7 @@ impl<O: Copy + PartialEq> Unapplied<O> {
         }
     }
 
+    /// Records that the entry at `index` contains this write. Consecutive writes of one origin share a run.
     pub(crate) fn add(&mut self, origin: O, number: u64, index: LogIndex) {
         let write = WriteRun::of(number, index);
         match self {
@@ -114,6 +115,7 @@ impl<O: Copy + PartialEq> Unapplied<O> {
         }
     }
 
+    /// Returns whether a write is known to be in the log after `applied`, so that the leader need not append its retry.
     pub(crate) fn contains(&self, origin: O, number: u64, applied: LogIndex) -> bool {
         let run = match self {
             Self::Empty => None,

@@ -31,6 +31,8 @@ impl Window {
         self.bytes <= self.min_bytes
     }
 
+    /// Moves the window towards the measured rate times `target`. A sample within the target can only grow it, and a late one can only
+    /// shrink it.
     pub(super) fn adjust(&mut self, sample: LatencySample, target: Duration) {
         let (now, in_flight) = (self.bytes as f64, sample.in_flight.max(1) as f64);
         // The constant part lets the windows of several hosts converge to equal shares of one bottleneck.

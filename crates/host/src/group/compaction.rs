@@ -119,15 +119,16 @@ impl Compaction {
     /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if other groups need the room.
     pub(crate) fn stuck(&self, now: Tick, can_wait: bool) -> BTreeSet<GroupId> {
         let is_awaited = |id| can_wait && self.is_worth_waiting(id, now);
-        let stuck = self.demands.iter().filter(|it| it.1.is_stuck(now));
-        let moved = stuck.map(|it| it.0).filter(|&&id| !is_awaited(id));
+        let stuck = self.demands.iter().filter(|(_, it)| it.is_stuck(now));
+        let moved = stuck.map(|(id, _)| id).filter(|&&id| !is_awaited(id));
         let all = moved
             .chain(&self.retaining)
             .chain(self.histories.keeping.keys());
         all.copied().filter(|_| self.may_keep).collect()
     }
 
-    /// Reacts to the output of a group, and sends its snapshots.
+    /// Acts on the output of a group: requests a snapshot that a peer needs, queues a leader that is out of log space, and starts
+    /// snapshot transfers.
     pub(crate) fn review(
         &mut self,
         id: GroupId,
@@ -155,6 +156,8 @@ impl Compaction {
         }
     }
 
+    /// Starts the transfer for an `InstallSnapshot` message, and keeps the later entries for its receiver if that is allowed. A snapshot
+    /// with placeholder data has no file, so its state is streamed from the state machine.
     fn send_snapshot(
         &mut self,
         id: GroupId,
@@ -228,7 +231,8 @@ impl Compaction {
         }
     }
 
-    /// Lets placed replicas on a disk make their data durable after a transfer. Its file would otherwise double their size.
+    /// Requests a save for each placed on-disk replica that has applied its snapshot file, and no longer uses it. The save lets the host
+    /// delete that file, which would otherwise double the size of the replica.
     fn release_snapshots(&mut self, groups: &GroupsView, transport: &Transport) {
         let in_use: BTreeSet<u64> = transport.transfers().map(|it| it.group).collect();
         let placed = groups.all().filter(|it| it.raft.is_placed());
@@ -243,7 +247,8 @@ impl Compaction {
         }
     }
 
-    /// Returns whether the writers have to be slowed down, because they may soon make another snapshot necessary.
+    /// Reviews and paces the entries that leaders keep for followers that catch up from a snapshot. Returns whether to throttle the
+    /// writers, because these entries grow so large that another snapshot may become necessary.
     fn tick_retentions(
         &mut self,
         groups: &mut Groups,
@@ -277,7 +282,9 @@ impl Compaction {
         is_costly
     }
 
-    /// Asks the groups to remove the entries that keep the oldest log file, or that are in kept files.
+    /// Asks groups to compact their logs after a cleaning of the shared log. `blocking` lists the entries that prevent the removal of its
+    /// oldest file, and `kept` those in kept files. A group that has not met its earlier demand keeps its waiting time, and so becomes
+    /// stuck.
     pub(crate) fn cleaned(
         &mut self,
         blocking: &[Need],
@@ -376,7 +383,8 @@ impl Compaction {
         }
     }
 
-    /// Cleans up after a compaction is durable.
+    /// Cleans up after a compaction is durable. If it has replaced snapshots, this cancels their transfers and deletes their files in a
+    /// job.
     pub(crate) fn compacted(
         &mut self,
         (id, is_placed): (GroupId, bool),

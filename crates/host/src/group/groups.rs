@@ -173,20 +173,21 @@ impl Groups {
             .filter(|_| self.view.now >= self.busy.1)
     }
 
+    /// Records activity of a group. After a change of the active group, `only_busy` returns none for a short time.
     fn note_busy(&mut self, id: GroupId) {
         if self.busy.0 != id {
             self.busy = (id, self.view.now + MOMENT);
         }
     }
 
-    /// Returns a group, and marks it as touched.
+    /// Returns a group, and marks it so that the next round collects its output.
     pub(crate) fn touch(&mut self, id: GroupId) -> Option<&mut RunningGroup> {
         let group = current(&mut self.view.running, id, self.view.now)?;
         self.touched.insert(id);
         Some(group)
     }
 
-    /// Like [`touch`](Self::touch), but only for this run of the group.
+    /// Like `touch`, but returns `None` if the group was reopened since `key` was issued. So late results of jobs are ignored.
     pub(super) fn touch_run(&mut self, key: ReplicaKey) -> Option<&mut RunningGroup> {
         self.touch(key.group).filter(|it| it.key() == key)
     }
@@ -206,8 +207,8 @@ impl Groups {
         Some(group)
     }
 
-    /// Returns whether to collect the output of a touched group at once. A steady one has little to batch, and is in the cache of the
-    /// processor now.
+    /// Returns whether to collect the output of a touched group at once, and then removes its mark. A group with a steady flow of writes
+    /// has little to batch, and is in the cache of the processor now.
     pub(crate) fn take_if_steady(&mut self, id: GroupId) -> bool {
         self.get(id).is_some_and(RunningGroup::is_steady) && self.touched.remove(&id)
     }
@@ -317,6 +318,7 @@ impl Groups {
         self.pins.push(id);
     }
 
+    /// Releases one `pin`. If the group has ended meanwhile, its life cycle can then continue to close it.
     pub(crate) fn unpin(&mut self, id: GroupId) {
         if let Some(position) = self.pins.iter().position(|&it| it == id) {
             self.pins.swap_remove(position);
@@ -351,6 +353,7 @@ impl Groups {
         self.wake_all();
     }
 
+    /// Passes on to a group whether the disk is full. The catalog instead gets a reserve, so that groups can still be deleted and moved.
     fn note_disk(&mut self, group: &mut RunningGroup, storage: &Storage) {
         let is_catalog = storage.is_catalog(group.id());
         if is_catalog {

@@ -217,6 +217,7 @@ impl LifeCycle {
         ids.into_iter().filter(|&it| !self.is_deleted(it)).collect()
     }
 
+    /// Returns whether a former group on all hosts was handed to the catalog, to become a placed group.
     pub(crate) fn is_adopted(&self, id: GroupId) -> bool {
         self.adopted.contains(&id)
     }
@@ -236,7 +237,9 @@ impl LifeCycle {
         };
     }
 
-    /// Takes the changes of the list of groups from the first group.
+    /// Updates this host's lists of groups after the first group, which holds the metadata of the cluster, has applied changes. Created
+    /// groups are listed, and deleted ones get their data removed. *Adopted* groups belong to the catalog from now on. *Forgotten* ones
+    /// are only unlisted, because a recovery has found no data of them.
     pub(crate) fn learn(&mut self, news: GroupNews) {
         for id in news.forgotten {
             self.listed().remove(&id);
@@ -309,6 +312,7 @@ impl LifeCycle {
         self.end_all(state, groups);
     }
 
+    /// Stops all running groups, and publishes `state` as the reason.
     pub(crate) fn end_all(&mut self, state: &State, groups: &mut Groups) {
         self.published.first.lock().end(state.clone());
         for id in Vec::from_iter(groups.all().map(RunningGroup::id)) {
@@ -317,6 +321,8 @@ impl LifeCycle {
         }
     }
 
+    /// Begins to close a group, and cancels pending calls to open it. A leader first tries to hand over. The caller gets its answer when
+    /// the state machine is dropped.
     pub(crate) fn close(&mut self, id: GroupId, caller: Waiter, groups: &mut Groups) {
         self.cancel_openings(id);
         match self.attempts.has_job(id) || groups.contains(id) || self.has_ended(id) {
@@ -348,7 +354,7 @@ impl LifeCycle {
         self.due.insert(id);
     }
 
-    /// Takes the next step with each group that is due.
+    /// Continues closing, removing or reopening each group that a call or a job has marked as due.
     pub(crate) fn settle(&mut self, groups: &mut Groups, storage: &mut Storage) {
         self.due.extend(groups.unpinned.drain(..));
         while let Some(id) = self.due.pop_first() {
@@ -364,7 +370,8 @@ impl LifeCycle {
         }
     }
 
-    /// Returns false while a group that has to be closed or removed still has its state machine.
+    /// Takes the next step to close a group: waits for its hand-over, stops it, and drops its state machine when no job uses it. Returns
+    /// true if the group is not being closed or removed, or if its state machine is gone.
     fn continue_closing(&mut self, id: GroupId, groups: &mut Groups) -> bool {
         let has_waited = match self.closing.get(&id) {
             _ if self.removals.contains(id) => true,

@@ -31,6 +31,7 @@ pub(crate) struct Opener {
 }
 
 impl Opener {
+    /// Restores the state machine and builds the Raft node of a group. Returns the group with a summary of its state. This can block.
     pub(crate) fn open(self, settings: &Settings, status: GroupStatus) -> OpenResult {
         let (key, replica, mut opening) = (self.key, self.replica, self.opening);
         let placed = opening.beginning.placed();

@@ -35,7 +35,7 @@ impl Peers {
         }
     }
 
-    /// Records that a peer was there until the tick `until`, and has to answer again. It has been silent because it slept.
+    /// Records that a peer counts as heard at the tick `until`, and has to answer again. It has been silent only because it slept.
     pub(crate) fn doubt(&mut self, peer: NodeId, until: Tick) {
         self.heard(peer, until);
     }
@@ -77,7 +77,7 @@ impl Peers {
         self.has_slept = false;
     }
 
-    /// Records that the leader has slept for this number of ticks.
+    /// Records that the leader has slept for `ticks`. A long sleep counts as the time that a new leader needs to observe its peers.
     pub(super) fn slept(&mut self, ticks: u64) {
         if !self.are_known() && ticks > CAUGHT_UP_TICKS as u64 {
             self.commits.drain(..self.commits.len().saturating_sub(1));

@@ -405,7 +405,8 @@ impl<F: Files> Group<F> {
         is_idle.then(|| self.pace.until_due(self.now))
     }
 
-    /// Returns whether a few ticks can pass without the Raft node. That would end its lease, and a new leader needs them to know its peers.
+    /// Returns whether the Raft node can miss a few ticks. It cannot if it uses leases, knows no leader, has to hand over, or is a new
+    /// leader that still observes its peers.
     pub(super) fn can_skip_ticks(&self) -> bool {
         let is_established = match self.node.role() == RoleKind::Leader {
             true => self.peers.are_known(),
@@ -554,6 +555,7 @@ impl<F: Files> Group<F> {
         finished
     }
 
+    /// Reports the `Ready`s up to `number` as persisted, and adds the output that has waited for them to `work`.
     fn finish(&mut self, number: u64, work: &mut Work) -> Result<(), Halted> {
         // This can only fail because the node has halted, since the number comes from a `Ready`.
         drop(self.node.persisted(number));
@@ -572,7 +574,8 @@ impl<F: Files> Group<F> {
         self.node.halted().cloned().map_or(Ok(()), Err)
     }
 
-    /// Applies the membership changes among the committed entries. Returns whether there was a reset.
+    /// Applies the membership changes among the committed entries. Returns whether one was the reset of a recovery, which replaces all
+    /// voters.
     fn apply_changes(&mut self, ready: &Ready) -> Result<bool, Halted> {
         let mut has_reset = false;
         if let Some(snapshot) = &ready.snapshot {
@@ -628,6 +631,7 @@ impl<F: Files> Group<F> {
     }
 }
 
+/// Returns whether a message requests a vote or a pre-vote for a node with an empty log.
 fn is_empty_candidate(message: &Message) -> bool {
     let (Body::PreVote(vote) | Body::RequestVote(vote)) = &message.body else {
         return false;

@@ -209,7 +209,7 @@ impl RunningGroup {
         self.raft.node().role() == RoleKind::Leader
     }
 
-    /// Returns the group for which this one is frozen.
+    /// Returns the new group of an unfinished split, while this group is frozen as its parent.
     pub(crate) fn child(&self) -> Option<GroupId> {
         let frozen = self.raft.frozen();
         frozen.map(|it| it.child).filter(|&it| it != self.id())
@@ -258,6 +258,7 @@ impl RunningGroup {
         (writes + self.waiting.len(), self.readers.len())
     }
 
+    /// Proposes the write of a caller, or refuses it if the replica is paused or its disk is full. A removed replica drops the caller.
     pub(crate) fn write(&mut self, command: Bytes, caller: Caller) {
         if self.raft.is_removed() {
             return;
@@ -275,6 +276,7 @@ impl RunningGroup {
         }
     }
 
+    /// Starts a linearizable read. With `needs_majority`, a majority confirms the leader even if it has a lease.
     pub(crate) fn read(&mut self, needs_majority: bool, reader: Reader) {
         if self.raft.is_removed() {
             return;
@@ -290,6 +292,7 @@ impl RunningGroup {
             .insert(number, (reader, self.raft.current_tick()));
     }
 
+    /// Lets the callers of these read numbers proceed, because the state machine has reached their read index.
     pub(super) fn answer_reads(&mut self, reads: &[u64]) {
         let mut taken = Vec::with_capacity(reads.len());
         for (reader, _) in reads.iter().filter_map(|read| self.readers.remove(read)) {
@@ -367,6 +370,7 @@ impl RunningGroup {
         self.applier
     }
 
+    /// Records that this follower has had room for the entries of its leader again.
     pub(super) fn note_acceptance(&mut self) {
         self.refusals = None;
     }
@@ -390,13 +394,14 @@ impl RunningGroup {
         }));
     }
 
-    /// Returns whether a state machine whose disk has failed has to get its task again now.
+    /// Returns true once when the retry of a failed task of the state machine is due. The caller must then start its job.
     pub(super) fn takes_retry(&mut self) -> bool {
         let failure = self.apply_failure.as_mut();
         let due = failure.filter(|it| self.raft.current_tick() >= it.retry_at);
         due.map(|failure| failure.retry_at = Tick::NEVER).is_some()
     }
 
+    /// Clears the last failure to save, if this save makes up for it. Only a snapshot file does so when a file was needed.
     pub(super) fn save_succeeded(&mut self, is_file: bool) {
         self.save_failure
             .take_if(|it| is_file || it.1 == SaveReason::Log);
@@ -408,6 +413,7 @@ impl RunningGroup {
         self.save_failure = None;
     }
 
+    /// Records a failed save, and plans its retry with exponential backoff.
     pub(super) fn save_failed(&mut self, purpose: SaveReason, operation: Operation, error: String) {
         let last = self.save_failure.as_deref();
         let (count, earlier) = last.map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
@@ -434,9 +440,8 @@ impl RunningGroup {
         failed.max(self.has_bad_snapshot.then_some(SaveReason::Host))
     }
 
-    /// Ends calls that cannot succeed, and notices a state machine or a log that does not work.
-    ///
-    /// `may_lead` is false if the engine knows another reason why this replica cannot do the work of a leader.
+    /// Runs at each tick of the group. Ends the calls that cannot succeed, and tracks the progress of the state machine. Marks the
+    /// replica as unable to lead if it cannot apply, read or save, or if `may_lead` is false because of its host.
     pub(super) fn supervise(&mut self, may_lead: bool, cuts: &Cuts) {
         let now = self.raft.current_tick();
         if self.readers.is_empty() && !self.raft.has_writes() || self.is_machine_stuck() {
@@ -489,6 +494,7 @@ impl RunningGroup {
         self.backlog.is_long(self.applied, self.committed()) && !planted!(BacklogIgnored)
     }
 
+    /// Returns whether so many saves have failed in a row that this replica counts as unhealthy.
     pub(crate) fn cannot_save(&self) -> bool {
         let failure = self.save_failure.as_deref();
         failure.is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES)
@@ -498,6 +504,7 @@ impl RunningGroup {
         self.read_failure = Some(Box::new((error, self.raft.current_tick())));
     }
 
+    /// Returns whether the state machine applies nothing, because it has failed, is paused, or hangs.
     pub(crate) fn is_machine_stuck(&self) -> bool {
         self.apply_failure.is_some() || self.is_paused() || self.is_machine_hanging()
     }
@@ -507,18 +514,20 @@ impl RunningGroup {
         self.progressed = self.raft.current_tick();
     }
 
+    /// Records that a job for the requests of other hosts has ended, which shows that the state machine does not hang.
     pub(crate) const fn note_answers(&mut self) {
         self.queries = self.queries.saturating_sub(1);
         self.note_progress();
     }
 
+    /// Records that this follower has had no room for entries or for a snapshot of its leader.
     pub(super) fn note_refusal(&mut self) {
         let now = self.raft.current_tick();
         self.refusals.get_or_insert_with(|| Box::new((now, now))).1 = now;
     }
 
     fn refused_ticks(&self) -> u64 {
-        self.refusals.as_deref().map_or(0, |it| it.1 - it.0)
+        self.refusals.as_deref().map_or(0, |&(first, last)| last - first)
     }
 
     /// Returns whether this replica stores and applies what its leader sends.
@@ -533,8 +542,8 @@ impl RunningGroup {
         self.raft.current_tick() - self.progressed > ELECTION_TICKS
     }
 
-    /// Returns whether only a new replica can help, if this lasts. A replica that needs an upgrade gets one. A restore can be slow, and so
-    /// can the snapshot that makes room in the log.
+    /// Returns whether the replica has a fault that only its replacement can repair, if it lasts. A replica that needs an upgrade is not
+    /// broken. A restore and a full log get a longer timeout, because snapshots can be slow.
     pub(crate) fn is_broken(&self) -> bool {
         let is_restoring = self.applied.0 < self.raft.log_start();
         let hangs = self.is_machine_hanging()
@@ -592,8 +601,8 @@ impl RunningGroup {
             problems.push(Problem::Log { error });
         }
         let is_long = |since: Tick| now - since > 2 * ELECTION_TICKS;
-        let slow = self.transfers.iter().filter(|it| is_long(it.2));
-        for to in slow.map(|it| it.0.clone()) {
+        let slow = self.transfers.iter().filter(|(_, _, since)| is_long(*since));
+        for to in slow.map(|(name, ..)| name.clone()) {
             problems.push(Problem::LeadershipWaits {
                 group,
                 to,

@@ -88,6 +88,8 @@ impl Scrubber {
         (bytes as f64 / self.bytes_per_tick).ceil() as u64
     }
 
+    /// Schedules the next pass over all files. Passes have a minimum distance, so that a host with little data does not read it
+    /// constantly.
     fn begin_pass(&mut self, not_before: Tick) {
         let shortest = self.ticks_for(SCRUB_PASS_STEPS * self.step_bytes);
         self.next = not_before.max(self.pass_began.saturating_add(shortest));
@@ -110,6 +112,7 @@ impl Scrubber {
         }
     }
 
+    /// Records the damage that a job has found, and schedules the next job so that the configured rate is kept.
     pub(crate) fn done(&mut self, done: Scrubbed, groups: &mut Groups, storage: &mut Storage) {
         let Scrubbed(walk, report) = done;
         counter!("almadia_scrub_bytes").increment(report.read_bytes);
@@ -136,6 +139,7 @@ impl Scrubber {
         self.review(groups, storage);
     }
 
+    /// Records a damaged file, or that the current pass has found it again.
     fn note(&mut self, subject: StoredFile, error: String, groups: &mut Groups) {
         let replica = match subject {
             StoredFile::Snapshot(id, _) => groups.get(id).map(|it| (it.key(), false)),
@@ -196,12 +200,14 @@ impl Scrubber {
     }
 }
 
-/// A state that lacks values during an upgrade would make this replica differ from the others, which still have these values.
+/// Returns whether a replica can write a replacement for its damaged snapshot at `last`. It must have applied that entry. A state that
+/// lacks values during an upgrade would make this replica differ from the others, which still have these values.
 fn can_replace(group: &RunningGroup, last: LogId) -> bool {
     let lacks_values = group.lacks().is_some_and(|it| it.is_incomplete());
     group.applied >= last.index && (!lacks_values || planted!(DamagedHistoryReplaced))
 }
 
+/// Returns whether the host still uses a file, so that its damage matters.
 fn is_needed(subject: StoredFile, groups: &GroupsView, storage: &Storage) -> bool {
     match subject {
         StoredFile::End | StoredFile::Groups => true,

@@ -29,7 +29,7 @@ impl Watchdog {
         }
     }
 
-    /// Call this regularly while the job runs.
+    /// Records whether the encoding has made steps since the last call. Call this regularly while the job runs.
     pub(super) fn look(&mut self, now: Tick) {
         let (steps, last) = (
             self.inspection.steps.get(),

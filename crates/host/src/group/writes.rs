@@ -101,7 +101,7 @@ impl<T> Writes<T> {
         self.next = self.oldest;
     }
 
-    /// Returns whether the leader has left calls unanswered for too long. It then gets twice the time, up to `max` ticks.
+    /// Returns whether `waited` ticks have reached the retry timeout. If so, this doubles the timeout, up to `max` ticks.
     pub(crate) fn is_overdue(&mut self, waited: u64, max: u64) -> bool {
         let is_overdue = waited >= self.patience;
         self.patience = max.min(self.patience << u8::from(is_overdue));
@@ -179,7 +179,8 @@ impl Writes {
         }
     }
 
-    /// Sends all unfinished writes again if the oldest one has waited for too long.
+    /// Sends all unfinished writes again if the oldest one has waited for too long. `is_reliable` means that each loss would be reported,
+    /// so the timeout is much longer.
     pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
         let delay = self
             .get(self.oldest)

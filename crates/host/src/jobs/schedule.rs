@@ -39,6 +39,7 @@ impl<T> JobSchedule<T> {
         self.ready.len().min(self.sizes.0)
     }
 
+    /// Returns the usual number of threads plus one for each long job, up to the limit.
     pub(crate) fn wanted_threads(&self) -> usize {
         (self.sizes.0 + self.by_age[2]).min(self.sizes.1)
     }
@@ -59,13 +60,15 @@ impl<T> JobSchedule<T> {
         }
     }
 
-    /// Holds back the later jobs of a queue until [`release`](Self::release). Returns false if other jobs come first.
+    /// Reserves an idle queue, so that the caller can run a job itself. Later jobs of the queue wait until `release`. Returns false if
+    /// the queue is in use, or if other jobs wait for a thread.
     pub(crate) fn claim(&mut self, queue: u64) -> bool {
         let is_free = self.ready.is_empty() && !self.later.contains_key(&queue);
         self.later.extend(is_free.then(|| (queue, VecDeque::new())));
         is_free
     }
 
+    /// Makes the next job of a queue ready, after the previous job or a `claim` has ended.
     pub(crate) fn release(&mut self, queue: u64) {
         match self.later.get_mut(&queue).and_then(VecDeque::pop_front) {
             Some(next) => self.ready.push_back((queue, next)),
@@ -79,7 +82,8 @@ impl<T> JobSchedule<T> {
         Some((RunningJob { queue, since }, job))
     }
 
-    /// After a panic, the queue stays closed, because later jobs rely on the results of earlier ones.
+    /// Records the end of a job, and lets its queue continue. After a panic, the queue stays blocked, because later jobs rely on earlier
+    /// ones.
     pub(crate) fn end(&mut self, job: &RunningJob, has_panicked: bool) {
         self.by_age[(self.period - job.since).min(2) as usize] -= 1;
         if !has_panicked {

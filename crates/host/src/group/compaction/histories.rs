@@ -28,10 +28,12 @@ pub(super) struct Histories {
 }
 
 impl Compaction {
+    /// Returns whether the entries that no snapshot may replace yet exceed their limit, which is a multiple of `max_log_bytes`.
     pub(super) fn is_over_limit(&self) -> bool {
         self.histories.bytes > self.settings.max_log_bytes.saturating_mul(KEPT_LOGS)
     }
 
+    /// Returns the circumstances that can permit a snapshot to replace the entries of a group before its upgrade has ended.
     pub(super) fn leave_of(&self, group: &RunningGroup) -> Leave {
         let is_undone = group
             .service()
@@ -67,7 +69,8 @@ impl Compaction {
         kept_bytes / last.saturating_sub(start).max(1) * (last - node.commit_index().0)
     }
 
-    /// Finds the groups that keep their entries, among those that have old ones.
+    /// Finds the groups with old entries that no snapshot may replace yet, and sums their sizes. Such a group still saves its state
+    /// whenever these entries have grown by an eighth of the log limit, so that it can restart quickly.
     pub(super) fn review_histories(&mut self, groups: &GroupsView) {
         let (earlier, mut bytes) = (mem::take(&mut self.histories.keeping), 0);
         let demands = self.demands.iter().map(|(&id, it)| (id, it.kept_bytes));
@@ -89,6 +92,8 @@ impl Compaction {
         self.histories.bytes = bytes;
     }
 
+    /// Reports the fields that services have ignored or dropped during an upgrade. Requests a snapshot for each such group that needs
+    /// one, as soon as it may replace the entries.
     pub(super) fn tick_histories(&mut self, groups: &mut Groups) {
         for id in mem::take(&mut groups.with_losses) {
             let values = groups
@@ -144,6 +149,7 @@ impl Compaction {
 }
 
 impl Histories {
+    /// Logs and stores a notice about a lost field, once for each field. The flag in `field` is true if a newer program has written it.
     fn note(&mut self, id: GroupId, field: (String, bool), path: String) {
         if self.notices.len() < MAX_GROUP_PROBLEMS && !self.notices.contains_key(&field) {
             let notice = match field.1 {

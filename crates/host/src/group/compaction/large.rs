@@ -181,6 +181,8 @@ impl Compaction {
         );
     }
 
+    /// Adapts the log limit to the sizes of the snapshots, starts large saves that are due, and throttles the writers. During a large
+    /// save, it also sends the other replicas the number of bytes that this host accepts in a tick.
     pub(super) fn tick_large(
         &mut self,
         groups: &GroupsView,
@@ -210,7 +212,8 @@ impl Compaction {
         }
     }
 
-    /// The log can reach twice its limit, so it takes at most half of the space that the next snapshots leave.
+    /// Returns the size to which the log limit should grow for the current snapshots, or 0 for no growth. Also measures the free space
+    /// regularly. The log can reach twice its limit, so it takes at most half of the space that the next snapshots leave.
     fn wanted_limit(&mut self, now: Tick, storage: &Storage) -> u64 {
         let (large, settings) = (&mut self.large, &self.settings);
         let wanted = large.total_bytes.saturating_mul(LOG_GROWTH);
@@ -240,6 +243,8 @@ impl Compaction {
         )
     }
 
+    /// Starts the postponed saves of large states. The replicas of a group save one after another, in the order of their ids. A save
+    /// starts regardless if the disk is full, the log exceeds its limit by a quarter, or it has waited too long.
     pub(super) fn begin_turns(&mut self, groups: &GroupsView, storage: &Storage) {
         let now = groups.now();
         let is_urgent = storage.is_disk_full()
@@ -265,7 +270,8 @@ impl Compaction {
             .for_each(|it| self.want(it, SaveReason::Log));
     }
 
-    /// Divides the free part of the log among the ticks that a save may still take.
+    /// Throttles the writers while the log is above its limit, by dividing its free room among the ticks that a save may still take. Also
+    /// computes the rate that a majority accepts, for each group in which other hosts are saving.
     fn brake(&mut self, groups: &GroupsView, storage: &Storage) {
         let (large, now) = (&mut self.large, groups.now());
         let used = storage.appended_bytes() - large.appended_bytes;

@@ -30,7 +30,7 @@ pub(super) struct RoomWaiters {
 }
 
 impl RoomWaiters {
-    /// Records that a group has used up its room.
+    /// Queues a leader that has used up its room in the log and still has writes.
     pub(super) fn wait(&mut self, group: &mut RunningGroup) {
         self.probes.remove(&group.id());
         if group.is_leader() && group.raft.has_writes() && !mem::replace(&mut group.is_queued, true)
@@ -44,16 +44,18 @@ impl RoomWaiters {
     }
 
     fn note_wait(&mut self, now: Tick) {
-        self.waits = Some((self.waits.map_or(now, |it| it.0), now));
+        self.waits = Some((self.waits.map_or(now, |(first, _)| first), now));
     }
 
+    /// Returns whether writes have been waiting for room for more than an election timeout.
     pub(super) fn is_lacking(&self, now: Tick) -> bool {
-        self.waits.is_some_and(|it| now - it.0 > ELECTION_TICKS)
+        self.waits.is_some_and(|(first, _)| now - first > ELECTION_TICKS)
     }
 
+    /// Ends the period of shortage if no write has had to wait recently, and forgets the groups that no longer wait.
     pub(super) fn tick(&mut self, groups: &mut Groups) {
         self.waits
-            .take_if(|it| groups.now() - it.1 > ELECTION_TICKS / 2);
+            .take_if(|(_, last)| groups.now() - *last > ELECTION_TICKS / 2);
         self.probes.retain(|&id| groups.contains(id));
         self.queued.retain(|&id| {
             groups.get_mut(id).is_some_and(|group| {
@@ -80,7 +82,7 @@ impl Compaction {
         room.saturating_sub(charged)
     }
 
-    /// Like [`room_of`](Self::room_of), for a leader in this tick.
+    /// Like `room_of`, but also limited by the throttling for large saves and by the window of the disk. The catalog is exempt from both.
     fn paced_room_of(&self, id: GroupId, groups: &GroupsView, storage: &Storage) -> u64 {
         let window = if id == CATALOG {
             u64::MAX
@@ -96,7 +98,8 @@ impl Compaction {
         self.room.is_paused = is_paused;
     }
 
-    /// Returns the number of bytes that a leader may append. Probes end when its entries are close to twice the limit.
+    /// Returns the number of bytes that a leader may append now. After a failed save, this is at least 1, so that one command can remove
+    /// the cause. That exception ends near twice the limit of the log.
     pub(crate) fn room_to_append(
         &self,
         id: GroupId,

@@ -88,7 +88,7 @@ impl Saves {
         working.map(|it| *it.0)
     }
 
-    /// Returns those that have taken more than a tick, with their ticks.
+    /// Returns the groups whose saves have run for more than a tick and do not hang, each with the elapsed ticks.
     pub(super) fn lasting(&self, now: Tick) -> impl Iterator<Item = (GroupId, u64)> {
         let all = self
             .working(now)
@@ -104,7 +104,8 @@ impl Saves {
         hanging.map(|it| *it.0)
     }
 
-    /// Removes and returns the next group that may begin to save.
+    /// Removes and returns the next group that may begin to save. A further save begins only beside saves that have run for
+    /// `STUCK_TICKS`.
     fn next(&mut self, now: Tick) -> Option<GroupId> {
         let running = &self.running;
         let position = self
@@ -126,6 +127,7 @@ impl Saves {
     }
 }
 
+/// Records the metrics of a finished save, and logs it if it has stored a state. `saved` is `None` after a failure.
 fn report(save: Option<&Save>, saved: Option<&Saved>, groups: &Groups) {
     let outcome = if saved.is_some() { "ok" } else { "failed" };
     counter!("almadia_snapshots_saved", "outcome" => outcome).increment(1);
@@ -148,6 +150,7 @@ fn report(save: Option<&Save>, saved: Option<&Saved>, groups: &Groups) {
 }
 
 impl Compaction {
+    /// Updates for each running save whether it must pause for the writes of the log, and checks its progress.
     pub(super) fn tick_saves(&mut self, now: Tick, storage: &Storage) {
         for (&id, save) in &self.saves.running {
             let yields = self.yields(id, storage);
@@ -161,7 +164,7 @@ impl Compaction {
         }
     }
 
-    /// Returns the place for a job that clones a service.
+    /// Returns the queue for a job that clones a service: the dedicated thread if it is free, and otherwise any background thread.
     pub(super) fn queue_for_copy(&self) -> Queue {
         match self.trials.thread_since.is_some()
             || self
@@ -282,7 +285,8 @@ impl Compaction {
         }));
     }
 
-    /// Removes old entries from the log after the state of a group was saved.
+    /// Processes the end of a save. After a success, it removes the entries that the saved state replaces. After an error, it plans a
+    /// retry and admits one write, because a command can remove the cause.
     pub(super) fn saved(
         &mut self,
         key: ReplicaKey,

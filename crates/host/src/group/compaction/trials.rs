@@ -49,7 +49,7 @@ impl Trials {
         })
     }
 
-    /// Records the result of an encoding that has succeeded.
+    /// Records whether encoding and decoding has changed the state of a replica, after an encoding that has succeeded.
     pub(super) fn note(&mut self, key: ReplicaKey, flaw: Option<Flaw>, groups: &mut Groups) {
         let earlier = self.mismatches.remove(&key.group);
         if let Some(Flaw::Changes(mismatch)) = flaw {
@@ -60,6 +60,7 @@ impl Trials {
 }
 
 impl Compaction {
+    /// Starts a job that test-encodes the services that have applied commands, unless the pause after the last job still lasts.
     pub(super) fn tick_trials(&mut self, groups: &mut Groups) {
         let is_busy = std::mem::take(&mut groups.applied_entries) > BUSY_ENTRIES;
         if is_busy && self.trials.busy_ticks_left > 0 {
@@ -112,6 +113,8 @@ impl Compaction {
         }));
     }
 
+    /// Processes the results of trial encodings, and plans a pause in proportion to their duration `took`. `Ok(true)` means that the
+    /// state is too large for a trial in memory, so it gets a real snapshot.
     pub(super) fn tried(
         &mut self,
         results: Vec<TrialEncoding>,

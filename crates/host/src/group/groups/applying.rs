@@ -39,6 +39,7 @@ pub(crate) struct FinishedTask {
     pub(crate) has_split_changed: bool,
 }
 
+/// Creates the job that runs the queued tasks of a state machine. `is_retry` is true for another attempt after a failure.
 pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> TypedJob<GroupDone> {
     let applier = Arc::clone(applier);
     TypedJob::new(Queue::Apply(applier.key.group.0), move |worker| {
@@ -48,7 +49,8 @@ pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> TypedJob<Grou
 }
 
 impl Collected {
-    /// Passes tasks to the state machine of a group. Adds a job if it has to begin now.
+    /// Queues tasks for the state machine of a group, and adds a job for them. A follower on which no caller waits postpones that job to
+    /// batch more entries, unless it restores a snapshot or has fallen asleep.
     pub(super) fn hand_out(
         &mut self,
         group: &mut RunningGroup,
@@ -90,6 +92,7 @@ impl Groups {
         !self.collected.groups.is_empty() && self.collected.not_before <= Some(self.view.instant)
     }
 
+    /// Starts the jobs for all postponed tasks, at most once in each `APPLY_PERIOD`.
     pub(crate) fn start_collected(&mut self) {
         if self.has_due_tasks() {
             self.collected.not_before = Some(self.view.instant + APPLY_PERIOD);
@@ -155,6 +158,8 @@ impl Groups {
         None
     }
 
+    /// Passes the progress of a state machine to its Raft node, and returns the results of the writes of this host. Returns `None` if
+    /// this run of the group has ended or fails.
     fn applied(
         &mut self,
         key: ReplicaKey,

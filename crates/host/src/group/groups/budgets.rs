@@ -33,6 +33,7 @@ pub(super) struct Budgets {
     peers: Vec<NodeId>,
 }
 
+/// Returns the priority of the traffic of a group to a peer. A lagging follower that the quorum does not need comes last.
 fn priority(group: &RunningGroup, to: NodeId) -> Priority {
     let is_needed =
         !group.is_leader() || group.has_caught_up(to) || group.raft.needs_for_quorum(to);
@@ -55,7 +56,7 @@ impl Budgets {
         }
     }
 
-    /// Notes a message before the Raft node gets it.
+    /// Records a rejected `AppendEntries` before the Raft node gets the response, to detect a follower that keeps dropping entries.
     pub(super) fn note(&mut self, group: &RunningGroup, message: &Message) {
         let is_rejection = matches!(
             message.body,
@@ -86,7 +87,8 @@ impl Budgets {
         self.fetched.entry(id).or_default().push((to, bytes));
     }
 
-    /// Returns the bytes for a follower that has dropped its entries for some time: one entry, or none.
+    /// Returns the budget for a follower that has rejected entries for an election timeout without progress, or `None` for any other one.
+    /// The budget is 1 byte, which permits one entry, or 0 during the backoff. `is_futile` means that the disk of the follower is full.
     fn repetition(
         &self,
         group: &RunningGroup,
@@ -108,7 +110,8 @@ impl Budgets {
         Some((is_answered && self.now - rejections.last >= pause).into())
     }
 
-    /// Gives a leader its budgets, before its output is collected.
+    /// Sets the bytes that a leader may send to each peer, before its output is collected. Followers that are probed or keep rejecting
+    /// get at most one entry. All others get their share of the link, and are remembered for `line_up`.
     pub(super) fn grant(
         &mut self,
         group: &mut RunningGroup,
@@ -167,7 +170,7 @@ impl Budgets {
         self.peers = peers;
     }
 
-    /// Lets the same leader wait for a turn on each link for which it has further entries.
+    /// Queues the leader of the preceding `grant` on each link whose budget it has used up while it has further entries.
     pub(super) fn line_up(&self, group: &RunningGroup, transport: &mut Transport) {
         for &to in &self.peers {
             let waits = |it: &Progress| {

@@ -21,13 +21,14 @@ use crate::storage::{Storage, Written, read_version, write_diverged, write_versi
 use crate::transport::{Frame, Transport};
 use crate::tuning::{ELECTION_TICKS, MAX_NAMED};
 
+/// Returns the version above which this host lets no service rise: the lower one of the configured and the stored pin.
 pub(super) fn held_version(settings: &Settings, storage: &Storage) -> u32 {
     let stored = storage.about.held_version;
     settings.held_version.min(stored.unwrap_or(u32::MAX))
 }
 
 impl Groups {
-    /// Applies a change of the version that this host holds.
+    /// Applies a change of the pinned version, and wakes the services whose program is newer than their group.
     pub(crate) fn hold_version(&mut self, storage: &Storage) {
         self.view.held_version = held_version(&self.view.settings, storage);
         for group in self.view.running.values_mut() {
@@ -62,7 +63,7 @@ impl Groups {
         }
     }
 
-    /// Such services usually sleep, so they cannot report this themselves.
+    /// Finds the services whose replicated time is ahead of the clocks. They usually sleep, so they cannot report this themselves.
     fn find_times_ahead(&mut self) {
         self.ahead.clear();
         if self.clocks.lead_of(self.latest_time).is_none() {
@@ -91,7 +92,8 @@ impl Groups {
         own.into_iter().chain(self.ahead.iter().cloned())
     }
 
-    /// Passes on what the catalog knows about the kind of a placed service.
+    /// Passes the version of its kind from the catalog to a placed service, and wakes a leader for which this is new. Returns `None` if
+    /// the group does not run or has no checks.
     pub(crate) fn set_kind(&mut self, id: GroupId, kind: KindVersion) -> Option<()> {
         let group = current(&mut self.view.running, id, self.view.now)?;
         let is_news = group
@@ -136,6 +138,8 @@ impl Groups {
         checks.all(|it| it.inquire(members, &self.clocks, tick))
     }
 
+    /// Passes a message of the consistency checks, such as a digest report, to a group, and acts on the outcome. This can start a job
+    /// that compares results, or change when an idle group gets its next tick.
     pub(crate) fn receive_note(
         &mut self,
         (id, host): (GroupId, HostId),
@@ -178,7 +182,7 @@ impl Groups {
         }
     }
 
-    /// Lets a follower that has fallen asleep offer its new results to its leader.
+    /// Lets a follower that has fallen asleep send the digest of its new results to its leader. Returns `None` for any other replica.
     pub(super) fn offer_results(&mut self, id: GroupId, transport: &mut Transport) -> Option<()> {
         let group = self.view.running.get_mut(&id);
         let group = group.filter(|it| it.is_checking && it.is_at_rest())?;
@@ -188,7 +192,8 @@ impl Groups {
         Some(())
     }
 
-    /// Processes what a state machine reports after a task.
+    /// Passes what a state machine reports after a task to the consistency checks: results, lost fields, its version and its next timer.
+    /// Pauses the replica if it has met data that its program does not know. The result only serves early returns.
     pub(super) fn take_findings(
         &mut self,
         key: ReplicaKey,
@@ -243,7 +248,8 @@ impl Groups {
         self.read_for_comparison((key, last), findings.copy?, findings.is_chosen)
     }
 
-    /// Begins the job that reads the copy of the state at the index `last`.
+    /// Starts the job that encodes or hashes a copy of the state at the index `last`, for `verify`. `is_chosen` means that the state
+    /// machine has supplied its own data, whose checksum only the caller compares.
     fn read_for_comparison(
         &mut self,
         (key, last): (ReplicaKey, u64),
@@ -296,7 +302,8 @@ impl Groups {
         Some(())
     }
 
-    /// Sends the notes of a group, answers the calls of `verify` that are complete, and stops the group if it has diverged.
+    /// Sends the pending messages of the consistency checks, and answers the calls of `verify` that are complete. If the replica differs
+    /// from a majority, this reports it or pauses it, as configured. Returns `Some` only for such a new problem.
     pub(super) fn conclude(
         &mut self,
         id: GroupId,

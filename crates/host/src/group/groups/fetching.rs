@@ -26,7 +26,7 @@ pub(super) struct Fetching {
 }
 
 impl Fetching {
-    /// Takes the requests of a group whose output was just collected.
+    /// Queues the log reads that the Raft node of a group has requested. Entries for a peer reserve their size in the budget of its link.
     pub(super) fn collect(
         &mut self,
         group: &RunningGroup,
@@ -64,6 +64,8 @@ impl Fetching {
 }
 
 impl Groups {
+    /// Passes the result of a log read to its Raft node, and starts the next job if this was the last result. A temporary error is
+    /// retried later. A permanent one stops the group, unless the entries were compacted meanwhile.
     pub(super) fn fetched(
         &mut self,
         (key, request): (ReplicaKey, EntriesRequest),

@@ -86,7 +86,8 @@ fn receiver_of_writes(group: &RunningGroup) -> Option<NodeId> {
         .filter(|_| group.raft.has_unsent_writes())
 }
 
-/// Sends what the other replicas have to know before the next messages, and ends a lease that they do not support.
+/// Runs before the output of a group is collected. Announces that this replica is awake, and reports a new backlog to the leader. Also
+/// ends the lease if the settings of a peer make leases unsafe.
 fn prepare(group: &mut RunningGroup, hosts: &Liveness, transport: &mut Transport) {
     let id = group.id();
     if id != FIRST_GROUP {
@@ -159,7 +160,7 @@ impl Groups {
         }
     }
 
-    /// A replica that cannot store a snapshot makes no progress, like one without room for entries.
+    /// Records that this host could not store an incoming snapshot. The replica then counts as making no progress, as with a full log.
     pub(crate) fn snapshot_refused(&mut self, id: GroupId, storage: &mut Storage) {
         storage.review_space();
         if let Some(group) = self.touch(id) {
@@ -167,6 +168,8 @@ impl Groups {
         }
     }
 
+    /// Reports the end of a snapshot transfer to the Raft node. A lost file is marked for replacement, and a failed stream falls back to
+    /// a file.
     pub(crate) fn snapshot_sent(&mut self, Transferred { key, to, result }: Transferred) {
         let (journal, about) = (&self.settings.journal, |it: LogLine| {
             it.group(key.group).peer(to)
@@ -196,7 +199,8 @@ impl Groups {
         group.raft.snapshot_sent(to, status);
     }
 
-    /// Collects the output of a group. As a leader, it appends about `room` bytes of users' writes.
+    /// Collects the output of a group: adds its log writes to the batch, sends its messages, and passes committed entries to the state
+    /// machine. A leader appends about `room` bytes of users' writes. Returns `None` if the group does not run or has failed.
     pub(crate) fn work(
         &mut self,
         id: GroupId,

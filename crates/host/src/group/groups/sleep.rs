@@ -11,6 +11,8 @@ use crate::membership::{HostId, Liveness};
 use crate::transport::{Frame, Lull, Sign, Transport};
 
 impl Groups {
+    /// Processes a message of the sleep protocol: the leader falls asleep, another replica looks for a leader, or the sender does not
+    /// lead.
     pub(crate) fn receive_sign(
         &mut self,
         (id, from): (GroupId, HostId),
@@ -48,7 +50,8 @@ impl Groups {
         }
     }
 
-    /// Wakes the groups that cannot sleep without this host, or that have results to compare with it.
+    /// Wakes the sleeping groups that rely on a host, because messages from it may have been lost. `is_lost` means that the host is
+    /// silent. If it is not, groups with results to compare with it wake up too.
     pub(crate) fn doubt(&mut self, host: HostId, is_lost: bool) {
         for group in self.view.running.values_mut() {
             group.catch_up(self.view.now);

@@ -170,7 +170,7 @@ impl Groups {
         }
     }
 
-    /// The arguments count the callers that wait outside of the replicas.
+    /// Records the gauges of the groups. The arguments count the callers that wait outside of the replicas.
     pub(crate) fn record_metrics(&self, mut writes: usize, mut reads: usize) {
         let mut apply_lag = 0;
         for group in self.awake() {
@@ -184,12 +184,12 @@ impl Groups {
         gauge!("almadia_waiting_reads").set(reads as f64);
     }
 
-    /// Call this when a group may have changed its role or its followers.
+    /// Invalidates the cached metrics of the leaders. Call this when a group may have changed its role or its followers.
     pub(super) fn forget_leaders(&mut self, id: GroupId) {
         self.further_leaders.take_if(|_| id != FIRST_GROUP);
     }
 
-    /// Records the metrics for which sleeping groups count too.
+    /// Records the numbers of led and of leaderless groups, and the lag of each peer. Sleeping groups count too, so the sums are cached.
     pub(crate) fn record_leaders(&mut self) {
         let hosts = self.member_ids();
         let known = self

@@ -55,14 +55,14 @@ impl Groups {
         }
     }
 
-    /// Wakes a group in its turn.
+    /// Queues a group to be woken. Only a limited number of groups wake at a time.
     pub(crate) fn line_up(&mut self, id: GroupId) {
         if let Some(group) = self.view.running.get_mut(&id) {
             self.timetable.line_up(group, WakeReason::Host);
         }
     }
 
-    /// Moves a group that waits for its turn to the line of the callers. It may need its first election.
+    /// Moves a group that waits to be woken into the more urgent queue, because a caller needs it. It may need its first election.
     pub(crate) fn hurry(&mut self, id: GroupId) {
         let group = self.view.running.get_mut(&id);
         if let Some(group) = group.filter(|it| it.activity == Activity::InLine(WakeReason::Host)) {
@@ -70,6 +70,7 @@ impl Groups {
         }
     }
 
+    /// Queues all groups to be woken, after a change that concerns the whole host.
     pub(super) fn wake_all(&mut self) {
         for group in self.view.running.values_mut() {
             self.timetable.check_members(group);
@@ -96,6 +97,7 @@ impl Groups {
         self.timetable.turns.is_due(self.load())
     }
 
+    /// Wakes as many queued groups as the limit allows, and marks them so that their output is collected.
     pub(crate) fn begin_turns(&mut self) {
         let load = self.load();
         let Timetable { turns, awake, .. } = &mut self.timetable;
@@ -112,7 +114,8 @@ impl Groups {
         });
     }
 
-    /// Advances the clock, and returns the groups that get this tick. `may_lead` is false if this host should lead no group.
+    /// Advances the clock, and returns the groups that get this tick. Wakes all groups if the conditions of the host or the cluster have
+    /// changed. `may_lead` is false if this host should lead no group.
     pub(crate) fn begin_tick(
         &mut self,
         may_lead: bool,
@@ -159,7 +162,8 @@ impl Groups {
         due
     }
 
-    /// Passes `ticks` to a group. Call [`end_tick`](Self::end_tick) with the result.
+    /// Passes `ticks` to a group, runs its periodic work, and lets an idle leader fall asleep. Call `end_tick` with the result. Returns
+    /// `None` if the group skips this tick, has had it already, does not run, or has failed.
     pub(crate) fn tick(
         &mut self,
         id: GroupId,
@@ -237,13 +241,15 @@ impl Groups {
         ticked.has_work && is_resting
     }
 
-    /// Lets a group rest that [is done](RunningGroup::is_done), because it is in the cache of the processor now.
+    /// Lets a group that has finished its work go idle without waiting for its next tick, because it is in the cache of the processor
+    /// now.
     pub(super) fn rest_at_once(&mut self, id: GroupId, hosts: &Liveness) {
         self.timetable.served += 1;
         self.publish(id);
         self.plan_next_tick(id, hosts);
     }
 
+    /// Schedules the next tick of a group. Returns true if the group is idle, and so skips at least the following tick or sleeps.
     pub(super) fn plan_next_tick(&mut self, id: GroupId, hosts: &Liveness) -> bool {
         let group = self.view.running.get_mut(&id);
         group.is_some_and(|it| self.timetable.plan(it, hosts, self.view.now))

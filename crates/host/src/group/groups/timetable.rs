@@ -55,6 +55,7 @@ impl Timetable {
         TurnLoad { turns, awake }
     }
 
+    /// Wakes a group at once, and keeps it awake at least until its next tick.
     pub(super) fn wake(&mut self, group: &mut RunningGroup) {
         group.needs_tick = true;
         self.wake_for_work(group);
@@ -112,6 +113,8 @@ impl Timetable {
         }
     }
 
+    /// Records whether a group is *irregular*, and so must not sleep. A group on all hosts is irregular unless it has the settled members
+    /// of the cluster. A placed one is irregular while its members change, or if this host does not watch the keepalives of a voter.
     pub(super) fn check_members(&mut self, group: &RunningGroup) {
         let (raft, own) = (&group.raft, group.raft.node().membership());
         let is_watched = |&it: &NodeId| self.conditions.hosts.contains(&HostId::of_node(it));
@@ -134,18 +137,20 @@ impl Timetable {
         id != FIRST_GROUP && self.conditions.can_sleep && !self.irregular.contains(&id)
     }
 
+    /// Returns whether a group may omit its regular digest reports and its last heartbeat before sleep. All members must support this.
     pub(super) fn may_be_quiet(&self, id: GroupId) -> bool {
         id != FIRST_GROUP && self.conditions.can_be_quiet
     }
 
-    /// Lets the Raft node of a leader sleep, if nothing needs its ticks. Returns what its supporters have to learn.
+    /// Lets the Raft node of a leader sleep, if nothing needs its ticks. Returns the term and the last index to announce to its
+    /// followers.
     pub(super) fn try_sleep(&self, group: &mut RunningGroup, hosts: &Liveness) -> Option<Lull> {
         let id = group.id();
         (self.may_sleep(id) && !group.is_retaining()).then_some(())?;
         group.raft.sleep_as_leader(hosts, self.may_be_quiet(id))
     }
 
-    /// Wakes a group that has got work, and ends its turn when the work is done.
+    /// Runs after the output of a group was collected. Wakes the group if it has got work, and otherwise frees its turn for the next one.
     pub(super) fn review(&mut self, group: &mut RunningGroup, hosts: &Liveness, turns: usize) {
         let stays = match group.activity {
             Activity::Awake => true,
@@ -192,6 +197,7 @@ impl Timetable {
         true
     }
 
+    /// Returns whether this timetable contains the timer and the ticks that a group expects. This serves the check of the invariants.
     pub(super) fn is_planned(&self, group: &RunningGroup) -> bool {
         let planned = group
             .planned_timer

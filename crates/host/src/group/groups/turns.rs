@@ -35,6 +35,7 @@ pub(crate) struct TurnLoad {
 }
 
 impl TurnLoad {
+    /// Returns whether this number of groups exceeds about a quarter of the turns, from which the host counts as busy.
     pub(crate) const fn is_many(self, groups: usize) -> bool {
         groups > self.turns / 4 + 1
     }
@@ -94,6 +95,7 @@ impl Turns {
         }
     }
 
+    /// Ends the turns that have lasted for `TURN_TICKS`, so that a group that never finishes cannot block the others.
     pub(crate) fn tick(&mut self, tick: Tick) {
         for queue in &mut self.0 {
             queue.running.retain(|_, since| tick - *since < TURN_TICKS);

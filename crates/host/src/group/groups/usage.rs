@@ -42,6 +42,7 @@ pub(super) struct Usage {
 }
 
 impl Usage {
+    /// Adds applied entries or reads to the calls of a group in this period. The catalog is not ranked.
     pub(super) fn count(&mut self, group: &mut RunningGroup, calls: u64) {
         if calls > 0 && group.id() != CATALOG {
             self.called
@@ -52,7 +53,7 @@ impl Usage {
         }
     }
 
-    /// Call this after the output of a group was collected.
+    /// Counts the reads in the output of a group, and measures the commit latency of one sampled entry at a time.
     pub(super) fn note(&mut self, group: &mut RunningGroup, work: &Work, tick: Tick, now: Instant) {
         self.count(group, work.reads.len() as u64);
         let has_ended = |it: &mut CommitSample| {
@@ -83,7 +84,8 @@ impl Groups {
         &self.usage.busiest
     }
 
-    /// Ends the period if that is due.
+    /// Ranks the groups by their calls at the end of each period, and logs a group that gets most of them. Also ends a commit sample that
+    /// has taken too long.
     pub(crate) fn rank_busiest(&mut self) {
         let (usage, now) = (&mut self.usage, self.view.instant);
         usage.sample.take_if(|it| !self.view.contains(it.group));

@@ -149,6 +149,7 @@ impl Attempts {
         self.all.values().map(|it| &it.replica).chain(deferred)
     }
 
+    /// Answers a call of `close`, but only after the state machines of refused openings of this group are dropped.
     pub(super) fn answer_closer(&mut self, id: GroupId, caller: Waiter) {
         match self.refusing.get_mut(&id) {
             Some((_, callers)) => callers.push(caller),
@@ -156,6 +157,7 @@ impl Attempts {
         }
     }
 
+    /// Records that the state machine of a refused opening was dropped. After the last one, answers the waiting calls of `close`.
     pub(super) fn refused(&mut self, id: GroupId) {
         if let Some((unfinished, closers)) = self.refusing.get_mut(&id) {
             *unfinished -= 1;
@@ -196,6 +198,7 @@ impl LifeCycle {
         Arc::clone(&self.attempts.group_file)
     }
 
+    /// Collects everything that a job needs to open a group.
     fn opener(
         &self,
         key: ReplicaKey,
@@ -269,6 +272,8 @@ impl LifeCycle {
         self.run_openers(Queue::Background, vec![opener], now);
     }
 
+    /// Starts the first group with the result of its opening. After an error, the whole host stops, because all groups depend on this
+    /// one.
     pub(super) fn first_opened(
         &mut self,
         opened: OpenResult,
@@ -306,6 +311,8 @@ impl LifeCycle {
         }));
     }
 
+    /// Begins to open a group, or refuses the request. The request is deferred until the first group is open, and while this group is
+    /// closing or a cancelled attempt is ending.
     pub(crate) fn open(
         &mut self,
         request: OpenRequest,
@@ -395,6 +402,8 @@ impl LifeCycle {
         self.refuse(requests.map(OpenRequest::cancel).chain(attempt).collect());
     }
 
+    /// Registers an accepted request to open a group. If the group was open before in this process, a new start number is persisted
+    /// first.
     fn begin_attempt(&mut self, request: OpenRequest, groups: &GroupsView, storage: &mut Storage) {
         let id = request.group;
         let attempt = OpenAttempt {
@@ -414,7 +423,8 @@ impl LifeCycle {
         storage.store_about(Written::Start(id, storage.about.starts));
     }
 
-    /// Continues to open a group, as soon as the number of its start is durable.
+    /// Continues to open a group as soon as its start number is durable. Takes the initial voters from the log, or else asks the first
+    /// group for them. A placed replica already has them.
     pub(crate) fn find_voters(
         &mut self,
         id: GroupId,
@@ -440,7 +450,8 @@ impl LifeCycle {
         }
     }
 
-    /// Continues to open a group with its first voters. `None` if the first group has stopped.
+    /// Queues the job that opens a group with these initial voters, or refuses the opening. `voters` is `None` if the first group has
+    /// stopped, and empty if the group was deleted or belongs to the catalog.
     pub(crate) fn created(&mut self, id: GroupId, voters: Option<Bytes>, groups: &GroupsView) {
         let is_placed = self.belongs_to_catalog(id);
         let Some(attempt) = self.attempts.all.get_mut(&id) else {
@@ -473,6 +484,8 @@ impl LifeCycle {
         self.due.insert(id);
     }
 
+    /// Starts jobs for the attempts that are ready, up to a limit on their total weight. Groups without a stored state are cheap to open,
+    /// and share one job unless they are placed.
     pub(crate) fn start_openings(&mut self, now: Instant, storage: &Storage, random: &mut Random) {
         let mut light = Vec::new();
         while self.attempts.weight < self.settings.limits.openings && !self.is_suspended {
@@ -513,6 +526,8 @@ impl LifeCycle {
         }
     }
 
+    /// Starts a group that a job has opened, and sends its handle to the caller. Refuses the opening after an error, or if the group was
+    /// deleted or the host has failed meanwhile.
     pub(super) fn opened(
         &mut self,
         key: ReplicaKey,

@@ -52,6 +52,7 @@ impl LifeCycle {
         self.removals.deleted.contains(&id)
     }
 
+    /// Records that the cluster has deleted a group, and begins to remove its data from this host.
     pub(super) fn learn_deleted(&mut self, id: GroupId) {
         if self.removals.deleted.insert(id) {
             self.earlier.remove(&id);
@@ -83,6 +84,7 @@ impl LifeCycle {
         self.call_next_removal(now);
     }
 
+    /// Starts one job that deletes the snapshot files of the waiting groups, unless such a job runs. Groups with a transfer wait longer.
     pub(super) fn start_removals(&mut self, storage: &Storage, transport: &Transport) {
         if self.removals.waiting.is_empty() || self.removals.is_removing_files {
             return;
@@ -90,7 +92,7 @@ impl LifeCycle {
         // A snapshot that is arriving could get its name after the removal.
         let arriving: BTreeSet<u64> = transport.transfers().map(|it| it.group).collect();
         let waiting = self.removals.waiting.drain(..);
-        let (due, later): (Vec<_>, _) = waiting.partition(|it| !arriving.contains(&it.0.0));
+        let (due, later): (Vec<_>, _) = waiting.partition(|(id, _)| !arriving.contains(&id.0));
         self.removals.waiting = later;
         if due.is_empty() {
             return;
@@ -107,6 +109,8 @@ impl LifeCycle {
         }));
     }
 
+    /// Continues after the job that deletes snapshot files. A placed replica removes its own data next. For a deleted group, this answers
+    /// the callers, or retries after an error.
     pub(super) fn files_removed(
         &mut self,
         groups: Vec<(GroupId, Option<RemoveData>)>,
@@ -131,7 +135,8 @@ impl LifeCycle {
         self.call_next_removal(now);
     }
 
-    /// Calls one function of the user at a time. Those that take long do not count.
+    /// Starts the next function of the user that removes the data of a replica. These run one at a time, but a slow one lets the next
+    /// begin.
     pub(super) fn call_next_removal(&mut self, now: Tick) {
         let Removals {
             uncalled, calls, ..

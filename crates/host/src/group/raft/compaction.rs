@@ -145,8 +145,8 @@ impl<F: Files> Group<F> {
         self.retained_after = index;
     }
 
-    /// Until the next call, reads only the entries before the given index from the disk for each of these replicas. Returns whether
-    /// an earlier limit has ended.
+    /// Paces followers that catch up: until the next call, each listed one gets only the entries before its index from the disk. Returns
+    /// whether this has replaced earlier limits, so that there may be more to send.
     pub(crate) fn send_only_before(&mut self, ends: Box<[(NodeId, LogIndex)]>) -> bool {
         if ends == self.node.storage().ends {
             return false;

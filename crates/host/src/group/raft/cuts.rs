@@ -7,7 +7,8 @@ use crate::log::Files;
 use crate::membership::{HostId, Liveness};
 
 impl<F: Files> Group<F> {
-    /// Returns the number of the replicas that stay, and that `leader` could not reach.
+    /// Returns the number of replicas that `leader` could not reach because of partial partitions. Replicas that are leaving do not
+    /// count.
     pub(super) fn misses(&self, leader: NodeId, hosts: &Liveness) -> usize {
         if hosts.cuts().is_empty() {
             return 0;
@@ -19,6 +20,7 @@ impl<F: Files> Group<F> {
             .misses(HostId::of_node(leader), staying.map(HostId::of_node))
     }
 
+    /// Returns whether a replica belongs to the wanted members, and so is not about to be removed.
     fn stays(&self, id: NodeId) -> bool {
         match self.is_placed() {
             true => self.is_in_target(id),
@@ -39,14 +41,15 @@ impl<F: Files> Group<F> {
         let rated = voters
             .filter(is_able)
             .map(|it| (self.misses(it, hosts), it));
-        rated.filter(move |it| it.0 < own)
+        rated.filter(move |&(misses, _)| misses < own)
     }
 
+    /// Transfers leadership to the healthy voter that reaches the most replicas, if it reaches more than this leader.
     pub(super) fn avoid_cuts(&mut self, hosts: &Liveness) {
         self.review_wanted_leader(hosts);
         let best = self
             .better_leaders(hosts)
-            .filter(|it| self.can_lead(it.1))
+            .filter(|&(_, id)| self.can_lead(id))
             .min();
         if let Some((_, better)) = best {
             self.try_hand_over(better, "the peer reaches more replicas");

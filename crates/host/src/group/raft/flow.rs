@@ -32,7 +32,7 @@ impl<F: Files> Group<F> {
         self.writes.numbers()
     }
 
-    /// Returns whether this leader commits nothing until a lagging voter has caught up.
+    /// Returns whether `peer` is a voter, and the voters that answer and have caught up form no quorum. Its catch-up is then urgent.
     pub(crate) fn needs_for_quorum(&self, peer: NodeId) -> bool {
         let is_current = |id| {
             !self.peers.is_silent(id, self.now, MOMENT)
@@ -51,7 +51,8 @@ impl<F: Files> Group<F> {
         self.writes.has_unsent()
     }
 
-    /// Follows the changes of the log. A follower needs this too, because it gets the repetitions if it is elected.
+    /// Tracks which writes the new entries contain, so that a leader does not append their retries. A follower does this too, because it
+    /// gets the retries if it is elected.
     pub(super) fn note_unapplied(&mut self, ready: &Ready) {
         if ready.snapshot.is_some() {
             self.unapplied = Unapplied::Empty;
@@ -80,6 +81,8 @@ impl<F: Files> Group<F> {
         self.backlog_ticks = is_long.then(|| earlier.map_or(0, |it| it.saturating_add(1)));
     }
 
+    /// Returns whether this replica postpones its own election, because its state machine has a long backlog. It does so only for a
+    /// limited time without a leader, and never as the only voter.
     pub(super) fn lets_others_campaign(&self) -> bool {
         self.backlog_ticks
             .is_some_and(|it| u64::from(it) < RESTRAINT_TICKS)

@@ -28,6 +28,7 @@ impl<F: Files> Group<F> {
         self.try_hand_over(to, "a caller has requested it");
     }
 
+    /// Wakes the group, and transfers leadership to `to` if that would probably succeed at once. `reason` is for the log message.
     pub(super) fn try_hand_over(&mut self, to: NodeId, reason: &'static str) {
         self.wake();
         if self.can_pass_leadership(to) {
@@ -35,7 +36,7 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// A transfer that is under way already goes on.
+    /// Logs and requests a transfer of leadership. A refusal is ignored, and a transfer that is under way goes on.
     pub(super) fn hand_over(&mut self, to: NodeId, reason: &'static str) {
         self.log_hand_over(to, reason);
         drop(self.node.transfer_leader(to));
@@ -54,6 +55,7 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Advances the clock of the Raft node, and logs an election that its timeout starts.
     pub(super) fn tick_with_campaign(&mut self, ticks: u32) -> Result<(), Halted> {
         let (role, leader) = (self.node.role(), self.node.leader());
         self.node.tick_many(ticks)?;
@@ -133,7 +135,7 @@ impl<F: Files> Group<F> {
         drop(self.node.applied(index));
     }
 
-    /// Records that another replica would pass the leadership on.
+    /// Records for some ticks that another replica is unhealthy or stopping, and so must not be chosen as a successor.
     pub(crate) fn note_unfit(&mut self, replica: NodeId) {
         self.unfit_until.insert(replica, self.now + UNFIT_TICKS);
     }
@@ -152,6 +154,7 @@ impl<F: Files> Group<F> {
         !self.unfit_until.contains_key(&replica)
     }
 
+    /// Returns whether this replica should not lead: it is unhealthy or stopping, or its disk is full or hangs.
     pub(super) fn has_to_yield(&self) -> bool {
         self.declines_leadership() || self.is_disk_full || self.is_disk_hanging()
     }

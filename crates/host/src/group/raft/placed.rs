@@ -44,7 +44,7 @@ impl<F: Files> Group<F> {
         self.placed.is_some()
     }
 
-    /// Returns whether the goal is new.
+    /// Stores the replicas and the leader that the catalog wants for this group. Returns whether they have changed.
     pub(crate) fn set_goal(&mut self, target: Option<&Target>, leader: ReplicaId) -> bool {
         let placed = self.placed.get_or_insert_default();
         let is_new = (placed.target.as_deref(), placed.leader) != (target, leader);
@@ -70,6 +70,7 @@ impl<F: Files> Group<F> {
         self.placed.as_ref()?.directed.split
     }
 
+    /// Returns the unfinished split for which this group accepts no writes.
     pub(crate) fn frozen(&self) -> Option<Split> {
         self.placed.as_ref()?.directed.frozen()
     }
@@ -97,6 +98,7 @@ impl<F: Files> Group<F> {
             .unwrap_or(member)
     }
 
+    /// Returns whether the members are exactly the voters of a target, without learners or a joint configuration.
     fn has_only(&self, target: &Target) -> bool {
         let members = self.node.membership();
         let voters = members.incoming();
@@ -117,6 +119,7 @@ impl<F: Files> Group<F> {
             && !self.pipeline.has_snapshot()
     }
 
+    /// Returns whether no move is pending: the log contains the target from the catalog, and the members equal the target in the log.
     pub(super) fn is_in_place(&self, placed: &PlacedState) -> bool {
         placed.unassigned().is_none() && self.unreached(placed).is_none()
     }
@@ -127,7 +130,7 @@ impl<F: Files> Group<F> {
         target.filter(|it| !self.has_only(&it.0))
     }
 
-    /// Returns whether this replica leads, and has applied all directives in its log.
+    /// Returns whether this replica may act on the placement: it leads, and has applied an entry of its term and its last directive.
     fn may_direct(&self) -> bool {
         let (term, index) = (self.node.current_term(), self.applied);
         let is_applied = |it: &PlacedState| it.last_directive <= LogId { term, index };
@@ -152,12 +155,14 @@ impl<F: Files> Group<F> {
         self.placed.as_ref().is_some_and(|it| it.thaw.is_some())
     }
 
+    /// Tries once to append the pending command that completes a split and unfreezes the group.
     pub(super) fn append_thaw(&mut self) {
         if let Some(command) = self.placed.as_mut().and_then(|it| it.thaw.take()) {
             self.append_directive(&command);
         }
     }
 
+    /// Appends a command that concerns the placement, unless this replica does not lead or has not applied the previous one.
     fn append_directive(&mut self, command: &Bytes) {
         if self.may_direct() && self.stamping.append(&mut self.node, command) {
             self.placed.get_or_insert_default().last_directive = self.node.last_log();
@@ -174,6 +179,8 @@ impl<F: Files> Group<F> {
         target.is_none_or(|it| it.0.voters.contains(&ReplicaId::of(id)))
     }
 
+    /// Decides whether to postpone the transfer to the leader that the catalog wants. It waits while that host catches up, has a clearly
+    /// slower disk, or reaches fewer replicas than this one.
     pub(super) fn review_wanted_leader(&mut self, hosts: &Liveness) {
         let wanted = self.placed.as_ref().and_then(|it| it.leader.node());
         let waits = wanted.is_some_and(|it| {
@@ -186,6 +193,7 @@ impl<F: Files> Group<F> {
             .for_each(|it| it.leader_waits = waits);
     }
 
+    /// Returns the other voter that the catalog wants as the leader, unless the transfer is postponed.
     fn wanted_leader(&self) -> Option<NodeId> {
         let wanted = self
             .placed

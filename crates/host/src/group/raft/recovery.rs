@@ -60,7 +60,8 @@ impl<F: Files> Group<F> {
         self.halted()
     }
 
-    /// Returns whether a message must not reach the Raft node. An answer would tell a lost replica the new term.
+    /// Returns whether to drop a message because of a recovery: it has an earlier term, comes from a non-member without a term, or would
+    /// start an election too early. An answer would tell a lost replica the new term.
     pub(super) fn is_from_before_recovery(&self, message: &Message) -> bool {
         match (self.era(), message.term.0) {
             (0, _) => false,
@@ -80,6 +81,7 @@ impl<F: Files> Group<F> {
         self.node.tick_many(1)
     }
 
+    /// Replaces the members with those in the committed entry of a recovery. This replica may then start elections again.
     pub(super) fn apply_reset(&mut self, reset: &Reset, entry: LogId) -> Result<(), Halted> {
         for change in reset.changes(self.node.membership()) {
             if let Err(ChangeError::Halted(halted)) = self.node.apply_conf_change(&change) {

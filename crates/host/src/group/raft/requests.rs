@@ -35,6 +35,7 @@ impl Forwarded {
         self.commands.is_empty()
     }
 
+    /// Queues a forwarded write, unless a copy of it is queued already.
     fn push(&mut self, id: RequestId, command: Bytes) {
         let first = self.commands.front().map(|it| it.0);
         if first.is_none_or(|it| it != id && self.ids.insert(id)) {
@@ -76,7 +77,8 @@ impl Stamping {
         self.stamps.iter_mut().for_each(|it| it.carried = None);
     }
 
-    /// Appends a command. Returns false if the node refuses it.
+    /// Proposes a command, and returns false if the node refuses it. For a service, the pending timestamp goes into the context of the
+    /// next write.
     pub(super) fn append<F: Files>(
         &mut self,
         node: &mut RawNode<GroupStorage<F>>,
@@ -126,7 +128,7 @@ impl<F: Files> Group<F> {
         };
     }
 
-    /// Returns whether this leader has commands, or does not count the time of its term yet.
+    /// Returns whether the leader of a service needs a new timestamp: it has commands to append, or has had no stamp in this term.
     pub(crate) fn needs_stamp(&self) -> bool {
         let counted = || self.stamping.stamps.as_ref()?.counted.map(|it| it.0);
         self.has_writes()
@@ -282,6 +284,8 @@ impl<F: Files> Group<F> {
         self.forwarded.get_or_insert_default().push(id, entry);
     }
 
+    /// Appends the writes from other hosts while `room` lasts, and subtracts their bytes. Drops retries that are still unapplied in the
+    /// log.
     fn append_forwarded(&mut self, room: &mut u64) {
         while let Some(forwarded) = self.forwarded.as_mut().filter(|_| *room > 0) {
             let Some((id, command)) = forwarded.commands.front() else {
@@ -303,6 +307,8 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Appends the unsent writes of this host while `room` lasts, and subtracts their bytes. Without room, it still appends the requests
+    /// that are not users' writes, such as changes of the members.
     fn append_own(&mut self, room: &mut u64) {
         let node = &mut self.node;
         self.writes.send(|id, command| {

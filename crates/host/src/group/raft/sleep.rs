@@ -40,11 +40,12 @@ impl<F: Files> Group<F> {
         self.supporters.is_some()
     }
 
+    /// Returns the followers that sleep together with this leader. The list is empty on a follower, and while the node is awake.
     pub(crate) fn supporters(&self) -> &[NodeId] {
         self.supporters.as_deref().unwrap_or_default()
     }
 
-    /// Lets the Raft node get ticks again.
+    /// Lets the Raft node get ticks again. The followers that have slept with a leader have to answer again before they count as running.
     pub(super) fn end_sleep(&mut self) {
         if self.is_asleep() {
             self.peers.slept(self.now - self.slept_at);
@@ -65,18 +66,21 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Returns whether a single request has woken this leader, so that it may sleep again as soon as the request is done.
     pub(crate) const fn has_woken_briefly(&self) -> bool {
         self.is_brief
     }
 
-    /// Returns the state of this replica, if its whole log is committed and it has no work.
+    /// Returns the term and the last index of this replica, if its whole log is committed and it has no work. It can sleep at this
+    /// position.
     pub(crate) fn lull(&self) -> Option<Lull> {
         let (term, last) = (self.node.current_term(), self.node.last_log().index);
         (self.node.commit_index() == last && !self.is_busy()).then_some(Lull { term, last })
     }
 
-    /// Makes this node sleep if it leads, and needs no ticks. Returns what its [supporters](Self::supporters) have to learn after its
-    /// last heartbeats, which contain the commit index. If `is_lull_enough`, they take that index from the lull instead.
+    /// Makes this node sleep if it is an idle leader, and the followers that run have its whole log and form a quorum with it. Returns
+    /// the position to announce to them after the last heartbeats. If `is_lull_enough` and all followers sleep too, the announcement
+    /// replaces these heartbeats.
     pub(crate) fn sleep_as_leader(
         &mut self,
         hosts: &Liveness,
@@ -121,7 +125,8 @@ impl<F: Files> Group<F> {
         Some(lull)
     }
 
-    /// Returns the heartbeat for which a lull of the leader stands, if this follower has all its entries and has not committed them.
+    /// Builds the heartbeat that a leader has omitted when it announced its sleep, so that this follower commits the last entries.
+    /// Returns `None` unless `from` is the leader, and this follower has all its entries without having committed them.
     pub(crate) fn heartbeat_in(&self, from: NodeId, lull: Lull) -> Option<Message> {
         let (term, index) = (lull.term, lull.last);
         let has_all = self.node.last_log() == LogId { term, index };
@@ -153,6 +158,7 @@ impl<F: Files> Group<F> {
         (self.slept_at, self.is_brief) = (self.now, false);
     }
 
+    /// Keeps a leader with lease reads awake for some time after a read, because sleep would end its lease.
     pub(super) fn note_read(&mut self) {
         if self.node.config().lease_reads() {
             self.awake_until = self.now + LEASE_TICKS;
@@ -177,6 +183,7 @@ impl<F: Files> Group<F> {
         self.node.membership().has_quorum(is_there)
     }
 
+    /// Returns whether a message is a heartbeat response of this term from a follower that sleeps with this leader.
     fn is_late_answer(&self, message: &Message) -> bool {
         matches!(message.body, Body::HeartbeatResponse(_))
             && self.supporters().contains(&message.from)
@@ -193,7 +200,9 @@ impl<F: Files> Group<F> {
         is_mere_answer(message) && self.is_asleep()
     }
 
-    /// Notes a message before the Raft node gets it.
+    /// Updates the sleep state before the Raft node gets a message. Any message ends the sleep, except a late answer to the last
+    /// heartbeat. It also shows that another replica is awake, so this one stops asking. A message from a leader restarts the count of
+    /// silent ticks.
     pub(super) fn note_news(&mut self, message: &Message) {
         if !self.is_late_answer(message) {
             self.end_sleep();
@@ -206,7 +215,8 @@ impl<F: Files> Group<F> {
         self.news = News::Known;
     }
 
-    /// Makes a follower ask for news if it has heard no leader for some time. That leader may sleep.
+    /// Counts the ticks in which a follower has heard no leader, which may be asleep. The follower regularly asks its leader for a
+    /// heartbeat, and after a longer silence it asks all hosts.
     pub(super) fn note_silence(&mut self) {
         if self.node.role() != RoleKind::Follower || self.is_removed {
             self.unheard_ticks = 0;
@@ -220,7 +230,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns the replicas that have to learn now that this one is awake. A leader sends heartbeats instead.
+    /// Returns the replicas that must now get `Sign::Awake`, which asks for a heartbeat, and records the request as sent. These are the
+    /// leader, all voters if none is known, or all running hosts after a long silence. A leader sends heartbeats instead.
     pub(crate) fn take_askees(&mut self, hosts: &Liveness) -> Vec<NodeId> {
         let mut askees = match (self.news, self.node.leader()) {
             (News::Known | News::Asked, _) => return Vec::new(),
@@ -244,7 +255,8 @@ impl<F: Files> Group<F> {
             || leads && self.applied < self.node.last_log().index
     }
 
-    /// Notes that another replica is awake, and waits for a leader. Returns whether this replica has to act.
+    /// Answers a member that is awake and looks for a leader: a leader sends heartbeats, and a pre-candidate repeats its requests.
+    /// Returns whether this replica has done so, and has output.
     pub(crate) fn answer_awake(&mut self, from: NodeId) -> bool {
         match self.node.role() {
             _ if !self.node.membership().contains(from) => return false,
@@ -257,7 +269,8 @@ impl<F: Files> Group<F> {
         true
     }
 
-    /// Stops relying on the replica of another host, which may have ended. Returns whether this has woken the node.
+    /// Stops relying on the replica `host`, which may have ended. Wakes a sleeping follower of it, or a sleeping leader that has no
+    /// quorum without it. Returns whether the node has woken up.
     pub(crate) fn doubt(&mut self, host: NodeId) -> bool {
         let Some(supporters) = &mut self.supporters else {
             return false;
@@ -313,7 +326,8 @@ impl<F: Files> Group<F> {
         true
     }
 
-    /// Returns whether this is a pre-vote of a rival whose timeout has ended in the same moment. Granting it would split the votes.
+    /// Returns whether to ignore the pre-vote of a rival whose log is no newer, because this replica was chosen to replace a lost leader.
+    /// Granting it would split the votes. This happens only a limited number of times.
     pub(super) fn outranks(&mut self, message: &Message) -> bool {
         if self.node.role() != RoleKind::PreCandidate {
             self.precedence = 0;
@@ -324,7 +338,7 @@ impl<F: Files> Group<F> {
         outranks
     }
 
-    /// Replaces a leader whose whole host has been silent for an election timeout.
+    /// Replaces a leader whose whole host has been silent for an election timeout. Returns whether there was such a leader.
     pub(crate) fn replace_lost_leader(&mut self, hosts: &Liveness) -> bool {
         let lost = self.node.leader().filter(|&it| hosts.is_replica_lost(it));
         lost.is_some_and(|it| self.replace_leader(it, hosts))

@@ -27,6 +27,8 @@ pub(super) struct Stall {
 }
 
 impl<F: Files> Group<F> {
+    /// Makes an unhealthy leader step down if its commit index has not moved for `STALL_TICKS`, although the others have a healthy
+    /// majority. Afterwards, it forgets the stall when there is a new leader, or when the time without own elections is over.
     pub(super) fn watch_stall(&mut self, hosts: &Liveness) {
         let (now, committed) = (self.now, self.node.commit_index());
         if self.node.role() != RoleKind::Leader {
@@ -58,7 +60,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns whether this replica starts no election. After a stall, it would often win again with its longer log.
+    /// Returns whether this replica starts no election: it awaits a recovery, has a long backlog, or has just stepped down after a stall.
+    /// In the last case, it would often win again with its longer log.
     pub(super) fn abstains(&self) -> bool {
         self.is_held()
             || self.lets_others_campaign()

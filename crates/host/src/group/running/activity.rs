@@ -40,7 +40,7 @@ pub(crate) enum Rest {
 }
 
 impl RunningGroup {
-    /// Returns `None` if the group needs the next tick.
+    /// Returns for how long the group needs no tick, or `None` if it needs the next one.
     pub(crate) fn rest(&self, hosts: &Liveness) -> Option<Rest> {
         let checks = self.checks.as_deref().filter(|_| self.is_checking);
         let rest = match self.raft.is_asleep() {
@@ -52,6 +52,7 @@ impl RunningGroup {
         self.is_well().then_some(rest)
     }
 
+    /// Returns the number of ticks until the consistency checks of a sleeping group have work.
     fn until_checks(&self, checks: &Checks) -> u64 {
         let now = self.raft.current_tick();
         match checks.pause_end(now).filter(|_| !self.is_leader()) {
@@ -60,7 +61,7 @@ impl RunningGroup {
         }
     }
 
-    /// Returns whether the group waits for nothing but the short way to compare its results.
+    /// Returns whether the group is comparing its results by the single exchange of digests that follows falling asleep.
     pub(crate) fn is_settling(&self) -> bool {
         self.checks
             .as_ref()
@@ -135,8 +136,8 @@ impl RunningGroup {
         }
     }
 
-    /// Like [`fall_asleep`](Self::fall_asleep), while results wait for their comparison. A group that is used again and again keeps its
-    /// buffers until then.
+    /// Like `fall_asleep`, but keeps the state of the consistency checks. A group that is used again and again also keeps its buffers
+    /// until its results are compared.
     pub(crate) fn doze(&mut self) {
         (self.steady_until, self.ticked_with) = (Tick::START, self.last_entry().index);
         let (checks, now) = (self.checks.as_ref(), self.raft.current_tick());
@@ -161,7 +162,7 @@ impl RunningGroup {
         }
     }
 
-    /// Returns false if the group has had this tick of the engine.
+    /// Catches up with the skipped ticks, and begins this tick of the engine. Returns false if the group has had it already.
     pub(crate) fn begin_tick(&mut self, tick: Tick) -> bool {
         self.catch_up(tick.earlier_by(1));
         self.needs_tick = false;

@@ -107,6 +107,7 @@ impl RunningGroup {
             .map(|it| it.iter().copied().map(ReplicaId::of).collect())
     }
 
+    /// Returns the initial voters of the group.
     pub(crate) fn founders(&self) -> Vec<NodeId> {
         self.raft.node().storage().first_members().voters.clone()
     }

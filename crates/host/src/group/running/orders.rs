@@ -40,13 +40,14 @@ impl RunningGroup {
         self.raft.forward(commands);
     }
 
-    /// Makes sure that an entry with this id is applied, unless the period of this leader ends.
+    /// Queues the entry of a transaction on this leader. Unlike a forwarded write, it is dropped only if the leadership ends.
     pub(crate) fn log_transaction(&mut self, id: RequestId, entry: Bytes) {
         self.raft.log_transaction(id, entry);
     }
 
-    /// Releases the results of this replica, if it is among these origins. A host that writes no more would otherwise leave them in each
-    /// later transaction. Returns the hosts that the leader has to ask for the same, because they have routed their writes.
+    /// Lets the group drop stored results of writes, at most once in an election timeout. If this replica is among `origins`, it sends
+    /// the command for its own results, which would otherwise stay until its next write. A leader returns the hosts that it has to ask
+    /// for the same, because they have routed their writes.
     pub(crate) fn release_results(
         &mut self,
         origins: &[ReplicaId],

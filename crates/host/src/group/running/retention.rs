@@ -24,7 +24,8 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    /// Beyond this size of the kept entries, the writes are almost as fast as the link, and another snapshot is cheaper.
+    /// Returns the limit for the entries that are kept for this replica. Beyond it, the writes are almost as fast as the link, and
+    /// another snapshot is cheaper.
     const fn affordable_bytes(&self, max_log_bytes: u64) -> u64 {
         let of_log = max_log_bytes.saturating_mul(2);
         of_log.saturating_add(4 * self.size_bytes)
@@ -51,7 +52,8 @@ impl RunningGroup {
             .retain_after(self.retentions.values().map(|it| it.after).min());
     }
 
-    /// Records the state of a transfer. Returns whether it has made progress. A transfer that waits behind such a one does so too.
+    /// Records the state of a snapshot transfer, and returns whether it has made progress. One that has not begun yet counts as
+    /// progressing if `do_others_progress`, because it waits behind them.
     pub(crate) fn note_transfer(
         &mut self,
         transfer: &SnapshotTransfer,

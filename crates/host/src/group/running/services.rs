@@ -55,6 +55,7 @@ pub(super) struct Encoding {
 }
 
 impl RunningGroup {
+    /// Starts to watch the job that reads the state at `index` for `verify`, to notice if it hangs.
     pub(crate) fn begin_encoding(&mut self, index: u64, inspection: Arc<Inspection>) {
         let watchdog = Watchdog::new(inspection, self.raft.current_tick());
         self.encoding = Some(Box::new(Encoding { index, watchdog }));
@@ -64,6 +65,8 @@ impl RunningGroup {
         self.encoding.take_if(|it| it.index == index);
     }
 
+    /// Passes the checksum from a finished job to the checks. If another such job still runs, returns `Some`, and watches it unless a job
+    /// is watched already.
     pub(crate) fn end_checksum(&mut self, index: u64, checksum: Checksum) -> Option<()> {
         self.end_encoding(index);
         let members = self.raft.node().membership();
@@ -91,6 +94,7 @@ impl RunningGroup {
         }
     }
 
+    /// Returns which values the state of a service has lost during an upgrade, compared with its log.
     pub(crate) fn lacks(&self) -> Option<Lacks> {
         Some(self.service()?.losses()?.lacks())
     }
@@ -136,7 +140,8 @@ impl RunningGroup {
             .for_each(|it| it.hold_timers(is_inert));
     }
 
-    /// Gives a leader the stamp for its next writes, and the commands that are its own duty.
+    /// Prepares the leader of a service for its next writes: sets their timestamp, and proposes its own due command, such as that of a
+    /// timer. On a follower, it makes writes wait for a stamp in case the replica is elected.
     pub(crate) fn stamp(&mut self, settings: &Settings, clocks: &Clocks, now: Instant) {
         if self.is_service && !self.is_leader() {
             if self.raft.stop_stamping() {
@@ -188,6 +193,8 @@ impl RunningGroup {
         self.is_leader() && self.service().is_some_and(is_open)
     }
 
+    /// Advances the consistency checks, and records in `is_checking` whether they need further ticks. `may_be_quiet` permits them to omit
+    /// the regular digest reports.
     pub(crate) fn tick_checks(&mut self, clock: u64, may_be_quiet: bool, hosts: &Liveness) {
         if let Some(encoding) = &mut self.encoding {
             encoding.watchdog.look(self.raft.current_tick());
@@ -217,6 +224,7 @@ impl RunningGroup {
         }
     }
 
+    /// Passes the results or the state up to the index `last` to the consistency checks, for the comparison with other replicas.
     pub(crate) fn add_to_checks(&mut self, kind: CheckKind, items: Option<Items>, last: u64) {
         if let Some(checks) = &mut self.checks {
             self.is_checking |= items.as_ref().is_some_and(|it| !it.list.is_empty());
@@ -265,7 +273,8 @@ impl RunningGroup {
         self.keep_checksums();
     }
 
-    /// Other replicas can send their checksums before a call knows its index.
+    /// Makes the checks keep the checksums that waiting calls of `verify` can need. While a call does not know its index, they keep all,
+    /// because other replicas can send theirs earlier.
     fn keep_checksums(&mut self) {
         let first = self.verifying.iter().map(|it| it.index.unwrap_or(0)).min();
         self.checks
@@ -273,7 +282,8 @@ impl RunningGroup {
             .for_each(|it| it.keep_checksums(first));
     }
 
-    /// Returns `None` while the comparison at this index continues.
+    /// Returns the result of `verify` at this index, or `None` while the comparison continues. A replica that is paused or hangs does not
+    /// wait, and reports the missing replicas as unknown.
     fn verification(&self, index: u64) -> Option<Verification> {
         let node = self.raft.node();
         let at_once = (self.is_paused() || self.is_encoding_hanging()).then_some(Likeness::Unknown);
@@ -384,7 +394,8 @@ impl RunningGroup {
         }));
     }
 
-    /// Takes the results of the requests of duties and of `verify`.
+    /// Processes the results of the leader's own commands and of `verify`. The result of `verify` is the index at which the states are
+    /// compared.
     pub(crate) fn services_finished(&mut self, results: &[WriteResult]) {
         let result = |number| results.iter().find(|it| it.number == number);
         if let Some(duty) = &mut self.duty {

@@ -91,7 +91,8 @@ impl ScrubWalk {
         }
     }
 
-    /// Continues for about `max_bytes`.
+    /// Checks about `max_bytes` from the current position on. Stops early at the end of a pass, or at a read error that has to be
+    /// retried.
     pub(super) fn step(&mut self, max_bytes: u64) -> ScrubReport {
         let mut report = ScrubReport::default();
         while report.cost_bytes < max_bytes && matches!(report.stop, Stop::Limit) {
@@ -119,7 +120,7 @@ impl ScrubWalk {
         report
     }
 
-    /// Returns whether the file has ended.
+    /// Reads and checks the next part of the current file, and counts it in `read_bytes`. Returns whether the file has ended.
     fn read(&mut self, max_bytes: u64, read_bytes: &mut u64) -> io::Result<bool> {
         match &mut self.position {
             Position::End => self.writer.log().check_end_file().map(|()| true),
@@ -153,7 +154,8 @@ impl ScrubWalk {
         }
     }
 
-    /// Returns `None` if an error shows that the file is damaged. A bad sector causes the same error as a disk that fails for a while.
+    /// Decides whether to retry a failed read in the next job. Returns `None` if the file counts as damaged instead. A bad sector causes
+    /// the same error as a disk that fails for a while, so an attempt counts only if other files can be read.
     fn retry(&mut self, error: &io::Error) -> Option<Stop> {
         if is_permanent(error) || error.kind() == io::ErrorKind::UnexpectedEof {
             return None;
@@ -198,7 +200,7 @@ impl ScrubWalk {
         is_needed.then(|| (subject, describe(subject, error)))
     }
 
-    /// Moves to the next file. Returns false if that is the first one.
+    /// Moves to the next file. Returns false if the pass is complete, and the position is at the first file again.
     fn advance(&mut self) -> bool {
         let log_after = |id| {
             let check = self.writer.log().check_after(id);
