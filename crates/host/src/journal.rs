@@ -129,6 +129,7 @@ struct SharedJournal {
 pub(crate) struct Journal(Arc<SharedJournal>);
 
 impl Journal {
+    /// Locks the state, and marks it as used so that the next flush looks at it.
     fn state(&self) -> MutexGuard<'_, JournalState> {
         let state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
         self.0.is_used.store(true, Relaxed);
@@ -143,6 +144,7 @@ impl Journal {
         self.add(line, Some(details));
     }
 
+    /// Queues a line for the next flush. Lowers its level to `DEBUG` if too many similar lines were logged in this period.
     fn add(&self, mut line: LogLine, details: Option<&dyn fmt::Display>) {
         if line.level != Level::DEBUG && !self.admits(line) {
             line.level = Level::DEBUG;
@@ -157,7 +159,8 @@ impl Journal {
         }
     }
 
-    /// Counts a line. Returns false if the summary stands for it.
+    /// Counts a line for rate limiting. Returns false if too many similar ones were logged in this period, so that only the summary
+    /// counts it.
     pub(crate) fn admits(&self, line: LogLine) -> bool {
         let mut state = self.state();
         let tally = state.tallies.entry(line.topic()).or_insert(Tally {

@@ -170,7 +170,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes the cluster of this directory known, and returns its plan.
+    /// Passes the id of the stored cluster to the transport and the status. Returns the stored plan (the id and the first members), if
+    /// there is one.
     fn join(&mut self) -> Option<Plan> {
         let plan = self.storage.about.identity.plan.clone()?;
         self.transport.cluster = Some(plan.cluster);
@@ -178,6 +179,8 @@ impl Engine {
         Some(plan)
     }
 
+    /// Takes the next step of the bootstrap, if it still runs. Opens the first group once the cluster is agreed. Otherwise publishes why
+    /// this host waits.
     fn advance_bootstrap(&mut self) {
         let bootstrap = self.bootstrap.as_mut();
         match bootstrap.map(|it| it.advance(&mut self.storage, &self.transport)) {

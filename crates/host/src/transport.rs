@@ -128,6 +128,7 @@ enum TransferJobResult {
 
 type TransportJob = TypedJob<TransportResult>;
 
+/// Wraps work that can block as a background job. If it returns `None`, the transport gets no result.
 fn job(work: impl FnOnce() -> Option<TransferJobResult> + Send + 'static) -> TransportJob {
     TypedJob::background(|| work().map(TransportResult))
 }
@@ -302,6 +303,8 @@ impl Transport {
         self.known(ReplicaId::of(replica))
     }
 
+    /// Returns the host of a replica. An id that names a known peer as a whole stays unchanged, because older clusters can have larger
+    /// host ids.
     fn known(&self, replica: ReplicaId) -> HostId {
         known_host(replica, |it| self.peers.contains_key(it))
     }
@@ -311,7 +314,8 @@ impl Transport {
         self.send(self.host_of(to), frame);
     }
 
-    /// Queues a frame for a host. Leaves out what the host does not know.
+    /// Queues a frame for a host. Omits frames and flags that its release does not understand. Drops the frame if the path is blocked or
+    /// the queue is full.
     pub(crate) fn send(&mut self, to: HostId, mut frame: Frame) {
         let to = self.known(to.member());
         if to == self.identity().replica {
@@ -357,7 +361,8 @@ impl Transport {
         }
     }
 
-    /// Returns the size of the commands that can be sent to a host now. The loss of one would make this host repeat all.
+    /// Returns how many bytes of commands fit into the send queue for a host now. If one command were dropped, this host would have to
+    /// retry all.
     pub(crate) fn room(&mut self, to: HostId) -> u64 {
         let peer = self.peers.entry(self.known(to.member())).or_default();
         // The other half is for their encoding.
@@ -368,7 +373,8 @@ impl Transport {
         &mut self.peers.entry(to).or_default().lanes[kind as usize]
     }
 
-    /// Returns the content of [`Frame::Epoch`] for a host.
+    /// Returns the number for `Frame::Epoch`. It changes when this host restarts or drops frames for `to`, so that peer notices missed
+    /// frames.
     pub(crate) fn epoch(&self, to: HostId) -> u64 {
         let losses = self
             .peers
@@ -377,6 +383,8 @@ impl Transport {
         u64::from(self.start.count) << 32 | u64::from(losses)
     }
 
+    /// Records that frames for a peer were dropped, which changes its epoch. Reports the peer as unreachable at the first loss on the
+    /// data lane.
     fn lose(&mut self, to: HostId, kind: LaneKind) {
         self.peers.entry(to).or_default().has_lost = true;
         if !std::mem::replace(&mut self.lane(to, kind).is_lost, true) && kind == LaneKind::Data {
@@ -384,6 +392,7 @@ impl Transport {
         }
     }
 
+    /// Records that a lane works again after a loss, unless the path is blocked. For the data lane, reports the peer as reachable.
     fn regain(&mut self, to: HostId, kind: LaneKind) {
         if !self.is_blocked(to)
             && std::mem::take(&mut self.lane(to, kind).is_lost)
@@ -422,6 +431,8 @@ impl Transport {
         is_new
     }
 
+    /// Queues a snapshot for sending. Drops the unreported failure of an earlier transfer to this replica, which could be taken for its
+    /// result.
     fn offer(&mut self, offer: OutgoingSnapshot) {
         self.failed
             .retain(|(_, it)| (it.key, it.to) != (offer.key, offer.message.to));
@@ -451,6 +462,7 @@ impl Transport {
         self.connections.handle(event);
     }
 
+    /// Passes the result of a background job to the transfer that has started it.
     pub(crate) fn finished(&mut self, TransportResult(done): TransportResult) {
         match done {
             TransferJobResult::Read(piece) => self.sending.was_read(piece, &mut self.connections),
@@ -513,7 +525,8 @@ impl Transport {
         }
     }
 
-    /// Returns the next report.
+    /// Processes the events of the connections until one concerns the engine, and returns it. `accepts` decides whether an incoming
+    /// snapshot may begin.
     pub(crate) fn next_report(&mut self, accepts: Accepts<'_>) -> Option<TransportEvent> {
         loop {
             self.collect_outcomes();
@@ -530,6 +543,8 @@ impl Transport {
         }
     }
 
+    /// Turns the ended snapshot transfers into events for the engine. A failure to send is reported only after a backoff, which delays
+    /// the retry.
     fn collect_outcomes(&mut self) {
         let now = self.connections.now;
         while let Some(outcome) = self.sending.outcomes.pop() {
@@ -560,6 +575,7 @@ impl Transport {
         }
     }
 
+    /// Passes the new bytes of a link to the part that serves it. On an outgoing lane, the peer sends only acknowledgements.
     fn received(&mut self, link: Link, accepts: Accepts<'_>) {
         let connections = &mut self.connections;
         match self.roles.get(&link) {
@@ -578,6 +594,7 @@ impl Transport {
         }
     }
 
+    /// Continues the work that waits for room on a link, after the operating system has accepted some of its bytes.
     fn sent(&mut self, link: Link) {
         match self.roles.get_mut(&link) {
             Some(&mut Role::Lane(peer, kind)) => {
@@ -595,6 +612,7 @@ impl Transport {
         }
     }
 
+    /// Cleans up after a link that has closed or could not be opened, and reports the loss to the part that has used it.
     fn ended(&mut self, link: Link) {
         let now = self.connections.now;
         match self.roles.remove(&link) {
@@ -696,7 +714,8 @@ impl Transport {
         }
     }
 
-    /// See [`Sending::withdraw`].
+    /// Cancels the unstarted transfers of snapshots older than `before`, whose files will be removed. Returns each sender with its
+    /// receiver.
     pub(crate) fn withdraw_snapshots(
         &mut self,
         group: GroupId,

@@ -7,7 +7,8 @@ use crate::small::SortedMap;
 use crate::storage::{Storage, read_first_voters};
 use crate::transport::{Frame, Transport};
 
-/// Passes the request of a replica to the leader of each group that may lack it.
+/// Handles the request of a host to join: passes it to the leader of each group on all hosts that may lack its replica. Does not admit a
+/// host whose release lacks a feature that the cluster uses.
 pub(crate) fn asked(
     host: HostId,
     member: &Member,

@@ -28,6 +28,7 @@ impl Bootstrap {
         }
     }
 
+    /// Records the greeting from an address. If one host now appears at several addresses, these are resolved and asked again.
     pub(crate) fn greeted(&mut self, address: &str, greeting: Greeting, transport: &mut Transport) {
         let earlier = self.agreement.doubtful().clone();
         self.agreement.greeted(address, greeting);
@@ -40,7 +41,8 @@ impl Bootstrap {
         self.agreement.tick();
     }
 
-    /// Other hosts learn of a new identity only now, when it is durable.
+    /// Announces the new identity in the greeting of this host. Called when it is durable, because other hosts must not learn of it
+    /// earlier.
     pub(crate) fn stored(&mut self, storage: &Storage, transport: &mut Transport) {
         transport.greeting.identity = storage.about.identity.clone();
         self.is_storing = false;

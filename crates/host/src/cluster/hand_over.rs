@@ -16,6 +16,7 @@ pub(crate) struct HandOver {
 }
 
 impl HandOver {
+    /// Starts to transfer the leadership of all groups to other hosts. Without a caller, the host stops afterwards.
     pub(crate) fn begin(&mut self, caller: Option<Sender<()>>, groups: &mut Groups) {
         groups.leave();
         self.callers.push((caller, groups.now()));

@@ -48,6 +48,7 @@ impl Neighbors {
         }
     }
 
+    /// Returns whether a host is this one, or has sent a frame within `REACHABLE_TICKS`.
     pub(crate) fn is_reachable(&self, id: HostId) -> bool {
         id == self.me || self.hosts.was_host_heard(id, REACHABLE_TICKS)
     }
@@ -62,7 +63,8 @@ impl Neighbors {
         (was_unable || has_caught_up) && !life.is_disk_full && !life.is_unfit
     }
 
-    /// Returns whether the host has restarted or has lost frames since its last epoch.
+    /// Records the epoch of a peer, a number that changes when it restarts or loses frames for this host. Returns whether the epoch is
+    /// new.
     pub(crate) fn note_epoch(&mut self, host: HostId, epoch: u64) -> bool {
         self.epochs.insert(host, epoch) != Some(epoch)
     }
@@ -92,6 +94,8 @@ impl Neighbors {
         };
     }
 
+    /// Sends the greetings and the keepalives that are due, and persists what this host knows about the starts of its peers. `is_new`
+    /// means that this host belongs to no cluster yet.
     pub(crate) fn tick(
         &mut self,
         (is_new, has_placement): (bool, bool),
@@ -133,6 +137,7 @@ impl Neighbors {
         }
     }
 
+    /// Sends each other member the health of this host, its epoch and its clock, and the speed of its disk if that is to be announced.
     pub(crate) fn send_keepalives(
         &self,
         groups: &Groups,
@@ -156,7 +161,8 @@ impl Neighbors {
         }
     }
 
-    /// A host that has made no progress since this one has joined still answers its groups, but tells it nothing about its own health.
+    /// Marks a member as ineligible to lead if its frames arrive for a long time without a keepalive. A host that has made no progress
+    /// since this one has joined behaves so: it answers its groups, but reports nothing about its own health.
     fn expect_keepalives(&mut self, groups: &GroupsView) {
         let (earlier, now) = (mem::take(&mut self.unvouched), groups.now());
         for other in groups.member_ids() {
@@ -170,6 +176,7 @@ impl Neighbors {
         }
     }
 
+    /// Greets the configured addresses that belong to no member, to find out whether a host of another cluster runs there.
     fn greet_strangers(&mut self, groups: &GroupsView, transport: &mut Transport) {
         self.strangers
             .retain(|_, (_, since)| groups.now() - *since <= STRANGER_TICKS);
@@ -200,6 +207,8 @@ impl Neighbors {
         }
     }
 
+    /// Returns the problems with other hosts: hosts of another cluster, the isolation of this host from a quorum, and unreachable
+    /// members.
     pub(crate) fn problems(
         &self,
         groups: &GroupsView,

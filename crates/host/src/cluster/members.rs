@@ -35,7 +35,8 @@ pub(crate) trait PlacedGroups {
     /// Returns the number of groups that may need the member with this name, in any of its directories.
     fn replicas_of(&self, name: &str, members: &Members) -> usize;
 
-    /// Returns whether placement is ready for a change that all groups on all hosts have completed.
+    /// Returns whether placed groups no longer delay a membership change: the catalog knows the added host, and the removed one has no
+    /// replicas. Also true without a usable catalog. Called after the groups on all hosts have completed the change.
     fn is_ready_for(&self, change: &NamesChange, members: &Members) -> bool;
 }
 
@@ -59,7 +60,7 @@ pub(crate) enum OwnRequest {
 }
 
 impl OwnRequest {
-    /// Returns the number of the write.
+    /// Proposes this request as a command of the first group. Returns the number of the write, by which its result is recognized.
     fn send_to(&self, first: &mut RunningGroup) -> Option<WriteNumber> {
         match self {
             Self::Change(change, _) => first.propose(OwnCommand::Names(change)),
@@ -131,6 +132,8 @@ impl MemberChanges {
         }
     }
 
+    /// Queues a command for the first group. Remembers a creation among many requests, so that `send` later makes the replicas drop their
+    /// results.
     pub(crate) fn request(&mut self, request: OwnRequest) {
         if let (OwnRequest::Create(group), FEW_RESULTS..) = (&request, self.requests.len()) {
             self.one_of_many = Some(*group);
@@ -138,6 +141,7 @@ impl MemberChanges {
         self.requests.add(request);
     }
 
+    /// Queues a change for the first group, unless the same change still waits for its result.
     pub(crate) fn request_once(&mut self, change: ClusterChange) {
         if self.unfinished.insert(change.clone()) {
             self.request(OwnRequest::Cluster(change));
@@ -160,6 +164,8 @@ impl MemberChanges {
         are_known
     }
 
+    /// Begins a call that adds, removes or replaces a member. A change that seems impossible is checked again with a current list before
+    /// it is refused.
     pub(crate) fn change_names(
         &mut self,
         change: NamesChange,
@@ -177,6 +183,7 @@ impl MemberChanges {
         });
     }
 
+    /// Begins a call that makes a member a voter or a learner. Refuses it while some member may not know learners.
     pub(crate) fn change_role(
         &mut self,
         change: RoleChange,
@@ -195,6 +202,7 @@ impl MemberChanges {
         }
     }
 
+    /// Begins a call that sets the number of voters that the cluster maintains automatically. `None` turns this off.
     pub(crate) fn keep_voters(
         &mut self,
         count: Option<usize>,
@@ -211,6 +219,7 @@ impl MemberChanges {
         }
     }
 
+    /// Begins a call that deletes a group on all hosts. Refuses it while some member may not know this command.
     pub(crate) fn delete_group(
         &mut self,
         id: GroupId,

@@ -20,6 +20,8 @@ impl OldPromise {
         Self(longer.map(|it| now + Duration::from_millis(it)))
     }
 
+    /// Returns whether a message has to be dropped, because it belongs to an election while a lease from before the restart may still
+    /// last.
     pub(crate) const fn forbids(&self, message: &Message) -> bool {
         self.0.is_some()
             && matches!(
@@ -31,6 +33,7 @@ impl OldPromise {
             )
     }
 
+    /// Allows elections again when the old lease has expired, and only then persists the shorter lease time of this process.
     pub(crate) fn tick(&mut self, settings: &Settings, storage: &mut Storage, now: Instant) {
         if self.0.take_if(|it| *it <= now).is_some() {
             storage.about.lease_millis = settings.lease_millis();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use metrics::{Label, gauge};
+use metrics::{Gauge, Label, gauge};
 
 use super::health::Neighbors;
 use crate::group::GroupsView;
@@ -26,7 +26,7 @@ pub(crate) struct Reporter {
     peers: Vec<Label>,
 }
 
-/// A name must not begin a line of the log, or control a terminal.
+/// Formats a problem for the log. Replaces control characters, so that a name cannot begin a new line or control a terminal.
 fn one_line(problem: &Problem) -> String {
     let mut problem = problem.clone();
     if let Problem::NeedsUpgrade { reason, .. } = &mut problem {
@@ -42,6 +42,14 @@ fn is_same(first: &Problem, second: &Problem) -> bool {
     let is_log_full = matches!(first, Problem::LogFull { .. });
     mem::discriminant(first) == mem::discriminant(second)
         && (is_log_full || first == second || place(first) == place(second))
+}
+
+pub(crate) fn reachable_gauge(peer: &[Label]) -> Gauge {
+    gauge!("almadia_peer_reachable", peer.iter())
+}
+
+pub(crate) fn clock_offset_gauge(peer: &[Label]) -> Gauge {
+    gauge!("almadia_peer_clock_offset_seconds", peer.iter())
 }
 
 impl Reporter {
@@ -83,6 +91,7 @@ impl Reporter {
         Some(Problem::NotJoined { reason })
     }
 
+    /// Updates the shared part of all statuses: the members, the contact with each host, and whether the own disk hangs.
     pub(crate) fn publish_hosts(
         &self,
         neighbors: &Neighbors,
@@ -141,17 +150,14 @@ impl Reporter {
         }
     }
 
-    /// Clears the gauges of former members.
+    /// Remembers the labels of the current peers. Sets the gauges of former members to NaN, because a gauge cannot be removed.
     pub(crate) fn keep_peers(&mut self, peers: Vec<Label>) {
         let old = mem::replace(&mut self.peers, peers);
         for peer in old.into_iter().filter(|it| !self.peers.contains(it)) {
-            for name in [
-                "almadia_peer_reachable",
-                "almadia_peer_clock_offset_seconds",
-                "almadia_peer_queue_bytes",
-            ] {
-                gauge!(name, vec![peer.clone()]).set(f64::NAN);
-            }
+            let labels = [peer];
+            reachable_gauge(&labels).set(f64::NAN);
+            clock_offset_gauge(&labels).set(f64::NAN);
+            Transport::queue_gauge(&labels).set(f64::NAN);
         }
     }
 

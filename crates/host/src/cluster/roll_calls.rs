@@ -19,6 +19,10 @@ pub(crate) struct Ticket {
     pub(crate) number: u64,
 }
 
+/// Identifies a roll call on this host. It is never sent.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct CallNumber(u64);
+
 /// What has arrived for one question.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Response<P> {
@@ -29,7 +33,7 @@ pub(crate) struct Response<P> {
 
 /// One sending of a question. Each has its own ticket, so that the parts of two answers do not mix.
 struct SentRequest<P> {
-    call: u64,
+    call: CallNumber,
     position: usize,
     parts: Vec<P>,
 }
@@ -46,7 +50,7 @@ struct RollCall<Q, P, C> {
 /// The roll calls with questions `Q`, whose answers have parts `P`, for callers `C`.
 pub(crate) struct RollCalls<Q, P, C> {
     count: u64,
-    running: SortedMap<u64, RollCall<Q, P, C>>,
+    running: SortedMap<CallNumber, RollCall<Q, P, C>>,
     attempts: SortedMap<Ticket, SentRequest<P>>,
     unsent: VecDeque<(HostId, Ticket, Q)>,
     ended: VecDeque<(C, Vec<Response<P>>)>,
@@ -79,7 +83,7 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
         };
         let (responses, questions) = questions
             .into_iter()
-            .map(|it| (silence(it.0), it.1))
+            .map(|(host, question)| (silence(host), question))
             .unzip();
         let mut call = RollCall {
             caller,
@@ -90,12 +94,13 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
             ticks: 0,
         };
         self.count += 1;
-        let number = self.count;
+        let number = CallNumber(self.count);
         self.ask(number, &mut call);
         self.keep_or_end(number, call);
     }
 
-    fn ask(&mut self, number: u64, call: &mut RollCall<Q, P, C>) {
+    /// Queues the request for each host whose response is incomplete, with a new request id (`Ticket`).
+    fn ask(&mut self, number: CallNumber, call: &mut RollCall<Q, P, C>) {
         let all = call.responses.iter().enumerate();
         for (position, response) in all.filter(|it| !it.1.is_complete) {
             self.count += 1;
@@ -117,7 +122,8 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
         }
     }
 
-    fn keep_or_end(&mut self, number: u64, mut call: RollCall<Q, P, C>) {
+    /// Keeps a roll call running, unless all responses are complete or it has timed out. An ended one also returns its partial responses.
+    fn keep_or_end(&mut self, number: CallNumber, mut call: RollCall<Q, P, C>) {
         if call.ticks <= SURVEY_TICKS && call.responses.iter().any(|it| !it.is_complete) {
             self.running.insert(number, call);
             return;
@@ -162,7 +168,8 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
         }
     }
 
-    /// Lets the roll call with this open question end within half of an election timeout, because the other answers matter less.
+    /// Shortens the timeout of the roll call of `ticket` to at most half an election timeout from now, because its other answers matter
+    /// less. Returns `None` and does nothing if the request is no longer open, or if `applies` rejects it.
     pub(crate) fn hurry(&mut self, ticket: Ticket, applies: impl FnOnce(&Q) -> bool) -> Option<()> {
         let attempt = self.attempts.get(&ticket)?;
         let call = self.running.get_mut(&attempt.call)?;

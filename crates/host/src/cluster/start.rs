@@ -126,6 +126,7 @@ pub fn find_cluster(
     Ok(plans.find(is_known).map(|plan| plan.cluster.0))
 }
 
+/// Wraps a state machine as the replica of the first group of `cluster`. It also accepts the data of the `former_clusters`.
 pub(crate) fn first_replica<M: Machine>(
     machine: M,
     cluster: ClusterId,

@@ -15,7 +15,8 @@ use crate::status::published::Published;
 use crate::storage::{Storage, Written};
 use crate::transport::Transport;
 
-/// Returns the members for which the record waits.
+/// Returns the members that delay the end of the upgrade, because they are silent or do not allow the new formats. Empty after the
+/// upgrade.
 pub(crate) fn awaited(
     groups: &GroupsView,
     hosts: &Liveness,
@@ -37,7 +38,8 @@ pub(crate) fn awaited(
 pub(crate) struct UpgradeRecord(Option<Term>);
 
 impl UpgradeRecord {
-    /// Appends the record if it is due. That is also the case after a recovery has lost it.
+    /// Appends the entry that enables the new formats, if this host leads the first group and no member is awaited. It does so once in a
+    /// term, and again if an unsafe recovery has lost the entry.
     pub(crate) fn propose(
         &mut self,
         groups: &mut Groups,
@@ -76,6 +78,7 @@ pub(crate) fn follow(
         .store(formats.has(Features::BOUNDS), Relaxed);
 }
 
+/// Returns a problem if `compatible_with` names a release to which this host can no longer roll back, because newer formats are in use.
 pub(crate) fn problem(settings: &Settings, storage: &Storage) -> Option<Problem> {
     let release = settings.compatible_with.clone()?;
     (!settings.allowed_formats().has(storage.about.formats))

@@ -45,6 +45,7 @@ impl HostFence {
 }
 
 impl FenceStatus<'_> {
+    /// Returns whether this host knows an unsafe recovery that has fenced the other host.
     pub(crate) fn excludes(self, other: Self) -> bool {
         self.fence.is_some_and(|it| it.excludes(other))
     }

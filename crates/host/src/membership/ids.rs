@@ -95,6 +95,7 @@ impl ReplicaId {
         (self.0 >> HOST_BITS) as u16
     }
 
+    /// Returns whether this id names no real replica, but the router of a host as the origin of writes.
     pub(crate) const fn is_route(self) -> bool {
         self.incarnation() == ROUTE
     }

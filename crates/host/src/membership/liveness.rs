@@ -96,16 +96,18 @@ impl Liveness {
         };
     }
 
-    /// Returns whether the host has just caught up.
+    /// Records whether many replicas of a host still have to catch up. Returns whether the host has just caught up.
     pub(crate) fn set_behind(&mut self, host: HostId, is_behind: bool) -> bool {
         self.behind.extend(is_behind.then_some(host));
         !is_behind && self.behind.remove(&host)
     }
 
+    /// Returns whether the host of a replica has reported that many of its replicas still have to catch up.
     pub(crate) fn is_behind(&self, replica: NodeId) -> bool {
         self.behind.contains(&self.host_of(replica))
     }
 
+    /// Returns whether the host of a replica has a clearly slower disk than this one.
     pub(crate) fn is_slower(&self, replica: NodeId) -> bool {
         self.is_host_slower(self.host_of(replica))
     }
@@ -135,6 +137,7 @@ impl Liveness {
         &self.cuts
     }
 
+    /// Replaces the known partial partitions, and the hosts through which this one reaches those that it cannot reach directly.
     pub(crate) fn set_cuts(&mut self, cuts: Cuts, detours: SortedMap<HostId, HostId>) {
         (self.cuts, self.detours) = (cuts, detours);
     }
@@ -177,6 +180,7 @@ impl Liveness {
         self.known(ReplicaId::of(replica))
     }
 
+    /// Returns the host of a replica. An id that was heard as a whole stays unchanged, because older clusters can have larger host ids.
     fn known(&self, replica: ReplicaId) -> HostId {
         known_host(replica, |it| self.heard.contains_key(it))
     }

@@ -103,6 +103,7 @@ impl Members {
         self.is_complete_with(members, &BTreeSet::new())
     }
 
+    /// Returns whether the voters and the learners in `members` are exactly the wanted ones, outside a joint configuration.
     pub(crate) fn is_complete_with(
         &self,
         members: &ConfState,

@@ -72,16 +72,20 @@ pub(crate) struct Directed {
 }
 
 impl Directed {
+    /// Returns the split for which the group has stopped applying writes, if there is one.
     pub(crate) fn frozen(&self) -> Option<Split> {
         self.split.filter(|it| it.stage == SplitStage::Frozen)
     }
 
+    /// Returns whether `target` is newer than the recorded set of wanted voters, or none is recorded.
     pub(crate) fn is_older_than(&self, target: &Target) -> bool {
         self.target
             .as_ref()
             .is_none_or(|it| it.0.epoch < target.epoch)
     }
 
+    /// Applies the directive in the entry at `index`. Ignores duplicates and stale ones. While a split is frozen, no other split can
+    /// begin or be aborted.
     pub(crate) fn apply(&mut self, directive: Directive, index: u64) {
         let (child, stage) = match directive {
             Directive::Assign(target) => {

@@ -117,6 +117,8 @@ impl Roles {
         true
     }
 
+    /// Adds a member with a role, or changes its role. Returns false and changes nothing if a new member already votes, if another one
+    /// does not exist, or if no voter would remain.
     pub(crate) fn change_role(&mut self, members: &mut Members, change: RoleChange) -> bool {
         let (
             RoleChange {
@@ -140,7 +142,8 @@ impl Roles {
         is_possible
     }
 
-    /// Refuses an exchange that is outdated: it must not lead away from the wanted number of voters.
+    /// Promotes a learner, demotes a voter, or does both. Returns false and changes nothing if the exchange is stale: the roles have
+    /// changed, or it would lead away from the wanted number of voters.
     pub(crate) fn exchange(&mut self, members: &Members, exchange: Exchange) -> bool {
         let (Exchange { promoted, demoted }, staying) = (exchange, self.remaining(members).wanted);
         let voters = &staying - &self.learners;
@@ -159,6 +162,7 @@ impl Roles {
         is_possible
     }
 
+    /// Completes the removal of a drained member. Returns false and changes nothing unless `index` is the entry of its current removal.
     pub(crate) fn release(&mut self, members: &mut Members, name: &str, index: u64) -> bool {
         // The member may have been added again, and have received replicas.
         let is_current = self.draining.get(name) == Some(&index);

@@ -49,7 +49,8 @@ pub(crate) struct Mover<'a> {
 }
 
 impl Mover<'_> {
-    /// Returns `None` if there is nothing to do, or if the leader has to wait.
+    /// Returns the next membership change or leadership transfer towards the goal, or `None` if there is nothing to do now. The order is:
+    /// remove unwanted learners, add future voters as learners, promote them, remove surplus voters, add permanent learners.
     pub(crate) fn next_step(&self, goal: &Goal) -> Option<Step> {
         let learners = || self.members.learners().iter().copied();
         let add = |new: &[NodeId]| {
@@ -73,6 +74,7 @@ impl Mover<'_> {
         })
     }
 
+    /// Returns whether a replica is healthy and has caught up, so that it can become a voter or the leader.
     fn is_ready(&self, id: NodeId) -> bool {
         (self.works)(id) && (self.has_log)(id)
     }
@@ -87,6 +89,8 @@ impl Mover<'_> {
         unwanted.min_by_key(|&it| (successor(it).is_none(), (self.works)(it), it == self.leader))
     }
 
+    /// Returns the step that makes a learner a voter, in exchange for a leaving voter if there is one. A leaving leader first transfers
+    /// its leadership.
     fn promote(&self, learner: NodeId, goal: &Goal) -> Step {
         let promotion = MemberChange::AddVoter(learner);
         match self.leaving(goal, Some(learner)) {
@@ -123,6 +127,8 @@ impl Mover<'_> {
         }
     }
 
+    /// Returns a leadership transfer to a remaining voter that has caught up, if there is one. Prefers one that can lead, and then the
+    /// wanted leader.
     fn transfer(&self, goal: &Goal) -> Option<Step> {
         let voters = self.members.incoming().iter().copied();
         let ready = voters.filter(|&it| goal.voters.contains(&it) && self.is_ready(it));

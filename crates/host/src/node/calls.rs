@@ -26,6 +26,7 @@ const fn needs_cluster(request: &CallerRequest) -> bool {
 }
 
 impl Engine {
+    /// Passes the request of a handle to the part that serves it. Until the first group runs, most requests wait in `backlog`.
     pub(super) fn call(&mut self, request: CallerRequest) {
         if let Some(backlog) = self.backlog.as_mut().filter(|_| needs_cluster(&request)) {
             return backlog.push(request);
@@ -86,6 +87,7 @@ impl Engine {
         }
     }
 
+    /// Passes a write to admission control. Refuses a fenced write or a transaction while some member may not understand its entry.
     fn write(&mut self, to: Destination, command: Bytes, caller: Caller) {
         let is_known = match caller.guard.as_deref() {
             None => true,
@@ -101,6 +103,7 @@ impl Engine {
         self.admit(to, command, caller);
     }
 
+    /// Changes the metadata of this host, and writes it to the log. The caller gets its answer when the write is durable.
     fn store(&mut self, change: impl FnOnce(&mut About), caller: Sender<()>) {
         change(&mut self.storage.about);
         self.storage.store_about(Written::About);

@@ -13,6 +13,8 @@ use crate::transport::report_undecodable;
 use crate::tuning::PROBE_TICKS;
 
 impl Engine {
+    /// Serves a diagnostic request of an operator, such as whether a host can be stopped safely, or whether the replicas of a group
+    /// agree.
     pub(super) fn check_up(&mut self, request: CheckupRequest) {
         let (groups, storage, parts) = (&mut self.groups, &self.storage, &mut self.placement);
         let inspector = Inspector {
@@ -66,6 +68,8 @@ impl Engine {
         }
     }
 
+    /// Handles a message of another host about the health of the cluster: partial partitions, zones, stop checks or the lag of the
+    /// catalog.
     pub(super) fn receive_checkup(&mut self, from: HostId, content: &[u8]) {
         let (groups, hosts, part) = (&self.groups, &self.neighbors.hosts, &mut self.checkup);
         let (me, now, mut outbox) = (self.storage.me(), groups.now(), CheckupOutbox::new());
@@ -97,12 +101,15 @@ impl Engine {
         checkup::send(outbox, &mut self.transport);
     }
 
+    /// Answers a host that asks to join under an unwanted name with the names of the silent members, which it may be meant to replace.
     pub(super) fn advise(&mut self, host: HostId, member: &Member) {
         let advice = joining::advice(member, &self.groups, &self.neighbors.hosts, &self.transport);
         let message = host.non_zero().zip(advice);
         checkup::send(Vec::from_iter(message), &mut self.transport);
     }
 
+    /// Advances the running stop checks. Every `PROBE_TICKS`, also looks for partial partitions, a lagging catalog and a wrong number of
+    /// voters.
     pub(super) fn tick_checkup(&mut self) {
         let (groups, hosts, part) = (
             &mut self.groups,

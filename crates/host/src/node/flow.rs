@@ -70,6 +70,7 @@ impl Outlet<Destination, CallerWrite> for Destinations<'_> {
         to.group() == FIRST_GROUP
     }
 
+    /// Returns the leading host of a group, and the number of the oldest unfinished write to it. `None` if the group refuses writes.
     fn state(&self, to: Destination) -> Option<GroupState> {
         let Self(groups, parts) = self;
         match to {
@@ -94,6 +95,7 @@ impl Outlet<Destination, CallerWrite> for Destinations<'_> {
         }
     }
 
+    /// Passes an admitted write to the router or to the local replica. Returns the number that the next write will get.
     fn send(&mut self, to: Destination, CallerWrite { command, caller }: CallerWrite) -> u64 {
         let Self(groups, parts) = self;
         match to {
@@ -111,6 +113,7 @@ impl Outlet<Destination, CallerWrite> for Destinations<'_> {
 }
 
 impl Engine {
+    /// Passes a write to admission control, which sends it now, queues it, or sheds it.
     pub(super) fn admit(&mut self, to: Destination, command: Bytes, caller: Caller) {
         let (now, outlet) = (
             self.groups.instant,
@@ -121,6 +124,7 @@ impl Engine {
             .add(to, CallerWrite { command, caller }, outlet, now);
     }
 
+    /// Reports to admission control that writes to this group have completed, so that queued ones can follow.
     pub(super) fn writes_finished(&mut self, to: Destination) {
         self.checkup.sampler.last_write = Some((to.group(), self.groups.now()));
         let (now, outlet) = (
@@ -130,7 +134,8 @@ impl Engine {
         self.flow.admission.finished(to, outlet, now);
     }
 
-    /// Lets the next sender use the budget for which it has waited. Returns false if there is none.
+    /// Lets the next leader or route that waits for the send budget of a link send its data. Returns false if no waiting sender can go
+    /// on.
     pub(super) fn give_turn(&mut self) -> bool {
         let Some((host, sender)) = self.transport.begin_turn() else {
             return false;
@@ -153,6 +158,8 @@ impl Engine {
         true
     }
 
+    /// Estimates the latency of a write without load, from which admission control sizes its windows. Records which resources limit the
+    /// writes.
     pub(super) fn tick_flow(&mut self) {
         self.compare_disks();
         if self.groups.now() % ELECTION_TICKS == 0 {
@@ -198,6 +205,7 @@ impl Engine {
         flow.bottlenecks.tick(own.chain(leaders).chain(links));
     }
 
+    /// Logs the groups whose writes admission control has delayed or shed since the last call.
     fn log_delays(&mut self) {
         for it in self.flow.admission.take_delays(self.groups.instant) {
             let line = match it.shed_writes {
@@ -216,6 +224,8 @@ impl Engine {
         }
     }
 
+    /// Updates which peers sync clearly faster or slower than this host. A peer that is no longer slower is offered its leaderships
+    /// again.
     fn compare_disks(&mut self) {
         let (disks, hosts, own) = (
             &mut self.flow.disks,

@@ -11,6 +11,7 @@ use crate::storage::{Written, write_fence, write_outdated};
 use crate::transport::{Frame, Sign, TransportEvent};
 
 impl Engine {
+    /// Returns the next event of the transport. The reconciler decides meanwhile which incoming snapshots may begin.
     fn next_report(&mut self) -> Option<TransportEvent> {
         let (catalog, reconciler) = (&self.placement.catalog, &mut self.placement.reconciler);
         let (groups, storage) = (&self.groups, &self.storage);
@@ -18,6 +19,7 @@ impl Engine {
             .next_report(&mut |it| reconciler.accepts_snapshot(it, catalog, groups, storage))
     }
 
+    /// Passes all pending events of the transport to the parts that handle them.
     pub(super) fn take_reports(&mut self) {
         while let Some(report) = self.next_report() {
             let (groups, storage) = (&mut self.groups, &mut self.storage);
@@ -70,6 +72,7 @@ impl Engine {
         }
     }
 
+    /// Passes a frame of another host to the part that handles it. Any frame shows that its sender is alive.
     fn receive(&mut self, from: HostId, frame: Frame) {
         self.neighbors.hosts.note_heard(from);
         if let Frame::Epoch(epoch) | Frame::Sign(_, Sign::Sleep(epoch, _)) = frame {
@@ -141,7 +144,8 @@ impl Engine {
         }
     }
 
-    /// Stops relying on a host that has fallen silent, has come back, or may have missed frames.
+    /// Makes the routes and the sleeping groups check again what they assume about a host. Called when it has fallen silent, has come
+    /// back, or may have missed frames.
     pub(super) fn doubt(&mut self, host: HostId) {
         self.placement.router.doubt(host);
         let is_lost = self.neighbors.hosts.is_lost(host);

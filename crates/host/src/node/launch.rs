@@ -79,6 +79,7 @@ pub fn found<M: Machine>(
     launch(settings, directory, machine, now)
 }
 
+/// Wraps the state machine as the replica of the first group, and creates the engine for a prepared directory.
 fn launch<M: Machine>(
     settings: Settings,
     directory: HostDirectory,

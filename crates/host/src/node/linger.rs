@@ -16,6 +16,7 @@ pub(super) struct Linger {
 }
 
 impl Linger {
+    /// Records that this number of callers have got results, and so will probably write again. Opens a new window unless one is in use.
     pub(super) fn answered(&mut self, callers: usize, now: Instant) {
         if callers > 0 {
             if self.until < Some(now) || self.expected == 0 {
@@ -29,6 +30,7 @@ impl Linger {
         (self.expected, self.has_write) = (self.expected.saturating_sub(1), true);
     }
 
+    /// Returns whether all recently answered callers have written again.
     pub(super) const fn has_all(&self) -> bool {
         self.expected == 0
     }
@@ -37,6 +39,8 @@ impl Linger {
         self.has_write = false;
     }
 
+    /// Returns how long to delay the next round, so that more writes share its fsync. `None` unless a write waits and further ones are
+    /// expected.
     pub(super) fn pause(&self, now: Instant) -> Option<Duration> {
         (self.has_write && self.expected > 0 && Some(now) < self.until).then_some(LINGER_PAUSE)
     }

@@ -57,12 +57,14 @@ impl PlacementParts {
         }
     }
 
+    /// Returns whether another round is needed, because the router has work or this host has messages for itself.
     pub(super) fn has_work(&self) -> bool {
         self.catalog.is_enabled() && (self.router.has_work() || !self.loopback.is_empty())
     }
 }
 
-/// A lost member announces no features, so it is enough that all members once had this one.
+/// Returns whether the catalog may record sizes and loads for balancing, which every member must understand. A lost member announces no
+/// features, so it is enough that the catalog already uses them.
 fn may_weigh(catalog: &CatalogCopy, groups: &GroupsView, transport: &Transport) -> bool {
     catalog.catalog().uses_weights() || groups.all_members_have(Features::BALANCE, transport)
 }
@@ -117,6 +119,7 @@ impl Engine {
         self.placement.catalog.size_bytes()
     }
 
+    /// Serves a request of a handle about placed groups (shards) or their catalog.
     pub(super) fn place(&mut self, request: PlacementRequest) {
         let (now, groups, parts) = (self.groups.now(), &mut self.groups, &mut self.placement);
         let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);
@@ -187,6 +190,7 @@ impl Engine {
         }
     }
 
+    /// Begins a read of the replica of a placed group on this host, without routing it to another host.
     pub(super) fn read_local(&mut self, read: LocalRead) {
         let (parts, groups) = (&mut self.placement, &mut self.groups);
         // Only a fenced read counts as load. Other local reads would not move with the leader.
@@ -209,6 +213,8 @@ impl Engine {
         }
     }
 
+    /// Handles a message about the placed group `id`, such as routed calls, their results or a status survey. `from` can be this host
+    /// itself.
     fn relayed(&mut self, from: HostId, id: GroupId, relay: Relay) {
         let (parts, groups, hosts) = (&mut self.placement, &mut self.groups, &self.neighbors.hosts);
         let (reconciler, surveys) = (&parts.reconciler, &mut parts.surveys);
@@ -273,6 +279,8 @@ impl Engine {
         }
     }
 
+    /// Passes the changed records of the catalog to the parts that depend on them, and sends the queued messages. A message for an
+    /// unreachable host also goes through a third host, in case of a partial partition.
     pub(super) fn follow_up_placement(&mut self) {
         let placement = &mut self.placement;
         placement.router.deliver();
@@ -300,7 +308,8 @@ impl Engine {
         }
     }
 
-    /// The part of a round before the groups work.
+    /// Matches the local replicas to the catalog, sends routed calls, and delivers the messages of this host to itself. Runs in each
+    /// round before the groups work, so that they see the new requests.
     pub(super) fn placement_round(&mut self) {
         let parts = &mut self.placement;
         let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);

@@ -29,6 +29,7 @@ impl Polling {
         }
     }
 
+    /// Returns whether polling is enabled, and no backoff is in progress.
     fn is_possible(&self, now: Instant) -> bool {
         self.is_allowed && self.not_before <= Some(now)
     }
@@ -45,7 +46,8 @@ impl Polling {
         self.until = self.is_possible(now).then(|| now + time);
     }
 
-    /// Records that the engine runs again.
+    /// Ends the polling, because the engine runs again. If it runs much later than planned, other threads need the processor, so polling
+    /// backs off. The backoff grows fourfold if this happens again soon.
     pub(super) fn end(&mut self, now: Instant) {
         if let Some(end) = self
             .until
@@ -63,6 +65,8 @@ impl Polling {
         }
     }
 
+    /// Rates the wait that has just ended. A brief wait earns one credit for polling, and a longer one costs credit in proportion to its
+    /// length.
     pub(super) fn event_arrived(&mut self, now: Instant) {
         self.end(now);
         if let Some(since) = self.waits_since.take() {

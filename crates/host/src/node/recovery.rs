@@ -5,6 +5,7 @@ use crate::recovery::{Agent, Errand, LocalReplicas, RecoveryCall, describe_clust
 use crate::transport::Transport;
 
 impl Engine {
+    /// Passes the call of an operator for an unsafe recovery or a backup to the agent, which is the part that serves both.
     pub(super) fn recover(&mut self, call: RecoveryCall) {
         self.with_agent(|agent, host, transport| {
             agent.call(call, host.groups.now(), host.storage, transport)
@@ -12,7 +13,8 @@ impl Engine {
         self.take_reports();
     }
 
-    /// Passes an event to the agent, and carries out what follows from it.
+    /// Runs `event` on the agent, which serves unsafe recoveries and backups. Then carries out its pending requests, and sends its
+    /// replies. Also applies the pauses of writes and splits that a backup needs.
     pub(super) fn with_agent(
         &mut self,
         event: impl FnOnce(&mut Agent, &mut LocalReplicas<'_>, &mut Transport),

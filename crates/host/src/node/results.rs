@@ -18,6 +18,7 @@ use crate::storage::{Consequence, LogReport, Written};
 use crate::transport::{Frame, Sign};
 
 impl Engine {
+    /// Passes the result of a background job to the part that has started it.
     pub(super) fn done(&mut self, outcome: JobOutcome) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let parts = &mut self.placement;
@@ -44,6 +45,7 @@ impl Engine {
         }
     }
 
+    /// Handles the end of a job of the WAL: a write, a cleanup of old files, or a failure that stops all groups.
     fn log_done(&mut self, (report, took): (LogReport, Duration)) {
         let was_full = self.storage.is_disk_full();
         let consequence = self.storage.finished(report, took);
@@ -64,6 +66,7 @@ impl Engine {
         }
     }
 
+    /// Continues the work that has waited for one record of the WAL to become durable.
     fn written(&mut self, report: Written) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, life_cycle) = (&mut self.transport, &mut self.life_cycle);
@@ -99,6 +102,8 @@ impl Engine {
         }
     }
 
+    /// Handles the end of a job of a group, usually the application of entries. Passes the results of writes to the parts that wait for
+    /// them. The results of the first group and of the catalog also update what this host knows about the cluster.
     fn group_done(&mut self, done: GroupDone) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, placement) = (&mut self.transport, &mut self.placement);
@@ -173,7 +178,7 @@ impl Engine {
         }
     }
 
-    /// Passes on what the parts have left for each other, until nothing is left.
+    /// Handles the failures of groups and the events of their life cycle, until none is left. Then passes on the changes of the catalog.
     pub(super) fn follow_up(&mut self) {
         while !self.is_stopped {
             let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
@@ -197,6 +202,7 @@ impl Engine {
         }
     }
 
+    /// Informs the other parts that a group has opened, needs its first voters, has ended, or has lost its files.
     fn life_event(&mut self, event: LifeEvent) {
         let (parts, groups, storage) = (&mut self.placement, &self.groups, &mut self.storage);
         match event {
@@ -228,6 +234,7 @@ impl Engine {
         }
     }
 
+    /// Proposes the entry that enables the new storage formats, if this host leads the first group and all members allow them.
     pub(super) fn end_upgrade(&mut self) {
         self.upgrade.propose(
             &mut self.groups,
@@ -237,7 +244,9 @@ impl Engine {
         );
     }
 
-    /// This is never taken back. Otherwise a new member with unknown features, or a failure of the first group, would lift the limit.
+    /// Lets compaction move entries out of the shared WAL into separate ("kept") files, once no member can need a release without them.
+    /// This is never revoked. Otherwise a new member with unknown features, or a failure of the first group, would lift the size limit of
+    /// the WAL.
     pub(super) fn allow_kept_files(&mut self) {
         let (groups, transport) = (&self.groups, &self.transport);
         // After a recovery, and with placement, no host can go back. Lost members never announce their features.

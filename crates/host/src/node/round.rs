@@ -7,6 +7,8 @@ use crate::jobs::Jobs;
 use crate::log::GroupId;
 
 impl Engine {
+    /// Lets every group with pending work produce its output, and queues the resulting messages and jobs as effects. All groups share one
+    /// write of the WAL.
     pub(super) fn round(&mut self) {
         self.linger.round_begins();
         self.transport
@@ -40,7 +42,8 @@ impl Engine {
         self.write_journal();
     }
 
-    /// Collects the output of a group.
+    /// Processes the pending Raft output of one group: entries to persist, messages to send and entries to apply. Then informs the parts
+    /// that wait for its reads or for a change of its role.
     pub(super) fn work_of(&mut self, id: GroupId) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
@@ -60,7 +63,7 @@ impl Engine {
         }
     }
 
-    /// Returns whether the engine has nothing to do during a write of the log.
+    /// Returns whether the thread of the engine may write the WAL itself, because it would have nothing else to do meanwhile.
     fn can_wait_for_disk(&self) -> bool {
         let has_all = self.linger.has_all();
         let has_time = |it: &RunningGroup| it.has_time() || has_all && it.has_single_batch();
@@ -68,6 +71,8 @@ impl Engine {
         self.groups.only_busy().is_some_and(has_time) && !self.storage.snapshots.is_writing()
     }
 
+    /// Queues the network effects, and then the jobs of all parts. At most one job may run inline on the thread of the engine, and it
+    /// comes last.
     fn collect_effects(&mut self) {
         let is_inline = self.can_wait_for_disk() && self.storage.has_inline_write();
         let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use metrics::{Label, gauge};
+use metrics::Label;
 
 use super::Engine;
+use crate::cluster::report::{clock_offset_gauge, reachable_gauge};
 use crate::cluster::upgrade;
 use crate::group::RunningGroup;
 use crate::log::GroupId;
@@ -16,6 +17,7 @@ use crate::status::published::HostStatus;
 use crate::tuning::{ELECTION_TICKS, MAX_GROUP_PROBLEMS};
 
 impl Engine {
+    /// Publishes the members and their reachability, which the statuses of all groups share.
     pub(super) fn publish_hosts(&self) {
         self.reporter.publish_hosts(
             &self.neighbors,
@@ -25,6 +27,7 @@ impl Engine {
         );
     }
 
+    /// Returns the name of a placed group, from the catalog or else from its local replica.
     fn group_name(&self, id: GroupId) -> Option<String> {
         let record = self.placement.catalog.record(id);
         let mark = self.placement.reconciler.mark_of(id);
@@ -32,6 +35,7 @@ impl Engine {
         name.or(mark.map(|it| &it.name)).cloned()
     }
 
+    /// Passes the recorded log lines to `tracing`, with the names of their groups and hosts. A stopped engine also flushes the summaries.
     pub(super) fn write_journal(&self) {
         let now = Some(self.groups.instant).filter(|_| !self.is_stopped);
         let host_name = |id| self.reporter.published.hosts.lock().name(id);
@@ -40,7 +44,7 @@ impl Engine {
             .flush(now, &|id| self.group_name(id), &host_name);
     }
 
-    /// The labels are the names of the members, so a replaced host continues its series.
+    /// Updates the metrics of each other member. The labels are the names of the members, so a replaced host continues its series.
     fn record_peers(&mut self) {
         let (groups, me, mut peers) = (&self.groups, self.storage.me(), Vec::new());
         for id in groups.member_ids().into_iter().filter(|&it| it != me) {
@@ -49,16 +53,16 @@ impl Engine {
             };
             let labels = [Label::new("peer", Arc::<str>::from(name))];
             self.transport.record_metrics(id, &labels);
-            gauge!("almadia_peer_reachable", labels.iter())
-                .set(u8::from(self.neighbors.is_reachable(id)));
+            reachable_gauge(&labels).set(u8::from(self.neighbors.is_reachable(id)));
             if let Some(seconds) = groups.clocks.offset_seconds(id, groups.moment()) {
-                gauge!("almadia_peer_clock_offset_seconds", labels.iter()).set(seconds);
+                clock_offset_gauge(&labels).set(seconds);
             }
             peers.extend(labels);
         }
         self.reporter.keep_peers(peers);
     }
 
+    /// Collects the problems of all parts for the status, and adds the names of their groups and members.
     fn problems(&self) -> Vec<Problem> {
         let (placement, now) = (&self.placement, self.groups.now());
         let of_groups = (self.life_cycle.problems(now))
@@ -99,6 +103,7 @@ impl Engine {
         all
     }
 
+    /// Returns the notices that name the members that delay the end of an upgrade, and those whose settings prevent leases.
     fn notices_about_members(&self) -> impl Iterator<Item = Notice> {
         // After a start, the others need time to connect.
         let first = self.groups.first().filter(|it| it.is_current());
@@ -118,6 +123,7 @@ impl Engine {
         upgrade.into_iter().chain(leases)
     }
 
+    /// Builds the status of this host from all parts, publishes it for the handles, and updates the metrics.
     pub(super) fn publish_host(&mut self) {
         if self.groups.now() % (2 * ELECTION_TICKS) == 1 {
             self.record_peers();

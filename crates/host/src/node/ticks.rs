@@ -43,7 +43,7 @@ impl Engine {
         }
     }
 
-    /// Without this message, a frozen machine would look like a broken network.
+    /// Logs a warning if the tick comes very late. Without this message, a frozen machine would look like a broken network.
     fn note_pause(&self, now: Instant) {
         let late = now - self.clock.next;
         if late >= LOGGED_PAUSE && self.groups.now() > Tick::START {
@@ -56,6 +56,7 @@ impl Engine {
         }
     }
 
+    /// Runs the periodic work of all parts, and publishes the status. `ticks` is the number of ticks that have elapsed.
     fn tick(&mut self, ticks: u32) {
         let takes_part = |it: &RunningGroup| it.takes_part(it.replica());
         self.storage.tick(self.groups.all().any(takes_part));
@@ -99,6 +100,8 @@ impl Engine {
         }
     }
 
+    /// Decides whether this host is healthy enough to lead, and ticks the groups that are due. Then reacts to hosts that have fallen
+    /// silent or come back.
     fn tick_groups(&mut self, ticks: u32) {
         self.neighbors.hosts.tick();
         let first = self.groups.get(FIRST_GROUP);
@@ -124,6 +127,8 @@ impl Engine {
         }
     }
 
+    /// Ticks one group, and starts the snapshot or the sleep that it asks for. `knows_members` is false if this host no longer learns of
+    /// membership changes, and so must not lead.
     fn tick_group(&mut self, id: GroupId, ticks: u32, knows_members: bool) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
@@ -146,6 +151,7 @@ impl Engine {
         }
     }
 
+    /// Answers the calls whose membership changes have ended. Fails all groups if the configured name conflicts with the recorded one.
     fn tick_members(&mut self) {
         let (groups, catalog) = (&mut self.groups, &self.placement.catalog);
         let results = self.members.tick(groups, &self.life_cycle, catalog);

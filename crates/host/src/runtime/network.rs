@@ -59,6 +59,8 @@ fn report(events: &UnboundedSender<Event>, event: NetEvent) {
 }
 
 impl SocketTask {
+    /// Writes the queued bytes as far as the socket takes them, and reports those for which the engine has asked. Ready when all are
+    /// written, or on an error.
     fn poll_write(&mut self) -> Poll<io::Result<()>> {
         let Some(stream) = &mut self.stream else {
             return Poll::Pending;
@@ -158,6 +160,8 @@ impl Sockets {
         });
     }
 
+    /// Spawns the task that opens a connection with `open`, serves it, and reports its end. `caller` is the remote address of an incoming
+    /// one, for TLS errors.
     fn serve(
         &self,
         id: ConnectionId,

@@ -31,6 +31,7 @@ struct PoolState<T> {
 }
 
 impl<T> SharedPool<T> {
+    /// Runs jobs on the current thread, until the pool has too many threads, or is closed and has no ready job.
     fn serve(&self) {
         let mut state = self.state.lock();
         while state.threads <= state.schedule.wanted_threads() {
@@ -72,6 +73,7 @@ impl<T: Send + 'static> ThreadPool<T> {
         Ok(pool)
     }
 
+    /// Spawns threads until the pool has as many as its schedule wants.
     fn fill(&self, state: &mut PoolState<T>) -> io::Result<()> {
         while state.threads < state.schedule.wanted_threads() {
             let shared = Arc::clone(&self.0);
@@ -83,7 +85,8 @@ impl<T: Send + 'static> ThreadPool<T> {
         Ok(())
     }
 
-    /// Call this regularly. If the system refuses a further thread, the next call tries again.
+    /// Adds threads in place of those whose jobs take long, if other jobs wait. Call this regularly. If the system refuses a thread, the
+    /// next call tries again.
     pub(super) fn relieve(&self) {
         let mut state = self.0.state.lock();
         state.schedule.age();
@@ -92,7 +95,7 @@ impl<T: Send + 'static> ThreadPool<T> {
         }
     }
 
-    /// The job may wait for [`wake`](Self::wake). A woken thread often takes the processor, so add all jobs first.
+    /// Queues a job without waking a thread. Call `wake` after adding all jobs, because a woken thread often takes the processor.
     pub(super) fn add(&self, queue: u64, job: T) {
         self.0.state.lock().schedule.add(queue, job);
     }

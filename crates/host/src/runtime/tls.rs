@@ -153,7 +153,7 @@ impl Loaded {
 }
 
 impl Tls {
-    /// The certificate has to be valid for one of the `addresses`.
+    /// Loads the TLS files. `addresses` are those of this host, and later checks require the certificate to be valid for one of them.
     pub(crate) fn open(files: &TlsFiles, addresses: &[String]) -> Result<Self, TlsError> {
         let names = addresses.iter().filter_map(|it| server_name(it).ok());
         let loaded = Loaded::new(files, files.read()?, names.collect())?;
@@ -191,7 +191,7 @@ impl Tls {
         }
     }
 
-    /// If the files have changed and can be used, new connections use them.
+    /// Lets new connections use the files if they have changed and are usable. Does not replace a valid certificate with an invalid one.
     fn reload(&self, now: UnixTime) -> Result<(), TlsError> {
         let (content, old) = (self.files.read()?, Arc::clone(&self.current.lock()));
         if old.content != content {

@@ -36,7 +36,8 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    /// While `is_crowded`, the dead links of hosts that have restarted must make room for their new ones.
+    /// Acknowledges received bytes periodically, and closes the link if it is silent for too long. `is_crowded` means that the limit of
+    /// connections was hit. The timeout is then shorter, so that the dead links of restarted hosts make room.
     pub(super) fn tick(&mut self, link: Link, is_crowded: bool, connections: &mut Connections) {
         let now = connections.now;
         if self.confirms && self.has_news && now - self.confirmed >= CONFIRM_INTERVAL {
@@ -102,6 +103,8 @@ impl Transport {
         self.roles.insert(link, role);
     }
 
+    /// Decides the answer to a handshake. Checks the protocol version, the fences of recoveries, the cluster, and whether the caller runs
+    /// on an old copy of its directory. Records the start and the features of an admitted caller.
     fn answer(&mut self, hello: &Hello, features: Features) -> HelloAnswer {
         if hello.version != VERSION {
             return HelloAnswer::Refused(format!(
@@ -153,6 +156,7 @@ impl Transport {
         }
     }
 
+    /// Remembers a caller from another cluster, for the status and the bootstrap. The number of such addresses is limited.
     fn note_stranger(&mut self, hello: &Hello, cluster: ClusterId) {
         planted!(StrangersIgnored => return);
         let address = hello.address.as_deref().unwrap_or("an unknown address");
@@ -169,6 +173,7 @@ impl Transport {
         all.filter(move |it| Some(it.1) != own)
     }
 
+    /// Records the features and the settings of a caller. The features that it reports about third hosts only fill gaps.
     fn note_features(&mut self, hello: &Hello) {
         self.terms.note(hello);
         let count = self.features.len();
@@ -181,6 +186,8 @@ impl Transport {
         }
     }
 
+    /// Learns from a caller that asks for the greeting. During the bootstrap, it can be a host to greet in turn. Later, a greeting from
+    /// the same cluster is a request to become a member.
     fn was_greeted(&mut self, hello: &Hello) {
         let Some(address) = &hello.address else {
             return;
@@ -205,6 +212,7 @@ impl Transport {
         }
     }
 
+    /// Returns the refusal for a caller that wants to reach the host `to` of a cluster, or `None` if this is that host.
     fn refusal(&self, ClusterId(cluster): ClusterId, to: HostId) -> Option<HelloAnswer> {
         let Some(ClusterId(own)) = self.cluster else {
             return Some(HelloAnswer::Other);
@@ -217,6 +225,8 @@ impl Transport {
         (self.identity().replica != to).then_some(HelloAnswer::Other)
     }
 
+    /// Decodes the complete frames of an incoming link, and queues them for the engine. Closes the link on a malformed frame. Drops the
+    /// frames of a peer that this host cannot reach properly, so that the peer counts as silent.
     pub(super) fn receive_frames(&mut self, link: Link) {
         let now = self.connections.now;
         let is_blocked =

@@ -52,6 +52,8 @@ impl RequestStream {
         }
     }
 
+    /// Sends an empty frame as a keepalive while this host works on the reply. Closes the link after a timeout, or if it has been unused
+    /// for too long.
     pub(super) fn tick(&mut self, link: Link, connections: &mut Connections) {
         let silence = self
             .progressed
@@ -137,6 +139,7 @@ impl Transport {
             .push_back(TransportEvent::Replied(link, result));
     }
 
+    /// Reads the frames on the link of a request, at either end, and reports each request or reply. Empty frames are keepalives.
     pub(super) fn receive_exchange(&mut self, link: Link) {
         let now = self.connections.now;
         while let Some((buffer, role)) =

@@ -61,6 +61,8 @@ impl Comparing {
             .insert(link, (ComparisonStage::AwaitsReaches { from, to }, now));
     }
 
+    /// Reads the request, which says where each log of the caller ends, and starts to read the missing entries. Closes the link on any
+    /// further bytes.
     pub(super) fn received(&mut self, link: Link, connections: &mut Connections) {
         let (Some((stage, _)), Some(buffer)) =
             (self.links.get_mut(&link), connections.buffer(link))
@@ -85,6 +87,7 @@ impl Comparing {
         self.jobs.push(read_next(link, Box::new(frames)));
     }
 
+    /// Sends the message that a job has read, or an empty frame after the last one. Closes the link if the log cannot be read.
     pub(super) fn was_read(&mut self, compared: ComparisonStep, connections: &mut Connections) {
         let ComparisonStep(link, rest, next) = compared;
         let Some(state) = self.links.get_mut(&link) else {
@@ -106,6 +109,7 @@ impl Comparing {
         connections.send_watched(link, bytes.freeze());
     }
 
+    /// Reads the next message once the previous one is sent, or closes the link after the final frame.
     pub(super) fn sent(&mut self, link: Link, connections: &mut Connections) {
         let Some((stage, _)) = self.links.get_mut(&link) else {
             return;

@@ -110,6 +110,7 @@ impl Connections {
         }
     }
 
+    /// Scales a timeout up if the election timeout is long, which is a sign of distant hosts.
     pub(super) fn extended(&self, timeout: Duration) -> Duration {
         timeout.mul_f64(self.slowness.max(1.0))
     }
@@ -161,6 +162,7 @@ impl Connections {
         self.notices.push_back(LinkEvent::Ended(link));
     }
 
+    /// Starts a DNS lookup for an address that is unresolved or has failed, unless one runs or has just ended.
     fn look_up(&mut self, address: &str) {
         if self.names.doubt(address, self.now) {
             self.effects
@@ -214,6 +216,7 @@ impl Connections {
         self.queue(link, bytes, 0);
     }
 
+    /// Passes bytes to the network. Asks for a `NetEvent::Sent` once at least `receipt_bytes` were queued since the last such request.
     fn queue(&mut self, link: Link, bytes: Bytes, receipt_bytes: u64) {
         let Some(connection) = self.all.get_mut(&link) else {
             return;
@@ -239,6 +242,7 @@ impl Connections {
         self.all.get_mut(&link).map(|it| &mut it.buffer)
     }
 
+    /// Pauses or resumes reading from a link, for backpressure.
     pub(super) fn set_reading(&mut self, link: Link, is_reading: bool) {
         if let Some(id) = self.all.get(&link).map(|it| it.id(link)) {
             self.effects.push_back(NetEffect::Read(id, is_reading));
@@ -261,6 +265,7 @@ impl Connections {
         Some(connection)
     }
 
+    /// Advances the clock, moves the links whose handshakes have timed out to their next addresses, and forgets old problems.
     pub(super) fn tick(&mut self, elapsed: Duration) {
         self.now += elapsed;
         let now = self.now;
@@ -325,6 +330,8 @@ impl Connections {
         (connection.attempt == id.attempt).then_some(connection)
     }
 
+    /// Handles the end of a connection, and records a TLS error as a problem. Before the end of the handshake, the link tries its next
+    /// address.
     fn closed(&mut self, id: ConnectionId, tls_error: Option<String>) {
         let Some(connection) = self.current(id) else {
             return;
@@ -348,6 +355,7 @@ impl Connections {
         }
     }
 
+    /// Records the result of a DNS lookup. The links that wait for it connect, or try their next addresses after an error.
     fn resolved(&mut self, address: &str, sockets: Result<Vec<core::net::SocketAddr>, String>) {
         self.names
             .resolved(address, sockets.as_deref().unwrap_or_default(), self.now);
@@ -375,6 +383,8 @@ impl Connections {
         }
     }
 
+    /// Decodes the first frame of a link once it is complete: the `Hello` of a caller, or the answer to the own one. The link is then
+    /// open.
     fn shake_hands(&mut self, link: Link) {
         let Some(connection) = self.all.get_mut(&link) else {
             return;

@@ -85,6 +85,8 @@ impl Transport {
         addresses.into_iter().for_each(|address| self.call(address));
     }
 
+    /// Handles the answer to the handshake of a link that this host has dialed. After a welcome, the link begins its work, and the
+    /// address is remembered. If another host answers or refuses, the link tries its next address.
     pub(super) fn answered(&mut self, link: Link, address: String, answer: HelloAnswer) {
         let features = match answer {
             HelloAnswer::Welcome => Features::NONE,

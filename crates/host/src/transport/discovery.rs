@@ -38,6 +38,7 @@ impl Discovery {
         discovery
     }
 
+    /// Advances the clock, and dials each address that is due for another request.
     pub(crate) fn tick(&mut self, elapsed: Duration) {
         self.connections.tick(elapsed);
         let now = self.connections.now;
@@ -69,6 +70,7 @@ impl Discovery {
         self.take_notices();
     }
 
+    /// Records the greetings that have arrived, and schedules the next attempt for each link that has ended.
     fn take_notices(&mut self) {
         while let Some(notice) = self.connections.notices.pop_front() {
             match notice {

@@ -5,6 +5,7 @@ use super::{Role, Transport, TransportEvent};
 use crate::membership::{Features, FenceStatus, HostFence};
 
 impl Transport {
+    /// Returns the decision of the last unsafe recovery about which hosts remain in the cluster, if there was one.
     pub(crate) const fn fence(&self) -> Option<&HostFence> {
         self.fence.as_ref()
     }

@@ -37,6 +37,7 @@ impl LaneKind {
         }
     }
 
+    /// Returns the lane on which a frame travels.
     pub(super) fn of(frame: &Frame) -> Self {
         let Frame::Message(_, message) = frame else {
             return if is_bulk(frame) {
@@ -107,7 +108,7 @@ impl Lane {
         self.link.map_or(0, |link| connections.backlog(link))
     }
 
-    /// Returns the number of bytes from which on further frames with users' data are dropped.
+    /// Returns how many more bytes can be queued before frames with users' data are dropped.
     pub(super) fn room(&self, connections: &Connections) -> u64 {
         let limit = connections.limits.queued_bytes;
         limit.saturating_sub(self.queued_bytes(connections))
@@ -133,6 +134,7 @@ impl Lane {
         true
     }
 
+    /// Adds a mark, which asks the peer for a receipt. Flow control learns from it that the earlier bytes have arrived.
     pub(super) fn push_mark(&mut self) {
         Frame::Mark.encode(&mut self.pending);
     }
@@ -172,6 +174,7 @@ impl Lane {
         self.backoff = Duration::ZERO;
     }
 
+    /// Records that the peer has acknowledged bytes on this link.
     pub(super) fn confirmed(&mut self) {
         self.unconfirmed_since = None;
         self.since_padding = self.since_padding.map(|it| it.saturating_add(1));
@@ -185,7 +188,8 @@ impl Lane {
                 .is_some_and(|it| now - it > CONFIRM_TIMEOUT)
     }
 
-    /// Adds enough pings to fill a packet, once for each link.
+    /// Adds enough pings to fill a packet, once for each link. This tests whether large packets reach the peer, which fails with a wrong
+    /// MTU.
     pub(super) fn pad(&mut self, now: Duration) {
         if self.since_padding.is_none() {
             (self.since_padding, self.used) = (Some(0), now);
@@ -199,7 +203,8 @@ impl Lane {
         self.since_padding = None;
     }
 
-    /// Two confirmations can be for earlier bytes: one on its way, and one that was due.
+    /// Returns whether the padding has reached the peer. That takes three acknowledgements, because two can be for earlier bytes: one on
+    /// its way, and one that was due.
     pub(super) fn has_carried_padding(&self) -> bool {
         self.since_padding > Some(2)
     }

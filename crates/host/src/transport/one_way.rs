@@ -21,6 +21,8 @@ pub(super) struct OneWay {
 }
 
 impl Transport {
+    /// Marks each peer that has been heard for `ONE_WAY_TIME` while no connection to it opens, so that its frames are dropped. When this
+    /// ends, closes the links from that peer, so that it notices the loss. Runs in each tick.
     pub(super) fn review_one_way_peers(&mut self) {
         let (now, limit, mut ended) = (
             self.connections.now,

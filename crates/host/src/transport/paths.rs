@@ -41,6 +41,7 @@ impl Transport {
         }
     }
 
+    /// Returns whether a test has shown that large packets do not reach this peer.
     pub(super) fn is_blocked(&self, peer: HostId) -> bool {
         self.path_tests
             .get(&peer)
@@ -55,7 +56,8 @@ impl Transport {
         }
     }
 
-    /// Call this before the lane forgets the link that has ended.
+    /// Records whether a link has ended by stalling while the other lane is open, which hints at a wrong MTU. Call this before the lane
+    /// forgets the link.
     pub(super) fn note_failure(&mut self, to: HostId, kind: LaneKind) {
         let now = self.connections.now;
         let lane = self.lane(to, kind);
@@ -71,6 +73,8 @@ impl Transport {
         }
     }
 
+    /// Handles an acknowledgement on a lane. If the other lane has stalled meanwhile, this begins a test of the path, or blocks the path
+    /// during a test. Acknowledged padding ends the test.
     pub(super) fn note_confirmation(&mut self, to: HostId, kind: LaneKind) {
         let (now, lane) = (self.connections.now, self.lane(to, kind));
         lane.confirmed();
@@ -90,6 +94,7 @@ impl Transport {
         }
     }
 
+    /// Marks the path to a peer as losing large packets. Closes the links for frames in both directions, and reports this to the engine.
     fn block(&mut self, to: HostId) {
         let (now, address) = (
             self.connections.now,
@@ -113,6 +118,7 @@ impl Transport {
         self.reports.push_back(TransportEvent::Blocked(to));
     }
 
+    /// Ends the test of a path. If the path was blocked, frames flow again, and the peer is made to notice the loss.
     fn end_test(&mut self, to: HostId) {
         if self
             .path_tests
@@ -135,6 +141,7 @@ impl Transport {
         }
     }
 
+    /// Ends the tests that have had no sign of lost packets for `PROBLEM_TIME`, for example because the peer has stopped.
     pub(super) fn end_old_tests(&mut self) {
         let now = self.connections.now;
         let old = self
@@ -146,6 +153,7 @@ impl Transport {
         }
     }
 
+    /// Returns the peers whose frames this host drops, each with the reason: large packets are lost, or the peer accepts no connection.
     pub(super) fn blocked_paths(&self) -> impl Iterator<Item = (HostId, &Problem)> {
         // An error of TLS or DNS says more.
         let is_unexplained = |it: &Peer| {

@@ -17,7 +17,8 @@ const RECEIPT: u8 = 1;
 const LATE_RECEIPT: u8 = 2;
 
 impl Peer {
-    /// Adds a mark to the lane for data, if the budget wants one now.
+    /// Adds a mark (a request for a receipt) to the data lane, if the peer supports marks and `takes` finds one due. Does nothing without
+    /// `now`.
     pub(super) fn mark(&mut self, now: Option<Instant>, takes: fn(&mut Budget, Instant) -> bool) {
         let lane = &mut self.lanes[LaneKind::Data as usize];
         if lane.has(Features::FLOW)
@@ -31,6 +32,7 @@ impl Peer {
         }
     }
 
+    /// Returns the send budget for this peer, and creates it on first use. It limits the senders only if receipts can be expected.
     fn budget(&mut self, unit_bytes: u64) -> &mut Budget {
         let budget = self.budget.get_or_insert_with(|| Budget::new(unit_bytes));
         budget.is_limited =
@@ -45,6 +47,7 @@ impl Transport {
         self.budget(self.host_of(to))
     }
 
+    /// Returns the send budget for a host, which limits the bytes in flight on its data lane.
     pub(crate) fn budget(&mut self, to: HostId) -> &mut Budget {
         self.peers
             .entry(self.known(to.member()))
@@ -60,7 +63,8 @@ impl Transport {
         }
     }
 
-    /// Returns whether commands for a host arrive, unless a [`Report`](super::TransportEvent) or a new epoch shows their loss.
+    /// Returns whether commands for a host need no early retry, because an event or a new epoch would show their loss. This holds for the
+    /// own host, and for an open data lane with receipts.
     pub(crate) fn is_reliable(&self, to: HostId) -> bool {
         let to = self.known(to.member());
         to == self.identity().replica
@@ -106,6 +110,8 @@ impl Transport {
         });
     }
 
+    /// Returns budget for each receipt among the bytes that a peer has sent back. A receipt that has not waited for its disk can also
+    /// measure the round trip.
     pub(super) fn take_receipts(&mut self, from: HostId, answers: &[u8]) {
         let Some(now) = self.instant else {
             return;
@@ -125,6 +131,7 @@ impl Transport {
         }
     }
 
+    /// Ticks the budget of each peer, and gives the snapshot transfers to this peer their share of the link.
     pub(super) fn tick_budgets(&mut self) {
         for (&id, peer) in &mut self.peers {
             self.sending

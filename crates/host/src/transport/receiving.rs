@@ -69,7 +69,8 @@ impl Download {
         })
     }
 
-    /// Adds bytes to the file. There is a checksum if `content` is the end of the snapshot.
+    /// Adds bytes to the file, and returns the download for the next call. With a `checksum`, `content` is the end of the snapshot. The
+    /// file is then verified and made durable, and the result is `None`.
     fn append(
         mut self,
         snapshots: &Snapshots<AnyFiles>,
@@ -150,6 +151,7 @@ impl Receiving {
         }
     }
 
+    /// Registers an incoming transfer after its handshake, or closes the link if too many run.
     pub(super) fn opened(
         &mut self,
         link: Link,
@@ -175,7 +177,8 @@ impl Receiving {
         self.transfers.insert(link, transfer);
     }
 
-    /// Processes new bytes.
+    /// Processes new bytes of a transfer. Once its header is complete, closes the link if `accepts` refuses the snapshot, or if it cannot
+    /// fit on the disk.
     pub(super) fn received(
         &mut self,
         link: Link,
@@ -221,6 +224,8 @@ impl Receiving {
         self.write(link, connections);
     }
 
+    /// Starts the download, in place of an earlier transfer of the same group. Resumes an interrupted download of the same snapshot if
+    /// possible, and sends the offset at which the sender has to continue.
     fn begin(&mut self, link: Link, name: SnapshotDigest, connections: &mut Connections) {
         // The sender has given up an earlier link, which may not have ended on this side.
         let is_of_group = |it: &IncomingTransfer| it.name.is_some_and(|it| it.group == name.group);
@@ -286,6 +291,8 @@ impl Receiving {
         }
     }
 
+    /// Continues a transfer after a job has written its bytes. Acknowledges a complete snapshot with the byte 1. At the end or after an
+    /// error, closes the link and records the outcome.
     pub(super) fn was_written(&mut self, appended: Appended, connections: &mut Connections) {
         let Appended { link, result } = appended;
         let Some(transfer) = self.transfers.get_mut(&link) else {
@@ -388,6 +395,7 @@ impl Receiving {
 }
 
 impl IncomingTransfer {
+    /// Returns whether a job has taken the download to write to its file.
     const fn is_writing(&self) -> bool {
         self.name.is_some() && self.download.is_none()
     }
@@ -406,6 +414,8 @@ impl IncomingTransfer {
         }
     }
 
+    /// Takes the id of the last group that was split off from the `data` field of the `InstallSnapshot` message. `None` if the sender has
+    /// set none.
     fn take_last_child(&mut self) -> Option<GroupId> {
         let Body::InstallSnapshot(snapshot) = &mut self.message.as_mut()?.1.body else {
             return None;

@@ -15,7 +15,7 @@ use crc32fast::Hasher;
 
 use super::connections::Connections;
 use super::net::Link;
-use super::streams::{PIECE_WRITTEN, Streams};
+use super::streams::{PIECE_WRITTEN, StreamId, Streams};
 use super::wire::{Frame, snapshot_id};
 use super::{TransferJobResult, TransportJob, job};
 use crate::files::{AnyFile, AnyFiles, File};
@@ -33,7 +33,7 @@ pub(super) struct OutgoingSnapshot {
     pub(super) message: Message,
     pub(super) last_child: GroupId,
     /// The id of the stream, unless the snapshot has a file.
-    pub(super) stream: Option<u64>,
+    pub(super) stream: Option<StreamId>,
 }
 
 impl OutgoingSnapshot {
@@ -41,7 +41,8 @@ impl OutgoingSnapshot {
         HostId::of_node(self.message.to)
     }
 
-    /// Returns the first bytes of the transfer. The state follows them, so the data of the message is free for `last_child`.
+    /// Returns the first bytes of the transfer: the `InstallSnapshot` message and the size. The state follows separately, so the `data`
+    /// field of the message carries `last_child`, the id of the last group that was split off.
     fn header(&self, size: u64) -> BytesMut {
         let mut message = self.message.clone();
         if let (Body::InstallSnapshot(snapshot), GroupId(1..)) =
@@ -95,7 +96,8 @@ pub(super) struct Piece {
 }
 
 impl UnreadSnapshot {
-    /// Opens the file of a snapshot, or reads its next piece of at most `max_bytes` bytes.
+    /// Opens the file and returns `None` at the first call. Later calls return the next chunk of at most `max_bytes` bytes, and whether
+    /// it is the last. The last chunk also contains the checksum.
     fn read(
         &mut self,
         snapshots: &Snapshots<AnyFiles>,
@@ -229,7 +231,8 @@ impl Sending {
         old
     }
 
-    /// Removes and returns a waiting snapshot, if another transfer may begin.
+    /// Removes and returns a waiting snapshot, if another transfer may begin. Stalled transfers do not count against the limit if this
+    /// snapshot is for another host.
     pub(super) fn next_offer(&mut self) -> Option<OutgoingSnapshot> {
         let stalled = self.stalled_hosts();
         let is_for_other = self
@@ -263,6 +266,7 @@ impl Sending {
         self.transfers.insert(link, transfer);
     }
 
+    /// Starts a transfer after its handshake: opens the file, or captures the state for a stream.
     pub(super) fn opened(&mut self, link: Link, features: Features, connections: &mut Connections) {
         if let Some(transfer) = self.transfers.get_mut(&link) {
             transfer.resumes = features.has(Features::RESUMPTION);
@@ -277,6 +281,7 @@ impl Sending {
         }
     }
 
+    /// Starts a job that opens the snapshot file of this link, or reads its next chunk.
     fn read(&mut self, link: Link, mut source: UnreadSnapshot) {
         let offer = self.transfers.get(&link).map(|it| &it.offer);
         if let Some(name) = offer.and_then(|it| Some((it.key.group, snapshot_id(&it.message)?))) {
@@ -320,6 +325,8 @@ impl Sending {
         self.continue_all(connections);
     }
 
+    /// Handles the answers of the receiver: the offset at which to resume, the acknowledgements of chunks, and the byte 1 when the
+    /// snapshot is durable.
     pub(super) fn received(&mut self, link: Link, connections: &mut Connections) {
         let now = connections.now;
         let (Some(transfer), Some(buffer)) =
@@ -356,6 +363,8 @@ impl Sending {
         }
     }
 
+    /// Continues the transfers after a link has sent bytes. A receiver that cannot resume sends no acknowledgements, so this counts as
+    /// its progress.
     pub(super) fn sent(&mut self, link: Link, connections: &mut Connections) {
         if let Some(transfer) = self.transfers.get_mut(&link).filter(|it| !it.resumes) {
             transfer.extend(connections.now);
@@ -391,6 +400,7 @@ impl Sending {
             .is_some_and(|it| it.has_stalled(now))
     }
 
+    /// Fails the transfer of a link that has closed early. Blames the own file if its checksum was wrong, and otherwise the connection.
     pub(super) fn ended(&mut self, link: Link, connections: &mut Connections) {
         let source = self.transfers.get(&link).and_then(|it| it.source.as_ref());
         let error = match source.is_some_and(|it| it.is_damaged) {
@@ -411,6 +421,8 @@ impl Sending {
         }
     }
 
+    /// Refills the rate limit, closes the transfers that have timed out, and moves the snapshots for stalled hosts to the end of the
+    /// queue.
     pub(super) fn tick(&mut self, elapsed: Duration, connections: &mut Connections) {
         let earned = (self.bytes_per_second as f64 * elapsed.as_secs_f64()).clamp(1.0, 1e15) as i64;
         self.allowance = earned.min(self.allowance + earned);
@@ -485,10 +497,13 @@ impl OutgoingTransfer {
         now > self.deadline
     }
 
+    /// Returns whether the transfer has not used up its share of a link on which writes wait too.
     fn has_credit(&self) -> bool {
         self.credit.is_none_or(|it| it > 0)
     }
 
+    /// Restarts the timeout of the transfer after progress. A receiver that can resume also acknowledges regularly, so it has another
+    /// timeout.
     fn extend(&mut self, now: Duration) {
         self.deadline = match self.resumes {
             true => now + TRANSFER_CONFIRM_TIMEOUT,

@@ -30,6 +30,10 @@ use crate::tuning::{KEEP_PARTIAL_TIME, MAX_PIECE_BYTES, STREAM_HANG_TIME, STREAM
 pub(super) const UNKNOWN_SIZE: u64 = u64::MAX;
 pub(super) const PIECE_WRITTEN: u8 = 2;
 
+/// Identifies a stream: the number of the start of this host in the upper 32 bits, plus a counter.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct StreamId(pub(super) u64);
+
 /// The position of a captured state, and the highest id of a child whose data it can lack.
 pub(crate) struct StreamHead {
     pub(crate) snapshot: Snapshot,
@@ -62,7 +66,7 @@ enum Product {
 }
 
 /// The result of a job of the stream with this id.
-pub(super) struct Produced(u64, io::Result<(Producer, Product)>);
+pub(super) struct Produced(StreamId, io::Result<(Producer, Product)>);
 
 struct SnapshotStream {
     group: GroupId,
@@ -81,15 +85,16 @@ struct SnapshotStream {
 }
 
 pub(super) struct Streams {
-    open: SortedMap<u64, SnapshotStream>,
+    open: SortedMap<StreamId, SnapshotStream>,
     /// The closed streams whose jobs still run: their groups, and the beginnings of the jobs.
-    closing: SortedMap<u64, (GroupId, Duration)>,
-    last_id: u64,
+    closing: SortedMap<StreamId, (GroupId, Duration)>,
+    last_id: StreamId,
     piece_bytes: u64,
     now: Duration,
     pub(super) jobs: Vec<TransportJob>,
 }
 
+/// Reads and frames the next chunk of at most `max_bytes` bytes. At the end of the reader, the chunk is empty and carries the checksum.
 fn read_piece(
     mut reader: Box<dyn Read + Send>,
     mut hasher: Hasher,
@@ -134,7 +139,8 @@ pub(super) fn take_pieces(buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u
 }
 
 impl SnapshotStream {
-    /// Returns false if the receiver cannot use the captured state, because it is too old.
+    /// Returns false if the captured state is too old for the receiver: the log does not continue it, or its membership lacks the
+    /// receiver.
     fn is_usable(&self) -> bool {
         self.head
             .as_deref()
@@ -145,6 +151,7 @@ impl SnapshotStream {
             })
     }
 
+    /// Frees the first `count` chunks, which the receiver has written to its file.
     fn drop_written(&mut self, count: usize) {
         self.written_bytes += self
             .pieces
@@ -160,7 +167,7 @@ impl Streams {
         Self {
             open: SortedMap::new(),
             closing: SortedMap::new(),
-            last_id: u64::from(start) << 32,
+            last_id: StreamId(u64::from(start) << 32),
             piece_bytes,
             now: Duration::ZERO,
             jobs: Vec::new(),
@@ -173,7 +180,7 @@ impl Streams {
         group: GroupId,
         message: &Message,
         capture: Capture,
-    ) -> (u64, bool) {
+    ) -> (StreamId, bool) {
         let (to, least_index) = (
             message.to,
             snapshot_id(message).map_or(LogIndex::ZERO, |it| it.index),
@@ -181,7 +188,7 @@ impl Streams {
         if let Some((&id, stream)) = self
             .open
             .iter_mut()
-            .find(|it| (it.1.group, it.1.to) == (group, to))
+            .find(|(_, stream)| (stream.group, stream.to) == (group, to))
         {
             stream.least_index = least_index;
             if stream.is_usable() {
@@ -200,12 +207,13 @@ impl Streams {
             sent: 0,
             used: self.now,
         };
-        self.last_id += 1;
+        self.last_id.0 += 1;
         self.open.insert(self.last_id, stream);
         (self.last_id, true)
     }
 
-    pub(super) fn close(&mut self, id: u64) {
+    /// Closes a stream. If a job is using its reader, the reader is dropped when that job ends.
+    pub(super) fn close(&mut self, id: StreamId) {
         match self.open.remove(&id).map(|it| (it.group, it.producer)) {
             Some((group, Producer::Busy(since))) => drop(self.closing.insert(id, (group, since))),
             Some((group, producer)) => self.discard(group, producer),
@@ -213,7 +221,7 @@ impl Streams {
         }
     }
 
-    /// Returns whether the group has had a stream.
+    /// Closes all streams of a group. Returns whether there were any.
     pub(super) fn close_group(&mut self, group: GroupId) -> bool {
         self.close_if(|it| it.group == group)
     }
@@ -229,7 +237,7 @@ impl Streams {
         !ids.is_empty()
     }
 
-    /// A reader can remove files when it is dropped.
+    /// Drops a reader in a job, because this can remove files and so block. The job then reports that the stream is gone.
     fn discard(&mut self, group: GroupId, reader: impl Send + 'static) {
         self.jobs.push(job(move || {
             drop(reader);
@@ -238,19 +246,19 @@ impl Streams {
     }
 
     /// Returns whether a job of this stream hangs, or one of an earlier stream of its group.
-    pub(super) fn hangs(&self, id: u64) -> bool {
+    pub(super) fn hangs(&self, id: StreamId) -> bool {
         let is_late = |since| self.now - since > STREAM_HANG_TIME;
         self.open.get(&id).is_some_and(|stream| {
             matches!(stream.producer, Producer::Busy(since) if is_late(since))
                 || self
                     .closing
                     .values()
-                    .any(|it| it.0 == stream.group && is_late(it.1))
+                    .any(|&(group, since)| group == stream.group && is_late(since))
         })
     }
 
     /// Lets a job capture the state or read the next piece, unless the window is full.
-    fn produce(&mut self, id: u64) {
+    fn produce(&mut self, id: StreamId) {
         let Some(stream) = self
             .open
             .get_mut(&id)
@@ -288,7 +296,7 @@ impl Streams {
     pub(super) fn produced(
         &mut self,
         Produced(id, result): Produced,
-    ) -> Option<(u64, io::Result<bool>)> {
+    ) -> Option<(StreamId, io::Result<bool>)> {
         if let Some((group, _)) = self.closing.remove(&id) {
             self.discard(group, result);
             return None;
@@ -307,7 +315,7 @@ impl Streams {
     }
 
     /// Returns the head, or lets a job capture the state.
-    pub(super) fn head(&mut self, id: u64) -> Option<&StreamHead> {
+    pub(super) fn head(&mut self, id: StreamId) -> Option<&StreamHead> {
         if self.open.get(&id)?.head.is_none() {
             self.produce(id);
         }
@@ -315,7 +323,7 @@ impl Streams {
     }
 
     /// Lets a new link continue after the content that the receiver has. Returns false if these bytes are gone.
-    pub(super) fn resume(&mut self, id: u64, written_bytes: u64) -> bool {
+    pub(super) fn resume(&mut self, id: StreamId, written_bytes: u64) -> bool {
         self.open.get_mut(&id).is_some_and(|stream| {
             while stream.written_bytes < written_bytes && !stream.pieces.is_empty() {
                 stream.drop_written(1);
@@ -326,7 +334,7 @@ impl Streams {
     }
 
     /// Returns the next piece for the link, if there is one. Lets a job read one piece ahead.
-    pub(super) fn next_piece(&mut self, id: u64) -> Option<StreamPiece> {
+    pub(super) fn next_piece(&mut self, id: StreamId) -> Option<StreamPiece> {
         let stream = self.open.get_mut(&id)?;
         let piece = stream.pieces.get(stream.sent).cloned();
         stream.sent += usize::from(piece.is_some());
@@ -336,7 +344,8 @@ impl Streams {
         piece
     }
 
-    pub(super) fn confirm(&mut self, id: u64, pieces: usize) {
+    /// Frees this number of sent chunks, whose writing the receiver has acknowledged.
+    pub(super) fn confirm(&mut self, id: StreamId, pieces: usize) {
         if let Some(stream) = self.open.get_mut(&id) {
             let count = pieces.min(stream.sent);
             stream.sent -= count;
@@ -345,7 +354,7 @@ impl Streams {
     }
 
     /// Closes the streams that no transfer has wanted for as long as a receiver keeps its part.
-    pub(super) fn tick(&mut self, now: Duration, wanted: &BTreeSet<u64>) {
+    pub(super) fn tick(&mut self, now: Duration, wanted: &BTreeSet<StreamId>) {
         self.now = now;
         for (_, stream) in self.open.iter_mut().filter(|it| wanted.contains(it.0)) {
             stream.used = now;

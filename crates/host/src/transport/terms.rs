@@ -33,6 +33,7 @@ impl AllTerms {
         }
     }
 
+    /// Records the settings in the handshake of a peer, and whether its lease time is shorter than that of this host.
     pub(super) fn note(&mut self, hello: &Hello) {
         self.others.remove(&hello.from);
         self.hasty.remove(&hello.from);
@@ -69,11 +70,13 @@ impl Transport {
         terms.is_some_and(|it| it.formats.has(formats))
     }
 
+    /// Refuses hosts that lack these storage formats from now on, except the `removed` ones.
     pub(crate) fn require(&mut self, formats: Features, removed: BTreeSet<HostId>) {
         (self.terms.required, self.terms.removed) = (formats, removed);
     }
 
-    /// Returns the hosts whose recent answers promise less than a lease of this one assumes.
+    /// Returns the recently heard hosts that make leases unsafe, because they could vote for another leader before a lease of this host
+    /// ends.
     pub(crate) fn against_leases(&self) -> impl Iterator<Item = HostId> {
         let hasty = self.terms.hasty.iter().filter_map(|it| it.non_zero());
         hasty.filter(|id| {

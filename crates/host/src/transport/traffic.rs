@@ -3,7 +3,7 @@
 use std::mem;
 use std::time::Duration;
 
-use metrics::{Label, counter, gauge, histogram};
+use metrics::{Gauge, Label, counter, gauge, histogram};
 
 use super::Transport;
 use super::lane::LaneKind;
@@ -24,7 +24,7 @@ pub(super) struct Measurements {
 }
 
 impl Transport {
-    /// Call this before the lane forgets the link that has ended.
+    /// Counts and logs the failure of a lane, with its probable cause. Call this before the lane forgets the link that has ended.
     pub(super) fn log_failure(&mut self, to: HostId, kind: LaneKind) {
         let peer = self.peers.entry(to).or_default();
         peer.measurements.failures += 1;
@@ -61,6 +61,11 @@ impl Transport {
         }
     }
 
+    /// Returns the gauge of the bytes that are queued or in flight to the peer with these labels.
+    pub(crate) fn queue_gauge(peer: &[Label]) -> Gauge {
+        gauge!("almadia_peer_queue_bytes", peer.iter())
+    }
+
     pub(crate) fn record_metrics(&mut self, id: HostId, labels: &[Label]) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
@@ -76,7 +81,7 @@ impl Transport {
             .map(|it| it.queued_bytes(&self.connections))
             .sum();
         let in_flight = peer.budget.as_ref().map_or(0, |it| it.unconfirmed_bytes());
-        gauge!("almadia_peer_queue_bytes", labels.iter()).set(queued.max(in_flight) as f64);
+        Self::queue_gauge(labels).set(queued.max(in_flight) as f64);
         let times = histogram!("almadia_peer_round_trip_seconds", labels.iter());
         peer.measurements
             .round_trips

@@ -283,6 +283,7 @@ impl Frame {
         });
     }
 
+    /// Writes the part of a frame that follows its kind and its first number.
     fn encode_rest(&self, out: &mut BytesMut) {
         match self {
             Self::Message(_, message) => message.encode_to(out),
@@ -322,6 +323,7 @@ impl Frame {
         }
     }
 
+    /// Decodes the content of a frame. The number after the kind is a group id, or the value of a frame that belongs to no group.
     pub(crate) fn decode(mut content: Bytes) -> Result<Self, Malformed> {
         let mut header = || Some((content.try_get_u8().ok()?, content.try_get_u64_le().ok()?));
         let (kind, group) = header().ok_or(Malformed)?;

@@ -153,8 +153,8 @@ impl Formation {
         let earlier = greetings.insert(address.to_owned(), (greeting, self.now));
         self.doubtful.remove(address);
         let all = greetings.iter();
-        let same = all.filter(|it| it.1.0.identity.replica == replica);
-        if earlier.is_none_or(|it| it.0.identity.replica != replica) && same.clone().count() > 1 {
+        let same = all.filter(|(_, (other, _))| other.identity.replica == replica);
+        if earlier.is_none_or(|(old, _)| old.identity.replica != replica) && same.clone().count() > 1 {
             self.doubtful.extend(same.map(|it| it.0.clone()));
         }
     }
@@ -253,6 +253,7 @@ impl Formation {
         self.store(Some(Plan { cluster, members }), false)
     }
 
+    /// Adopts a plan, or drops it, and returns the step that persists this decision. `has_started` makes the decision final.
     fn store(&mut self, plan: Option<Plan>, has_started: bool) -> Next {
         self.greeting.identity.plan = plan;
         self.greeting.identity.has_started = has_started;
@@ -269,6 +270,8 @@ impl Formation {
         fresh.map(|(address, (greeting, _))| (&**address, greeting))
     }
 
+    /// Returns the first obstacle to forming the cluster: silent addresses, then differing lists. `ForOthers` means that there is
+    /// neither.
     fn waiting(&self) -> Waiting {
         let reachable: BTreeSet<&str> = self.hosts().map(|(address, _)| address).collect();
         let listed = &self.greeting.listed;

@@ -61,7 +61,8 @@ impl MemberCall {
         back.filter(|_| self.needed_periods >= NEEDED_PERIODS)
     }
 
-    /// Returns `None` while the call has to wait. Call this once in each tick.
+    /// Returns the result of the call once all groups have completed its change, or it has failed. Otherwise records the obstacle, and
+    /// returns `None`. Call this once in each tick.
     pub(super) fn result(
         &mut self,
         groups: &mut Groups,
@@ -116,6 +117,7 @@ impl MemberCall {
         None
     }
 
+    /// Returns whether this call only removes a member, and placed groups would have too few hosts without it.
     fn is_needed(&self, wanted: &Wanted, placed: &dyn PlacedGroups) -> bool {
         let name = self.change.remove.as_ref();
         name.filter(|_| self.change.add.is_none())
@@ -125,6 +127,8 @@ impl MemberCall {
             })
     }
 
+    /// Returns whether a later change has undone this one: the added member is gone or has another role, or the removed one is wanted
+    /// again.
     fn is_reversed(&self, wanted: &Wanted) -> bool {
         let has_role = |name: &String| {
             wanted.stays(name) && wanted.roles().learners.contains(name) == self.is_learner
@@ -150,7 +154,8 @@ impl MemberCall {
         !members.is_joint() && add.iter().all(is_added) && remove.iter().all(is_gone)
     }
 
-    /// Returns whether a group has completed the change, and this host knows all that this depends on.
+    /// Returns whether the call no longer has to wait for this group. The first group must also have applied the change. Another group
+    /// needs a linearizable read, because its local membership can be stale.
     fn is_served_by(&mut self, group: &mut RunningGroup) -> bool {
         // The others may still need the vote of this replica, until they too know that its removal is committed.
         let is_confirmed = group.is_member() || group.is_removed();

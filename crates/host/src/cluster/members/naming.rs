@@ -16,7 +16,8 @@ pub(super) enum Naming {
 }
 
 impl MemberChanges {
-    /// Returns the reason if the host has to stop.
+    /// Compares the configured name of this host with the one that the cluster has recorded, and begins a rename where that is allowed.
+    /// Returns an error message if the names conflict, so that the host has to stop.
     pub(crate) fn check_name(
         &mut self,
         configured: Option<&String>,

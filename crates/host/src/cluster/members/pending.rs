@@ -103,6 +103,7 @@ fn of_other_groups(
     all.filter_map(describe).collect()
 }
 
+/// Compares the wanted members with the membership of the first group. Returns each open addition or removal with its obstacle.
 fn of_first_group(
     first: &RunningGroup,
     wanted: &Wanted,

@@ -82,6 +82,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     .map_err(|it| TlsError::new(path, it))
 }
 
+/// Decodes UTF-8 or UTF-16. It recognizes UTF-16 by a byte-order mark, or by a zero byte in the first character.
 fn text_of(bytes: &[u8]) -> String {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2).map(|it| unit([it[0], it[1]]));
@@ -101,7 +102,7 @@ fn tidy(bytes: &[u8]) -> String {
     lines.flat_map(|it| [it, "\n"]).collect()
 }
 
-/// The text of `error` can quote a private key, so the result does not contain it.
+/// Explains why a PEM file has no usable `wanted` item. The text of `error` can quote a private key, so the result does not contain it.
 fn describe(error: &Error, wanted: &str) -> String {
     match matches!(error, Error::NoItemsFound) {
         true => format!(

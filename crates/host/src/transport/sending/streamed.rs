@@ -8,7 +8,7 @@ use bytes::BufMut;
 use super::{SendError, SendStage, Sending, Transferred};
 use crate::transport::connections::Connections;
 use crate::transport::net::Link;
-use crate::transport::streams::{Produced, UNKNOWN_SIZE};
+use crate::transport::streams::{Produced, StreamId, UNKNOWN_SIZE};
 
 fn no_stream(reason: &str) -> SendError {
     SendError::NoStream(io::Error::other(reason))
@@ -17,8 +17,9 @@ fn no_stream(reason: &str) -> SendError {
 const HANGS: &str = "the reader of the state machine stands still";
 
 impl Sending {
-    /// Begins a transfer whose receiver has accepted the link.
-    pub(super) fn begin_stream(&mut self, id: u64, is_known: bool, connections: &mut Connections) {
+    /// Begins a transfer whose receiver has accepted the link. Fails it if the receiver does not support streams (`is_known`), or if the
+    /// reader hangs.
+    pub(super) fn begin_stream(&mut self, id: StreamId, is_known: bool, connections: &mut Connections) {
         match is_known {
             false => self.fail_stream(
                 id,
@@ -32,7 +33,7 @@ impl Sending {
     }
 
     /// Closes a stream, and ends its transfer. The next attempt begins at the first byte.
-    pub(super) fn fail_stream(&mut self, id: u64, error: SendError, connections: &mut Connections) {
+    pub(super) fn fail_stream(&mut self, id: StreamId, error: SendError, connections: &mut Connections) {
         let offer = self.offers().find(|it| it.stream == Some(id));
         let outcome = offer.map(|it| Transferred {
             key: it.key,
@@ -44,6 +45,8 @@ impl Sending {
         self.streams.close(id);
     }
 
+    /// Takes the captured state or the chunk that a job has produced, and sends it. Fails the transfer after an error, or if the state is
+    /// too old.
     pub(in crate::transport) fn was_produced(
         &mut self,
         produced: Produced,
@@ -71,9 +74,11 @@ impl Sending {
         }
     }
 
+    /// Sends the header of a stream once its state is captured, or else its next chunk. Returns `None` if no chunk can be sent now.
+    /// `has_allowance` says whether the rate limit allows one.
     fn send_next(
         &mut self,
-        (link, id): (Link, u64),
+        (link, id): (Link, StreamId),
         has_allowance: bool,
         connections: &mut Connections,
     ) -> Option<()> {
@@ -83,7 +88,7 @@ impl Sending {
             offer.message.body = Body::InstallSnapshot(Box::new(head.snapshot.clone()));
             offer.last_child = head.last_child;
             let mut header = offer.header(UNKNOWN_SIZE);
-            header.put_u64_le(id);
+            header.put_u64_le(id.0);
             connections.send(link, header.freeze());
             transfer.stage = SendStage::AwaitsOffset;
             transfer.extend(connections.now);
@@ -98,6 +103,7 @@ impl Sending {
         Some(())
     }
 
+    /// Closes the streams that have long been unused, and fails the transfers whose readers hang.
     pub(super) fn tick_streams(&mut self, connections: &mut Connections) {
         let wanted = self.offers().filter_map(|it| it.stream).collect();
         self.streams.tick(connections.now, &wanted);
