@@ -110,6 +110,7 @@ pub struct Host {
 pub struct Admin(client::Client);
 
 impl Host {
+    /// Creates the shared handle of an engine, and the mailbox through which the engine receives its calls.
     /// `first` is the type of the state machine of the first group.
     fn of_engine(engine: &Engine, first: TypeId) -> (Self, Mailbox) {
         let mailbox = Mailbox::new();
@@ -125,6 +126,7 @@ impl Host {
         (host, mailbox)
     }
 
+    /// Stores the thread of the runtime, which `drop` joins.
     fn runs_on(&self, thread: JoinHandle<()>) {
         *self.thread.lock() = Some(thread);
     }

@@ -74,7 +74,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns whether work for this number of groups is due. With few groups, it has this period in ticks.
+    /// Returns whether periodic work over `groups` groups is due at this tick.
+    /// The interval is `period` ticks, and grows by another `period` for each `groups_for_period` groups.
     pub(crate) fn is_time_for(&self, groups: usize, period: u64, tick: Tick) -> bool {
         tick % (period * (1 + groups / self.groups_for_period) as u64) == 0
     }
@@ -97,6 +98,7 @@ pub enum Divergence {
 }
 
 impl Divergence {
+    /// Returns the configured reaction to diverging replicas, or the default: `Stop` for a service, and `Report` otherwise.
     pub(crate) fn chosen(setting: Option<Self>, is_service: bool) -> Self {
         setting.unwrap_or(if is_service { Self::Stop } else { Self::Report })
     }
@@ -229,6 +231,7 @@ impl Settings {
         self.replace_after.div_duration_f64(self.tick()) as u64
     }
 
+    /// Returns `repair_after` in ticks, but at least one election timeout.
     pub(crate) fn repair_ticks(&self) -> u64 {
         ELECTION_TICKS.max(self.repair_after.div_duration_f64(self.tick()) as u64)
     }
@@ -271,6 +274,7 @@ impl Settings {
         self.cluster.iter().filter(is_other)
     }
 
+    /// Returns the options of the WAL. A file has at most a quarter of the size limit, because space is freed by removing whole files.
     pub(crate) fn log_options(&self, salt: u64) -> Options {
         let default = Options::default();
         let segment_bytes = default.segment_bytes.min(self.max_log_bytes / 4);

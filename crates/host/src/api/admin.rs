@@ -47,7 +47,7 @@ impl Admin {
         self.0.host.published.key_limits.0
     }
 
-    /// Does not return if the host stops.
+    /// Waits for this number of ticks of the engine. May never return if the host stops.
     pub(super) async fn sleep(&self, ticks: u64) {
         for _ in 0..ticks {
             self.0.host.published.ticked.notified().await;

@@ -119,6 +119,7 @@ impl BackupSummary {
     }
 }
 
+/// Adds the path to the message of an error.
 pub(super) fn named(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

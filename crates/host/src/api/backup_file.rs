@@ -118,6 +118,7 @@ impl BackupFile {
         read_name(&mut File::open(path)?)
     }
 
+    /// Checks the whole backup in `file`, and keeps the file open for reading its groups.
     fn scan(file: File) -> Result<Self, BackupError> {
         let file = Arc::new(file);
         Archive::new(move || Ok(Box::new(SharedFileReader(Arc::clone(&file), 0)))).map(Self::from)
@@ -210,6 +211,7 @@ pub fn check_backup<S: Service>(
     check(backup::reader(path.as_ref()), first_state)
 }
 
+/// Restores the backup of one group into a temporary service, and returns the stored values that this program would drop or change.
 fn check<S: Service>(backup: Backup, first_state: S) -> Result<Vec<LostValue>, BackupError> {
     let mut replica = Replica::new(Served::new(first_state));
     while_opening(|| replica.restore_backup(backup()?).map_err(OpenError::State))?;

@@ -361,11 +361,13 @@ impl HostBuilder {
         }
     }
 
+    /// Notes that a `Config` lists only empty addresses. `settings` then refuses a host that listens, unless it only joins.
     pub(super) fn with_blank_list(mut self) -> Self {
         self.has_blank_list = true;
         self
     }
 
+    /// Notes that a `Config` lacks one of the three TLS files, which `settings` reports as an error.
     pub(super) fn with_incomplete_tls(mut self) -> Self {
         self.has_incomplete_tls = true;
         self
@@ -442,6 +444,7 @@ impl HostBuilder {
         &self.settings.cluster
     }
 
+    /// Loads the TLS files, if any. Returns the blocking network access that a host uses before its runtime starts.
     pub(super) fn environment(&self) -> Result<Blocking, OpenError> {
         let socket = self.listener.as_ref().and_then(|it| it.as_ref().ok());
         let settings = Settings {
@@ -485,6 +488,7 @@ impl HostBuilder {
         Ok(Replicated::of_host(host, replica))
     }
 
+    /// Builds the engine with the replica of the first group, and starts the runtime, which takes over the lock of the directory.
     fn run(
         self,
         (settings, environment, lock): (Settings, Blocking, Lock),

@@ -63,6 +63,8 @@ impl Admin {
         })
     }
 
+    /// Compares the replicas of a group. Returns a reason instead if checksums cannot be compared now, if the group stops answering
+    /// reads, or if its state machine supplies no data.
     async fn compare_if_possible(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
         let obstacle = self.check_up(CheckupRequest::MayCompareChecksums).await;
         obstacle.map_err(|_| "this host has stopped")??;
@@ -76,7 +78,8 @@ impl Admin {
         }
     }
 
-    /// Returns the reason when a group has answered no read for some time. A comparison would wait forever then.
+    /// Probes a group with reads, and returns the reason only when one fails.
+    /// Callers race it against a comparison, which would otherwise wait forever for a group that does not work.
     pub(super) async fn failure_of(&self, group: ComparedGroup<'_>) -> String {
         loop {
             self.sleep(ELECTION_TICKS).await;
@@ -86,6 +89,7 @@ impl Admin {
         }
     }
 
+    /// Starts the comparison of a group's replicas, and waits for its result. For a local group, adds this host to `same`.
     async fn compare(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
         match group {
             ComparedGroup::Placed(id, name) => {
@@ -136,6 +140,7 @@ impl Admin {
     }
 }
 
+/// Returns for each member its checksum, or the reason why it has none.
 fn by_member(found: Verification) -> BTreeMap<String, Result<u32, String>> {
     let names = [found.same, found.different, found.unknown]
         .into_iter()

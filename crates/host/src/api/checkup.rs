@@ -24,7 +24,8 @@ use crate::tuning::{MAX_INSPECTED, MAX_VERIFYING, VERIFY_PATIENCE};
 
 type PendingVerification = Receiver<Result<Verification, WriteError>>;
 
-/// Removes the groups whose reads succeed. Does not return while other groups remain.
+/// Awaits the probe reads from the front of the queue, and removes each group whose read succeeds. Returns only if the queue becomes
+/// empty. It stays pending at a group without a running read, so the caller races it against the next tick.
 async fn complete_reads(waiting: &mut VecDeque<Inspected>) {
     while let Some(read) = waiting.front_mut().and_then(|it| it.read.as_mut()) {
         match read.await {
@@ -38,6 +39,7 @@ async fn complete_reads(waiting: &mut VecDeque<Inspected>) {
 }
 
 impl Admin {
+    /// Sends a request to the checkup, which is the part of the engine that answers operators. Returns the receiver of the answer.
     pub(super) fn check_up<T>(
         &self,
         request: impl FnOnce(Sender<T>) -> CheckupRequest,
@@ -46,6 +48,7 @@ impl Admin {
         self.0.host.ask(request)
     }
 
+    /// Asks the engine for the groups in `scope`. A result can carry a running probe read, whose success shows that its group is ready.
     async fn inspect(&self, scope: InspectionScope) -> Result<Vec<Inspected>, WriteError> {
         let found = self.check_up(|it| CheckupRequest::Inspect(scope, it)).await;
         found.map_err(|_| WriteError::Stopped)
@@ -102,7 +105,8 @@ impl Admin {
         result.map_err(|_| NotReady { groups })
     }
 
-    /// The first group shows which groups on all hosts exist, and the catalog which placed ones. So these come first.
+    /// Waits until all groups on this host are ready, with the timeout of `wait_for_groups`.
+    /// The first group and the catalog come first, because they show which other groups exist.
     async fn wait_for_all(
         &self,
         waiting: &mut VecDeque<Inspected>,
@@ -116,7 +120,8 @@ impl Admin {
             .await
     }
 
-    /// Gives up after this number of ticks in which no group has become ready. `waiting` then has the remaining ones.
+    /// Waits until each group in `scope` has answered a read, and retries failed reads.
+    /// Gives up after `ticks` ticks in which no group has become ready. After an error, `waiting` has the groups that are not ready.
     pub(super) async fn wait_for_groups(
         &self,
         scope: InspectionScope,
@@ -205,7 +210,8 @@ impl Admin {
         }
     }
 
-    /// Adds the result of one comparison.
+    /// Waits for the comparison of one group, and adds it to `found` as compared or as not ready.
+    /// Skips a group that is not compared or has left this host. Fails only if the host has stopped or the cluster needs an upgrade.
     async fn conclude(
         &self,
         mut group: Inspected,

@@ -55,6 +55,7 @@ impl Client {
         within(self.timeout, pin!(call), PlacementError::TimedOut).await
     }
 
+    /// Sends a request to the placement part of the engine, and waits for the answer without a timeout.
     pub(super) async fn ask<T>(
         &self,
         request: impl FnOnce(Sender<T>) -> PlacementRequest,
@@ -64,6 +65,7 @@ impl Client {
         answer.map_err(|_| PlacementError::Stopped)
     }
 
+    /// Sends a read request to the leader of a placed group, within the timeout of this handle. `name` is only for the error.
     pub(super) async fn ask_leader(
         &self,
         id: GroupId,
@@ -76,7 +78,8 @@ impl Client {
         answer.map_err(PlacementError::Machine)
     }
 
-    /// Asks a question that the leader can hold for a long time.
+    /// Like `ask_leader`, for a request that the leader can hold for a long time, such as a watch.
+    /// Cancels the request if the call fails or is dropped.
     pub(super) async fn ask_patiently(
         &self,
         id: GroupId,
@@ -89,6 +92,7 @@ impl Client {
         Ok(answer)
     }
 
+    /// Asks the leader of a placed group to compare its replicas.
     pub(super) async fn verify(&self, id: GroupId, name: &str) -> PlacementResult<Verification> {
         let answer = self.ask_patiently(id, name, ReadRequest::Verify).await?;
         let unknown = || PlacementError::Machine("the result has an unknown format".to_owned());
@@ -159,7 +163,8 @@ impl Client {
         race(async { self.read().await.map(|()| true) }, gives_up).await
     }
 
-    /// Asks the hosts about one placed group. For the catalog, asks about all.
+    /// Asks the hosts about one placed group, or about all if `of` is the catalog, and builds the report.
+    /// `is_current` is the result of `try_read`: whether the local copy of the catalog is known to be up to date.
     pub(super) async fn report(
         &self,
         of: GroupId,
@@ -170,7 +175,8 @@ impl Client {
         self.ask(request).await
     }
 
-    /// Gives an order once. Returns `None` if it has to be given again.
+    /// Brings the local catalog up to date, and submits one change (an order) to it.
+    /// Returns the result, which is usually the id of a group. Returns `None` after a short backoff if the caller must retry.
     pub(super) async fn attempt(
         &self,
         request: impl FnOnce(Orderer) -> PlacementRequest,
@@ -183,12 +189,12 @@ impl Client {
         Ok(id)
     }
 
-    /// Returns the id of the group that the order has created or changed.
+    /// Submits a change to the catalog, with retries. Returns the id of the group that it has created or changed.
     pub(super) async fn order(&self, order: Order) -> PlacementResult<GroupId> {
         self.order_result(order).await.map(GroupId)
     }
 
-    /// Returns the result of the command of the catalog, which is a count for some orders.
+    /// Submits a change to the catalog, with retries. Returns its result, which is a count for some orders.
     pub(super) async fn order_result(&self, order: Order) -> PlacementResult<u64> {
         loop {
             let request = |caller| PlacementRequest::Order(order.clone(), caller);
@@ -198,6 +204,7 @@ impl Client {
         }
     }
 
+    /// Enables placement unless it is enabled already. Then waits until the catalog has the profiles of the hosts.
     pub(super) async fn enable(&self) -> PlacementResult<()> {
         if self.is_enabled().await? {
             return Ok(());
@@ -207,7 +214,8 @@ impl Client {
         self.watch(|it| it.view.has_profiles().then_some(())).await
     }
 
-    /// A restored group begins with a snapshot of this program. After a rollback, the old one may be unable to read it.
+    /// Before a restore, waits until the cluster uses this program's version of the group's kind. Fails after `RISE_TICKS`.
+    /// A restored group begins with a snapshot of this program, which the old one may be unable to read after a rollback.
     pub(super) async fn wait_for_version(&self, about: &Description) -> PlacementResult<()> {
         self.read().await?;
         let (kind, own) = (about.kind.clone(), self.host.kinds.version(&about.kind));

@@ -178,6 +178,7 @@ impl Admin {
         stored.await.ok_or(BackupError::Stopped)
     }
 
+    /// Restores all placed groups. Then waits, without a timeout, until none of them lacks a majority.
     async fn fill_cluster(
         &self,
         job: &RestoreJob<'_>,
@@ -193,7 +194,8 @@ impl Admin {
         Ok(())
     }
 
-    /// Returns only errors. The calls also wait for the groups on all hosts, which the user can open only after the restore.
+    /// Adds all `members` to the cluster; the flag marks a learner. Returns only on an error, so the caller races it against
+    /// `wait_for_members`. The additions also wait for the groups on all hosts, which the user can open only after the restore.
     async fn add_all(&self, members: &Mutex<Vec<(String, bool)>>) -> Result<(), BackupError> {
         let add = async |(name, is_learner): &(String, bool)| {
             let added = match is_learner {
@@ -212,6 +214,8 @@ impl Admin {
         pending().await
     }
 
+    /// Waits until all `members` have joined; the flag marks a learner. Once a majority has joined, waits only `RESTORE_PATIENCE_TICKS`
+    /// for the others. With placement, also persists when the cluster gets its second host.
     async fn wait_for_members(
         &self,
         members: &Mutex<Vec<(String, bool)>>,

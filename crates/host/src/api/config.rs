@@ -107,6 +107,7 @@ pub struct Config {
     pub compatible_with: Option<String>,
 }
 
+/// Deserializes an optional duration from a text with a unit, such as `30s`.
 fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Error> {
     let no_text = |_| D::Error::custom("a duration is a text with a unit, such as \"30s\"");
     let Some(text) = Option::<String>::deserialize(from).map_err(no_text)? else {
@@ -117,6 +118,7 @@ fn duration<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Duration>, D::Err
     duration.map(Some).map_err(D::Error::custom)
 }
 
+/// Deserializes an optional size in bytes from a number, or from a text such as `256MiB`.
 fn size<'a, D: Deserializer<'a>>(from: D) -> Result<Option<u64>, D::Error> {
     struct Size;
 
@@ -160,7 +162,7 @@ fn size<'a, D: Deserializer<'a>>(from: D) -> Result<Option<u64>, D::Error> {
     from.deserialize_option(Size)
 }
 
-/// An empty path often comes from a variable that is not set.
+/// Deserializes a path, and refuses an empty one, which often comes from a variable that is not set.
 fn directory<'a, D: Deserializer<'a>>(from: D) -> Result<PathBuf, D::Error> {
     let path = Some(PathBuf::deserialize(from)?).filter(|it| !it.as_os_str().is_empty());
     path.ok_or_else(|| {

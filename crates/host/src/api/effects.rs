@@ -171,7 +171,7 @@ async fn next_of<F: Future>(all: &mut FuturesUnordered<F>) -> F::Output {
     }
 }
 
-/// Calls `read` with the state, while this host leads the group.
+/// Calls `read` with the state of a group. Returns `None` if this host does not lead it, if the state is unreadable, or if `read` panics.
 async fn read_if_leading<M: Machine, R>(
     source: &EffectSource,
     read: impl FnOnce(&M) -> R,
@@ -247,7 +247,8 @@ impl<M: Machine> EffectRunner<M> {
         Ok(())
     }
 
-    /// Reports each change of a group that is not placed, until it ends.
+    /// Puts a group on all hosts into the inbox after each change of its state, until the group ends.
+    /// For placed groups, the engine fills the inbox, and this never returns.
     async fn follow(&self, inbox: &Inbox) {
         let EffectSources::One(source, _) = &self.groups else {
             return pending().await;
@@ -262,6 +263,8 @@ impl<M: Machine> EffectRunner<M> {
         }
     }
 
+    /// Runs the main loop: lists the pending effects of each changed group, and starts the attempts that the schedule allows.
+    /// Never returns.
     async fn work(&self, inbox: &Inbox, errands: &impl Errands<M>) {
         let (mut lists, mut attempts) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut schedule = EffectSchedule::<EffectSource>::new(self.limits);
@@ -306,11 +309,14 @@ impl<M: Machine> EffectRunner<M> {
         }
     }
 
+    /// Reads the ids of the first `window` pending effects of a group. The list is empty if this host does not lead the group.
     async fn list(window: usize, source: EffectSource, errands: &impl Errands<M>) -> RunnerEvent {
         let pending = read_if_leading(&source, |it| errands.list(it, window)).await;
         RunnerEvent::Listed(source, pending.unwrap_or_default(), window)
     }
 
+    /// Makes one attempt at an effect, within the timeout, and records its outcome. A panic of the handler counts as a failure.
+    /// Logs only the attempts 1, 2, 4, 8 and so on.
     async fn attempt(
         &self,
         source: EffectSource,
@@ -350,6 +356,7 @@ impl<M: Machine> EffectRunner<M> {
         RunnerEvent::Ended(group, id, None)
     }
 
+    /// Runs the handler for one effect, and writes the command that it returns to the group.
     /// Returns `None` if the effect is no longer pending, or if this host no longer leads.
     async fn carry_out(
         &self,

@@ -68,7 +68,8 @@ impl Fence {
         }
     }
 
-    /// The replicas cannot check the cluster and the group, because a restore applies the same entries in other ones.
+    /// Returns the part of the fence that the replicas check, or `Fenced` if the fence is from another cluster or group.
+    /// The replicas cannot check these two, because a restore applies the same entries elsewhere.
     fn period_in(self, host: &Host, group: GroupId) -> Result<Period, WriteError> {
         let is_own = self == Self::new(host, group, self.period);
         is_own.then_some(self.period).ok_or(WriteError::Fenced)
@@ -117,6 +118,7 @@ impl<M: Machine> Replicated<M> {
         measure_read(self.in_time(pin!(attempts), ReadError::TIMED_OUT)).await
     }
 
+    /// Returns the current term if this host leads the group. Otherwise the error names the leader, if it is known.
     fn leading_term(&self) -> Result<u64, ReadError> {
         let status = self.status.lock();
         match status.is_leader {
@@ -153,6 +155,7 @@ impl<M: Machine> Replicated<M> {
         self.write_behind(fence, command.into()).await
     }
 
+    /// Writes a command that the replicas apply only if the group has had no other leader since the read that returned `fence`.
     async fn write_behind(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
         let write = (
             command,
@@ -199,6 +202,8 @@ impl<M: Machine + Placeable> Placed<M> {
         self.write_behind(fence, command.into()).await
     }
 
+    /// Writes a command that the replicas apply only if the group has had no other leader and no split since the read that returned
+    /// `fence`.
     async fn write_behind(&self, fence: Fence, command: Bytes) -> Result<M::Output, WriteError> {
         let period = fence.period_in(&self.client.host, self.id)?;
         self.write_bytes(command, Some(Guard::Fence(period))).await
@@ -242,9 +247,9 @@ impl<M: Machine + Placeable> Placed<M> {
         client.in_time(split).await
     }
 
-    /// Returns an epoch of the record of this group, before which no split has followed the fence.
-    ///
-    /// The log of a group at rest has all its splits, so the second read sees them. Each later split raises the epoch.
+    /// Checks that `fence` is still valid, and returns the epoch (the version) of the group's catalog record, on which a split can
+    /// depend. It first waits until the record is at rest: the log then has all splits, so a new read sees them.
+    /// Each later split raises the epoch.
     async fn epoch_behind(&self, fence: Fence) -> Result<u64, PlacementError> {
         let id = self.id;
         let epoch = self.client.watch(move |it| match it.view.catalog.get(id) {

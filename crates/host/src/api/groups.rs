@@ -112,6 +112,7 @@ impl<M: Machine> Replicated<M> {
         self.open(id, machine, Beginning::Backup(backup)).await
     }
 
+    /// Opens a further group on all hosts with `machine`, and returns its handle. `beginning` is the source of its first state.
     async fn open<N: Machine>(
         &self,
         id: u64,

@@ -77,7 +77,8 @@ impl Admin {
         !status.state.has_ended() && !self.is_stuck(&status)
     }
 
-    /// A simulated host has neither a thread nor the real clock.
+    /// Returns whether the engine has not updated the status for `STALE_TIME`.
+    /// A simulated host has neither a thread nor the real clock, so it never counts as stuck.
     fn is_stuck(&self, status: &Status) -> bool {
         self.0.host.thread.lock().is_some() && status.updated.elapsed() > STALE_TIME
     }

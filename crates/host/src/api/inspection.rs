@@ -79,6 +79,7 @@ pub fn inspect_directory(path: impl AsRef<Path>) -> Result<DirectorySummary, Ope
     })
 }
 
+/// Summarizes the stored replica of one group. Reads its snapshot to detect damage.
 fn describe(log: &GroupLog<AnyFiles>, snapshots: &Snapshots<AnyFiles>) -> StoredGroup {
     let (mark, snapshot) = (read_mark(log), snapshot_id(log));
     let damage = snapshot.and_then(|it| snapshots.check(log.id(), it).and_then(|it| it).err());

@@ -16,7 +16,8 @@ use crate::service::REFUSED;
 use crate::service::{Key, Service, decode_reply, encode_call};
 
 impl Host {
-    /// Returns whether the cluster has begun to use bounds. A new host learns this before it learns that it has joined.
+    /// Returns whether calls with idempotency keys carry a bound: a time by which replicas detect that they may have dropped the key.
+    /// A host that has not joined yet first waits for a read of the first group, to learn whether the cluster uses bounds.
     async fn has_bounds(&self) -> bool {
         let is_new = || {
             let hosts = self.published.hosts.lock();
@@ -32,7 +33,8 @@ impl Host {
         self.published.has_bounds.load(Relaxed)
     }
 
-    /// Sends a call with `write`, and returns its reply. `earlier` is the time of the first attempt, unless this is that one.
+    /// Sends a call with an idempotency key through `write`, and returns its reply.
+    /// Retries if only an outdated bound has caused a refusal. `earlier` is the time of the first attempt if the caller is retrying.
     pub(super) async fn call_with_key<S: Service, F: Future<Output = Result<Bytes, WriteError>>>(
         &self,
         (group, timeout): (GroupId, Option<Duration>),

@@ -13,7 +13,8 @@ use crate::machine::{Delivery, Machine, Replica, SharedReplica};
 use crate::node::event::CallerRequest;
 use crate::placement::{LocalRead, Placeable};
 
-/// Calls `read` unless the state may not be shown yet. With a term, the state has to be from this term.
+/// Takes and calls `read` if the state may be shown. Otherwise returns `None`, and leaves `read` for a retry.
+/// The state must contain all applied entries and the split that created the group, and must be from `term` if that is given.
 pub(super) fn try_read<M: Machine, R>(
     replica: &Replica<M>,
     (group, term): (GroupId, Option<u64>),
@@ -44,6 +45,8 @@ impl<M: Machine + Placeable> Placed<M> {
         self.read_replica(false, |it| read(it.machine())).await
     }
 
+    /// Runs a linearizable read on this host's replica, and retries at each tick until the timeout.
+    /// With `must_lead`, only the leader may read.
     pub(super) async fn read_replica<R>(
         &self,
         must_lead: bool,

@@ -89,6 +89,7 @@ impl Admin {
             .ok_or(WriteError::Stopped)
     }
 
+    /// Makes a member a learner or a voter. `is_new` also adds it to the cluster.
     async fn change_role(
         &self,
         name: String,
@@ -158,6 +159,7 @@ impl Admin {
         self.change_names(NamesChange { add, remove }).await
     }
 
+    /// Adds a member, removes one, or does both, and waits for the result.
     async fn change_names(&self, change: NamesChange) -> Result<(), WriteError> {
         self.0
             .host

@@ -150,6 +150,8 @@ impl<M: Machine + Placeable> Placed<M> {
         self.write_within(self.client.timeout, command, guard).await
     }
 
+    /// Writes a command with its own timeout, and remembers the leader that has answered.
+    /// `guard` is the condition of a fenced write or of a transaction.
     pub(super) fn write_within<O: Output>(
         &self,
         timeout: Option<Duration>,
@@ -194,6 +196,7 @@ impl<M: Machine + Placeable> Placed<M> {
         self.query_as(ReadRequest::Confirmed, question).await
     }
 
+    /// Sends a query to the leader, and decodes the answer. `kind` chooses between a normal read and one that a majority confirms.
     async fn query_as(
         &self,
         kind: fn(Bytes) -> ReadRequest,
@@ -279,6 +282,7 @@ impl<M: Machine + Placeable> Placed<M> {
         self.split_bytes(name, [own.into(), new.into()]).await
     }
 
+    /// Splits off a new group with this name, and waits for it. `commands` has the command for this group, and then that for the new one.
     async fn split_bytes(&self, name: &str, commands: [Bytes; 2]) -> PlacementResult<Self> {
         let split = async {
             let id = self
@@ -290,7 +294,7 @@ impl<M: Machine + Placeable> Placed<M> {
         self.client.in_time(split).await
     }
 
-    /// With an epoch, the order is valid only while the record of this group has that one.
+    /// Builds the request to the catalog for a split. With an `epoch`, it is valid only while the record of this group has that epoch.
     pub(super) fn split_order(
         &self,
         name: &str,
@@ -305,7 +309,8 @@ impl<M: Machine + Placeable> Placed<M> {
         Order::Group(self.name().to_owned(), Some(self.id), order)
     }
 
-    /// Returns the new group of a split when this group has applied its command.
+    /// Waits until the catalog shows the split as complete, and returns the handle of the new group `id`.
+    /// Fails if the split was aborted or lost, or if the new group was deleted.
     pub(super) async fn await_split(&self, id: GroupId, name: &str) -> PlacementResult<Self> {
         let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
             Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
@@ -494,6 +499,7 @@ struct StateDownload<'a, M> {
 }
 
 impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
+    /// Prepares a download with a new number, by which the leader recognizes its copy of the state. Fetches no data yet.
     async fn begin(group: &'a Placed<M>) -> PlacementResult<Self> {
         let id = group.id();
         let is_inert = group.client.watch(move |it| {
@@ -515,7 +521,8 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
         })
     }
 
-    /// Fetches the next piece. Returns false if the copy is lost.
+    /// Fetches the next chunk into `piece`, and removes its final byte, which marks the last chunk.
+    /// Returns false for an empty answer: the leader no longer has the copy, so the download must start again.
     async fn advance(&mut self) -> PlacementResult<bool> {
         let question = ReadRequest::Piece(self.copy, self.next);
         self.piece = self.group.ask(question).await?;

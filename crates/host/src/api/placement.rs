@@ -136,6 +136,7 @@ impl Placement {
         self.0.in_time(self.0.enable()).await
     }
 
+    /// Builds the catalog's description of a new group. Fails unless `kind` is registered with the state machine `M`.
     fn describe<M: Machine>(
         &self,
         kind: &str,
@@ -234,6 +235,7 @@ impl Placement {
         Ok(Placed::new(&self.0, id, &record.about.name))
     }
 
+    /// Finds the range that contains `key` in the local copy of the catalog: the group with the greatest name up to `prefix` plus `key`.
     async fn find_range(&self, prefix: &str, key: &str) -> PlacementResult<(GroupId, Arc<Record>)> {
         let (key, prefix_bytes) = ([prefix, key].concat(), prefix.len());
         let found = self.0.watch(move |it| {
@@ -258,8 +260,8 @@ impl Placement {
         self.0.in_time(self.0.read()).await
     }
 
-    /// Returns the id and the kind of a group.
-    /// Its future is large, and would make each task larger that may need it.
+    /// Returns the id and the kind of a group. If the catalog does not answer soon, uses the local copy, unless that lacks the group.
+    /// Callers box this future, because it would make each of their tasks larger.
     async fn look_up(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let find = async {
             if !self.0.try_read().await? && self.find(name).await.is_err() {
@@ -270,6 +272,7 @@ impl Placement {
         self.0.in_time(find).await
     }
 
+    /// Returns the id and the kind of a group from the local copy of the catalog, which can be stale.
     async fn find(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let name = name.to_owned();
         let found = self.0.watch(move |it| {
@@ -308,7 +311,7 @@ impl Placement {
             .await
     }
 
-    /// Gives an order within the time limit.
+    /// Submits a change to the catalog, within the timeout of this handle.
     async fn order(&self, order: Order) -> PlacementResult<()> {
         self.0.in_time(self.0.order(order)).await.map(drop)
     }

@@ -23,6 +23,7 @@ struct ProbeCalls {
 }
 
 impl ProbeCalls {
+    /// Polls the running probe calls, and records a success of the catalog, or the first other group that has answered (`witness`).
     /// Is ready whenever a call has ended.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let count = self.running.len();
@@ -50,6 +51,8 @@ impl ProbeCalls {
     }
 }
 
+/// Checks that this host can serve: it reports no obstacle, some group answers a call through it, and its catalog is current.
+/// Tries further groups every `SAMPLE_TICKS`, and returns the last obstacle after `SERVING_TICKS`.
 async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
     let (mut trials, mut sample) = (ProbeCalls::default(), ProbedGroups::Witness);
     let (mut since, mut samples) = (None, 1);

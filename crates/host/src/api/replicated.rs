@@ -96,6 +96,7 @@ impl<M: Machine> Replicated<M> {
         (Self::of_host(host, replica), engine, mailbox)
     }
 
+    /// Returns the handle of the first group of a host that has just started.
     pub(super) fn of_host(host: Host, replica: Arc<SharedReplica<M>>) -> Self {
         let status = Arc::clone(&host.published.first);
         let room = Arc::new(Semaphore::new(QUEUE_BYTES));
@@ -121,6 +122,7 @@ impl<M: Machine> Replicated<M> {
         self.write_bytes(command.into(), true).await
     }
 
+    /// Begins a write at once. Under overload, it waits if `may_wait`, and fails with `Busy` otherwise.
     pub(super) fn write_bytes(
         &self,
         command: Bytes,
@@ -190,7 +192,8 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// Waits until the state contains all writes that have returned.
+    /// Waits until the local state contains all acknowledged writes, as a linearizable read requires.
+    /// With `needs_majority`, a lease of the leader is not enough.
     pub(super) async fn confirm(&self, needs_majority: bool) -> Result<(), ReadError> {
         let read = |reader| CallerRequest::Read(self.target, needs_majority, reader);
         let answer = self.host.ask(read).await.unwrap_or(Err(ReadError::STOPPED));
@@ -209,6 +212,7 @@ impl<M: Machine> Replicated<M> {
         condition(&self.status.lock())
     }
 
+    /// Runs a linearizable read within the timeout of this handle. With `needs_majority`, it does not rely on a lease.
     async fn read_when_ready<R>(
         &self,
         needs_majority: bool,

@@ -201,6 +201,7 @@ impl<'a> Restore<'a> {
     }
 }
 
+/// Converts an error that occurs after a restore may have changed the cluster.
 pub(super) fn failed(error: PlacementError) -> BackupError {
     match error == PlacementError::Stopped {
         true => BackupError::Stopped,
@@ -208,7 +209,8 @@ pub(super) fn failed(error: PlacementError) -> BackupError {
     }
 }
 
-/// Lets the status of this host show the end of a restore, because a script checks the health next.
+/// Waits up to one election timeout until the status of this host no longer shows an unfinished restore, because a script checks the
+/// health next.
 async fn wait_for_status(client: &Client) -> PlacementResult<()> {
     let admin = Admin(client.clone());
     for _ in 0..ELECTION_TICKS {
@@ -248,6 +250,7 @@ async fn check_members(client: &Client) -> PlacementResult<()> {
     }
 }
 
+/// Converts an error that occurs before a restore has reserved any name, so that nothing was restored.
 fn refused(error: PlacementError) -> BackupError {
     if let PlacementError::Exists(name) = &error {
         return BackupError::Refused(format!(
@@ -281,6 +284,8 @@ impl<'a> RestoreJob<'a> {
         }
     }
 
+    /// Builds the catalog's description of a saved group, with the options of this job.
+    /// Returns `None` if the group is not placed or is left out.
     fn describe(&self, saved: &GroupBackup) -> Option<Description> {
         let name = self.name_of(saved)?;
         let mut policy = saved.policy.clone().unwrap_or(Policy::replicas(1));
@@ -298,12 +303,15 @@ impl<'a> RestoreJob<'a> {
         })
     }
 
+    /// Returns the descriptions of the groups to restore, which the first call computes.
     pub(super) fn groups(&self) -> Arc<[Description]> {
         let saved = self.backup.summary().groups.iter();
         let describe = || saved.filter_map(|it| self.describe(it)).collect();
         Arc::clone(self.groups.get_or_init(describe))
     }
 
+    /// Runs the whole restore: checks the cluster, reserves the names, creates the groups, and checks that they still have their
+    /// majorities.
     async fn run(
         &self,
         client: &Client,
@@ -379,6 +387,7 @@ impl<'a> RestoreJob<'a> {
         lost.await.and_then(|it| it).map_err(failed)
     }
 
+    /// Fails if a group to restore has a kind of state machine that this host has not registered.
     pub(super) fn check_kinds(&self, kinds: &Kinds) -> PlacementResult<()> {
         let saved = self.backup.summary().groups.iter();
         let mut needed = saved.filter_map(|it| self.name_of(it).and(it.kind.as_ref()));
@@ -388,7 +397,8 @@ impl<'a> RestoreJob<'a> {
         }
     }
 
-    /// Checks the kinds, and enables placement.
+    /// Enables placement, and checks that the cluster has the kinds, the versions and the hosts that the groups need.
+    /// Returns whether the restore makes a renamed copy, adds groups, or fills a new cluster.
     async fn prepare(
         &self,
         client: &Client,
@@ -432,7 +442,8 @@ impl<'a> RestoreJob<'a> {
         })
     }
 
-    /// Reserves the names that are still free. Returns those of the groups that are left alone.
+    /// Reserves the free names in the catalog, in batches of at most `RESERVED_BYTES`. Returns the names of the existing groups that it
+    /// skips. After the first batch, an error no longer counts as a refusal, because the catalog has changed.
     pub(super) async fn reserve(
         &self,
         client: &Client,
@@ -528,6 +539,8 @@ impl<'a> RestoreJob<'a> {
         }
     }
 
+    /// Takes the steps that the catalog demands for one group until it is complete: discards a failed attempt, or creates the group from
+    /// the backup. Fails if the previous creation has reported an error.
     async fn restore_group(
         &self,
         client: &Client,

@@ -16,18 +16,21 @@ use crate::service::{Key, Served, Service, decode_reply, encode_call};
 /// The handle of a [`Service`]. In addition to [`call`](Replicated::call), it has all methods of [`Replicated`], except for `write`.
 pub type ServiceHandle<S> = Replicated<Served<S>>;
 
-/// Checks that a group has all keys of twice this time. The second half is for the way of the repetition.
+/// Checks that a retry is safe: `age`, the time since the first attempt, must be below half of the `milliseconds` for which the group
+/// still has all idempotency keys. The other half is a margin for the retry to reach the log.
 pub(super) fn check_key_span(milliseconds: u64, age: Duration) -> Result<(), CallError> {
     let is_kept = age < Duration::from_millis(milliseconds / 2);
     is_kept.then_some(()).ok_or(CallError::KeyForgotten)
 }
 
 impl Host {
+    /// Returns how long idempotency keys are kept, in milliseconds, and the limit of their memory in bytes.
     pub(super) fn key_limits(&self) -> (u64, u64) {
         let (time, max_bytes) = self.published.key_limits;
         (time.as_millis().try_into().unwrap_or(u64::MAX), max_bytes)
     }
 
+    /// Builds an idempotency key with this host's limits. A strict key refuses a retry that has another command.
     pub(super) fn key(&self, name: &[u8], is_strict: bool) -> Key {
         let (keep_milliseconds, max_bytes) = self.key_limits();
         Key {
@@ -140,6 +143,7 @@ impl<S: Service> ServiceHandle<S> {
         block_on(self.call(command))
     }
 
+    /// Encodes a command and begins its write. The command is dropped here, so it needs no memory while the caller waits.
     fn begin_call(
         &self,
         command: S::Command,

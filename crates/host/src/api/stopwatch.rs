@@ -31,12 +31,14 @@ impl<const IS_WRITE: bool> Drop for Stopwatch<IS_WRITE> {
 }
 
 impl<const IS_WRITE: bool> Stopwatch<IS_WRITE> {
+    /// Starts to time a call. Reads the clock only if a recorder is installed, which it detects by recording a probe value zero times.
     pub(super) fn start(durations: Histogram) -> Self {
         let is_recorded = Cell::new(false);
         durations.record_many(RecorderProbe(&is_recorded), 0);
         Self(is_recorded.get().then(|| (Instant::now(), durations)))
     }
 
+    /// Increments the counter of the call's outcome, and records its duration.
     pub(super) fn stop(&mut self, outcomes: Counter) {
         outcomes.increment(1);
         if let Some((start, durations)) = self.0.take() {

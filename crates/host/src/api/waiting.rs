@@ -88,6 +88,7 @@ impl<M: Machine> Replicated<M> {
             .await
     }
 
+    /// Checks the status at each tick, and returns the first one that meets `condition`. Fails if the group ends first.
     async fn follow_status(
         &self,
         mut condition: impl FnMut(&Status) -> bool,

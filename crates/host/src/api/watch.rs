@@ -132,6 +132,8 @@ impl<M: Machine + Placeable> Replicated<M> {
         Watch::new(WatchedGroup::Local(self.clone()), &question)
     }
 
+    /// Waits until the answer to an encoded query has another digest than `seen`, and returns it.
+    /// Without `seen`, returns the first answer.
     async fn next_answer(&self, question: &[u8], seen: Option<u64>) -> PlacementResult<Bytes> {
         let changed = self.wait_until(|machine| {
             let answer = guarded(|| Ok(answer_of(machine, question)));

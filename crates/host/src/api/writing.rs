@@ -35,6 +35,7 @@ enum WriteStage<'a> {
 }
 
 impl WriteStage<'_> {
+    /// Hands a write to the engine. `permit` is its share of the memory limit, which the engine keeps with the write.
     fn send(
         host: &Host,
         to: Destination,
@@ -51,6 +52,8 @@ impl WriteStage<'_> {
         Self::Sent(host.ask(|result| CallerRequest::Write(to, command, caller(result))))
     }
 
+    /// Advances the write through its stages.
+    /// Without `shows_overload`, a write that the engine has shed stays pending until its timeout, instead of failing with `Busy`.
     fn poll(&mut self, context: &mut Context<'_>, shows_overload: bool) -> Poll<WriteOutcome> {
         loop {
             *self = match self {
@@ -88,6 +91,8 @@ impl WritePath {
         }
     }
 
+    /// Reserves memory for a write, and sends it.
+    /// If the memory is used up, the write waits, or fails with `Busy` if the caller will not wait.
     fn begin<'a>(
         &'a self,
         host: &'a Host,

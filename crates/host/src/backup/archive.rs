@@ -45,6 +45,8 @@ impl Archive {
         })
     }
 
+    /// Returns where the frames of a group are in the file.
+    /// Fails unless the final summary lists the group, because the file can also contain abandoned copies.
     pub(super) fn parts(&self, id: GroupId) -> Result<&Parts, BackupError> {
         let is_saved = self
             .summary

@@ -18,7 +18,8 @@ pub(super) struct GroupLeader {
     pub(super) commit: EntryId,
 }
 
-/// Returns the groups whose leaders have all committed entries. With `is_cut`, they must also have appended no write meanwhile.
+/// Returns the leader and the commit index of each group in which a majority of the voters reports no later term than that leader.
+/// With `is_cut`, the leader must also have led throughout the write pause.
 pub(super) fn sources(
     hosts: &SortedMap<HostId, Positions>,
     is_cut: bool,

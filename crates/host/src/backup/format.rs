@@ -171,7 +171,8 @@ pub(super) struct Parts {
     size_bytes: u64,
 }
 
-/// Reads and checks a whole backup.
+/// Reads and checks a whole backup: checksums, frame numbers, gaps between entries, and the final summary.
+/// Returns this summary, and the offsets of the frames of each group.
 pub(super) fn scan(
     from: &mut dyn Read,
 ) -> Result<(BackupSummary, SortedMap<GroupId, Parts>), BackupError> {

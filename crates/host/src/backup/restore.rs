@@ -65,7 +65,8 @@ pub(crate) fn prepare<M: Machine>(
     Ok((directory, replica.into_machine()))
 }
 
-/// Removes what an entry says about the members of the old cluster.
+/// Returns an entry without the members of the old cluster.
+/// A membership change becomes an empty entry, and the reset entry of a recovery names `me` as the only voter.
 fn without_members(entry: &Entry, me: HostId) -> Entry {
     let data = match &entry.payload {
         Payload::Change(_) => Bytes::new(),
@@ -82,6 +83,7 @@ fn without_members(entry: &Entry, me: HostId) -> Entry {
     }
 }
 
+/// Writes one group from the backup into the directory, as a snapshot and committed entries, with this host as its only voter.
 fn write_group(
     archive: &Archive,
     id: GroupId,

@@ -114,19 +114,20 @@ pub(crate) async fn save(
 }
 
 impl Listing {
-    /// Returns whether a group takes part in a split that will end by itself.
+    /// Returns whether a group takes part in a split that will end by itself, because the group that drives the split has a leader.
     fn is_splitting(&self, id: GroupId, sources: &Sources) -> bool {
         let leading = self.splitting.get(&id);
         self.is_current && leading.is_some_and(|it| sources.contains_key(it))
     }
 
-    /// Returns whether all groups can be saved when these splits have ended.
+    /// Returns whether the list is current and each group has a leader, so that all can be saved once the running splits have ended.
     fn is_available(&self, sources: &Sources) -> bool {
         let has_leader = |id| sources.contains_key(self.splitting.get(id).unwrap_or(id));
         self.is_current && self.groups.keys().all(has_leader)
     }
 
-    /// Returns the groups that cannot be saved now.
+    /// Names the groups that cannot be saved now, because they are being restored, are splitting, or have no leader in `sources`.
+    /// Also names the list itself if it may be incomplete.
     fn lacking(&self, sources: &Sources) -> Vec<String> {
         let lacking = self
             .groups
@@ -145,6 +146,8 @@ impl Listing {
 }
 
 impl<H: Lister, W: Write> BackupRun<'_, H, W> {
+    /// Copies the states, and then tries to bring all groups to one point in time. Retries while groups are unavailable or splitting.
+    /// After a timeout, leaves such groups out if `is_partial`, and fails otherwise.
     async fn run(&mut self, is_partial: bool) -> BackupResult<BackupSummary> {
         let (mut waited, mut waited_for_splits, mut cuts) = (0, 0, 0);
         loop {
@@ -214,12 +217,14 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         self.hosts.ask(questions).await;
     }
 
+    /// Lists the groups of the cluster, and keeps their number for the progress reports.
     async fn list(&mut self) -> BackupResult<Listing> {
         let listing = self.hosts.list().await.ok_or(BackupError::Stopped)?;
         self.groups = listing.groups.len();
         Ok(listing)
     }
 
+    /// Sends one request. Returns `None` after any failure.
     async fn ask(&mut self, to: HostId, request: RecoveryRequest) -> Option<Reply> {
         self.hosts
             .ask(vec![AddressedRequest {
@@ -232,7 +237,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             .ok()
     }
 
-    /// Replaces the positions with those of the hosts that answer.
+    /// Asks `hosts` for their log positions, and replaces `positions` with the answers.
+    /// Ignores other hosts that fail, unless one runs an old release. Fails if this host does not answer.
     async fn collect(&mut self, hosts: Vec<HostId>, pausing: Pausing) -> BackupResult<()> {
         let question = |&to: &HostId| AddressedRequest {
             to,
@@ -266,7 +272,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             .ok_or(BackupError::Stopped)
     }
 
-    /// Asks all running members for the leaders of the groups.
+    /// Asks all running members for their log positions, and returns the leader of each group.
+    /// Also renews the delay of splits, which would expire. The first call chooses the id of the backup.
     async fn survey(&mut self) -> BackupResult<Sources> {
         let me = self.hosts.me();
         self.collect(vec![me], Pausing::OnlyMembers).await?;
@@ -289,6 +296,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(sources(&self.positions, false))
     }
 
+    /// Appends an item to the stream, and updates the saved position and size of its group.
     fn write(&mut self, item: &Item) -> BackupResult<()> {
         self.out.write(item)?;
         match *item {
@@ -312,7 +320,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(())
     }
 
-    /// Asks a host for the first groups in a queue, and removes those that its answer covers.
+    /// Asks a host for the first items in `queue`, removes those that it answers, and returns them with their answers.
+    /// After a failure, empties the queue; a later attempt asks again.
     async fn request(
         &mut self,
         host: HostId,
@@ -334,6 +343,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         }
     }
 
+    /// Returns whether the backup gives up on a group, because `MAX_COPIES` attempts in a row have brought no state.
     fn is_unreadable(&self, group: GroupId) -> bool {
         self.failures.get(&group) >= Some(&MAX_COPIES) && !self.saved.contains_key(&group)
     }
@@ -386,6 +396,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(())
     }
 
+    /// Writes the first chunk of a state, and fetches and writes the others.
+    /// If a request fails, the group no longer counts as saved, so a later attempt copies it again.
     async fn copy_pieces(
         &mut self,
         host: HostId,
@@ -469,7 +481,9 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(())
     }
 
-    /// Tries to bring all groups to one moment. With `skips`, leaves out those without a leader.
+    /// Tries to bring all groups to one point in time: pauses the writes, reads the commit indexes, and saves the entries up to them.
+    /// Returns the summary, or `None` if the caller must retry.
+    /// With `skips`, leaves out groups that are leaderless, splitting or unreadable.
     async fn cut(&mut self, skips: bool) -> BackupResult<Option<BackupSummary>> {
         let sources = self.survey().await?;
         self.catch_up(&sources).await?;
@@ -538,6 +552,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         Ok(None)
     }
 
+    /// Builds the final summary for the groups in `cut`, and reports the progress as complete.
     fn summary(&mut self, listing: &Listing, cut: &Sources, missing: Vec<String>) -> BackupSummary {
         let group = |(&id, source): (&GroupId, &GroupLeader)| {
             let about = listing.groups[&id].as_ref();

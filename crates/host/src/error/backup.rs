@@ -53,6 +53,7 @@ pub enum BackupError {
     Refused(String),
 }
 
+/// Joins the first ten names for a message, and counts the others.
 fn first_few(names: &[String]) -> String {
     match names.split_at_checked(10) {
         Some((first, others @ [_, ..])) => {

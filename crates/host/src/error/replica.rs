@@ -86,6 +86,7 @@ pub enum ReplicaError {
 struct LostState(io::Error);
 
 impl ReplicaError {
+    /// Wraps an I/O error with a marker that `is_lost_state` recognizes. Its kind and its text stay the same.
     pub(crate) fn of_lost_state(error: io::Error) -> Self {
         Self::Io(io::Error::new(error.kind(), LostState(error)))
     }

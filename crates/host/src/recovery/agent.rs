@@ -113,6 +113,8 @@ impl LocalReplicas<'_> {
 }
 
 impl Agent {
+    /// Starts a call of a recovery or backup that runs on this host: a sleep of some ticks, or requests to several hosts.
+    /// Requests to this host go into its own inbox. The caller gets all outcomes together.
     pub(crate) fn call(
         &mut self,
         call: RecoveryCall,
@@ -152,17 +154,20 @@ impl Agent {
         self.answer_callers();
     }
 
+    /// Handles another host's reply to a request of this host, or the lack of a reply.
     pub(crate) fn replied(&mut self, link: Link, result: Result<Bytes, NoReply>) {
         if let Some(ticket) = self.sent.remove(&link) {
             self.collect(ticket, decode_outcome(result));
         }
     }
 
+    /// Records the outcome of one request of this host, and answers its caller if that was the last one.
     fn collect(&mut self, ticket: Ticket, outcome: Outcome) {
         self.calls.receive(ticket, outcome, |_| true);
         self.answer_callers();
     }
 
+    /// Delivers the outcomes of each call whose requests have all ended.
     fn answer_callers(&mut self) {
         while let Some((caller, responses)) = self.calls.next_result() {
             reply(
@@ -172,6 +177,7 @@ impl Agent {
         }
     }
 
+    /// Queues a request from another host. A request that cannot be decoded may be from a newer release, so it gets `OldRelease`.
     pub(crate) fn asked(&mut self, link: Link, request: &[u8]) {
         match decode_own(request) {
             Ok(request) => self.inbox.push_back((Requester::Other(link), request)),
@@ -182,7 +188,8 @@ impl Agent {
         }
     }
 
-    /// Serves the new requests, until one of them is an errand. Returns that with its number.
+    /// Serves the queued requests until one needs other parts of the engine, and returns that one with its number.
+    /// Returns `None` when the queue is empty. A host without a cluster, or with an outdated directory, answers as if it were silent.
     pub(crate) fn next_errand(
         &mut self,
         has_cluster: bool,
@@ -201,6 +208,8 @@ impl Agent {
         }
     }
 
+    /// Starts a background job for a request that only reads data, and returns `None`.
+    /// Returns any other request to the engine as an errand.
     fn serve(
         &mut self,
         number: RequestNumber,
@@ -251,13 +260,14 @@ impl Agent {
         None
     }
 
+    /// Runs `read` in a background job. Its outcome answers the request `number`.
     fn read(&mut self, number: RequestNumber, read: Box<dyn FnOnce() -> Outcome + Send>) {
         self.jobs.push(TypedJob::background(move || {
             Some(AgentDone(number, AgentJobResult::Read(read())))
         }));
     }
 
-    /// Adds the replicas to what this host knows about its cluster.
+    /// Answers a survey: a job adds the stored replicas to `cluster`, which is what this host knows about the other hosts.
     pub(crate) fn survey(
         &mut self,
         number: RequestNumber,
@@ -272,6 +282,7 @@ impl Agent {
         );
     }
 
+    /// Answers a backup's request for the running members and the log positions, and begins or ends the pause that it demands.
     pub(crate) fn positions(
         &mut self,
         number: RequestNumber,
@@ -289,6 +300,8 @@ impl Agent {
         self.answer(number, Ok(Reply::Positions(positions)));
     }
 
+    /// Begins a recovery's request to change replicas: installs its fence, and starts its steps.
+    /// The answer follows when all is durable, or at once if the fence is refused.
     pub(crate) fn change(
         &mut self,
         number: RequestNumber,
@@ -313,12 +326,14 @@ impl Agent {
         }
     }
 
+    /// Returns the slot for the state that a session downloads in chunks. Creates the slot if necessary, and postpones its expiry.
     fn fetch(&mut self, session: SessionId, groups: &GroupsView) -> SharedFetch {
         let (fetch, until) = self.fetches.entry(session).or_default();
         *until = groups.now() + 10 * REQUEST_TICKS;
         Arc::clone(fetch)
     }
 
+    /// Routes the outcome of a served request to the host that has sent it, which can be this one. Ignores a second outcome.
     fn answer(&mut self, number: RequestNumber, outcome: Outcome) {
         match self.askers.remove(&number) {
             Some(Requester::Other(link)) => self.outbox.push((link, outcome)),
@@ -327,7 +342,8 @@ impl Agent {
         }
     }
 
-    /// Takes the next steps of a change, unless it waits for the log or for a job.
+    /// Continues a request that changes replicas, and answers it if it is complete.
+    /// Suspends the opening of groups while any such request changes logs.
     fn advance(&mut self, number: RequestNumber, host: &mut LocalReplicas<'_>) {
         let outcome = self
             .changes
@@ -346,6 +362,7 @@ impl Agent {
         self.advance(number, host);
     }
 
+    /// Handles the result of a job: answers a read, or queues the prepared changes of closed replicas for the log.
     pub(crate) fn done(
         &mut self,
         AgentDone(number, finding): AgentDone,
@@ -360,6 +377,8 @@ impl Agent {
         }
     }
 
+    /// Ends the due sleeps and pauses, drops one expired download in a job, and continues the requests that change replicas.
+    /// Such a request fails if it is late while the storage is failing.
     pub(crate) fn tick(&mut self, host: &mut LocalReplicas<'_>) {
         let now = host.groups.now();
         let (over, others): (Vec<_>, _) = mem::take(&mut self.pauses)

@@ -24,7 +24,8 @@ impl RecoveryStep {
         self.group
     }
 
-    /// Checks that no other recovery has changed a replica with this hold and this term. Returns its next hold, if that differs.
+    /// Checks this step against the stored freeze (`hold`) and the current term of a replica.
+    /// Fails with `Superseded` if another recovery has come first. Returns the freeze to store, or `None` if it stays as it is.
     pub(super) fn check(&self, hold: Option<Hold>, term: Term) -> Result<Option<Hold>, Failure> {
         let hold = hold.unwrap_or_default();
         let new = |chosen, keeps_data| Hold {
@@ -48,7 +49,8 @@ impl RecoveryStep {
         !matches!(self.action, Action::Hold | Action::Follow(_))
     }
 
-    /// Returns the entries of this step for a log that ends with the entry `last`.
+    /// Returns the entries that this step appends to a log that ends with `last`, or `None` if it appends nothing.
+    /// The entries of `Continue` get the term of the recovery, and are committed at once.
     pub(super) fn entries(&self, last: LogId) -> Result<Option<AppendEntries>, Failure> {
         let commands = match &self.action {
             Action::Append(entries) => return decode_entries(entries.clone()).map(Some),
@@ -71,7 +73,8 @@ impl RecoveryStep {
 }
 
 impl Disk {
-    /// Takes a step with a closed replica. `hold` is its current one.
+    /// Prepares one step for a closed replica, and returns the batch that the caller must write to the log.
+    /// `hold` is the stored freeze of the replica. `SetAside` moves the files at once.
     pub(super) fn change(&self, step: &RecoveryStep, hold: Option<Hold>) -> Result<Batch, Failure> {
         let (log, mut batch) = (self.log.other(step.id()), Batch::default());
         let hold = step.check(hold, log.hard_state().current_term)?;

@@ -38,7 +38,8 @@ fn data(bytes: impl Into<Bytes>) -> Reply {
 }
 
 impl Disk {
-    /// Returns the state of an open replica if that is complete, or else its snapshot.
+    /// Returns a copy of the state of an open replica, or else the last snapshot, each with its position.
+    /// Returns `None` if there is neither, but the log still begins with the first entry.
     fn state(
         &self,
         id: GroupId,
@@ -63,10 +64,13 @@ impl Disk {
         }
     }
 
+    /// Returns whether the group has no snapshot on this host.
     fn has_only_entries(&self, id: GroupId) -> bool {
         matches!(last_snapshot(&self.log.other(id)), Ok(None))
     }
 
+    /// Returns one chunk of a state; `next` has the group and the number of the chunk.
+    /// Chunk 0 takes a new copy, which `fetch` keeps until its last chunk. A request out of order fails with `Superseded`.
     pub(super) fn piece_of_state(
         &self,
         fetch: &mut Option<ServedCopy>,
@@ -99,7 +103,8 @@ impl Disk {
         Ok(Reply::Data(position, piece.into()))
     }
 
-    /// Returns the data of the first groups, until it has about the size of one piece. Only an open replica has data.
+    /// Serves the requests of a backup in order, until the answers have about the size of one chunk.
+    /// So the result can be shorter than `wanted`. A request without an open replica gets `NotNow`.
     pub(super) fn copies(
         &self,
         fetch: &mut Option<ServedCopy>,
@@ -134,6 +139,8 @@ impl Disk {
         copies
     }
 
+    /// Reads the committed entries from `after` (exclusive) to `until` for a backup, up to about one chunk.
+    /// Returns `Gone` if the log was compacted or does not continue `after`, and `None` if the entries cannot be read yet.
     fn committed(&self, id: GroupId, after: LogId, until: LogIndex) -> Option<Copied> {
         let log = self.log.other(id);
         // An entry that is not durable yet can still replace the one in the files.
@@ -156,6 +163,7 @@ impl Disk {
         Some(Copied::Entries(last.into(), message))
     }
 
+    /// Returns one chunk of a file that a recovery has set aside.
     pub(super) fn piece_of_file(&self, name: &str, offset: u64) -> Outcome {
         let piece = self.snapshots.read_set_aside(name, offset, PIECE_BYTES);
         piece.map(data).map_err(failed)
@@ -170,6 +178,8 @@ impl Disk {
         }
     }
 
+    /// Encodes the next batch of entries after an index as a Raft message, which commits nothing.
+    /// At the end of the log, it has no entries.
     fn read_entries(log: &GroupLog<AnyFiles>, after: LogIndex) -> Outcome {
         let entries = entries_from(log, after.next())
             .next()
@@ -190,6 +200,7 @@ impl Disk {
         read().or_else(|_| read()).or_else(|_| read())
     }
 
+    /// Restores a temporary catalog from the local state, replays the log into it, and returns its snapshot.
     fn read_catalog(&self, open: Option<Arc<dyn AnyReplica>>) -> Outcome {
         let mut replica = Replica::new(CatalogMachine::default());
         if let Some((_, content)) = self.state(CATALOG, open)? {

@@ -39,6 +39,7 @@ pub(super) struct GroupCase<'a> {
     pub(super) has_lost_parent: bool,
 }
 
+/// Returns the replica with the most up-to-date log.
 fn latest<'a>(copies: &[&'a StoredReplica]) -> Option<&'a StoredReplica> {
     Reach::latest(copies, |it| &it.reach).copied()
 }
@@ -72,12 +73,15 @@ impl<'a> GroupCase<'a> {
             .collect()
     }
 
+    /// Returns whether the catalog still counts this replica as a part of its group.
+    /// All replicas count if the group has no record, or is just being adopted as a placed group.
     pub(super) fn is_wanted(&self, copy: &StoredReplica) -> bool {
         self.record
             .is_none_or(|it| it.is_adopting || it.replicas.contains(&copy.replica))
     }
 
-    /// Returns the members from the commit index of the latest log to its end.
+    /// Returns each membership that may be in effect: those from the commit index of the latest log to its end, preceded by those in the
+    /// latest log of a voter. If no log shows a membership, uses the voters and the target in the catalog.
     pub(super) fn lineups(&self) -> Vec<Lineup> {
         let mut known = self.with_logs();
         known.retain(|it| !it.lineups.is_empty());
@@ -104,6 +108,7 @@ impl<'a> GroupCase<'a> {
         lineups
     }
 
+    /// Returns whether the remaining hosts have a quorum in each membership that may be in effect.
     /// A replica that is closed, paused or failed counts, because it can vote again. So does one that its host has not created yet.
     fn has_majority(&self, hosts: &Inventories) -> bool {
         let remains =
@@ -140,7 +145,8 @@ impl<'a> GroupCase<'a> {
             .unwrap_or(0)
     }
 
-    /// Returns whether the group lacks a majority, or waits for the end of a recovery.
+    /// Returns whether the group needs a recovery. It does if it lacks a quorum, or if an earlier recovery has begun but not ended.
+    /// So does a placed group that the catalog lacks, and the child of a split whose parent has no data.
     pub(super) fn is_affected(&self, hosts: &Inventories) -> bool {
         let ended = latest(&self.with_logs()).map_or(0, |it| era_of(it.reach.last().term.0));
         let is_unknown = self.is_placed && self.record.is_none();
@@ -153,7 +159,8 @@ impl<'a> GroupCase<'a> {
         !self.is_wanted(copy) && copy.reach.last().term.0 < era
     }
 
-    /// Chooses the copy with which the group continues. `gatherer` is the host that has to get all data.
+    /// Chooses the copy with which the group continues. Replicas that an earlier recovery has left behind are only the last resort.
+    /// `may_be_empty` also accepts a log without entries. `gatherer` is the stopped host that collects all data in an offline recovery.
     pub(super) fn choose(&self, may_be_empty: bool, gatherer: Option<HostId>) -> GroupFate {
         let (bygone, current) = self
             .with_logs()
@@ -169,6 +176,8 @@ impl<'a> GroupCase<'a> {
         )
     }
 
+    /// Chooses the latest log (the donor), and the best replica whose state can continue with this log (the survivor).
+    /// If no state fits, tries the next latest log. Returns `None` if no log is left.
     fn choose_among(
         &self,
         mut logs: Vec<&StoredReplica>,
@@ -195,6 +204,8 @@ impl<'a> GroupCase<'a> {
         None
     }
 
+    /// Returns the sort key of a candidate for the new only voter; the highest key wins. A trustworthy state counts most, then the host
+    /// that collects all data, then a working voter, and then a log that needs no further entries.
     fn rank(
         &self,
         copy: &StoredReplica,
@@ -308,7 +319,8 @@ pub(super) fn decide(
     fates
 }
 
-/// Returns whether a group on all hosts has no data, and begins again when it is opened.
+/// Returns whether the recovery drops a group on all hosts from the cluster, because no host has its data, not even damaged data.
+/// Such a group begins empty when the user opens it again.
 pub(super) fn is_forgotten(id: GroupId, case: &GroupCase<'_>, fate: &GroupFate) -> bool {
     !case.is_placed
         && id > FIRST_GROUP

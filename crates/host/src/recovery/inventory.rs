@@ -77,7 +77,8 @@ struct Scan {
     is_intact: bool,
 }
 
-/// Follows the members from `base` to the end of the log. Reads the entries from `first` on.
+/// Reads the log from `first` on, and collects its splits and the memberships from `commit` to its end.
+/// `base` is a known membership with its index. A damaged entry ends the scan and clears `is_intact`; other read errors are returned.
 fn scan(
     log: &GroupLog<AnyFiles>,
     base: Option<(LogIndex, ConfState)>,
@@ -143,6 +144,8 @@ impl Disk {
         }
     }
 
+    /// Builds the inventory item of this host's replica of a group: the extent of its log, its memberships, and whether it is usable.
+    /// Also returns the names of the hosts that the membership changes in the log mention.
     fn describe(
         &self,
         id: GroupId,
@@ -215,7 +218,7 @@ impl Disk {
         Ok((stored, scan.names))
     }
 
-    /// Completes the inventory with one group, or with all.
+    /// Adds the stored replicas to the inventory in `knowledge`: that of the group `only`, or else all. Reads each one up to three times.
     pub(super) fn inventory(
         &self,
         mut knowledge: Knowledge,

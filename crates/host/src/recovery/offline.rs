@@ -47,6 +47,8 @@ pub struct RecoveredGroup {
     pub last_entry: u64,
 }
 
+/// Returns the action that moves the files of a replica out of the way. `keeps_data` protects the data of a state machine on a disk.
+/// A copy of the catalog stays unusable afterwards, until another index is stored.
 const fn set_aside(keeps_data: bool) -> Action {
     Action::SetAside {
         keeps_data,
@@ -56,7 +58,7 @@ const fn set_aside(keeps_data: bool) -> Action {
 
 type Offline<'h, 'n> = Recovery<'h, Stopped<'n>>;
 
-/// A stopped host answers each call before it returns.
+/// Runs a future of the shared recovery procedure without an executor. One poll is enough, because a stopped host blocks in each call.
 fn complete<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
@@ -97,6 +99,8 @@ pub fn recover<M: Machine>(
     host.error.take().map_or(result, Err)
 }
 
+/// Runs the offline recovery: fences the lost hosts, copies the best replica of each group to this host, and makes it the only voter.
+/// Refuses if the first group needs no recovery, unless this call repeats an earlier one.
 fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredGroup>, OpenError> {
     let me = host.me();
     let survey = complete(Survey::of_cluster(host, Lost::Named(lost)))?;
@@ -200,7 +204,8 @@ impl Offline<'_, '_> {
         }
     }
 
-    /// Replaces the replica of this host with a copy of another one. Returns false if the copy lacks entries.
+    /// Replaces this host's replica with a copy of `source`. Fetches the state if the source's log is compacted, or if `needs_state` is
+    /// set for a retry. Returns false if the source has removed needed entries meanwhile.
     fn gather(&mut self, source: &StoredReplica, needs_state: bool) -> Result<bool, OpenError> {
         let (id, me) = (source.group(), self.survey.hosts.me());
         let term = self.term_of(id);
@@ -255,7 +260,8 @@ impl Offline<'_, '_> {
         }))?)
     }
 
-    /// Gives this host a replica of a placed group.
+    /// Adds to `batch` the mark (id, name and kind) that gives this host a replica of a placed group.
+    /// Does nothing for a group on all hosts.
     fn create(&self, source: &StoredReplica, batch: &mut Batch) {
         let record = self.catalog.get(source.group());
         let known = record.map(|it| (it.about.name.clone(), it.about.kind.clone()));
@@ -279,6 +285,7 @@ impl Offline<'_, '_> {
         }
     }
 
+    /// Downloads the state of `source` in chunks into a local snapshot file. Returns the position of this snapshot.
     fn fetch_state(&mut self, source: &StoredReplica) -> Result<Snapshot, OpenError> {
         let (group, host, session) = (
             source.group(),
@@ -309,6 +316,7 @@ impl Offline<'_, '_> {
         Ok(snapshot)
     }
 
+    /// Fences all other hosts, once this one has all data, and lets each group continue with this host as its only voter.
     fn continue_alone(&mut self) -> Result<(), OpenError> {
         let (me, survey) = (self.survey.hosts.me(), &mut self.survey);
         survey
@@ -332,6 +340,7 @@ impl Offline<'_, '_> {
         self.store_acted(acted)
     }
 
+    /// Persists the index that this host's catalog must reach before the host acts on it.
     fn store_acted(&mut self, index: u64) -> Result<(), OpenError> {
         let mut batch = Batch::default();
         write_acted(&mut batch, index);

@@ -74,7 +74,8 @@ impl GroupRecovery {
         Label(self.id, &self.name)
     }
 
-    /// Returns a value that rises with the data that the group keeps.
+    /// Returns a key for comparing two outcomes of a group: the higher key loses less data.
+    /// It consists of the rank of the outcome, and the term and index of the last kept entry.
     const fn kept(&self) -> (u8, u64, u64) {
         match self.outcome {
             RecoveryOutcome::NoCopy => (0, 0, 0),
@@ -87,6 +88,7 @@ impl GroupRecovery {
 }
 
 impl RecoveryPlan {
+    /// Summarizes the decisions of a recovery for the operator, with the names of hosts in place of their ids.
     pub(super) fn new(
         survey: &Survey<'_, impl HostClient>,
         cases: &SortedMap<GroupId, GroupCase<'_>>,
@@ -150,7 +152,7 @@ impl RecoveryPlan {
             .any(|it| matches!(it.outcome, RecoveryOutcome::Continues { .. }))
     }
 
-    /// Checks that the recovery would now lose no more than this plan says.
+    /// Checks that the current plan `now` has the same remaining hosts as this approved one, and loses no more data in any group.
     pub(super) fn check(&self, now: &Self) -> Result<(), RecoveryError> {
         if self.remaining_ids != now.remaining_ids {
             let reason = format!(

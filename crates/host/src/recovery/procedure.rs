@@ -106,6 +106,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
+    /// Plans the recovery of all groups from a survey, and changes nothing yet. `gatherer` is the stopped host of an offline recovery.
     pub(super) async fn of_cluster(
         survey: Survey<'h, H>,
         gatherer: Option<HostId>,
@@ -115,7 +116,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         Ok(recovery)
     }
 
-    /// `catalog` contains only the record of the group.
+    /// Plans the recovery of one placed group, and changes nothing yet. `catalog` contains only the record of this group.
     pub(super) async fn of_group(survey: Survey<'h, H>, catalog: Catalog) -> RecoveryResult<Self> {
         let mut recovery = Self::new(survey, catalog, None, true);
         recovery.decide().await?;
@@ -126,6 +127,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         cases(&self.survey.inventories, &self.catalog)
     }
 
+    /// Computes the fate of each group from the current inventories.
+    /// Fails if no readable copy of the first group remains, because that group stores the members of the cluster.
     async fn decide(&mut self) -> RecoveryResult<()> {
         if !self.is_single {
             self.catalog = self.read_catalog().await?;
@@ -143,11 +146,13 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         Ok(())
     }
 
+    /// Surveys the hosts again, and decides again about all groups.
     pub(super) async fn refresh(&mut self) -> RecoveryResult<()> {
         self.survey.refresh().await?;
         self.decide().await
     }
 
+    /// Fetches the catalog from the host with its best copy. Returns an empty catalog if no readable copy has entries.
     async fn read_catalog(&mut self) -> RecoveryResult<Catalog> {
         let GroupFate::Continues(choice) =
             case_of(CATALOG, &self.survey.inventories).choose(false, None)
@@ -164,6 +169,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             .ok_or_else(|| RecoveryError::NeedsUpgrade(self.survey.name(self.survey.hosts.me())))
     }
 
+    /// Returns the groups that this recovery continues, each with its chosen copy.
     pub(super) fn choices(&self) -> impl Iterator<Item = (GroupId, &ChosenCopy)> {
         self.fates.iter().filter_map(|(&id, fate)| match fate {
             GroupFate::Continues(choice) => Some((id, &**choice)),
@@ -179,6 +185,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         RecoveryPlan::new(&self.survey, &self.cases(), &self.fates)
     }
 
+    /// Sends each host its steps, with the fence if there is one. Returns when all hosts have made them durable.
     pub(super) async fn change(&mut self, steps: StepsByHost) -> RecoveryResult<()> {
         let requests = steps
             .into_iter()
@@ -212,7 +219,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         self.change(all).await
     }
 
-    /// Returns the holds that the replicas of affected groups still lack.
+    /// Returns the steps that freeze those replicas of the affected groups that this attempt has not frozen yet, and records them in
+    /// `holds`. The first call for a group chooses its new term.
     fn missing_holds(&mut self) -> StepsByHost {
         let (mut holds, mut steps) = (std::mem::take(&mut self.holds), StepsByHost::new());
         let cases = self.cases();
@@ -257,7 +265,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }))
     }
 
-    /// Fails before anything has changed, if a host cannot read entries that another one needs.
+    /// Makes one trial read on each host that has to supply entries.
+    /// So a host that cannot read them fails the recovery before any change.
     pub(super) async fn try_donors(&mut self) -> RecoveryResult<()> {
         let one_each = SortedMap::from_iter(
             self.missing_entries()
@@ -270,7 +279,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             .map(drop)
     }
 
-    /// Holds all replicas of the affected groups, and gives each survivor the latest log.
+    /// Freezes all replicas of the affected groups, and copies the latest log to each future only voter.
+    /// Surveys again after each action, because logs can grow until they are frozen. Fails with `Superseded` if they do not settle.
     pub(super) async fn prepare(&mut self) -> RecoveryResult<()> {
         for _ in 0..MAX_ROUNDS {
             let holds = self.missing_holds();
@@ -317,7 +327,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
-    /// Returns the term in which this attempt holds a group, or 0.
+    /// Returns the term in which this attempt has frozen a group, or 0 if it has not.
     pub(super) fn term_of(&self, group: GroupId) -> u64 {
         self.holds.get(&group).map_or(0, |it| it.term)
     }
@@ -331,7 +341,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
-    /// Lets the affected groups continue. The catalog comes first, so that it keeps the replicas of the others.
+    /// Lets the frozen groups continue, after any leases of their old leaders have expired.
+    /// The catalog is updated first, so that the hosts keep the chosen replicas of the other groups.
     pub(super) async fn finish(&mut self) -> RecoveryResult<()> {
         if self.survey.inventories.values().any(|it| it.has_leases) {
             self.survey.hosts.pause(2 * ELECTION_TICKS).await;
@@ -354,7 +365,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         Ok(())
     }
 
-    /// Tells the other replicas of some groups what happens to them, and then appends the reset and `commands` to each survivor.
+    /// Ends the recovery of the groups that `is_due` selects. First sets their damaged replicas aside, and informs the closed ones.
+    /// Then appends to each chosen replica the reset entry, which makes it the only voter, followed by `commands`.
     async fn continue_groups(
         &mut self,
         is_due: impl Fn(GroupId) -> bool,
@@ -401,6 +413,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         self.change(resets).await
     }
 
+    /// Builds the reset entry of a group: the chosen replica becomes the only voter, and the other remaining replicas become learners.
+    /// The entry of the first group also lists the hosts and groups that were found.
     fn reset(
         &self,
         id: GroupId,
@@ -434,6 +448,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
+    /// Lists the remaining hosts and the groups for the reset entry of the first group, whose own state may be older than they are.
     fn census(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> Census {
         let mut groups: SortedMap<Vec<ReplicaId>, Vec<GroupId>> = SortedMap::new();
         let kept = cases.iter().filter(|(id, it)| {
@@ -467,7 +482,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
-    /// Returns the commands for the catalog. If it is recovered itself, there is at least one.
+    /// Returns the commands that record the recovered placed groups in the catalog.
+    /// If the catalog is recovered too, an additional first command lists the unaffected groups and the orphans of splits.
     pub(super) fn amendments(&self) -> Vec<Amendment> {
         let cases = self.cases();
         let placed = self.choices().filter(|it| cases[&it.0].is_placed);
@@ -497,6 +513,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         amendments
     }
 
+    /// Returns the children of splits that a chosen log has yet to apply, but that the catalog does not know and that have no copy.
+    /// Their data is still in the parent.
     fn orphans(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> Vec<Orphan> {
         let is_orphan = |id: &GroupId| {
             !self.catalog.has_issued(*id)
@@ -540,6 +558,8 @@ impl GroupCase<'_> {
             .collect()
     }
 
+    /// Returns the name, kind and policy of a placed group from its catalog record. Without a record, derives them from its replicas.
+    /// Returns `None` if no replica has stored a name either.
     fn description(&self) -> Option<Description> {
         if let Some(record) = self.record {
             return Some(record.about.clone());
@@ -561,8 +581,9 @@ impl GroupCase<'_> {
         })
     }
 
-    /// `may_return` says whether the lost replicas can come back, because their hosts are not fenced. A replica whose host does
-    /// not take part is lost too: it is neither held nor emptied, so it would serve its old history if it stayed in the record.
+    /// Describes for the catalog how a recovered placed group continues: its new replicas, and the unreadable ones. `may_return` means
+    /// that the lost replicas can come back, because their hosts are not fenced. A replica whose host does not take part is lost too: it
+    /// is neither frozen nor emptied, so it would serve its old history if it stayed in the record.
     fn continuation(
         &self,
         choice: &ChosenCopy,

@@ -260,6 +260,7 @@ impl StoredReplica {
         self.has_log && self.has_state
     }
 
+    /// Returns the id of the entry before the first one in the log.
     pub(super) fn start(&self) -> LogId {
         self.begins_after.log_id()
     }
@@ -282,6 +283,7 @@ pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(value).expect("all lengths are known")
 }
 
+/// Decodes the reply of another host. A missing or undecodable reply becomes a `Failure`.
 pub(super) fn decode_outcome(reply: Result<Bytes, NoReply>) -> Outcome {
     decode_own(&reply?)
         .inspect_err(|_| report_undecodable("reply", None))

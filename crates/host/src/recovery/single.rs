@@ -94,6 +94,8 @@ async fn may_have_data(
     Ok(!failures.keys().all(is_listed) || copies.any(StoredReplica::has_data))
 }
 
+/// Compares the operator's list of lost hosts with the answers to the survey.
+/// Fails if a listed host still runs its replica or refuses the request, or if a host that is not listed has sent no inventory.
 fn check_hosts(
     survey: &Survey<'_, impl HostClient>,
     failures: &SortedMap<HostId, Failure>,

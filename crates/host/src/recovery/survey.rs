@@ -38,6 +38,7 @@ pub(super) struct Survey<'h, H> {
     only: Option<GroupId>,
 }
 
+/// Returns the name and the address of this host. Without a configured name, the address is the name.
 pub(super) fn own_member(settings: &Settings) -> Member {
     let address = settings.address().unwrap_or_default();
     let name = settings.name.clone().unwrap_or_else(|| address.clone());
@@ -64,6 +65,7 @@ impl<'h, H: HostClient> Survey<'h, H> {
             .map_or_else(|| format!("with the id {host}"), |it| it.name.clone())
     }
 
+    /// Converts a failed request to `host` into the error for the operator. If this host itself does not answer, it has stopped.
     fn error(&self, host: HostId, failure: Failure) -> RecoveryError {
         match failure {
             Failure::Silence if host == self.hosts.me() => RecoveryError::Stopped,
@@ -74,6 +76,7 @@ impl<'h, H: HostClient> Survey<'h, H> {
         }
     }
 
+    /// Sends requests at the same time, and returns each outcome with its host.
     async fn send(&mut self, requests: Vec<(HostId, RecoveryRequest)>) -> Vec<(HostId, Outcome)> {
         let asked = Vec::from_iter(requests.iter().map(|it| it.0));
         let question = |(to, request)| AddressedRequest {
@@ -99,7 +102,8 @@ impl<'h, H: HostClient> Survey<'h, H> {
             .collect()
     }
 
-    /// Sends a request whose reply is [`Reply::Data`].
+    /// Sends a request whose reply is `Reply::Data`, and returns its header and its data.
+    /// Any other reply counts as that of an old release.
     pub(super) async fn read(
         &mut self,
         host: HostId,
@@ -141,13 +145,15 @@ impl<'h, H: HostClient> Survey<'h, H> {
         first.map_or(Ok(()), |(host, failure)| Err(self.error(host, failure)))
     }
 
+    /// Fetches the inventories of the participating hosts again. Fails if one of them does not answer.
     pub(super) async fn refresh(&mut self) -> RecoveryResult<()> {
         let hosts = self.inventories.keys().copied();
         self.require(hosts.filter(|it| self.takes_part(*it)).collect())
             .await
     }
 
-    /// Uses only the logs of these hosts, unless their replicas run.
+    /// Excludes the hosts for which `is_given_up` is true and which run no surveyed replica.
+    /// Their logs can still supply entries, but their states count as missing, so none of them becomes the new voter.
     pub(super) fn give_up(&mut self, is_given_up: impl Fn(&HostId) -> bool) {
         for (&host, inventory) in self.inventories.iter_mut().filter(|it| is_given_up(it.0)) {
             if inventory.replicas.iter().all(|it| !it.is_running) {
@@ -160,6 +166,7 @@ impl<'h, H: HostClient> Survey<'h, H> {
         }
     }
 
+    /// Returns whether the recovery may change the replicas of this host, which it may not after `give_up`.
     pub(super) fn takes_part(&self, host: HostId) -> bool {
         !self.given_up.contains(&host)
     }
@@ -170,7 +177,8 @@ impl<'h, H: HostClient> Survey<'h, H> {
         fences.flat_map(|it| &it.lost).copied().collect()
     }
 
-    /// Asks each host that any inventory mentions. Returns the failures.
+    /// Discovers the cluster: begins with this host, and asks each host that an inventory mentions, until no new one appears.
+    /// Skips the hosts that an earlier recovery has fenced. Returns the failure of each host that has sent no inventory.
     async fn explore(&mut self) -> RecoveryResult<SortedMap<HostId, Failure>> {
         self.inventories.clear();
         self.require(vec![self.hosts.me()]).await?;
@@ -224,6 +232,9 @@ impl<'h, H: HostClient> Survey<'h, H> {
         silent.find(|host| self.inventories.values().any(|it| it.heard.contains(host)))
     }
 
+    /// Validates the operator's list of lost hosts against the answers, and then fills `lost`, `listed` and `emptied`.
+    /// Fails if a listed host is unknown or still answers, or if a member is missing but not listed.
+    /// Also fails if this host is fenced itself, or if only hosts that wait to join have answered.
     fn check(
         &mut self,
         lost: Lost<'_>,

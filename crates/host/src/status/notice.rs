@@ -106,6 +106,7 @@ impl fmt::Display for LostValue {
 }
 
 impl Notice {
+    /// Fills in the name of the group that a notice about dropped or ignored values concerns.
     pub(crate) fn named(mut self, of_group: impl Fn(GroupId) -> Option<String>) -> Self {
         if let Self::Drops {
             group, group_name, ..

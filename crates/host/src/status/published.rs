@@ -120,7 +120,7 @@ impl HostFacts {
         Some(member.name.clone())
     }
 
-    /// Describes an election with the names of the voters.
+    /// Explains why a group has no leader. For a running election, names the voters by their answers.
     fn explain(&self, reason: &NoLeader) -> String {
         let (NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes)) = reason else {
             return reason.to_string();
@@ -141,6 +141,7 @@ impl HostFacts {
         format!("asks for {sort}: yes [{yes}], no [{no}], silent [{silent}]")
     }
 
+    /// Returns the id and the status of a replica, with the name and the reachability of its host.
     fn describe(&self, replica: &PublishedReplica) -> (u64, ReplicaStatus) {
         let contact = self
             .contacts
@@ -216,6 +217,7 @@ impl GroupStatus {
         voters.map(|it| it.id)
     }
 
+    /// Combines the status of this group with the facts about the hosts into the public `Status`.
     pub(crate) fn complete(self, hosts: &HostFacts, host: HostStatus) -> Status {
         let (leader, no_leader) = match &self.leader {
             Leader::Known(id) => (Some(id.0), None),
@@ -307,7 +309,7 @@ impl Published {
         }
     }
 
-    /// Returns the time of the machine, which the simulator can replace.
+    /// Returns the wall-clock time in milliseconds since 1970. A simulated clock derives it from the last tick.
     pub(crate) fn unix_millis(&self) -> u64 {
         (self.clock.0)(self.hosts.lock().updated)
     }
@@ -320,7 +322,7 @@ impl Published {
         self.has_placement.store(true, Ordering::Relaxed);
     }
 
-    /// Adds the facts about the host to the status of a group.
+    /// Adds the current facts about the hosts to the status of a group.
     pub(crate) fn complete(&self, group: GroupStatus) -> Status {
         let host = self.host.lock().clone();
         group.complete(&self.hosts.lock(), host)

@@ -36,7 +36,8 @@ impl LocalReplicas<'_> {
         running.any(|it| members.contains(&it) && !is_known(&it))
     }
 
-    /// Excludes the lost hosts, unless another recovery has come first.
+    /// Installs the fence of a recovery, so that this host refuses the lost hosts, and queues it for the log.
+    /// Fails with `Superseded` if another recovery has come first, or if a member has joined since the survey.
     pub(super) fn accept(
         &mut self,
         fence: HostFence,
@@ -62,6 +63,8 @@ impl LocalReplicas<'_> {
 }
 
 impl Changing {
+    /// Starts to track a request of a recovery to change local replicas; `advance` then carries out its `steps`.
+    /// Even a request without steps waits for one write of the log, which makes its fence durable. `now` starts the timeout.
     pub(super) fn new(steps: Vec<RecoveryStep>, now: Tick) -> Self {
         Self {
             changes_logs: steps.iter().any(RecoveryStep::changes_log),
@@ -75,6 +78,7 @@ impl Changing {
         }
     }
 
+    /// Returns whether the host must open no group during this request, because a step changes the entries of a log.
     pub(super) const fn needs_closed_groups(&self) -> bool {
         self.changes_logs
     }
@@ -83,15 +87,18 @@ impl Changing {
         now - self.since > REQUEST_TICKS
     }
 
+    /// Notes that the awaited write of the log is durable, so that `advance` can continue.
     pub(super) const fn written(&mut self) {
         self.is_waiting = false;
     }
 
+    /// Returns the value of a successful step. Keeps the first failure as the outcome of the whole request.
     fn note<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
         result.map_err(|it| self.failure.get_or_insert(it)).ok()
     }
 
-    /// Returns the outcome when the request is complete.
+    /// Continues the request as far as possible: checks the last write, starts a job for the closed replicas, or takes the pending steps.
+    /// Returns the outcome at the end, and `None` while it waits for the log, for that job, or for a replica that is opening.
     pub(super) fn advance(
         &mut self,
         number: RequestNumber,
@@ -148,6 +155,8 @@ impl Changing {
         }
     }
 
+    /// Carries out one step, through the Raft node if the replica is open. A step that changes the log of a closed replica is only
+    /// queued: in `closed` for a job, or in `pending` while the replica is opening.
     fn take(&mut self, step: RecoveryStep, host: &mut LocalReplicas<'_>) -> Result<(), Failure> {
         let id = step.id();
         let open = host.groups.get(id).map(|it| (it.term(), it.last_entry()));
@@ -188,7 +197,8 @@ impl Changing {
         Ok(())
     }
 
-    /// Writes the changes of closed replicas, unless another recovery has come first. Returns the first usable index of an emptied catalog.
+    /// Queues the batches that the job has prepared for closed replicas, except where another recovery has come first.
+    /// If a step has emptied this host's copy of the catalog, returns the index from which that copy is usable again.
     pub(super) fn prepared(
         &mut self,
         number: RequestNumber,

@@ -10,6 +10,7 @@ use crate::recovery::protocol::Inventory;
 use crate::recovery::survey::own_member;
 use crate::transport::Transport;
 
+/// Returns the facts about a running replica that its files do not show.
 fn open(group: &RunningGroup) -> OpenReplica {
     OpenReplica {
         members: (group.members_index(), group.members().to_conf_state()),
@@ -20,7 +21,7 @@ fn open(group: &RunningGroup) -> OpenReplica {
     }
 }
 
-/// Returns an inventory without replicas.
+/// Returns what this host knows about the other hosts, as an inventory without replicas. `Agent::survey` adds these.
 pub(crate) fn describe_cluster(
     nonce: u64,
     groups: &GroupsView,
@@ -48,6 +49,7 @@ pub(crate) fn describe_cluster(
 }
 
 impl LocalReplicas<'_> {
+    /// Collects the in-memory facts for a survey, which a job then combines with the files. `only` limits the survey to one group.
     pub(super) fn knowledge(&self, mut inventory: Inventory, only: Option<GroupId>) -> Knowledge {
         let (groups, storage) = (&*self.groups, &*self.storage);
         inventory

@@ -23,6 +23,8 @@ pub(crate) struct Pauses {
     splits_free_at: Tick,
 }
 
+/// Reports the term of a replica to a backup, and the commit index if it leads. `led` has the groups that this host led when the write
+/// pause began, with their terms. The same term now shows that the leader has not changed.
 fn position(group: &RunningGroup, led: Option<&SortedMap<GroupId, Term>>) -> ReplicaPosition {
     let (term, commit) = (group.term(), group.committed());
     // Before its first commit, a leader may not know those of earlier terms.
@@ -43,6 +45,7 @@ fn position(group: &RunningGroup, led: Option<&SortedMap<GroupId, Term>>) -> Rep
     }
 }
 
+/// Returns the names of the members that this host does not consider lost.
 pub(super) fn running_members(groups: &GroupsView, hosts: &Liveness) -> SortedMap<HostId, String> {
     let name = |id: HostId| {
         groups
@@ -58,6 +61,8 @@ pub(super) fn running_members(groups: &GroupsView, hosts: &Liveness) -> SortedMa
 }
 
 impl Pauses {
+    /// Serves the request of a backup: begins or ends a pause of writes or splits, as `pausing` demands.
+    /// Returns the positions of all local replicas for `No` and `End`, and an empty list otherwise.
     pub(super) fn answer(&mut self, pausing: Pausing, groups: &GroupsView) -> Vec<ReplicaPosition> {
         let positions = |led| groups.all().map(|it| position(it, led)).collect();
         match pausing {
@@ -90,15 +95,17 @@ impl Pauses {
         }
     }
 
+    /// Returns whether the leaders on this host must append no writes, because a backup is choosing its point in time.
     pub(crate) fn stops_writes(&self) -> bool {
         !self.writes.is_empty() && !planted!(CutUnpaused)
     }
 
-    /// Backups that overlap must not keep the groups from splitting.
+    /// Returns whether new splits must wait for a backup. The delay is limited, so that overlapping backups cannot block splits forever.
     pub(crate) fn delays_splits(&self, now: Tick) -> bool {
         !self.splits.is_empty() && now - self.splits_free_at <= BACKUP_SPLIT_TICKS
     }
 
+    /// Ends the expired pauses, so that a backup whose caller has disappeared blocks neither writes nor splits.
     pub(super) fn tick(&mut self, groups: &GroupsView) {
         let now = groups.now();
         self.writes.retain(|_, it| it.0 > groups.instant);

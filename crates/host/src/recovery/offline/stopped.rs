@@ -91,6 +91,8 @@ impl Conversation for PendingReplies<'_> {
 }
 
 impl<'n> Stopped<'n> {
+    /// Opens the directory of a stopped host for an offline recovery, and loads the state of the first group into `machine`.
+    /// Fails if the host has never started in a cluster.
     pub(super) fn open<M: Machine>(
         settings: Settings,
         files: AnyFiles,
@@ -149,6 +151,8 @@ impl<'n> Stopped<'n> {
         }
     }
 
+    /// Collects the facts for a survey that the files do not show.
+    /// The first group counts as open, unless the recovery has replaced its state.
     fn knowledge(&mut self) -> Knowledge {
         let (first, me) = (&self.first, self.disk.me);
         let mut inventory = Inventory {
@@ -188,6 +192,7 @@ impl<'n> Stopped<'n> {
         }
     }
 
+    /// Answers a request of the recovery to this host directly from its directory. An error of a write is also kept in `error`.
     fn serve(&mut self, request: RecoveryRequest) -> Outcome {
         let (fence, steps) = match request {
             RecoveryRequest::Survey(only) => {
@@ -224,7 +229,8 @@ impl<'n> Stopped<'n> {
             .map_err(|it| failed(self.error.get_or_insert(it)))
     }
 
-    /// Returns the replies on these links.
+    /// Runs the network until each link has an outcome and the time `until` has passed. Returns the outcomes by link.
+    /// After a network error, which is kept in `error`, some can be `None`.
     fn converse(
         &mut self,
         links: impl Iterator<Item = Link>,

@@ -30,6 +30,7 @@ pub(crate) enum HostKey<'a> {
     Address(&'a str),
 }
 
+/// Formats a list of groups for a message, with names in place of the ids where they are known.
 pub(super) fn list(groups: &[u64], names: &BTreeMap<u64, String>) -> String {
     let label = |id: &u64| match names.get(id) {
         Some(name) => format!("{name:?}"),
@@ -55,6 +56,7 @@ fn unfinished_restore(
     text
 }
 
+/// Formats a host for a message: its address, preceded by its name if that is known.
 fn place(member: &Option<String>, address: &str) -> String {
     let named = member.as_ref().map(|it| format!("{it} at {address}"));
     named.unwrap_or_else(|| address.to_owned())
@@ -128,6 +130,7 @@ macro_rules! of_one_group {
     reason = "the other problems have no such fields"
 )]
 impl Problem {
+    /// Returns the id and the name of the group, if the problem concerns a single one.
     const fn label(&self) -> Option<Label<'_>> {
         match self {
             of_one_group!(group, name) => Some(Label(*group, name)),
