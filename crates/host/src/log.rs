@@ -361,6 +361,7 @@ impl<F: Files> Log<F> {
         self.options.max_bytes.max(8 * self.values_bytes)
     }
 
+    /// Returns the current size limit of the log, which large snapshots can raise above the configured one.
     pub(crate) fn max_bytes(&self) -> u64 {
         self.least_max_bytes().max(self.grown_bytes)
     }
@@ -431,6 +432,7 @@ impl<F: Files> Log<F> {
         }
     }
 
+    /// Makes one attempt to write a batch, and updates the index if it succeeds. Begins a new log file if the current one has no room.
     fn write_once(&mut self, batch: &Batch) -> Result<(), LogError> {
         if batch.is_empty() {
             return Ok(());
@@ -468,6 +470,7 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
+    /// Publishes the sequence number of the last durable frame to the readers.
     fn note_last_write(&self) {
         let last = self.next_sequence - 1;
         self.shared.last_write.store(last, Ordering::Relaxed);
@@ -536,6 +539,7 @@ impl<F: Files> Log<F> {
         segment
     }
 
+    /// Creates the next log file from a recycled file or a new one. If the disk is full, uses the reserve file instead.
     fn create_segment(&mut self, repeated: &[u8]) -> Result<ActiveSegment<F::File>, LogError> {
         let first_sequence = self.next_sequence;
         let created = match self.take_unused() {
@@ -598,6 +602,8 @@ impl<F: Files> Log<F> {
         Ok(open)
     }
 
+    /// Returns the batch with which a new log file begins. It repeats the compaction point, the hard state and the values of each
+    /// group.
     fn values_of_all_groups(&self) -> Batch {
         let mut batch = Batch::default();
         for (&id, group) in self.shared.groups.read().iter() {

@@ -137,6 +137,7 @@ impl<F: Files> Snapshots<F> {
         })
     }
 
+    /// Counts a snapshot as being written until the returned guard is dropped.
     pub(crate) fn writing(&self) -> Writing {
         self.writing.fetch_add(1, Ordering::Relaxed);
         Writing(Arc::clone(&self.writing))
@@ -288,6 +289,7 @@ impl<F: Files> Snapshots<F> {
         self.complete.lock().range(all).filter_map(id).collect()
     }
 
+    /// Removes the provisional snapshots of a group, other than `except`.
     pub(crate) fn remove_provisional(
         &self,
         group: GroupId,
@@ -403,7 +405,7 @@ impl<R> WithChecksum<R> {
         }
     }
 
-    /// Returns the checksum, for content that takes another way.
+    /// Returns the running checksum. A caller that writes content past this reader has to add that content to it.
     pub(crate) const fn hasher(&mut self) -> &mut Hasher {
         &mut self.hasher
     }
@@ -461,7 +463,7 @@ pub(crate) fn name_of(group: GroupId, id: LogId) -> String {
     format!("{:016x}-{index:016x}-{term:016x}{COMPLETE}", group.0)
 }
 
-/// Returns `None` unless a host has given a snapshot this name.
+/// Returns the group in the name of a snapshot file, or `None` for any other name.
 fn group_of(name: &str) -> Option<GroupId> {
     let number = |it: &str| u64::from_str_radix(it, 16).ok().filter(|_| it.len() == 16);
     let numbers = Vec::from_iter(name.strip_suffix(COMPLETE)?.split('-').map(number));
@@ -528,6 +530,7 @@ impl<R: Read> Checked<R> {
         }
     }
 
+    /// Reads further content. After its last byte, verifies the checksum before it reports the end.
     fn read_checked(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(rest) = self.rest.filter(|_| !buffer.is_empty()) else {
             return Ok(0);

@@ -228,6 +228,7 @@ impl Storage {
         self.about.identity.replica
     }
 
+    /// Returns the id of the cluster, or 0 before this host has one.
     pub(crate) fn cluster(&self) -> u64 {
         let plan = self.about.identity.plan.as_ref();
         plan.map_or(0, |it| it.cluster.0)
@@ -294,6 +295,7 @@ impl Storage {
         &mut self.batch
     }
 
+    /// Adds the data of this host to the batch of this round, and reports `written` when it is durable.
     pub(crate) fn store_about(&mut self, written: Written) {
         self.about.write(&mut self.batch);
         self.report(written);
@@ -308,6 +310,8 @@ impl Storage {
         }
     }
 
+    /// Adds the last starts and the features of the other hosts to the batch of this round. Postpones this while the disk hangs or
+    /// fails: see `has_unstored_others`.
     pub(crate) fn store_others(&mut self, starts: &Starts, features: &SortedMap<HostId, Features>) {
         // Otherwise each restart of another host would add to the writes that wait for a sick disk.
         if self.is_hanging() || self.write_failure.is_some() {
@@ -361,25 +365,29 @@ impl Storage {
         }
     }
 
-    /// Returns whether writes of a group would take the part of a used reserve that votes, cleaning and the catalog need.
+    /// Returns whether the disk is full, and `bytes` further bytes of this group would leave less than three eighths of the reserve.
+    /// Votes, cleaning and the catalog need that part.
     pub(crate) fn exhausts_reserve(&self, id: GroupId, bytes: u64) -> bool {
         let needed = || self.waiting_bytes() + bytes + self.state.reserve_bytes / 8 * 3;
         self.is_disk_full() && needed() > self.state.left_bytes && !self.is_catalog(id)
     }
 
+    /// Returns the free space if the disk can fill soon, and otherwise `None`.
     pub(crate) const fn scarce_bytes(&self) -> Option<u64> {
         self.scarce_bytes
     }
 
+    /// Returns the size of all accepted changes that are not durable yet.
     fn waiting_bytes(&self) -> u64 {
         self.unwritten_bytes + self.batch.size_bytes() as u64 + self.accepted_bytes
     }
 
-    /// Without placement, a group of the user can have the id of the catalog.
+    /// Returns whether a group is the catalog of placement. The id is not enough: without placement, a group of the user can have it.
     pub(crate) fn is_catalog(&self, id: GroupId) -> bool {
         id == CATALOG && read_acted(&self.log(CATALOG)).is_some()
     }
 
+    /// Returns how many bytes of writes fit until the log has 1.5 times its limit, plus `extra_bytes`.
     fn room_with(&self, extra_bytes: u64) -> u64 {
         if !self.is_limited {
             return u64::MAX;
@@ -413,7 +421,8 @@ impl Storage {
             && self.is_idle()
     }
 
-    /// Ends a round, and returns the jobs for the writer.
+    /// Ends a round of the engine: passes its batch to the writer, and begins a cleaning if one is due. Returns the jobs to run.
+    /// `stuck` returns the groups that cannot be compacted, whose entries the cleaning may move into kept files.
     pub(crate) fn jobs(
         &mut self,
         stuck: impl FnOnce() -> BTreeSet<GroupId>,
@@ -463,7 +472,7 @@ impl Storage {
         }
     }
 
-    /// Measures the free space again soon, which each cleaning does.
+    /// Requests a cleaning if the disk can fill soon, because each cleaning measures the free space again.
     pub(crate) const fn review_space(&mut self) {
         self.is_untidy |= self.scarce_bytes.is_some();
     }
@@ -555,6 +564,7 @@ impl Storage {
         consequence
     }
 
+    /// Records that the oldest `count` batches have become durable in the time `took`. Returns everything that has waited for them.
     fn written(&mut self, count: usize, took: Duration) -> Consequence {
         self.written_at = self.now;
         // An empty batch does not reach the disk.
@@ -591,6 +601,8 @@ impl Storage {
         Consequence::Written(all)
     }
 
+    /// Records the outcome of a cleaning, and decides how soon the next one is needed. `has_kept` is true if groups have entries in
+    /// kept files.
     fn cleaned(&mut self, mut failure: Option<LogError>, has_kept: bool) {
         self.is_untidy |= failure.is_some() || has_kept || !self.damaged.is_empty();
         if failure.is_some() && !self.damaged.is_empty() {
@@ -653,7 +665,8 @@ impl Storage {
         failure.is_some_and(LogError::is_disk_full) && !self.state.is_disk_full && self.room() == 0
     }
 
-    /// Returns whether even the groups without writes should get other leaders. A full log accepts none, and a move needs some.
+    /// Returns whether the failing log is full, or has failed for more than `HANGING_TICKS`. Even groups without writes should then get
+    /// other leaders, because moving a group needs new entries.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_failing() && (self.room() == 0 || self.now - self.worked_at > HANGING_TICKS)
     }

@@ -25,6 +25,7 @@ fn is_unsupported(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|error| unsupported.contains(&error))
 }
 
+/// Makes the names in a directory durable. Succeeds without effect on a file system that cannot sync directories.
 fn sync_directory(directory: &fs::File) -> io::Result<()> {
     match directory.sync_all() {
         Err(error) if is_unsupported(&error) => Ok(()),
@@ -174,6 +175,8 @@ impl File for fs::File {
         self.read_exact_at(buffer, offset)
     }
 
+    /// Writes in chunks of at most `PIECE_BYTES`. A small frame with zero padding is written page by page, so that the system caches
+    /// the padding in small pages.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         // Zeros after a small frame are the space for further small ones.
         let is_zero = |bytes: &[u8]| bytes.iter().all(|&it| it == 0);

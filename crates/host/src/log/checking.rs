@@ -64,6 +64,8 @@ impl FileCheck {
         Ok(true)
     }
 
+    /// Drops the file from the system's cache, and validates its header. Returns the header, and the offset and the sequence number of
+    /// the first frame.
     fn begin(&self, file: &impl File) -> io::Result<(SegmentHeader, u64, u64)> {
         let mut bytes = [0; HEADER_BYTES];
         file.drop_cache();
@@ -105,6 +107,7 @@ impl<F: Files> Log<F> {
         self.end.check(&self.files)
     }
 
+    /// Creates the file `end` again from memory, to repair a damaged one.
     pub(crate) fn replace_end_file(&mut self) -> io::Result<()> {
         self.end = End::missing();
         self.record_end()

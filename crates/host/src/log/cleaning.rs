@@ -52,6 +52,7 @@ impl<F: Files> Cleaning<F> {
         next.is_some_and(|it| !it.is_kept())
     }
 
+    /// Returns whether a kept file has to be written before the cleaning can continue.
     pub(crate) const fn is_interrupted(&self) -> bool {
         self.draft.is_some()
     }
@@ -108,6 +109,11 @@ impl<F: Files> Log<F> {
         oldest.map(|&it| self.users_of(it)).unwrap_or_default()
     }
 
+    /// Removes the oldest log files until the log is within `max_bytes` and has no damaged file. Also removes old files that no group
+    /// needs.
+    ///
+    /// If a file has only a few needed entries, copies them to the end of the log. If stuck groups have more, leaves a draft of a kept
+    /// file in `cleaning`. Returns the groups whose entries prevent the next removal.
     fn remove_oldest(
         &mut self,
         max_bytes: u64,

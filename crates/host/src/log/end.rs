@@ -43,6 +43,7 @@ impl<F: File> End<F> {
         }
     }
 
+    /// Reads the newer one of the valid records. A missing file is not an error: the extent is then unknown.
     pub(super) fn open(files: &impl Files<File = F>) -> io::Result<Self> {
         let file = match files.open(NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::missing()),
@@ -115,6 +116,7 @@ impl<F: File> End<F> {
     }
 }
 
+/// Returns the number of the record in a slot, and its extent. Returns `None` if the file is too short or the checksum is wrong.
 fn read_slot(file: &impl File, slot: u64) -> io::Result<Option<(u64, Extent)>> {
     let mut bytes = [0; CONTENT_BYTES + 4];
     if file.size_bytes()? < slot * SLOT_BYTES + bytes.len() as u64 {

@@ -21,6 +21,7 @@ pub(super) struct Extract<F: Files> {
 }
 
 impl<F: Files> Log<F> {
+    /// Captures the positions of the entries that these groups have in the file `from`, so that they can be copied later.
     pub(super) fn extract(
         &self,
         from: u64,
@@ -70,7 +71,8 @@ impl<F: Files> Extract<F> {
         }
     }
 
-    /// Joins small runs. Each moved run shifts the earlier ones in the index, so the time would grow with the square of their number.
+    /// Returns the reads that cover all entries of a group. Joins small adjacent runs, because each moved run shifts the earlier ones
+    /// in the index. The time would otherwise grow with the square of their number.
     fn requests(&self, id: GroupId) -> Vec<EntriesRequest> {
         let (mut requests, mut bytes) = (Vec::<EntriesRequest>::new(), 0);
         for run in &self.shared.group(id).read().runs {

@@ -194,6 +194,8 @@ impl<F: Files> GroupLog<F> {
         Ok(entries)
     }
 
+    /// Reads the requested entries up to the size limit, but at least one. Stops without an error at the first entry that the log
+    /// lacks.
     pub(super) fn read(&self, request: &EntriesRequest) -> Result<Entries, LogError> {
         let mut entries = Vec::new();
         let mut next = request.first;

@@ -121,6 +121,7 @@ impl GroupIndex {
         }
     }
 
+    /// Removes all entries up to and including `last`. Ignores a position before the current start of the log.
     fn cut(&mut self, last: LogId) {
         if last.index < self.begins_after.index {
             return;
@@ -154,7 +155,9 @@ impl GroupIndex {
         runs.filter(move |run| run.place.segment == segment)
     }
 
-    /// Returns whether entries in the file `segment` were replaced. `last` was its last entry, and entries are replaced from the end.
+    /// Returns whether a later write has overwritten entries that the group has in the file `segment`. `last` is its last entry in that
+    /// file. Checking this entry is enough, because Raft replaces only a suffix of the log. A compacted entry does not count as
+    /// replaced.
     pub(super) fn is_replaced(&self, last: LogIndex, segment: u64) -> bool {
         let run = self.position(last).and_then(|at| self.runs.get(at));
         last > self.begins_after.index && run.is_none_or(|run| run.place.segment != segment)

@@ -108,6 +108,7 @@ impl Batch {
         self.add_runs(ENTRIES, group, entries);
     }
 
+    /// Adds copies of entries that the log already contains. Unlike `append`, this does not truncate the entries after them.
     pub(super) fn move_entries(&mut self, group: GroupId, entries: &Entries) {
         self.add_runs(MOVED, group, entries);
     }
@@ -162,6 +163,7 @@ impl Batch {
         self.bytes.extend(id.index.0.to_le_bytes());
     }
 
+    /// Splits entries into runs of one term and of at most `RUN_BYTES`, and adds a record for each. A larger entry gets its own run.
     fn add_runs(&mut self, kind: u8, group: GroupId, entries: &Entries) {
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {

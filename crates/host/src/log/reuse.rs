@@ -81,7 +81,8 @@ impl<F: Files> Log<F> {
         self.size_bytes() + unused <= self.max_bytes().saturating_add(self.options.segment_bytes)
     }
 
-    /// Gives a log file another name, if it is worth reusing.
+    /// Renames a log file that is about to be removed, so that a later log file can reuse its space. Does nothing if reuse is not
+    /// allowed, or if the file is smaller than half a segment or larger than a whole one.
     pub(super) fn set_aside(&mut self, number: u64) {
         let full = self.options.segment_bytes;
         let size = self.sizes.get(&number).copied();

@@ -127,6 +127,7 @@ impl Applier {
         }
     }
 
+    /// Queues tasks for the next job. Merges small adjacent batches of entries, so that they can share one transaction.
     pub(crate) fn add(&self, tasks: Vec<Task>) {
         let mut waiting = self.tasks.lock();
         if waiting.is_empty() && tasks.len() == 1 {
@@ -172,6 +173,7 @@ impl Applier {
         self.keeps_state.store(true, Ordering::Relaxed);
     }
 
+    /// Writes a backup of the whole state into the directory, if `set_state_aside_first` has requested one.
     fn set_state_aside(&self) -> io::Result<()> {
         if self.keeps_state.load(Ordering::Relaxed) {
             let (group, child) = (self.key.group, self.released_child.load(Ordering::Acquire));
@@ -184,7 +186,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Returns whether the next task begins with such a command, which is not allowed yet.
+    /// Returns whether the next entry completes a split of this group, and `release_child` has not allowed it yet. That entry drops the
+    /// data of the new group from this one. Records the child, so that `awaits_child` reports the wait.
     fn stops_for_child(&self, tasks: &VecDeque<Task>) -> bool {
         let Some(Task::Apply(runs)) = tasks.front() else {
             return false;
@@ -213,6 +216,7 @@ impl Applier {
     }
 
     /// Carries out the tasks that are waiting now. While the state machine is stuck, only a job with `is_retry` does anything.
+    /// After each batch, a state machine in memory gets a new batch size, so that one call takes about `SLICE_TIME`.
     pub(crate) fn run(
         &self,
         is_retry: bool,
@@ -289,6 +293,8 @@ impl Applier {
         next_task(tasks, length.unwrap_or(slice))
     }
 
+    /// Runs one task on the replica, reports its outcome to the engine, and answers the callers of its writes. `None` retries the
+    /// commands that a disk error has left unapplied. Pauses the replica at a command or a snapshot that the program does not know.
     fn perform(
         &self,
         task: Option<&Task>,
@@ -343,7 +349,8 @@ impl Applier {
         }
     }
 
-    /// Encodes the state without storing it. Returns `None` while an earlier attempt hangs.
+    /// Encodes the state and discards the bytes, to find encoding errors before a snapshot is needed. Returns `None` if the group is
+    /// stopping, or if an earlier attempt still runs.
     pub(crate) fn try_to_encode(&self) -> Option<TrialEncoding> {
         if self.is_stopped.load(Ordering::Relaxed) || self.is_tried.swap(true, Ordering::Relaxed) {
             return None;

@@ -42,6 +42,7 @@ impl Caller {
         reply(self.result, Ok(delivery));
     }
 
+    /// Like `deliver`, for a routed write. Also names the host of the leader that has answered.
     pub(crate) fn deliver_from((caller, leader): (Self, HostId), delivery: Delivery) {
         caller.deliver(Delivery { leader, ..delivery });
     }
@@ -68,6 +69,7 @@ struct WaitingCallers {
 }
 
 impl WaitingCallers {
+    /// Drops the empty slots at the front of the queue.
     fn trim(&mut self) {
         while let Some(None) = self.callers.front() {
             self.callers.pop_front();
@@ -85,6 +87,7 @@ impl Callers {
         }
     }
 
+    /// Registers the caller of the write with this number. The numbers must increase from call to call.
     pub(crate) fn add(&self, number: u64, caller: Caller) {
         let mut waiting = self.waiting.lock();
         if waiting.callers.is_empty() {
@@ -113,7 +116,7 @@ impl Callers {
         self.waiting.lock().callers.iter().flatten().count()
     }
 
-    /// Returns whether no caller waits for a write. Then forgets that write.
+    /// Returns whether no caller waits for the write with this number any more. Frees the slot of a caller that has given up.
     pub(crate) fn release_abandoned(&self, number: u64) -> bool {
         let mut waiting = self.waiting.lock();
         let position = number.checked_sub(waiting.first);

@@ -146,11 +146,13 @@ fn id_of(command: &[u8]) -> Option<RequestId> {
     })
 }
 
+/// Returns whether the router of a host has sent this command to a placed group (a shard), rather than a replica of that group.
 pub(crate) fn is_routed(command: &[u8]) -> bool {
     let replica = command.get(1..9);
     replica.is_some_and(|mut it| ReplicaId(it.get_u64_le()).is_route())
 }
 
+/// Returns whether this command completes a split, and so lets the frozen parent group accept writes again.
 pub(crate) fn is_thaw(command: &[u8]) -> bool {
     command.first() == Some(&THAW)
 }
@@ -204,7 +206,8 @@ impl TransactionRequest {
         &self.command[HEADER_BYTES..]
     }
 
-    /// Returns the entry for an evaluation in this period.
+    /// Encodes the log entry for this transaction after the leader has evaluated it. Replicas apply the entry only in `period`.
+    /// `response` is the result for the caller, and `data` is the command for the state machine, if there is one.
     pub(crate) fn to_entry(&self, period: Period, response: &[u8], data: Option<&[u8]>) -> Bytes {
         let kind = if data.is_some() {
             TRANSACTION
@@ -321,10 +324,12 @@ impl LogCommand {
         Self::without_origin(WRITE, number, data)
     }
 
+    /// Encodes the entry that completes the split into `child`. The state machine of the parent applies `command` at this entry.
     pub(crate) fn thaw(child: GroupId, command: &[u8]) -> Bytes {
         Self::without_origin(THAW, child.0, command)
     }
 
+    /// Encodes a command that belongs to no caller, so its origin is zero.
     fn without_origin(kind: u8, number: u64, content: &[u8]) -> Bytes {
         let origin = Origin {
             replica: 0,
@@ -339,6 +344,7 @@ impl LogCommand {
         Self::encode(&mut BytesMut::new(), kind, id, oldest, &content)
     }
 
+    /// Encodes the header and the content into the shared block `chunk`. The header stores `oldest` as its distance from `id.number`.
     fn encode(chunk: &mut BytesMut, kind: u8, id: RequestId, oldest: u64, content: &[u8]) -> Bytes {
         let unfinished = u32::try_from(id.number.saturating_sub(oldest)).unwrap_or(u32::MAX);
         let length = HEADER_BYTES + content.len();
@@ -387,7 +393,8 @@ impl LogCommand {
 }
 
 impl Content {
-    /// This is apart from [`Decoded::of`], which each program compiles again.
+    /// Decodes the kinds of commands whose content is JSON. Returns `None` for another kind or for invalid JSON. This is separate from
+    /// the inlined `Decoded::of`, so that the crate of each user does not compile it again.
     fn from_json(kind: u8, bytes: &[u8]) -> Option<Self> {
         Some(match kind {
             CHANGE_NAMES => Self::ChangeNames(serde_json::from_slice(bytes).ok()?),

@@ -180,6 +180,7 @@ pub trait Machine: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns the time, the version and the next timer of a service. Other state machines return the default.
     #[doc(hidden)]
     fn agenda(&self) -> Agenda {
         Agenda::default()
@@ -201,6 +202,7 @@ pub trait Machine: Send + Sync + 'static {
         None
     }
 
+    /// Applies commands in one transaction, as `DiskStateMachine::apply` describes. The host calls this only if `HAS_DISK` is true.
     #[doc(hidden)]
     fn apply_all(
         &mut self,
@@ -219,11 +221,13 @@ pub trait Machine: Send + Sync + 'static {
     #[doc(hidden)]
     fn save(&self) -> io::Result<Box<dyn Read + Send>>;
 
+    /// Like `save`. A service also reports the progress and the errors of its encoding through the inspection.
     #[doc(hidden)]
     fn save_inspected(&self, _inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
         self.save()
     }
 
+    /// Like `save`, for the new group of a split on this host. See `DiskStateMachine::local_snapshot`.
     #[doc(hidden)]
     fn save_local(&self) -> io::Result<Box<dyn Read + Send>> {
         self.save()
@@ -234,6 +238,7 @@ pub trait Machine: Send + Sync + 'static {
         false
     }
 
+    /// Returns the data that `verify` compares in place of the snapshot. See `DiskStateMachine::data_to_verify`.
     #[doc(hidden)]
     fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
         Ok(None)
@@ -325,6 +330,7 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
     }
 }
 
+/// Converts the result of `knows` into that of `prepare`, whose error makes the replica pause.
 fn known(is_known: bool) -> Result<(), String> {
     let reason = || "the state machine does not know it".to_owned();
     is_known.then_some(()).ok_or_else(reason)

@@ -34,6 +34,7 @@ pub(crate) enum Guard {
 impl Period {
     pub(super) const BYTES: usize = 16;
 
+    /// Returns the period for a term and the last split of the group. The lowest bit of `split` is 0 while that split is in progress.
     pub(crate) fn new(term: Term, split: Option<Split>) -> Self {
         let number = |it: Split| it.child.0 << 1 | u64::from(it.stage != SplitStage::Frozen);
         Self {
@@ -65,6 +66,7 @@ impl Period {
     }
 }
 
+/// Returns the result of a fenced write that was applied. The leading byte distinguishes an empty output from a refusal.
 pub(crate) fn mark_applied(output: &[u8]) -> Bytes {
     [&[APPLIED], output].concat().into()
 }

@@ -64,6 +64,7 @@ impl GroupFile {
         self.max_listed.store(count, Ordering::Relaxed);
     }
 
+    /// Returns whether a list of `count` groups is too long to be stored with each position, and belongs in this file.
     pub(super) fn is_wanted_for(&self, count: usize) -> bool {
         count > self.max_listed.load(Ordering::Relaxed)
     }
@@ -134,6 +135,7 @@ impl GroupFile {
     }
 }
 
+/// Reads the prefix of the file that `mark` describes, and verifies its checksum.
 fn read_bytes(files: &impl Files, mark: FilePrefix) -> io::Result<Vec<u8>> {
     let file = files.open(NAME)?;
     let mut bytes = vec![0; mark.size_bytes.min(file.size_bytes()?) as usize];

@@ -52,6 +52,7 @@ pub(crate) static NO_IDS: Ids = Ids {
 };
 
 impl Ids {
+    /// Returns whether a group exists, was deleted, or has become a placed group. Returns `None` for an unknown id.
     fn fate(&self, id: GroupId) -> Option<Fate> {
         match self.created.get(&id) {
             Some(voters) => Some(Fate::Created(
@@ -73,6 +74,7 @@ impl GroupList {
         ids.created.len() + ids.deleted.len() + ids.adopted.len()
     }
 
+    /// Records what has happened to a group. Also queues the change for `take_news`, and for the file if there is one.
     pub(crate) fn set(&mut self, id: GroupId, fate: Fate) {
         let content = self.0.get_or_insert_default();
         let ids = &mut content.ids;
@@ -101,7 +103,8 @@ impl GroupList {
         content.filed = None;
     }
 
-    /// Lets the next news name the groups that only an earlier list has. A snapshot can skip the recovery that has forgotten them.
+    /// Makes `take_news` report the groups that only the `earlier` list has, after a snapshot has replaced that list. The snapshot may
+    /// have skipped the recovery entry that removed them.
     pub(super) fn follow(&mut self, earlier: &Self) {
         for &id in earlier.ids().created.keys() {
             if self.ids().fate(id).is_none() {
@@ -142,6 +145,7 @@ impl GroupList {
         unfiled.is_empty().then_some(*mark)
     }
 
+    /// Creates an empty file, and marks all groups as unwritten. `update_file` then writes them.
     pub(super) fn begin_file(&mut self, file: &GroupFile) -> io::Result<()> {
         let ListContent { ids, filed, .. } = &mut **self.0.get_or_insert_default();
         let all = ids.created.keys().chain(&ids.deleted).chain(&ids.adopted);
@@ -149,6 +153,7 @@ impl GroupList {
         Ok(())
     }
 
+    /// Appends the unwritten changes to the file, durably. Does nothing if the list has no file.
     pub(super) fn update_file(&mut self, file: &GroupFile) -> io::Result<()> {
         let Some(ListContent { ids, filed, .. }) = self.0.as_deref_mut() else {
             return Ok(());
@@ -161,6 +166,7 @@ impl GroupList {
         Ok(())
     }
 
+    /// Rebuilds the list from the prefix of the file that a stored position refers to.
     pub(super) fn read_file(files: &impl Files, mark: FilePrefix) -> io::Result<Self> {
         let mut list = Self::default();
         for (id, fate) in group_file::read(files, mark)? {

@@ -87,6 +87,7 @@ pub(super) fn entries_of(
 }
 
 impl History {
+    /// Returns the last entry of the snapshot that the log continues, or `None` if there is no snapshot.
     fn snapshot_id(&self) -> io::Result<Option<LogId>> {
         let storage = GroupStorage::new(self.log.clone(), almadia::ConfState::default());
         let snapshot = storage.last_snapshot().map_err(io::Error::other)?;
@@ -146,6 +147,7 @@ impl History {
         LogId::new((self.program ^ (self.build)()) | 1 << 63, index.0)
     }
 
+    /// Encodes the beginning of a provisional snapshot: its log position, and the values that its state lacks.
     pub(super) fn preface(position: &Snapshot, record: LossRecord) -> Vec<u8> {
         let position = position.encode();
         let json = serde_json::to_vec(&Preface { position, record }).expect("it has no maps");

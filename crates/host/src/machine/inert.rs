@@ -21,7 +21,7 @@ fn read_head(from: &mut dyn Read) -> io::Result<(ReplicatedState, Option<u64>)> 
     Ok((state, Some(snapshot.limit())))
 }
 
-/// Returns the content of a backup, with the mark if `is_inert`.
+/// Returns the content of a backup. If `is_inert`, rewrites its header to record that the group must run no timers and no effects.
 pub(crate) fn marked(mut backup: impl Read, is_inert: bool) -> io::Result<impl Read> {
     let mut head = Vec::new();
     if is_inert {
@@ -34,7 +34,8 @@ pub(crate) fn marked(mut backup: impl Read, is_inert: bool) -> io::Result<impl R
     Ok(Cursor::new(head).chain(backup))
 }
 
-/// Returns false for a damaged backup, because its restore reports the cause.
+/// Returns whether a backup marks its group as running no timers and no effects. Returns false for a damaged backup, because its
+/// restore reports the cause.
 pub(crate) fn is_inert(mut backup: Box<dyn Read>) -> bool {
     read_head(&mut backup).is_ok_and(|it| it.0.is_inert)
 }

@@ -47,6 +47,8 @@ fn exact(bytes: Vec<u8>) -> BytesMut {
 }
 
 impl Items {
+    /// Creates an empty list. If `are_decoded`, it keeps the bytes of each item beside its hashes, so that a service can compare
+    /// decoded values.
     pub(crate) fn new(are_decoded: bool) -> Self {
         Self {
             list: Vec::new(),
@@ -76,6 +78,7 @@ impl Items {
         self.contents.is_some()
     }
 
+    /// Reserves memory for `count` further items. For several items, also replaces a used-up buffer for their contents.
     pub(crate) fn reserve(&mut self, count: usize) {
         self.list.reserve(count);
         let is_full = |it: &&mut BytesMut| count > 1 && it.is_empty() && it.capacity() < count;
@@ -119,6 +122,7 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
+    /// Returns the offset at which the item at position `at` begins.
     fn offset(&self, at: usize) -> u64 {
         at.checked_sub(1).map_or(self.start, |it| self.ends[it])
     }
@@ -154,6 +158,7 @@ impl Contents {
         }));
     }
 
+    /// Returns the content of the item at position `at` in the queue, or `None` beyond its end.
     pub(crate) fn get(&self, at: usize) -> Option<Bytes> {
         let (end, start) = (*self.ends.get(at)?, self.offset(at));
         if let Some(first) = start.checked_sub(self.tail_offset()) {
@@ -166,6 +171,7 @@ impl Contents {
         Some(block.slice((start - offset) as usize..(end - offset) as usize))
     }
 
+    /// Removes the first `count` items, and frees the blocks that contain no other items.
     pub(crate) fn drop_first(&mut self, count: usize) {
         if count >= self.ends.len() {
             return *self = Self::default();
@@ -182,6 +188,7 @@ impl Contents {
     }
 }
 
+/// Returns both hashes of an item. They also cover its log index, so equal bytes at different indexes have different hashes.
 fn hashes(index: u64, bytes: &[u8]) -> Hashes {
     let mix = |number: u64| {
         let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -116,6 +116,7 @@ impl<T> StateLock<T> {
         change(&mut self.state.write())
     }
 
+    /// Wakes the futures that wait to read. They share a new `Turn`, for which the next change waits.
     fn wake(&self) {
         let mut readers = self.readers.lock();
         if readers.waiting.is_empty() {

@@ -45,7 +45,10 @@ pub(crate) struct Leave {
 }
 
 impl Lacks {
-    /// Returns whether the history has to stay.
+    /// Returns whether the last snapshot and the later entries must stay, so that a new snapshot must not replace them.
+    ///
+    /// They stay while this program can still be rolled back, or while it has ignored fields of a newer program whose upgrade
+    /// continues. They do not stay if their snapshot is lost, or if they exceed their size limit and no lost field had a value.
     pub(crate) fn keeps_history(self, leave: Leave) -> bool {
         let waits = self.is_ahead || self.has_ignored && !leave.is_upgrade_undone;
         waits
@@ -108,6 +111,7 @@ impl Losses {
         self.record.lock().lacks
     }
 
+    /// Returns the fields that the program has lost. The flag is true for a field of a newer program.
     pub(crate) fn values(&self) -> Vec<(LostValue, bool)> {
         self.record.lock().values.clone()
     }
@@ -126,11 +130,14 @@ impl Losses {
         self.has_news.load(Ordering::Relaxed) && self.has_news.swap(false, Ordering::Acquire)
     }
 
+    /// Records the version of the group. A program with a higher version can still be rolled back.
     pub(crate) fn set_group_version(&self, version: u32) {
         let lacks = &mut self.record.lock().lacks;
         lacks.is_ahead = lacks.program > version;
     }
 
+    /// Records that a command was applied although the log does not contain the initial state. Only a snapshot can then store that
+    /// state.
     pub(crate) fn lack_first_state(&self) {
         self.record.lock().lacks.first_state = true;
         self.has_news.store(true, Ordering::Release);
@@ -176,7 +183,7 @@ impl Losses {
         }
     }
 
-    /// Records that a snapshot of a state with these lacks has replaced the history.
+    /// Clears the recorded losses after a snapshot has replaced the history. `saved` describes the state at the time of its copy.
     pub(crate) fn replaced(&self, saved: Lacks) {
         let lacks = &mut self.record.lock().lacks;
         lacks.first_state &= !saved.first_state;
@@ -190,6 +197,7 @@ impl Losses {
 }
 
 impl Lacks {
+    /// Clears the flags of all losses, and sets the version of the last program whose snapshot has dropped values.
     const fn forget(&mut self, dropped_by: u32) {
         (self.has_ignored, self.has_dropped, self.has_values) = (false, false, false);
         (self.first_state, self.dropped_by) = (false, dropped_by);

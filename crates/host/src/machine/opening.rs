@@ -66,6 +66,7 @@ impl Beginning {
         Some(placed)
     }
 
+    /// Returns whether a group of the user begins without a backup, a copy or an existing state. Returns false for the catalog.
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self::Empty) || self.placed().is_some_and(|it| it.copy.is_none())
     }
@@ -91,6 +92,8 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
+    /// Calls the function that opens the state machine of a placed replica, at most once. Other groups already have their state
+    /// machine.
     pub(super) fn create_machine(&mut self) -> Result<(), OpenError> {
         let Beginning::Placed(placed) = &mut self.beginning else {
             return Ok(());
@@ -195,6 +198,7 @@ impl Opening {
         Err(ReplicaError::NeedsUpgrade(unknown))
     }
 
+    /// Wraps a reader, so that each read counts as progress of this opening.
     fn watched(&self, state: Box<dyn Read>) -> impl Read + use<> {
         io::BufReader::new(self.snapshots.traffic.watch(self.log.id(), state))
     }
@@ -219,6 +223,8 @@ impl Opening {
         Ok(replica.into_machine())
     }
 
+    /// Loads the first state of a placed replica from a backup or from the parent of a split. Then makes the log begin after that
+    /// state. Returns the state machine unchanged if the replica begins empty.
     fn begin_placed<M: Machine>(
         &self,
         machine: M,

@@ -79,6 +79,7 @@ macro_rules! tuples {
 
 tuples!((A 0) (A 0, B 1) (A 0, B 1, C 2) (A 0, B 1, C 2, D 3) (A 0, B 1, C 2, D 3, E 4) (A 0, B 1, C 2, D 3, E 4, F 5));
 
+/// Concatenates the parts, each with its size (8 bytes) in front of it.
 fn joined(parts: impl IntoIterator<Item = Bytes>) -> Bytes {
     let mut bytes = Vec::new();
     for part in parts {
@@ -88,6 +89,7 @@ fn joined(parts: impl IntoIterator<Item = Bytes>) -> Bytes {
     bytes.into()
 }
 
+/// Decodes the first part that `joined` has written, and removes it from `rest`. Returns `None` if the bytes are invalid.
 fn next<T: Output>(rest: &mut Bytes) -> Option<T> {
     let length = usize::try_from(rest.try_get_u64_le().ok()?).ok()?;
     T::from_bytes(&(length <= rest.len()).then(|| rest.split_to(length))?)

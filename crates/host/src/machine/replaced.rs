@@ -37,7 +37,8 @@ impl Replaced {
         Ok(snapshot.map(|it| it.last_included))
     }
 
-    /// Writes such a snapshot for a state machine with its own disk.
+    /// Writes a snapshot file for a state machine with its own disk, whose log continues no such file. Returns the last entry of the
+    /// snapshot, or `None` if the state machine has applied nothing.
     pub(crate) fn write_snapshot(&self, machine: impl Machine) -> io::Result<Option<LogId>> {
         let mut replica = Replica::new(machine);
         match replica.open(&mut self.storage(), &self.snapshots, Members::default()) {
@@ -54,7 +55,8 @@ impl Replaced {
         Ok(Some(id))
     }
 
-    /// Returns the last index before any damage, and whether a command may follow the kept entry. Elections alone add none.
+    /// Reads the entries after `after`. Returns the last index before any damage, and whether they may contain a command that the
+    /// recovered group lacks. The empty entries of elections do not count as commands.
     fn scan(&self, after: LogIndex) -> io::Result<(LogIndex, bool)> {
         let is_further = |it: &Entry| {
             it.id.index > self.kept.index
@@ -76,7 +78,9 @@ impl Replaced {
         Ok((last, has_further))
     }
 
-    /// Returns the name of the file, or `None` if the replica has no further writes. `snapshot` provides its state.
+    /// Saves the replica in a backup file, and returns the name of the file. Returns `None` if the recovered group has all its writes.
+    /// `snapshot` provides the snapshot for the backup. If that is missing or damaged, saves its remains and the readable entries
+    /// instead.
     pub(crate) fn set_aside(
         &self,
         snapshot: impl FnOnce() -> io::Result<Option<LogId>>,

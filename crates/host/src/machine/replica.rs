@@ -237,7 +237,8 @@ impl<M: Machine> Replica<M> {
         self.state.requests.result(id).is_some()
     }
 
-    /// Returns the origins whose results make each transaction large.
+    /// Returns the senders whose stored results are large. A state machine on a disk writes these results with each transaction. The
+    /// list is empty for a state machine in memory.
     pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
         if M::HAS_DISK {
             self.state.requests.large_origins()
@@ -246,6 +247,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
+    /// Returns the number of entries that were skipped as duplicates or as outdated requests.
     pub(crate) const fn repeated(&self) -> u64 {
         self.repeated
     }
@@ -329,7 +331,9 @@ impl<M: Machine> Replica<M> {
         self.complete(report).and(known)
     }
 
-    /// Processes an entry. A transaction on a disk has a fixed cost, so there [`complete`](Self::complete) applies all commands at once.
+    /// Processes the next committed entry, and skips duplicate requests and the writes during a split. A state machine in memory
+    /// applies the command at once. A transaction on a disk has a fixed cost, so there the command waits until `complete` applies all
+    /// of them.
     fn take(
         &mut self,
         entry: &Entry,
@@ -394,6 +398,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
+    /// Passes a write to the state machine before it is applied, with the stamp and the initial state from the context of its entry.
+    /// Returns `NeedsUpgrade` if the program does not know the command or that state.
     #[inline]
     fn prepare(&mut self, write: &Command<'_>, context: &[u8]) -> Result<(), ReplicaError> {
         if let Some(first) = Stamp::first_state_in(context) {
@@ -408,7 +414,7 @@ impl<M: Machine> Replica<M> {
             .map_err(unknown)
     }
 
-    /// Returns whether an entry is a fenced write outside of its period.
+    /// Returns whether an entry is a fenced write that must be refused, because the term or the split has changed since its read.
     fn refuses(&self, entry: LogId, content: &Content) -> bool {
         matches!(content, &(Content::FencedWrite(it) | Content::Response(it)) if !Period::new(entry.term, self.state.split()).admits(it))
     }
@@ -623,6 +629,8 @@ impl<M: Machine> Replica<M> {
             })
     }
 
+    /// Reads the data of the host from a snapshot, validates it, and replaces the whole state. `last` is the entry at which the
+    /// snapshot must end. It is `None` for a backup, which may come from another cluster.
     fn load(
         &mut self,
         from: &mut dyn Read,

@@ -53,7 +53,8 @@ pub(crate) enum SaveStep {
 }
 
 impl Saving {
-    /// A service also has its history, and the record of its losses at the moment of the copy.
+    /// Prepares to write a copy of a state. For a service, `service` contains its history, and the values that the copy lacks. If the
+    /// history has to stay, the file becomes a provisional snapshot, which begins with a preface.
     pub(super) fn new(
         (snapshot, mut content): StateCopy,
         service: Option<(History, LossRecord)>,
@@ -139,6 +140,8 @@ impl Saving {
 }
 
 impl OfService {
+    /// Gives the complete snapshot file of a service its name. The snapshot is only provisional if the history has to stay. Otherwise
+    /// it replaces the history, which is first set aside if the snapshot lacks some of its values.
     fn finish(self, file: Partial<AnyFiles>, snapshot: Snapshot) -> io::Result<Saved> {
         let (history, last) = (&self.history, snapshot.last_included);
         let group = history.log.id();
@@ -158,7 +161,8 @@ impl OfService {
         Ok(Saved::File(snapshot))
     }
 
-    /// Returns the beginning of the name under which the history has to be set aside.
+    /// Returns the beginning of the file name under which the history has to be set aside, or `None` if it needs no copy. It needs one
+    /// if the program has lost values, and once for each field that changes in its encoding.
     fn label(&self) -> io::Result<Option<String>> {
         let group = self.history.log.id();
         if self.lacks.needs_copy() {

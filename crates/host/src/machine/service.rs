@@ -46,10 +46,12 @@ impl Stamp {
         split.map_or((0, extras), |it| (u64::from_le_bytes(*it.0), it.1))
     }
 
+    /// Returns the initial state of the service, if it follows the stamp in the context of an entry.
     pub(crate) fn first_state_in(context: &[u8]) -> Option<&[u8]> {
         Some(Self::extras_in(context).1).filter(|it| !it.is_empty())
     }
 
+    /// Decodes the stamp in the context of an entry, or returns `None` if there is none. A missing `passed` or `lineage` is 0.
     pub(crate) fn decode(mut context: &[u8]) -> Option<Self> {
         Some(Self {
             lineage: Self::extras_in(context).0,
@@ -170,7 +172,8 @@ pub struct Inspection {
 }
 
 impl Inspection {
-    /// Its owner has to look for a [stream](Self::take_stream) when the reader of the snapshot returns an error.
+    /// Creates an inspection with which a state above `max_bytes` is streamed instead of being encoded in memory. The reader of such a
+    /// snapshot returns an error, and the caller then has to call `take_stream`.
     pub(crate) fn streaming(max_bytes: u64) -> Arc<Self> {
         Arc::new(Self {
             max_bytes: Some(max_bytes),
@@ -178,11 +181,13 @@ impl Inspection {
         })
     }
 
+    /// Returns the size up to which a state is encoded in memory.
     pub(crate) fn max_bytes(&self) -> usize {
         let max = self.max_bytes.and_then(|it| it.try_into().ok());
         max.unwrap_or(usize::MAX)
     }
 
+    /// Stores the function that writes a state which is too large to be encoded in memory.
     pub(crate) fn continue_with(&self, stream: SnapshotRest) {
         *self.stream.lock() = Some(stream);
     }
@@ -200,11 +205,12 @@ impl Inspection {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
+    /// Records what is wrong with the encoding of the state. `None` means that no error was found.
     pub(crate) fn conclude(&self, flaw: Option<Flaw>) {
         *self.flaw.lock() = flaw;
     }
 
-    /// Call this after the reader of the snapshot has returned.
+    /// Returns what is wrong with the encoding of the state. Call this after the reader of the snapshot has returned.
     pub(crate) fn flaw(&self) -> Option<Flaw> {
         self.flaw.lock().clone()
     }

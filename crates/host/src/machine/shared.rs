@@ -140,16 +140,20 @@ struct ReplicaSlot<M> {
 }
 
 impl<M: Machine> ReplicaSlot<M> {
+    /// Returns the replica, unless it was dropped, or a failed change may have left it incomplete.
     fn get(&self) -> Option<&Replica<M>> {
         self.replica.as_ref().filter(|_| self.is_intact)
     }
 
+    /// Returns false while a service lacks values that another version of its program has stored.
     fn is_complete(&self) -> bool {
         let lacks = self.history.as_ref().map(|it| it.losses.lacks());
         !lacks.is_some_and(Lacks::is_incomplete) || planted!(ServiceIncompleteCopy)
     }
 
-    /// Returns the findings after a task. `has_results` is false if the task has replaced the state.
+    /// Collects the data for the consistency checks after a task, and the next timer of a service. Returns `None` if nothing needs
+    /// them. `has_results` is false if the task has replaced the state. `unknown` describes a command or a snapshot that the program
+    /// does not know.
     fn findings(
         &mut self,
         has_results: bool,
@@ -185,6 +189,7 @@ impl<M: Machine> ReplicaSlot<M> {
         Ok(Some(findings))
     }
 
+    /// Returns what the engine has to know after a task. See `findings` for the arguments.
     fn summary(
         &mut self,
         has_results: bool,
@@ -205,6 +210,8 @@ impl<M: Machine> ReplicaSlot<M> {
         })
     }
 
+    /// Runs a change of the replica, and turns a panic into an error, which all later calls return too. After an error that may have
+    /// left the state incomplete, the replica is no longer readable.
     fn change(
         &mut self,
         change: impl FnOnce(&mut Replica<M>) -> Result<(), ReplicaError>,
@@ -263,6 +270,7 @@ pub(crate) fn while_opening<T>(
     })?
 }
 
+/// Takes a snapshot with `save`. A panic of the state machine becomes an error, here and in the returned reader.
 fn copy_of<M: Machine>(
     replica: Option<&Replica<M>>,
     save: impl FnOnce(&M) -> io::Result<Box<dyn Read + Send>>,
@@ -300,6 +308,7 @@ impl<M: Machine> SharedReplica<M> {
             .change(|slot| slot.replica = Some(Replica::new(machine)));
     }
 
+    /// Creates a replica without a state machine. Call `fill` before the replica is opened.
     pub(crate) fn empty() -> Self {
         Self {
             slot: StateLock::new(ReplicaSlot {
@@ -320,6 +329,7 @@ impl<M: Machine> SharedReplica<M> {
             .filter(|_| !self.is_sealed.load(Ordering::Relaxed))
     }
 
+    /// Takes a snapshot with `save`. Fails while the program lacks values of another version, because the copy would lose them.
     fn complete_copy(
         &self,
         save: fn(&M) -> io::Result<Box<dyn Read + Send>>,

@@ -78,11 +78,13 @@ struct Extras {
 }
 
 impl ReplicatedState {
+    /// Returns whether placement manages this id: it is in the reserved range, or its group has become a placed group.
     fn belongs_to_catalog(&self, group: GroupId) -> bool {
         let has_placement = self.roles.as_ref().is_some_and(|it| it.has_placement);
         has_placement && RESERVED.contains(&group) || self.groups.ids().adopted.contains(&group)
     }
 
+    /// Applies the command at `index`, which changes the wanted members of the cluster. Returns whether the change was accepted.
     pub(crate) fn change_names(&mut self, change: NamesChange, index: u64) -> bool {
         let members = Arc::make_mut(&mut self.members);
         match &mut self.roles {
@@ -91,12 +93,15 @@ impl ReplicatedState {
         }
     }
 
-    /// The engine notices new roles by the new address of the members.
+    /// Returns the roles and the members for a change. Always copies shared members, because the engine notices new roles by the new
+    /// address of the members.
     fn roles_mut(&mut self) -> (&mut Roles, &mut Members) {
         let roles = Arc::make_mut(self.roles.get_or_insert_default());
         (roles, Arc::make_mut(&mut self.members))
     }
 
+    /// Applies a change of the roles or the features of the cluster. Returns false if the change was refused. For example, placement
+    /// cannot be enabled if a group has used a reserved id, or if the id of a member has too many bits.
     pub(crate) fn change_cluster(&mut self, change: ClusterChange) -> bool {
         match change {
             ClusterChange::Role(change) => {
@@ -152,6 +157,7 @@ impl ReplicatedState {
         self.directed.as_ref()?.split
     }
 
+    /// Returns the split in progress, during which the group applies no writes.
     pub(crate) fn frozen(&self) -> Option<Split> {
         self.directed.as_ref()?.frozen()
     }
@@ -169,6 +175,7 @@ impl ReplicatedState {
         self.first_voters(group).unwrap_or_default()
     }
 
+    /// Returns the ids of the first voters of a group, 8 bytes each, or `None` if the group does not exist.
     pub(crate) fn first_voters(&self, group: GroupId) -> Option<Bytes> {
         let voters = self.groups.ids().created.get(&group)?.iter();
         Some(voters.flat_map(|id| id.get().to_le_bytes()).collect())
@@ -182,6 +189,7 @@ impl ReplicatedState {
         self.groups.ids().deleted.contains(&group)
     }
 
+    /// Applies a Raft membership change. Also limits the results that are kept for removed members.
     pub(crate) fn change(&mut self, change: &MembershipChange) {
         let replicas = Membership::try_from(&self.replicas);
         // An impossible change has no effect. The Raft node ignores it too.
@@ -196,7 +204,8 @@ impl ReplicatedState {
         Arc::make_mut(&mut self.members).changed(change);
     }
 
-    /// Applies the entry of a recovery.
+    /// Applies the entry at `index` with which an unsafe recovery replaces the voters. After the recovery of a whole cluster, also
+    /// adjusts the lists of the members and of the groups to the remaining hosts.
     pub(crate) fn reset(&mut self, reset: Reset, index: u64) {
         self.replicas = reset.conf_state();
         if let Some(target) = reset.target {
@@ -208,7 +217,8 @@ impl ReplicatedState {
         }
     }
 
-    /// Names all remaining hosts, and lets the only voter keep its vote.
+    /// Adds the hosts that have survived a recovery to the known members. Makes `voter` a wanted member that is neither a learner nor
+    /// draining, so that the only voter keeps its vote.
     fn continue_on(&mut self, voter: HostId, census: &Census) {
         let members = Arc::make_mut(&mut self.members);
         for (&id, member) in &census.hosts {
@@ -260,6 +270,8 @@ impl ReplicatedState {
         self.encode(None)
     }
 
+    /// Encodes this data in the format that the module describes. With `file`, it refers to the file `groups` instead of listing the
+    /// groups.
     fn encode(&self, file: Option<FilePrefix>) -> Vec<u8> {
         let (version, ids) = match file {
             Some(_) => (VERSION_WITH_FILE, &NO_IDS),

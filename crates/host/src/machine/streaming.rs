@@ -44,6 +44,8 @@ struct FileSpool<'a> {
 }
 
 impl ToFile<'_> {
+    /// Lets `stream` write the rest of the snapshot into the file. An error of the disk takes precedence, and does not count as a flaw
+    /// of the state.
     pub(super) fn run(self, stream: SnapshotRest) -> io::Result<()> {
         let (start, paused_at) = (self.file.size_bytes(), (self.pace.now)());
         let mut spool = FileSpool {
@@ -63,6 +65,8 @@ impl ToFile<'_> {
 }
 
 impl FileSpool<'_> {
+    /// Runs an operation on the file, unless an earlier one has failed or the group is stopping. Keeps the first real error for
+    /// `ToFile::run`, and returns only a placeholder to the encoder.
     fn attempt<T>(&mut self, work: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
         if self.error.is_none() {
             match (self.to.check_running)().and_then(|()| work(self)) {

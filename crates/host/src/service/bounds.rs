@@ -20,6 +20,8 @@ const MAX_GROUPS: usize = 200_000;
 #[derive(Debug, Default)]
 pub struct Bounds(SortedMap<u64, (KeyTime, Instant)>);
 
+/// Returns a time on the key clock of a group that is not later than `first`, the first attempt of a call. Subtracts the time between
+/// `first` and the arrival of the reading.
 fn bound((reading, arrival): (KeyTime, Instant), first: Instant) -> KeyTime {
     // The margins are for rounding, and for a leader whose clock is faster.
     let age = arrival
@@ -39,7 +41,8 @@ impl Bounds {
         envelope::with_bound(bound.unwrap_or_default(), call)
     }
 
-    /// Takes the result of such a call. Returns whether the call has to be sent again, because only an old reading has caused a refusal.
+    /// Returns whether a call has to be retried, because the group has refused it only for an outdated bound. Stores the clock reading
+    /// that a refusal contains. `first` is the time of the first attempt.
     pub fn needs_repetition(
         &mut self,
         result: &[u8],

@@ -81,8 +81,8 @@ struct DigestReport {
 }
 
 impl DigestReport {
-    /// Returns whether this report is from or for another replica on the host of `replica`. A frame names only hosts, and a replica that
-    /// a recovery has replaced can still run there, with another history.
+    /// Returns whether this report names another replica on the host of `replica`, but not `replica` itself. Such a report must be
+    /// ignored. A frame names only hosts, and a replica that a recovery has replaced can still run there, with another history.
     fn mistakes(&self, replica: NodeId) -> bool {
         let is_beside = |&it: &ReplicaId| it.host() == ReplicaId::of(replica).host();
         !self.verdicts.contains_key(&ReplicaId::of(replica)) && self.verdicts.keys().any(is_beside)
@@ -129,6 +129,7 @@ struct PeerReport {
 }
 
 impl PeerReport {
+    /// Keeps the parts of a report that the replica `me` needs. `more` is `None` if the sender has sent no supplement.
     fn new(report: &DigestReport, more: Option<Supplement>, me: NodeId, tick: Tick) -> Self {
         let thirds = report
             .verdicts
@@ -179,6 +180,8 @@ pub(crate) struct CheckResult {
 }
 
 impl DecodedCheck {
+    /// Decodes the items whose bytes differ, and finds the first one whose value differs too. Without a service, different bytes are
+    /// already a difference.
     pub(crate) fn run(self) -> CheckResult {
         let mut is_compared = true;
         let differs = |(_, own, other): &&(u64, Bytes, Bytes)| {
@@ -300,6 +303,7 @@ impl Checks {
         })
     }
 
+    /// Returns false only for a simulated host of an earlier release, which lacks the protocol for version upgrades.
     const fn knows_versions(&self) -> bool {
         self.features.has(Features::VERSIONS)
     }
@@ -308,6 +312,7 @@ impl Checks {
         self.rules.is_some()
     }
 
+    /// Returns whether a command of a service has an idempotency key.
     pub(crate) fn has_key(&self, command: &[u8]) -> bool {
         self.rules.as_ref().is_some_and(|it| (it.has_key)(command))
     }
@@ -323,6 +328,7 @@ impl Checks {
             && self.losses().is_none_or(|it| !it.lacks().is_incomplete())
     }
 
+    /// Returns the data about upgrades that follows each report of a service, or `None` for another state machine.
     fn supplement(&self, own: Condition) -> Option<Supplement> {
         let lacks = self.losses().filter(|_| self.knows_versions())?.lacks();
         Some(Supplement {
@@ -337,10 +343,12 @@ impl Checks {
         self.streams.iter().for_each(ItemStream::check_invariants);
     }
 
+    /// Returns the version of this host's program, or 0 unless the state machine is a service.
     fn version(&self) -> u32 {
         self.rules.as_ref().map_or(0, |it| it.version)
     }
 
+    /// Returns the last report of a peer, unless it is older than `FRESH_REPORT_TICKS`.
     fn fresh(&self, id: NodeId, tick: Tick) -> Option<&PeerReport> {
         let peer = self.peers.get(&id)?;
         (tick - peer.tick <= FRESH_REPORT_TICKS).then_some(peer)
@@ -350,7 +358,7 @@ impl Checks {
         self.send_with(to, note, None, &[]);
     }
 
-    /// The [second hashes](crate::machine::Hashes) for a note come last, where earlier releases ignore them.
+    /// Queues a note for a peer. `more` and the second hashes in `seconds` come after the note, where earlier releases ignore them.
     fn send_with(&mut self, to: NodeId, note: &Note, more: Option<Supplement>, seconds: &[u64]) {
         let mut bytes = Vec::with_capacity(SMALL_BYTES);
         rmp_serde::encode::write(&mut bytes, note).expect("it contains only numbers and bytes");
@@ -364,7 +372,7 @@ impl Checks {
         self.outbox.push((to, bytes.into()));
     }
 
-    /// Adds the items up to the index `last`. `None` if this replica lacks them.
+    /// Adds the results or the states up to the index `last` to the comparison. `items` is `None` if this replica lacks them.
     pub(crate) fn add(&mut self, kind: CheckKind, items: Option<Items>, last: u64, tick: Tick) {
         self.ask_soon();
         let stream = &mut self.streams[kind as usize];
@@ -375,7 +383,7 @@ impl Checks {
         self.limit_pause(tick);
     }
 
-    /// Ends the long waits for replicas that have not answered.
+    /// Resets the backoff of the reports, which grows while other replicas do not answer.
     pub(crate) fn ask_soon(&mut self) {
         (self.unanswered, self.period) = (0, self.period.min(IDLE_REPORT_TICKS));
     }
@@ -507,6 +515,7 @@ impl Checks {
         }
     }
 
+    /// Compares the waiting digests of a peer with the own ones, and requests its items where they differ.
     fn advance(&mut self, with: NodeId, tick: Tick) {
         for kind in KINDS {
             if let Some(question) = self.streams[kind as usize].advance(with, tick) {
@@ -515,7 +524,9 @@ impl Checks {
         }
     }
 
-    /// Passes the clock of the sender to `note_clock`, if the note contains it. `is_busy` says whether this host wakes many groups.
+    /// Handles a note from another replica. Returns a check if items have different bytes: run it in a job, and pass its result to
+    /// `checked`. Passes the clock of the sender to `note_clock`, if the note contains it. `is_busy` is true if this host wakes many
+    /// groups.
     pub(crate) fn receive(
         &mut self,
         (from, note): (NodeId, &[u8]),
@@ -593,10 +604,12 @@ impl Checks {
         check
     }
 
+    /// Returns the number of the start of a peer, from its last report. A new number shows that it has restarted.
     fn start_of(&self, peer: NodeId) -> Option<u32> {
         self.peers.get(&peer).map(|it| it.start)
     }
 
+    /// Records the result of a `DecodedCheck`, and continues the comparison. Ignores the result if the peer has restarted meanwhile.
     pub(crate) fn checked(&mut self, result: CheckResult, tick: Tick) {
         let case = result.case;
         if self.start_of(case.peer) == Some(case.start) {
@@ -611,7 +624,8 @@ impl Checks {
         }
     }
 
-    /// Returns the replicas that differ from this one, and where. Another program can see that two values are equal.
+    /// Returns the replicas that differ from this one, and the range of indexes. For a service, omits a difference if the peer has
+    /// compared the same range and found none, because its program can see that two values are equal.
     pub(crate) fn differences(&self) -> impl Iterator<Item = (NodeId, Span)> {
         self.peers.iter().filter_map(|(&id, peer)| {
             let mut verdicts = self
@@ -628,7 +642,9 @@ impl Checks {
         })
     }
 
-    /// Returns where a replica differs from this one, if it can be a witness against it.
+    /// Returns the range in which the peer `id` differs from this replica, if this counts as evidence that this replica has diverged.
+    /// For a service, the peer must have found the difference too, and values that an upgrade has dropped must not explain it. `kind`
+    /// is an index into `KINDS`.
     fn accusation(&self, id: NodeId, kind: usize, needs_same_version: bool) -> Option<Span> {
         let (span, peer) = (
             self.streams[kind].verdict(id).differs?,

@@ -30,6 +30,7 @@ impl ser::Error for ShapeError {
     }
 }
 
+/// Returns an error if a value is nested too deeply, or contains an option that would be decoded as `None`.
 pub(super) fn check(value: &impl Serialize, steps: &StepCounter) -> Result<(), String> {
     let checked = value.serialize(Level(0, &(steps, None)));
     checked.map(drop).map_err(|it| it.to_string())
@@ -55,6 +56,7 @@ pub(super) fn checked_shape(value: &impl Serialize) -> Result<ShapeNotes, String
     Ok(shape.into_inner())
 }
 
+/// Returns the facts about a value that its encoding does not show. After an error, they cover only the part before it.
 pub(super) fn shape(value: &impl Serialize, steps: &StepCounter) -> ShapeNotes {
     let shape = RefCell::default();
     drop(value.serialize(Level(0, &(steps, Some(&shape)))));
@@ -71,6 +73,7 @@ struct Level<'a>(
 type IsNil = Result<bool, ShapeError>;
 
 impl Level<'_> {
+    /// Records the name of a field that `skip_serializing_if` has left out, if notes are collected.
     fn skip(self, name: &'static str) {
         if let Some(mut shape) = self
             .1
@@ -82,6 +85,7 @@ impl Level<'_> {
         }
     }
 
+    /// Counts a value that is encoded as a list, if notes are collected.
     fn begin_list(self) -> Self {
         if let Some(shape) = self.1.1 {
             shape.borrow_mut().lists += 1;
@@ -89,6 +93,7 @@ impl Level<'_> {
         self
     }
 
+    /// Visits a nested value one level deeper, and fails beyond `MAX_DEPTH`. Returns whether the value is encoded like `None`.
     fn enter<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
         self.1.0.add();
         match self.0 < MAX_DEPTH {
@@ -153,6 +158,7 @@ impl Serializer for Level<'_> {
         Ok(false)
     }
 
+    /// Notes a number that has the same bits as a negative `i64`, because the encoding cannot distinguish the two.
     fn serialize_u128(self, number: u128) -> IsNil {
         if let Some(shape) = self
             .1

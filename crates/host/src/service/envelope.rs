@@ -85,6 +85,7 @@ pub(super) struct KeyTime {
 }
 
 impl KeyTime {
+    /// Encodes the byte `kind`, this time, and then `rest`.
     fn between(self, kind: u8, rest: &[u8]) -> Bytes {
         [
             &[kind][..],
@@ -96,6 +97,7 @@ impl KeyTime {
         .into()
     }
 
+    /// Reverses `between`: returns the time and the remaining bytes. Returns `None` unless the bytes begin with `kind` and a time.
     fn after(kind: u8, bytes: &[u8]) -> Option<(Self, &[u8])> {
         let mut rest = bytes.strip_prefix(&[kind])?;
         let (lineage, passed) = (rest.try_get_u64_le().ok()?, rest.try_get_u64_le().ok()?);
@@ -107,10 +109,12 @@ pub(super) fn with_bound(bound: KeyTime, call: &[u8]) -> Bytes {
     bound.between(BOUNDED, call)
 }
 
+/// Encodes the refusal of a call whose key may have been dropped. `horizon` is the lowest bound that the group accepts.
 pub(super) fn encode_forgotten(now: KeyTime, horizon: u64) -> Bytes {
     now.between(FORGOTTEN, &horizon.to_le_bytes())
 }
 
+/// Returns the time and the horizon from `encode_forgotten`, or `None` for any other result.
 pub(super) fn decode_forgotten(result: &[u8]) -> Option<(KeyTime, u64)> {
     let (now, mut rest) = KeyTime::after(FORGOTTEN, result)?;
     Some((now, rest.try_get_u64_le().ok()?))
@@ -130,10 +134,12 @@ pub(super) struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
+    /// Returns whether this call has a key that must not be used with another command.
     pub(super) fn is_strict(&self) -> bool {
         matches!(&self.kind, CommandKind::Call(Some(key)) if key.is_strict)
     }
 
+    /// Decodes the header of a command. Returns `None` for an unknown kind, for a bare stamp, or if the bytes end too early.
     pub(super) fn open(bytes: &'a [u8]) -> Option<Self> {
         let (bound, mut bytes) =
             KeyTime::after(BOUNDED, bytes).map_or((None, bytes), |it| (Some(it.0), it.1));
@@ -205,6 +211,8 @@ pub(super) fn encode_timer<S: Service>(command: &S::Command) -> Result<Bytes, Ca
     seal::<S>(TIMER, command, |_| ()).map(|it| Bytes::copy_from_slice(&it))
 }
 
+/// Encodes a command with its header, and checks that it can be decoded without loss. `more` appends the fields that only this kind
+/// has.
 fn seal<S: Service>(
     kind: u8,
     command: &S::Command,
@@ -264,6 +272,7 @@ impl Encoder {
         }
     }
 
+    /// Encodes a reply as the result of a command. If it cannot be encoded or is too large, the result contains the reason instead.
     fn encode_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) -> Bytes {
         self.encoded.push(REPLY);
         let encoded = format::encode(reply, &mut self.encoded).map(|()| self.check_reply(reply));
@@ -290,11 +299,13 @@ pub(super) fn encode_reply<R: Serialize + DeserializeOwned + PartialEq>(reply: &
     bytes
 }
 
+/// Encodes the result of a command that needs the version `needs`, which the group has not reached.
 pub(super) fn encode_refusal(needs: u32) -> Bytes {
     [&[REFUSED][..], &needs.to_le_bytes()].concat().into()
 }
 
 /// Compares two results that are not both replies. Only their kind is the same everywhere.
+/// Returns `None` if only one of two different versions could encode its reply, because this does not prove a divergence.
 pub(super) fn are_same_kind(own: &[u8], other: &[u8], is_other_version: bool) -> Option<bool> {
     let is_of_encoding = matches!(
         (own, other),

@@ -18,6 +18,8 @@ fn is_comparable<T: PartialEq>(value: &T) -> bool {
     T::eq(value, value)
 }
 
+/// Compares two encoded values without the `hidden` fields, and with a fixed number in place of each NaN. Returns `None` if one of them
+/// cannot be decoded in this form, or still differs from itself.
 fn are_equal_without<T: DeserializeOwned + PartialEq>(
     both: [&[u8]; 2],
     hidden: &[&str],
@@ -79,7 +81,8 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     is_certain.then_some(false)
 }
 
-/// Returns how a value differs from what has come back from its encoding. Only `has_nan` keeps this from being certain.
+/// Returns how a value differs from `back`, the result of encoding and decoding it, or `None` if they are equal. If the result has
+/// `has_nan`, the value differs even from itself, so the encoding may be correct.
 pub(super) fn mismatch<T: Serialize + DeserializeOwned + PartialEq>(
     value: &T,
     back: &DecodedValue<'_, T>,

@@ -58,6 +58,8 @@ impl Fingerprint {
         bytes.len() - rest.len()
     }
 
+    /// Adds the hash of a complete value to the innermost open list or map. If that completes the container, adds its hash to the next
+    /// outer one.
     fn add(&mut self, mut hash: u64) {
         while let Some(container) = self.open.last_mut() {
             container.missing -= 1;
@@ -74,6 +76,7 @@ impl Fingerprint {
         self.hash = mix(self.hash ^ hash);
     }
 
+    /// Hashes the next chunk. Keeps an incomplete value at its end for the next call.
     fn update(&mut self, bytes: &[u8]) {
         self.size_bytes += bytes.len() as u64;
         let mut pending = std::mem::take(&mut self.pending);

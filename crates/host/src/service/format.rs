@@ -59,6 +59,7 @@ pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
     (stream(&value, &mut io::sink(), steps).ok()? == from.get_ref().1).then_some(value)
 }
 
+/// Encodes a value without checking its depth first.
 pub(super) fn write(value: &impl Serialize, out: &mut impl Write) -> Result<(), String> {
     // Inside `flatten` and tagged enums, serde decodes types such as addresses only in their readable form.
     let serializer = rmp_serde::Serializer::new(out).with_struct_map();

@@ -46,6 +46,7 @@ pub(super) struct IdempotencyKeys {
 }
 
 impl IdempotencyKeys {
+    /// Rebuilds the table from the keys and the horizon in a snapshot.
     pub(super) fn of(list: Vec<Kept>, horizon: Option<u64>) -> Self {
         let mut keys = Self {
             horizon,
@@ -59,6 +60,8 @@ impl IdempotencyKeys {
         self.list.iter().cloned().collect()
     }
 
+    /// Returns the result for a duplicate call with the key `name`, or `None` if the key is unknown. The result is an error if `digest`
+    /// shows that the first call had another command.
     pub(super) fn result(&self, name: &[u8], digest: Option<Digest>) -> Option<Bytes> {
         let kept = &self.list[(self.numbers.get(name)? - self.first) as usize];
         // Another version can encode the same command in another way.
@@ -73,7 +76,8 @@ impl IdempotencyKeys {
         Some([&[REPEATED], result].concat().into())
     }
 
-    /// Returns for how many milliseconds before `now` no key is missing, if all have had these limits.
+    /// Returns for how many milliseconds before `now` the table still has every key, assuming that all calls had these limits. This is
+    /// less than `keep_milliseconds` if the memory is full, because keys may then have been dropped early.
     pub(super) fn span(&self, (keep_milliseconds, max_bytes): (u64, u64), now: u64) -> u64 {
         // After an early drop, the memory stays full until keys expire.
         let is_full = self.key_bytes + KEY_BYTES + MAX_KEY_BYTES as u64 > max_bytes / 2;
@@ -81,7 +85,8 @@ impl IdempotencyKeys {
         keep_milliseconds.saturating_sub(oldest.map_or(0, |it| it.until.saturating_sub(now)))
     }
 
-    /// Begins the horizon, unless there is one. The time for which this key is kept shows when the earlier ones were added.
+    /// Starts to track the `horizon`, the time since which no key was dropped, unless it is tracked already. Estimates when the
+    /// existing keys were added, assuming that they had the limits of `key`.
     pub(super) fn begin_horizon(&mut self, key: &Key, now: u64) {
         if self.horizon.is_none() {
             self.horizon =
@@ -92,6 +97,7 @@ impl IdempotencyKeys {
         }
     }
 
+    /// Stops tracking the horizon, so that snapshots lack the fields that earlier releases do not know.
     pub(super) fn end_horizon(&mut self) {
         self.horizon = None;
         self.list.iter_mut().for_each(|it| it.added = None);
@@ -103,6 +109,8 @@ impl IdempotencyKeys {
         }
     }
 
+    /// Stores the key of an applied call with its result. Then drops the oldest keys and results, until keys and results each fit into
+    /// half of the memory.
     pub(super) fn add(&mut self, key: Key, digest: Option<Digest>, result: Bytes, now: u64) {
         // Otherwise it would first push out all other results.
         let fits = result.len() as u64 <= key.max_bytes / 2;
@@ -134,6 +142,7 @@ impl IdempotencyKeys {
         self.list.push_back(kept);
     }
 
+    /// Drops the oldest key, and moves the horizon past the time at which it was added.
     fn pop(&mut self) {
         if let Some(Kept {
             name,

@@ -27,6 +27,7 @@ const ODD_VALUE: &[u8] = &[0x91, 0x81, 0x91, 0xc0, 0xc0];
 /// A text that no variant has as its name.
 const ODD_NAME: &[u8] = &[0xa1, 0];
 
+/// Returns the text for a difference in an error message.
 pub(super) fn describe(difference: &Difference) -> String {
     let Difference { field, path, .. } = difference;
     let place = match path.is_empty() {
@@ -60,6 +61,8 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
         decode_and_compare(bytes, steps).map(|it| Self::new(bytes, steps, it))
     }
 
+    /// Wraps a decoded value, and drops two sorts of false differences. One is a blank field that `skip_serializing_if` has left out.
+    /// The other is a negative integer that has only got a wider signed type.
     fn new(bytes: &'a [u8], steps: &'a StepCounter, decoded: (T, Vec<Difference>)) -> Self {
         let (value, mut differences) = decoded;
         let needs_survey =
@@ -123,7 +126,8 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
             && (names.clone().count() > MAX_PROBES || names.clone().any(fits))
     }
 
-    /// Returns the error for the bytes with another value in this range.
+    /// Decodes the bytes with `other` in place of this range, to probe what the type accepts. Returns the error, or `None` if it
+    /// accepts them.
     fn error_with(&self, range: Range<usize>, other: &[u8]) -> Option<String> {
         let bytes = [&self.bytes[..range.start], other, &self.bytes[range.end..]].concat();
         self.steps.add();
@@ -190,7 +194,8 @@ pub(super) fn stored<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// Applies the rules for [`stored`] data.
+/// Applies the table in the module documentation to a command or a state that differs from its bytes. Returns the value and the fields
+/// that it has lost, or an error if a difference is refused.
 #[cold]
 fn accept<T: Serialize + DeserializeOwned>(
     mut reading: DecodedValue<'_, T>,

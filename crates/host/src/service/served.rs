@@ -145,7 +145,8 @@ impl<S: Service> Served<S> {
         self.supplied.as_ref()?.get_or_init(encode).as_ref()
     }
 
-    /// Replaces the supplied state by a stored one, unless they are equal. The supplied object can have more than its encoding.
+    /// Replaces the initial state that this host has supplied, whose encoding is `own`, by the one that the first leader has `stored`.
+    /// Keeps the supplied object if both are equal, because it can contain more than its encoding.
     fn adopt(&mut self, writer: u32, stored: &[u8], own: &[u8]) -> Result<(), String> {
         let (state, lost) = reading::first_state::<S>(stored, own, writer.cmp(&S::VERSION))?;
         self.losses.add(writer, lost);
@@ -158,7 +159,9 @@ impl<S: Service> Served<S> {
         Ok(())
     }
 
-    /// Returns the timer for an entry in which the program `writer` has stored the timer `stored`. That one may be outdated.
+    /// Returns the command to apply for a timer entry, which the program version `writer` has written with the command `stored`. That
+    /// command may be outdated, so this uses the current `next_timer`. Returns `None` if no timer is due, or if it has to wait for a
+    /// higher version.
     fn due_timer(
         &self,
         (writer, stored): (u32, &S::Command),
@@ -189,7 +192,8 @@ impl<S: Service> Served<S> {
         self.keys.iter_mut().for_each(|it| it.expire(self.passed));
     }
 
-    /// Returns the result of a call that was applied before, or may have been.
+    /// Returns the result for a call that must not be applied: its key is known, or may have been dropped since the first attempt.
+    /// Returns `None` if the call has to be applied. Also drops the expired keys.
     fn result_without_effect(&mut self, keyed: Option<&Keyed>) -> Option<Bytes> {
         if let Some(it) = keyed.filter(|it| it.bound.is_some()) {
             self.keys
@@ -214,6 +218,7 @@ impl<S: Service> Served<S> {
         })
     }
 
+    /// Applies the command that `prepare` has decoded, and returns its encoded result. Deduplicates calls by their idempotency keys.
     fn apply(&mut self, index: LogIndex) -> Bytes {
         let action = self.prepared.get_mut().take();
         let action = action.expect("each command is prepared before it is applied");
@@ -274,6 +279,7 @@ impl<S: Service> Served<S> {
         Ok(())
     }
 
+    /// Compares a result or a snapshot with that of another replica, as decoded values. Returns `None` if they cannot be compared.
     fn is_same(kind: CheckKind, own: &[u8], other: &[u8], is_other_version: bool) -> Option<bool> {
         match (kind, own, other) {
             (CheckKind::States, ..) => snapshot::is_same::<S>(own, other, is_other_version),
@@ -324,6 +330,8 @@ impl<S: Service> Machine for Served<S> {
         Ok(())
     }
 
+    /// Decodes a command for `apply`, and advances the time and the version of the group to its stamp. An error means that this program
+    /// is too old for the entry, so the replica pauses before it.
     fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
         let lineage = stamp.map_or(self.lineage, |it| it.lineage);
         let stamp = stamp.unwrap_or_default();

@@ -114,7 +114,8 @@ fn unsavable(why: impl Display) -> io::Error {
     ))
 }
 
-/// Returns the first part and the state. Returns `None` if the state is large, and the `inspection` has got a stream for both.
+/// Encodes a snapshot, checks that its state can be decoded again, and returns its first part and its state. Returns `None` if the
+/// state is too large for the memory. The `inspection` then has a function that streams both.
 fn write<S: Service>(
     header: &SnapshotHeader,
     mut remarks: Remarks,

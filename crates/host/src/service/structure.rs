@@ -80,6 +80,7 @@ fn hash(value: Value<'_>) -> u64 {
     value.unordered_hash(&|_| true)
 }
 
+/// Returns the key of a map as a short text for messages.
 fn label(key: Value<'_>) -> String {
     match (key.name(), key.shape()) {
         (Some(name), _) => name.chars().take(MAX_NAME_CHARS).collect(),
@@ -203,6 +204,8 @@ impl<'a> DifferenceWalk<'a> {
         Some(&mut self.found[at])
     }
 
+    /// Records a changed value. The first `MAX_TEXTS` distinct texts get a difference each, with their position, because they can be
+    /// names of variants.
     fn note_value(&mut self, change: DifferenceKind, value: Value<'a>) {
         let has_room = value.name().is_some() && self.texts.len() < MAX_TEXTS;
         if has_room && !self.texts.contains(&value) {
@@ -214,6 +217,7 @@ impl<'a> DifferenceWalk<'a> {
         }
     }
 
+    /// Records all differences between two values, recursively.
     fn compare(&mut self, original: Value<'a>, copy: Value<'a>) {
         match (original.shape(), copy.shape()) {
             _ if original == copy => {}
@@ -227,6 +231,7 @@ impl<'a> DifferenceWalk<'a> {
         }
     }
 
+    /// Runs `work` with `step` appended to the current path.
     fn inside<R>(&mut self, step: PathStep<'a>, work: impl FnOnce(&mut Self) -> R) -> R {
         self.path.push(step);
         let result = work(self);
@@ -234,6 +239,7 @@ impl<'a> DifferenceWalk<'a> {
         result
     }
 
+    /// Compares the values under equal keys, in any order. Records the remaining keys as lost, gained or renamed.
     fn compare_maps(&mut self, mut original: Values<'a>, mut copy: Values<'a>) {
         // The names of its fields tell one struct from another.
         let owner = copy
@@ -290,6 +296,8 @@ impl<'a> DifferenceWalk<'a> {
         (lost, gained)
     }
 
+    /// Records the fields that only one of two maps has. A lost and a gained field count as renamed if they have the same value.
+    /// `owner` is a hash that identifies the struct.
     fn note_fields(&mut self, lost: Vec<Entry<'a>>, gained: &[Entry<'a>], owner: u64) {
         let (mut renamed, mut lost, mut gained) = pair(lost, gained.to_vec(), |it| hash(it.1));
         if let ([old], [new]) = (&lost[..], &gained[..]) {
@@ -324,6 +332,7 @@ impl<'a> DifferenceWalk<'a> {
         }
     }
 
+    /// Compares two lists in any order, after their common prefix. An item without a counterpart in the copy counts as converted.
     fn compare_lists(&mut self, original: Values<'a>, copy: Values<'a>) {
         let same = original.zip(copy).take_while(|it| it.0 == it.1).count();
         let [old, new] = [original, copy].map(|it| it.enumerate().skip(same).collect());

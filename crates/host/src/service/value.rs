@@ -38,10 +38,12 @@ pub(super) struct ValueSizes {
     pub(super) parts: usize,
 }
 
+/// Reads a big-endian integer of at most 8 bytes.
 fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |all, &it| all << 8 | u64::from(it))
 }
 
+/// Reads the MessagePack header at the start of `bytes`. Returns `None` if it is incomplete, or has the reserved marker.
 pub(super) fn head(bytes: &[u8]) -> Option<ValueSizes> {
     let length = |size: usize| Some(number(bytes.get(1..=size)?) as usize);
     let (size, data, parts) = match Marker::from_u8(*bytes.first()?) {
@@ -104,6 +106,7 @@ pub(super) fn is_too_deep(mut bytes: &[u8]) -> bool {
     false
 }
 
+/// Scrambles the bits of a number, with the constants of SplitMix64.
 pub(super) const fn mix(number: u64) -> u64 {
     let mixed = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -126,6 +129,7 @@ impl<'a> Value<'a> {
         Self::split_any(bytes).filter(|it| !is_too_deep(it.0.0))
     }
 
+    /// Like `split`, without the limit on the depth.
     fn split_any(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (mut rest, mut missing) = (bytes, 1_usize);
         while missing > 0 {
@@ -180,6 +184,8 @@ impl<'a> Value<'a> {
         self.hash(true, &|_| true)
     }
 
+    /// Hashes a value by its meaning, so the width of a number does not matter. The order of a list matters only if `is_ordered`.
+    /// Includes only the entries of maps whose keys `counts` accepts.
     fn hash(self, is_ordered: bool, counts: &dyn Fn(Self) -> bool) -> u64 {
         let of = |it: Self| it.hash(is_ordered, counts);
         let integer = |it: i128| mix(mix(it as u64) ^ (it >> 64) as u64);

@@ -37,6 +37,7 @@ impl<F: Files> Snapshots<F> {
         self.fill_aside(name, |file| pieces.try_for_each(|it| file.append(&it?)))
     }
 
+    /// Lets `fill` write a temporary file. Then makes it durable, and renames it to `name` with the ending `.set-aside`.
     fn fill_aside(
         &self,
         name: &str,
@@ -95,6 +96,7 @@ impl<F: Files> Snapshots<F> {
             .transpose()
     }
 
+    /// Returns whether the name of a file that is set aside begins with `label`.
     pub(crate) fn has_set_aside(&self, label: &str) -> io::Result<bool> {
         let names = self.files.names()?;
         Ok(names
@@ -113,6 +115,7 @@ impl<F: Files> Snapshots<F> {
             .collect()
     }
 
+    /// Reads at most `max_bytes` from `offset` on, from a file that `files_set_aside` lists under this name.
     pub(crate) fn read_set_aside(
         &self,
         name: &str,

@@ -9,6 +9,7 @@ use crate::log::{File, Files};
 const RESERVE: &str = "catalog-reserve";
 
 impl<F: Files> Snapshots<F> {
+    /// Returns the size of a file in bytes, or 0 if it is missing or unreadable.
     fn size_of(&self, name: &str) -> u64 {
         let file = self.files.open(name);
         file.and_then(|it| it.size_bytes()).unwrap_or(0)

@@ -22,7 +22,8 @@ enum EntriesFetch {
 }
 
 impl Fetches {
-    /// Returns entries that have arrived, or notes the request.
+    /// Returns the requested entries if a job has read them. Otherwise notes the request for `review`, and returns
+    /// `TemporarilyUnavailable`.
     pub(super) fn entries<F: Files>(
         &mut self,
         log: &GroupLog<F>,
@@ -48,6 +49,7 @@ impl Fetches {
         Err(StorageError::TemporarilyUnavailable)
     }
 
+    /// Replaces the fetch for a purpose. `None` removes it.
     fn set(&mut self, purpose: Purpose, fetch: Option<EntriesFetch>) {
         self.0.retain(|it| it.0 != purpose);
         self.0.extend(fetch.map(|it| (purpose, it)));

@@ -114,13 +114,14 @@ impl<F: Files> GroupStorage<F> {
         self.fetches = Some(OwnFetches(Mutex::new(fetches)));
     }
 
-    /// See [`Fetches::review`].
+    /// Passes the new read requests of the Raft node to `start`, and drops the fetched entries that it no longer needs.
     pub(crate) fn take_fetches(&self, applied: LogIndex, start: impl FnMut(EntriesRequest)) {
         if let Some(fetches) = &self.fetches {
             fetches.0.lock().review(applied, start);
         }
     }
 
+    /// Stores the entries that a job has read, for the next request of the Raft node. `None` lets that request begin another read.
     pub(crate) fn finish_fetch(&self, purpose: Purpose, entries: Option<Entries>) {
         if let Some(fetches) = &self.fetches {
             fetches.0.lock().finish(purpose, entries);
@@ -206,6 +207,8 @@ impl<F: Files> Storage for GroupStorage<F> {
         Ok(self.log.last_index())
     }
 
+    /// Returns the snapshot to send to the peer `to`. For a state machine that streams its state, returns only a placeholder. Returns
+    /// `TemporarilyUnavailable` if no snapshot has reached `request_index`.
     fn snapshot(&self, request_index: LogIndex, to: NodeId) -> Result<Snapshot, StorageError> {
         let start = self.log.begins_after();
         if self.streams && !self.needs_file && start.index >= request_index.max(LogIndex(1)) {
@@ -323,6 +326,7 @@ pub(crate) fn read_version<F: Files>(log: &GroupLog<F>) -> Option<u32> {
     log.value(VERSION)?.try_get_u32_le().ok()
 }
 
+/// Stores the range of indexes in which this replica has diverged, which prevents it from being opened. `None` removes the mark.
 pub(crate) fn write_diverged(batch: &mut Batch, group: GroupId, span: Option<(u64, u64)>) {
     let indexes = span.into_iter().flat_map(<[u64; 2]>::from);
     let bytes = Vec::from_iter(indexes.flat_map(u64::to_le_bytes));

@@ -183,10 +183,12 @@ impl HostDirectory {
         self.get(FEATURES)
     }
 
+    /// Returns the stored fence of the last recovery, with which this host rejects the lost hosts.
     pub(crate) fn fence(&self) -> Option<HostFence> {
         self.get(FENCE)
     }
 
+    /// Decodes a JSON value of this host. Returns the default if it is missing or cannot be decoded.
     fn get<T: DeserializeOwned + Default>(&self, key: u8) -> T {
         let json = self.log.group(HOST).value(key);
         json.and_then(|json| serde_json::from_slice(&json).ok())
@@ -247,10 +249,12 @@ pub(crate) fn write_fence(batch: &mut Batch, fence: Option<&HostFence>) {
     put(batch, FENCE, &fence);
 }
 
+/// Stores the highest index of the catalog on which this host has acted.
 pub(crate) fn write_acted(batch: &mut Batch, index: u64) {
     put(batch, ACTED, &index);
 }
 
+/// Returns the index from `write_acted`, or `None` on a host without placement. `log` can belong to any group.
 pub(crate) fn read_acted(log: &GroupLog<AnyFiles>) -> Option<u64> {
     serde_json::from_slice(&log.other(HOST).value(ACTED)?).ok()
 }

@@ -132,6 +132,8 @@ impl Reach {
         self.id_at(self.committed)
     }
 
+    /// Returns the id of the entry at `index`, which should be between `committed` and the last index. An earlier index gets the term
+    /// 0.
     pub(crate) fn id_at(&self, index: u64) -> LogId {
         let earlier = self.terms.iter().rev().find(|&&(_, from)| from <= index);
         LogId::new(earlier.map_or(0, |&(term, _)| term), index)

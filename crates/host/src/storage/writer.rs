@@ -110,6 +110,7 @@ impl LogWriter {
         self.log.lock()
     }
 
+    /// Runs a job, which can block. Returns `None` after `Close`, and after a `Write` that has found no waiting batch.
     pub(crate) fn run(&self, job: LogJob) -> Option<LogReport> {
         match job {
             LogJob::Write => self.with_log(|log| self.write(log)),
@@ -140,6 +141,7 @@ impl LogWriter {
         }
     }
 
+    /// Runs `work` with the locked log, and adds the resulting state of the log to its outcome.
     fn with_log(
         &self,
         work: impl FnOnce(&mut Log<AnyFiles>) -> Option<LogOutcome>,
@@ -151,7 +153,8 @@ impl LogWriter {
         })
     }
 
-    /// Returns `None` if an earlier job has already written all batches.
+    /// Writes the oldest waiting batches with one fsync. After an error, they stay in the queue for another attempt. Returns `None` if
+    /// an earlier job has already written all batches.
     fn write(&self, log: &mut Log<AnyFiles>) -> Option<LogOutcome> {
         // On a full disk, a larger batch would not fit into the reserved space.
         let max_bytes = MAX_WRITE_BYTES.min(log.reserve_bytes() / 4) as usize;
@@ -185,7 +188,8 @@ impl LogWriter {
         Some(LogOutcome::WriteFailed(error))
     }
 
-    /// Returns the free space, if the disk can fill soon. The catalog then needs space for a snapshot, or it could miss the deletions.
+    /// Measures the free space, and returns it only if the disk can fill soon. In this case, also reserves space for a snapshot of the
+    /// catalog, which could otherwise miss the deletions that free the disk.
     fn review_space(&self, log: &Log<AnyFiles>) -> Option<u64> {
         let DiskSpace {
             free_bytes: free,
@@ -200,6 +204,7 @@ impl LogWriter {
         Some(free + self.snapshots.spare_bytes())
     }
 
+    /// Cleans the log to its target size, or to twice its reserve on a full disk. Then tries to restore the reserve.
     fn clean(&self, log: &mut Log<AnyFiles>, mut cleaning: Box<Cleaning<AnyFiles>>) -> LogOutcome {
         log.grown_bytes = cleaning.grown_bytes;
         log.plan_reuse();

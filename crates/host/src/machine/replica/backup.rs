@@ -21,16 +21,19 @@ const MAGIC: [u8; 8] = *b"almadia+";
 pub(crate) struct ReplicaBackup;
 
 impl ReplicaBackup {
+    /// Returns the beginning of a backup whose snapshot has `state_bytes` bytes.
     pub(crate) fn header(state_bytes: u64) -> Vec<u8> {
         [MAGIC, state_bytes.to_le_bytes()].concat()
     }
 
+    /// Puts the size of an encoded message in front of it, as the backup stores it.
     pub(crate) fn entries(message: &[u8]) -> Bytes {
         [&(message.len() as u64).to_le_bytes(), message]
             .concat()
             .into()
     }
 
+    /// Encodes entries as a Raft message. Its sender, receiver and term are placeholders, which `decode_entries` ignores.
     pub(crate) fn encode_entries(entries: AppendEntries) -> Bytes {
         let any_node = NodeId::new(1).expect("it is not 0");
         let message = Message {
@@ -86,6 +89,7 @@ impl<M: Machine> Replica<M> {
         Ok((magic == MAGIC, io::Cursor::new(magic).chain(from)))
     }
 
+    /// Restores a backup of the second format: installs its snapshot, if it has one, and applies the entries after it.
     pub(super) fn load_with_entries(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
         read_word(from)?;
         let size = read_word(from)?

@@ -17,6 +17,7 @@ impl<M: Machine> Replica<M> {
         self.state.roles.clone()
     }
 
+    /// Returns the part of the state that placement has set through directives, such as the target replicas and the last split.
     pub(crate) fn directed(&self) -> Option<Arc<Directed>> {
         self.state.directed.clone()
     }
@@ -35,7 +36,8 @@ impl<M: Machine> Replica<M> {
         self.pending.is_empty()
     }
 
-    /// Makes a copy of another group the first state of this one. The `child` of a split needs a copy that is frozen for it.
+    /// Makes a copy of another group the first state of this one, with `replicas` as its members. For a split, `child` is the id of
+    /// this group. The copy must then come from the time in which the parent was frozen for this split.
     pub(crate) fn begin_with_copy(
         &mut self,
         mut from: impl Read,

@@ -62,6 +62,8 @@ impl<M: Machine> Replica<M> {
         Ok(mark.is_some())
     }
 
+    /// Writes the changes in the list of groups to the file `groups`. Begins this file when the list has become too long for a
+    /// position.
     fn file_groups(&mut self) -> io::Result<()> {
         let Some(file) = &self.group_file else {
             return Ok(());

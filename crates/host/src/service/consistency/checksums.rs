@@ -42,6 +42,7 @@ impl Checks {
         }
     }
 
+    /// Records that a job computes the checksum of this replica for the `verify` at this index.
     pub(crate) fn begin_checksum(&mut self, index: u64, inspection: Arc<Inspection>) {
         let all = self.checksums.get_or_insert_default();
         all.running.insert(index, inspection);
@@ -74,12 +75,14 @@ impl Checks {
         Some((index, Arc::clone(inspection)))
     }
 
+    /// Stores the checksum of the replica `of`. Drops it if no call of `verify` waits and no job runs.
     pub(super) fn add_checksum(&mut self, of: NodeId, index: u64, checksum: Checksum) {
         if let Some(all) = &mut self.checksums {
             all.found.insert((index, of), checksum);
         }
     }
 
+    /// Records the members whose hosts are absent, so that `verify` does not wait for their checksums.
     pub(super) fn note_lost(&mut self, members: &Membership, is_lost: &dyn Fn(NodeId) -> bool) {
         if let Some(all) = &mut self.checksums {
             all.lost = Vec::from_iter(members.members().into_iter().filter(|&it| is_lost(it)));
@@ -122,7 +125,8 @@ impl Checks {
             .any(|it| it.running.contains_key(&index))
     }
 
-    /// Like [`likeness`](Self::likeness), for a replica with this checksum.
+    /// Compares the checksum `own` of this replica with that of the peer `id`. Returns `None` while the checksum of the peer can still
+    /// arrive. The result is `Unknown` if either replica cannot read its data, or if the peer will send no checksum.
     pub(super) fn likeness_to(
         &self,
         own: &Checksum,

@@ -22,6 +22,7 @@ struct ClockReading {
 }
 
 impl ClockReading {
+    /// Estimates the time on the other host's clock at `now`, in milliseconds since 1970.
     fn at(&self, now: Instant) -> u64 {
         let passed = now.saturating_duration_since(self.received);
         self.clock.saturating_add(passed.as_millis() as u64)
@@ -71,6 +72,7 @@ impl Clocks {
         }
     }
 
+    /// Records the wall clock that a host has sent, in milliseconds since 1970.
     pub(crate) fn note(&mut self, host: HostId, clock: u64, received: Instant) {
         let reading = ClockReading {
             clock,
@@ -130,6 +132,8 @@ impl Clocks {
         clocks.iter().copied().nth_back(needed(clocks.len()) - 1)
     }
 
+    /// Returns the own clock, limited to within `max_offset` of the latest time that a majority of the voters has reached. Returns
+    /// `None` if the clocks of a majority are unknown.
     fn time_of_voters(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
         let is_close =
             |it: &ClockReading| it.at(now.instant).abs_diff(now.clock) <= self.max_offset;
@@ -144,7 +148,7 @@ impl Clocks {
         ))
     }
 
-    /// `cluster` has the members of the first group, and the id of this host.
+    /// Replaces the list of the other members. `cluster` contains the membership of the first group, and the id of this host.
     pub(crate) fn set_members(&mut self, cluster: Option<(&Membership, NodeId)>) {
         self.members.clear();
         if let Some((members, me)) = cluster {
@@ -158,6 +162,8 @@ impl Clocks {
         }
     }
 
+    /// Drops old readings. Then computes the time that most members have reached, whether the own clock is wrong, and the horizon for
+    /// timers.
     pub(crate) fn tick(&mut self, cluster: Option<(&Membership, NodeId)>, now: Moment) {
         self.others.iter_mut().for_each(|it| it.1.age_ticks += 1);
         self.others
@@ -187,6 +193,7 @@ impl Clocks {
         });
     }
 
+    /// Returns whether the clock of this host has been too far from those of a majority for more than `FRESH_REPORT_TICKS`.
     pub(crate) const fn is_own_wrong(&self) -> bool {
         self.wrong_ticks > FRESH_REPORT_TICKS
     }

@@ -31,14 +31,15 @@ pub(super) struct Settling {
 }
 
 impl Checks {
-    /// Lets the reports wait for the short way, unless they have begun. Call this before new results are added.
+    /// Delays the regular reports, so that a single digest per follower can do the comparison. Does nothing if reports have already
+    /// begun. Call this before new results are added.
     pub(crate) fn begin_settling(&mut self, tick: Tick) {
         if self.peers.is_empty() && self.is_done() {
             self.settling.until = tick.max(self.settling.pause_end) + SETTLING_TICKS;
         }
     }
 
-    /// Call this after new results were added.
+    /// Ends the pause between two digests if the gathered results need too much memory. Call this after new results were added.
     pub(super) fn limit_pause(&mut self, tick: Tick) {
         if tick < self.settling.pause_end && self.streams[RESULTS].size_bytes() > GATHERED_BYTES {
             self.settling.pause_end = Tick::START;
@@ -46,6 +47,7 @@ impl Checks {
         }
     }
 
+    /// Returns whether the regular reports still wait for the short comparison.
     pub(crate) fn is_settling(&self, tick: Tick) -> bool {
         tick < self.settling.until
     }
@@ -72,6 +74,9 @@ impl Checks {
         }
     }
 
+    /// Handles the digest of a follower on the leader. When all other members have sent the leader's own digest, drops these results
+    /// and confirms this to them. Ignores a different digest, which the regular reports examine later. `is_busy` asks the followers for
+    /// a pause.
     pub(super) fn receive_digest(
         &mut self,
         from: NodeId,
@@ -105,6 +110,7 @@ impl Checks {
         }
     }
 
+    /// Drops the results up to `last`, because all members have the same ones. If `pauses`, delays the next digest by `PAUSE_TICKS`.
     pub(super) fn settle(&mut self, last: u64, pauses: bool, tick: Tick) {
         self.streams[RESULTS].settle(last);
         if pauses && self.is_settling(tick) {

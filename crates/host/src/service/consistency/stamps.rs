@@ -25,6 +25,8 @@ pub(super) struct Overdue {
 }
 
 impl Checks {
+    /// Returns the time, the version and the next timer of the service, as `set_agenda` has last stored them. Before that, all are
+    /// empty.
     pub(crate) fn agenda(&self) -> &Agenda {
         static EMPTY: Agenda = Agenda {
             time: 0,
@@ -36,6 +38,8 @@ impl Checks {
         self.schedule.as_ref().map_or(&EMPTY, |it| &it.agenda)
     }
 
+    /// Stores the time, the version and the next timer of a service after applied commands. Tracks how long the same timer stays due,
+    /// so that `timer_fault` can report it.
     pub(crate) fn set_agenda(&mut self, agenda: Agenda, tick: Tick) {
         if !self.is_service() {
             return;
@@ -57,6 +61,7 @@ impl Checks {
         );
     }
 
+    /// Suspends or resumes the timers of a service. They are suspended while the group is inert.
     pub(crate) fn hold_timers(&mut self, holds: bool) {
         if self.is_service() && holds != self.holds_timers() {
             let schedule = self.schedule.get_or_insert_default();
@@ -80,7 +85,8 @@ impl Checks {
         }
     }
 
-    /// Returns the time from which the next timer needs attention. A faulty one is reported at once.
+    /// Returns the time of the next timer in milliseconds since 1970, or `None` if there is none or timers are suspended. Returns 0 if
+    /// the timer is already due or its command cannot be encoded, so that the host handles it at once.
     pub(crate) fn timer_time(&self) -> Option<u64> {
         let agenda = self.agenda();
         let (time, command) = agenda.timer.as_ref().filter(|_| !self.holds_timers())?;
@@ -96,11 +102,13 @@ impl Checks {
         self.schedule.as_ref().is_some_and(|it| it.lacks_clocks)
     }
 
-    /// Returns whether a leader has to try to stamp again, even without a caller.
+    /// Returns whether a leader has work even without a caller. It may still wait for the clocks of a majority, have to store the
+    /// initial state, or be able to raise the version.
     pub(crate) fn has_duty(&self) -> bool {
         self.lacks_clocks() || self.first_state().is_some() || self.may_rise()
     }
 
+    /// Stops waiting for the clocks of the other hosts, because this replica no longer leads.
     pub(crate) fn stop_stamping(&mut self) {
         self.schedule
             .iter_mut()

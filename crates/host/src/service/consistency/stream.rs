@@ -113,6 +113,8 @@ struct Inquiry {
 }
 
 impl PeerComparison {
+    /// Returns the request for the items that the peer still has to send. Returns `None` if no digest has differed, or while a job
+    /// decodes the last response.
     fn question(&self) -> Option<ItemRequest> {
         let inquiry = self.inquiry.as_ref().filter(|it| it.asks_at.is_some())?;
         let span = Span {
@@ -142,6 +144,8 @@ pub(super) struct ItemStream {
 }
 
 impl ItemStream {
+    /// Creates a stream that begins after the index `start`. `limits` contains the maximum size of the kept items in bytes, and their
+    /// maximum age in ticks.
     pub(super) fn new(start: u64, limits: &'static (usize, u64)) -> Self {
         Self {
             items: VecDeque::new(),
@@ -207,6 +211,7 @@ impl ItemStream {
         }
     }
 
+    /// Drops the oldest `count` items, and moves the start of the span after them.
     fn drop_first(&mut self, count: usize) {
         let Some(last) = count.checked_sub(1).map(|at| &self.items[at]) else {
             return;
@@ -243,6 +248,7 @@ impl ItemStream {
         self.drop_up_to(after);
     }
 
+    /// Drops the items up to and including a log index. Frees all buffers if no item remains.
     fn drop_up_to(&mut self, index: u64) {
         self.drop_first(self.position(index));
         if self.items.is_empty() {
@@ -262,6 +268,7 @@ impl ItemStream {
         content.unwrap_or_else(|| Bytes::copy_from_slice(&self.hashes(at)[0].to_le_bytes()))
     }
 
+    /// Returns the hashes of the item at this position, as the difference of two prefix sums.
     fn hashes(&self, at: usize) -> Hashes {
         difference(self.sum_of(at + 1), self.sum_of(at))
     }
@@ -271,6 +278,7 @@ impl ItemStream {
         self.items.partition_point(|it| it.index <= index)
     }
 
+    /// Returns the digests of the items in a span.
     fn offer_of(&self, span: Span) -> Offer {
         let sum = |index| self.sum_of(self.position(index));
         let [digest, second] = difference(sum(span.last), sum(span.after));
@@ -281,10 +289,12 @@ impl ItemStream {
         }
     }
 
+    /// Returns how far this replica has compared its items with those of a peer, and the first difference.
     pub(super) fn verdict(&self, of: NodeId) -> ComparisonState {
         self.peers.get(&of).map(|it| it.verdict).unwrap_or_default()
     }
 
+    /// Returns the digests of the kept items that a peer has not compared yet.
     pub(super) fn offer(&self, to: NodeId) -> Offer {
         let acknowledged = self.peers.get(&to).map_or(0, |it| it.acknowledged);
         let span = Span {
@@ -324,12 +334,15 @@ impl ItemStream {
         self.items.is_empty() && self.peers.values().all(is_done)
     }
 
+    /// Drops the comparisons with all peers. Keeps only the index up to which all of them were compared.
     pub(super) fn forget_all(&mut self) {
         let compared = self.peers.values().map(|it| it.verdict.compared).min();
         self.agreed = self.agreed.max(compared.unwrap_or(0));
         self.peers = LiteMap::new();
     }
 
+    /// Stores the digest from the report of a peer, which `advance` compares later. The peer is done with the items of this replica up
+    /// to the index `acknowledged`.
     pub(super) fn offered(&mut self, from: NodeId, offer: Offer, acknowledged: u64) {
         let peer = grow_map(&mut self.peers, from).entry(from).or_default();
         peer.acknowledged = acknowledged;
@@ -342,7 +355,8 @@ impl ItemStream {
         }
     }
 
-    /// Compares the waiting offer of a peer, and returns the question that is due.
+    /// Compares the waiting digest of a peer with the own one, as soon as this replica has reached the end of its span. If they differ,
+    /// returns a request for the items of the peer. Returns the request again every `QUESTION_TICKS` until it is answered.
     pub(super) fn advance(&mut self, with: NodeId, tick: Tick) -> Option<ItemRequest> {
         let Span {
             after: start,
@@ -411,7 +425,8 @@ impl ItemStream {
         answer
     }
 
-    /// Compares the items in an answer. If it returns doubts, call [`checked`](Self::checked) later.
+    /// Compares the items in the response of a peer with the own ones. Collects the chunks of a large item, and ignores an outdated
+    /// response. Returns the items whose bytes differ. The caller has to decode them, and then call `checked`.
     pub(super) fn answered(
         &mut self,
         from: NodeId,
@@ -474,6 +489,8 @@ impl ItemStream {
         }
     }
 
+    /// Marks the items up to `last` as done for a peer, and as compared if `is_compared`. Stops requesting items after a difference or
+    /// at the end of the span. Otherwise the next request is due at once.
     fn conclude(&mut self, with: NodeId, last: u64, is_compared: bool, tick: Tick) {
         if let Some(peer) = self.peers.get_mut(&with) {
             let (verdict, inquiry) = (&mut peer.verdict, &mut peer.inquiry);

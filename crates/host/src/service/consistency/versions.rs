@@ -52,17 +52,20 @@ impl Checks {
         self.agenda().version < self.version()
     }
 
-    /// Returns whether the hosts can still go back from the program with this version. The old one may be unable to read its snapshots.
+    /// Returns whether the program with this version can still be rolled back, because neither the group nor its kind has reached that
+    /// version. The older program may be unable to read its snapshots.
     fn is_on_trial(&self, program: u32) -> bool {
         let allowed = self.kind().map_or(0, |it| it.allowed);
         program > allowed.max(self.agenda().version) && !planted!(ServiceSplitOnTrial)
     }
 
+    /// Returns whether the program of this host can still be rolled back.
     pub(crate) fn may_go_back(&self) -> bool {
         self.is_on_trial(self.version())
     }
 
-    /// Returns whether this replica, or one that it has heard, may go back. A group without commands may only await its first version.
+    /// Returns whether the program of this replica, or of a peer with a recent report, can still be rolled back. Returns false before
+    /// the first command, because such a group may only be waiting for its first version.
     pub(crate) fn has_trial(&self, tick: Tick) -> bool {
         let peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
         let mut programs = peers.map(|it| it.version).chain([self.version()]);
@@ -75,7 +78,8 @@ impl Checks {
         needs <= self.agenda().version || planted!(ServiceSplitRefused)
     }
 
-    /// Returns the highest version that this replica allows.
+    /// Returns the highest version to which this replica lets the group rise. This is 0 until the program has read all stored data of
+    /// the replica, which `has_read` reports.
     pub(super) fn allows(&self, has_read: bool) -> u32 {
         match has_read || planted!(ServiceUnreadLog) {
             true => self.version().min(self.held_version),
@@ -83,7 +87,8 @@ impl Checks {
         }
     }
 
-    /// Returns whether this is news for a leader.
+    /// Stores what the catalog knows about the versions of this kind of placed group. Returns true if this has changed and the version
+    /// of the group may now rise, so that a leader has to act.
     pub(crate) fn set_kind(&mut self, kind: KindVersion, tick: Tick) -> bool {
         // An earlier release does not know the versions of kinds.
         if !self.is_service() || !self.knows_versions() {
@@ -130,10 +135,12 @@ impl Checks {
         self.schedule.iter_mut().for_each(|it| it.inquiry = None);
     }
 
+    /// Returns whether a report of the peer has arrived at the tick `since` or later.
     pub(super) fn has_heard(&self, id: NodeId, since: Tick) -> bool {
         self.peers.get(&id).is_some_and(|it| it.tick >= since)
     }
 
+    /// Returns the versions of the kind of a placed group, or `None` for a group on all hosts.
     fn kind(&self) -> Option<KindVersion> {
         self.schedule
             .as_ref()?
@@ -166,6 +173,8 @@ impl Checks {
     }
 
     /// Returns the version for the next stamp. `None` if the first commands of a group should wait for the version of its programs.
+    /// A higher version is used only after the other replicas have confirmed it again, and the leader has applied all entries from
+    /// before.
     pub(super) fn next_version(
         &mut self,
         members: &Membership,
@@ -219,6 +228,7 @@ impl Checks {
         }
     }
 
+    /// Returns whether an upgrade counts as rolled back, because no host has run a newer program for `UNDONE_TICKS`.
     pub(crate) fn is_upgrade_undone(&self, tick: Tick) -> bool {
         let is_long_ago = |it: &ServiceAgenda| tick - it.newer_seen > UNDONE_TICKS;
         self.kind().is_none_or(|it| it.newest <= self.version())

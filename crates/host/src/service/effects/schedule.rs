@@ -52,6 +52,7 @@ struct EffectQueue {
 }
 
 impl EffectQueue {
+    /// Adds an effect to the end of the queue. Returns its new stage, which contains its place.
     fn push(&mut self, effect: EffectId) -> EffectStage {
         self.places += 1;
         self.waiting.insert(self.places, effect);
@@ -79,17 +80,20 @@ impl<T> EffectSchedule<T> {
         }
     }
 
+    /// Returns whether an effect waits for the end of its backoff.
     pub(crate) fn has_pauses(&self) -> bool {
         !self.pauses.is_empty()
     }
 
-    /// Returns how many effects of a group to list.
+    /// Returns how many pending effects of a group to list. The number grows with the retried effects, so that these do not block later
+    /// ones.
     pub(crate) fn window(&self, id: GroupId) -> usize {
         let retried = self.groups.get(&id).map_or(0, |it| it.retried);
         MAX_WINDOW.min((retried + WINDOW / 2).next_multiple_of(WINDOW))
     }
 
-    /// Returns a group if a new list could show further effects.
+    /// Returns the source of a group whose effects should be listed again, because its last list was full and its window has grown
+    /// since.
     pub(crate) fn outgrown(&self, id: GroupId) -> Option<&T> {
         let group = self.groups.get(&id)?;
         (group.filled? < self.window(id)).then_some(&group.source)
@@ -109,7 +113,8 @@ impl<T> EffectSchedule<T> {
         }
     }
 
-    /// Replaces the pending effects of a group by those in a list with this window.
+    /// Replaces the effects of a group by `pending`, which the caller has listed with the limit `window`. Queues new effects, and drops
+    /// those that are gone. A running attempt of a removed effect only becomes obsolete.
     pub(crate) fn found(
         &mut self,
         id: GroupId,
@@ -151,7 +156,8 @@ impl<T> EffectSchedule<T> {
         self.review(id);
     }
 
-    /// Returns the next attempt that can begin, with its number.
+    /// Starts the next attempt, and returns the source of its group, the effect and the number of the attempt. First queues the effects
+    /// whose backoff has ended. Returns `None` if no effect is due, or the concurrency limits allow none.
     pub(crate) fn begin(&mut self, now: Instant) -> Option<(&T, EffectId, u32)> {
         while self.pauses.first().is_some_and(|it| it.0 <= now) {
             let (_, id, effect) = self.pauses.pop_first()?;
@@ -179,6 +185,7 @@ impl<T> EffectSchedule<T> {
     }
 
     /// Ends an attempt. The effect stays until [`found`](Self::found) lacks it, because even its command may not remove it.
+    /// It then waits for an exponential backoff. Returns `None` if the effect is unknown.
     pub(crate) fn end(&mut self, id: GroupId, effect: EffectId, now: Instant) -> Option<()> {
         let group = self.groups.get_mut(&id)?;
         let (stage, attempts) = group.effects.remove(&effect)?;
