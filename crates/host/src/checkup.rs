@@ -81,7 +81,8 @@ pub(crate) struct Checkup {
     pub(crate) sampler: Sampler,
 }
 
-/// Lets all members test their paths to both ends of a blocked one. The faulty host would otherwise stay half connected.
+/// Reports that only small packets pass between this host and `peer`, so that all members test their paths to both. The faulty host would
+/// otherwise stay half connected.
 pub(crate) fn announce_blocked(peer: HostId, members: Vec<HostId>, transport: &mut Transport) {
     for member in members {
         transport.test_path(member);

@@ -137,6 +137,7 @@ fn has_proof(faults: &[ChecksumFault], source: &impl ChecksumSource) -> bool {
     })
 }
 
+/// Turns the checksums of the replicas of one group into faults. The result is empty if all have sent the same checksum.
 fn faults_of(found: Result<ChecksumsByMember, String>) -> Vec<ChecksumFault> {
     let found = match found {
         Ok(found) if found.is_empty() => {

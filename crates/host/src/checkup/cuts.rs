@@ -33,6 +33,8 @@ pub(crate) struct CutDetector {
 }
 
 impl CutDetector {
+    /// Handles a probe from the host `via`, and returns the message to send, if any. A probe for another host is forwarded once. One for
+    /// this host proves that its sender runs, and gets an answer on the same path, unless it is an answer itself.
     pub(crate) fn probed(
         &mut self,
         (via, probe): (HostId, Probe),
@@ -59,7 +61,8 @@ impl CutDetector {
         self.announced.insert(from, (others, now));
     }
 
-    /// Passes the known cuts to `hosts`. Call this every [`PROBE_TICKS`].
+    /// Passes the known partial partitions to `hosts`. Returns the probes for the silent members, and the announcements of the partitions
+    /// at this host. Call this every `PROBE_TICKS`.
     pub(crate) fn tick(
         &mut self,
         me: HostId,

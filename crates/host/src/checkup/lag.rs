@@ -32,6 +32,7 @@ pub(crate) struct CatalogLag {
 }
 
 impl CatalogLag {
+    /// Records that the catalog of the host `from` has reached `index`, and so is ahead of the copy on this host.
     pub(crate) fn note_lead(&mut self, from: HostId, index: u64, now: Tick) {
         let lead = self.leads.entry(from).or_insert(CatalogLead {
             index,

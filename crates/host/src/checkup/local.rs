@@ -157,6 +157,7 @@ pub(crate) struct Inspector<'a> {
     pub(crate) reconciler: &'a Reconciler,
 }
 
+/// Returns why an open replica cannot serve, or `None` if it makes progress and knows a leader.
 fn obstacle_of_running(group: &RunningGroup) -> Option<Cow<'static, str>> {
     let state = group.status.lock().state.clone();
     Some(match state {
@@ -170,6 +171,7 @@ fn obstacle_of_running(group: &RunningGroup) -> Option<Cow<'static, str>> {
     })
 }
 
+/// Fails with the reason if this host knows no leader, or if a member is known to run a release without checksums.
 /// Hosts without checksums would compare their snapshots with each other, and could report equal replicas as diverged.
 pub(crate) fn may_compare_checksums(
     first: Option<&RunningGroup>,
@@ -191,7 +193,8 @@ pub(crate) fn may_compare_checksums(
 }
 
 impl Inspector<'_> {
-    /// A replica that arrives or leaves does not count, because its group works without it.
+    /// Returns whether this host has a voter of a group that also stays after its move. A replica that arrives or leaves does not count,
+    /// because its group works without it.
     pub(super) fn has_voter(&self, record: &Record) -> bool {
         let replica = record.replica_on(self.storage.me());
         replica.is_some_and(|it| record.voters.contains(&it) && record.target().contains(&it))
@@ -210,12 +213,14 @@ impl Inspector<'_> {
         }
     }
 
+    /// Returns all groups except the first one and the catalog.
     fn further_groups(&self) -> Vec<GroupId> {
         let on_all_hosts = self.life_cycle.further_groups(usize::MAX).into_iter();
         let placed = self.catalog.catalog().groups().map(|it| it.0);
         on_all_hosts.chain(placed).collect()
     }
 
+    /// Returns why the local replica of a group cannot serve, or `None` if no reason is known without a read.
     pub(super) fn obstacle(&self, id: GroupId, groups: &GroupsView) -> Option<Cow<'static, str>> {
         let Some(group) = groups.get(id) else {
             let state = self.life_cycle.end_of(id).map(|it| it.to_string());
@@ -235,6 +240,8 @@ impl Inspector<'_> {
         }
     }
 
+    /// Returns the groups in `scope` that this host should run. Unless it only lists them, it omits the sleeping groups without a known
+    /// fault, and starts a read on the awake ones to test them.
     pub(crate) fn inspect(&self, scope: InspectionScope, groups: &mut Groups) -> Vec<Inspected> {
         let (ids, is_list) = match scope {
             // The read of the catalog may have brought this news.

@@ -89,7 +89,8 @@ fn next_after<I: Iterator<Item = GroupId>>(
 }
 
 impl Prober<'_> {
-    /// Returns an error if further looks would not help.
+    /// Takes one step of a readiness probe: checks this host, and starts test reads on the groups that `sample` selects. Returns an error
+    /// if further steps would not help.
     pub(crate) fn look(
         &mut self,
         sample: ProbedGroups,
@@ -150,6 +151,8 @@ impl Prober<'_> {
         })
     }
 
+    /// Returns why this host cannot serve even if a group answers: it has not joined the cluster, cannot follow the catalog, or has
+    /// opened none of its placed replicas.
     fn obstacle(&self) -> Option<UnreadyGroup> {
         let Some(first) = self.groups.get(FIRST_GROUP) else {
             return self.explain(FIRST_GROUP);
@@ -175,6 +178,7 @@ impl Prober<'_> {
         Some(found)
     }
 
+    /// Returns why the local replica of a group cannot serve, together with the name of the group.
     fn explain(&self, id: GroupId) -> Option<UnreadyGroup> {
         Some(UnreadyGroup {
             group_name: self
@@ -202,20 +206,23 @@ impl Prober<'_> {
         2 * hosts.filter(is_heard).count() > count
     }
 
+    /// Returns whether this host hears a majority of the voters of a group, or of the target of its move.
     fn is_within_reach(&self, record: &Record) -> bool {
         [&record.voters[..], record.target()]
             .into_iter()
             .any(|it| self.hears_majority(it.iter().copied().map(ReplicaId::host)))
     }
 
-    /// A host cannot distinguish a partition from the failure of the others. So on the smaller side, the share of the groups decides.
+    /// Returns whether this host hears no majority of the members, and reaches less than half of the placed groups. It cannot distinguish
+    /// a partition from the failure of the others, so the share of the groups decides.
     fn is_cut_off(&self) -> bool {
         let reached = || self.placed().filter(|it| self.is_within_reach(it.1));
         !self.hears_majority(self.groups.member_ids().into_iter())
             && 2 * reached().count() < self.placed().count()
     }
 
-    /// In a cluster with many groups, the first one often has no callers. But one failed group must not turn it off.
+    /// Returns whether an answer of the first group proves that this host serves. With many groups, the first one often has no callers,
+    /// so it counts only beside at most one other group. The failure of that single group must not make the host unready.
     fn does_first_count(&self) -> bool {
         let on_all = self.parts.life_cycle.further_groups(2).len();
         on_all + self.placed().take(2).count() < 2
@@ -235,6 +242,8 @@ impl Prober<'_> {
             && (id != FIRST_GROUP || self.does_first_count())
     }
 
+    /// Returns the next groups to test, in a round robin over those that may answer. Groups on all hosts and placed ones have own
+    /// cursors.
     fn further(&self, [on_all, placed]: &mut [Option<GroupId>; 2]) -> Vec<GroupId> {
         let may_answer = |&id: &GroupId| self.may_answer(id);
         let mut listed = self.parts.life_cycle.listed().clone();
@@ -248,6 +257,8 @@ impl Prober<'_> {
         on_all.into_iter().chain(placed).collect()
     }
 
+    /// Starts a test read: on the local replica of a group on all hosts, or through the router for a placed group. Returns `None` if the
+    /// local replica is not available.
     fn call(&mut self, id: GroupId) -> Option<ProbeCall> {
         if self.parts.catalog.record(id).is_none() {
             let (key, (reader, read)) = (self.groups.get(id)?.key(), oneshot::channel());

@@ -134,7 +134,7 @@ fn replica_report(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> Repli
     }
 }
 
-/// `is_fit` says whether this host works.
+/// Describes each running replica of this host for a stop check. `is_fit` says whether the host itself works.
 fn replica_reports(groups: &GroupsView, (hosts, is_fit): (&Liveness, bool)) -> Vec<ReplicaReport> {
     let members = groups.all().filter(|it| !it.is_removed());
     members
@@ -161,7 +161,8 @@ pub(crate) fn answer(
 }
 
 impl StopChecks {
-    /// `start` is the number of this start of the host.
+    /// Starts a stop check, and returns the requests that ask the reachable members for their replicas. `start` is the number of this
+    /// start of the host, and the flag in `hosts` says whether this host works.
     pub(crate) fn begin(
         &mut self,
         caller: RollSender,
@@ -186,6 +187,7 @@ impl StopChecks {
         self.follow_up()
     }
 
+    /// Adds one of the `parts` of the answer of a host, and answers the caller if all hosts have answered.
     pub(crate) fn receive(
         &mut self,
         ticket: Ticket,
@@ -227,6 +229,8 @@ struct Attendance<'a> {
 }
 
 impl Roll {
+    /// Returns the name of the member that has a replica. The id contains the host in one of two ways, for groups on all hosts or placed
+    /// ones.
     fn name(&self, replica: ReplicaId) -> Option<&String> {
         let members = &self.members;
         members
@@ -239,7 +243,8 @@ impl Roll {
         names.into_iter().cloned().collect()
     }
 
-    /// Returns the groups that need one of the members with these names.
+    /// Returns the groups that would have no working majority without the members `stopping`. A group without a known leader counts if
+    /// one of these members may have a replica of it. Fails if a name is unknown.
     pub(crate) fn judge(&self, stopping: &BTreeSet<String>) -> Result<StopCheck, WriteError> {
         let is_known = |name| self.members.values().any(|it| it == name);
         if !stopping.iter().all(is_known) {

@@ -79,7 +79,8 @@ impl VoterKeeper {
         self.zones.insert(host, zone);
     }
 
-    /// `is_fit` says whether this host works.
+    /// Describes each member that has joined and stays, and updates since when each one has not worked. `is_fit` says whether this host
+    /// works. Returns `None` without the first group.
     fn seats(&mut self, groups: &GroupsView, hosts: &Liveness, is_fit: bool) -> Option<Vec<Seat>> {
         let (first, wanted, now) = (groups.first()?, groups.wanted(), groups.now());
         let (me, members) = (first.member_host(), groups.member_ids());
@@ -114,7 +115,8 @@ impl VoterKeeper {
         Some(wanted.staying().filter(has_joined).map(seat).collect())
     }
 
-    /// Returns the command for the first group, if one is due.
+    /// Updates the problem about too few voters, and sends the zone of this host to the leader of the first group. On that leader,
+    /// returns the command that promotes or demotes a member, if one is due.
     pub(crate) fn tick(
         &mut self,
         groups: &Groups,

@@ -15,6 +15,7 @@ use crate::membership::CATALOG;
 #[derive(Default)]
 pub(crate) struct Announcer(Vec<(String, Weak<Inbox>)>);
 
+/// Passes a group to a runner of effects, if it has the runner's kind, is led by this host, and may run effects.
 fn announce(mark: &ReplicaMark, group: &RunningGroup, (kind, inbox): &(String, Weak<Inbox>)) {
     let is_due = mark.kind == *kind && group.is_leader() && !group.is_unborn() && !group.is_inert();
     if let Some(inbox) = inbox.upgrade().filter(|_| is_due) {
@@ -28,6 +29,7 @@ fn announce(mark: &ReplicaMark, group: &RunningGroup, (kind, inbox): &(String, W
 }
 
 impl Announcer {
+    /// Registers a runner of effects for a kind, and passes it the groups that this host already leads.
     pub(crate) fn add(
         &mut self,
         runner: (String, Weak<Inbox>),

@@ -39,6 +39,7 @@ pub(crate) struct RosterVersion {
 }
 
 impl Roster {
+    /// Returns whether this copy of the members is older than `other`, or comes from another cluster id.
     /// A recovered cluster can continue with a lower index.
     pub(super) const fn is_before(&self, other: RosterVersion) -> bool {
         self.version.cluster != other.cluster || self.version.index < other.index
@@ -153,7 +154,7 @@ impl Head {
         for kind in BTreeSet::from_iter(kinds.cloned()) {
             let ready = self
                 .programs_of(&kind)
-                .map(|it| it.1.map_or(0, |it| it.ready))
+                .map(|(_, program)| program.map_or(0, |it| it.ready))
                 .min();
             if let Some(version) = ready.filter(|&it| it > self.version_of(&kind)) {
                 Arc::make_mut(&mut self.versions).insert(kind, version);
@@ -296,6 +297,7 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
+    /// Returns the record of a group, unless the group is unknown or deleted.
     pub(crate) fn get(&self, id: GroupId) -> Option<&Arc<Record>> {
         self.records.get(&id).filter(|it| !it.is_deleted())
     }
@@ -372,6 +374,7 @@ impl Catalog {
         records.filter(|it| !it.1.is_deleted())
     }
 
+    /// Replaces or removes the record of a group, and updates all that is derived from it: names, moves, loads and the list of changes.
     pub(crate) fn set(&mut self, id: GroupId, record: Option<Arc<Record>>) {
         if let Some(old) = self.records.remove(&id).filter(|it| !it.is_deleted()) {
             // In a snapshot, another group can have taken the name first.
@@ -390,6 +393,7 @@ impl Catalog {
         self.changed.push(id);
     }
 
+    /// Adds a group to the totals of its hosts if `sign` is 1, or subtracts it if `sign` is -1.
     fn count(&mut self, record: &Record, sign: isize) {
         self.loads
             .count(record.target(), record.leader, record.weight, sign);
@@ -468,6 +472,7 @@ impl Catalog {
         Some(0)
     }
 
+    /// Stores the measured sizes and loads of groups. The first such command turns balancing on, unless an operator has turned it off.
     fn weigh(&mut self, weights: Vec<GroupWeight>) {
         self.head.balancing.get_or_insert(true);
         for GroupWeight {
@@ -483,6 +488,7 @@ impl Catalog {
         }
     }
 
+    /// Inserts a new group, with the next free id unless `id` is given. Returns `None` if the name or the id is not available.
     fn add(&mut self, id: Option<GroupId>, record: Record) -> Option<GroupId> {
         let next = Some(placed_group(self.head.created + 1)).filter(|it| RESERVED.contains(it));
         let id = id.or(next)?;
@@ -495,6 +501,8 @@ impl Catalog {
         Some(id)
     }
 
+    /// Applies a change to the record of a group, and raises its epoch. Returns the id of the group, or that of the child of a new split.
+    /// Returns `None` if the change is refused.
     fn change_group(
         &mut self,
         id: GroupId,

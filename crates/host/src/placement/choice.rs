@@ -42,12 +42,13 @@ pub(super) struct LeaderMisfit {
 }
 
 impl HostChooser<'_> {
+    /// Returns whether a host is in the zone that the policy wants for the leader. Without such a zone, each host qualifies.
     fn is_for_leader(&self, host: HostId) -> bool {
         let zone = self.policy.leader_zone.as_ref();
         zone.is_none_or(|it| self.view.is_in_zone(host, it))
     }
 
-    /// Returns how badly a host fits to the other ones.
+    /// Rates how badly a replica on `host` would meet the zone rules, if the group also has replicas on `hosts`. Lower is better.
     pub(super) fn misfit(&self, host: HostId, hosts: &[HostId]) -> Misfit {
         let zone = self.view.zone(host);
         let is_neighbor = |&&it: &&HostId| it != host && self.view.is_in_zone(it, zone);

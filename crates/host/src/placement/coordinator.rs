@@ -60,6 +60,7 @@ pub(crate) struct Coordinator {
     pub(crate) jobs: Jobs<CoordinatorDone>,
 }
 
+/// Collects the members that are silent, lost or unable to lead now, and the partial partitions. `Observations::judge` adds the rest.
 fn health(
     roster: &Roster,
     hosts: &Liveness,
@@ -121,7 +122,8 @@ fn new_roster(view: &ClusterView, groups: &GroupsView, storage: &Storage) -> Opt
 }
 
 impl Coordinator {
-    /// Returns the commands for the first group. The flags say whether all members know the versions of kinds, failing kinds, and weights.
+    /// Judges the health of the hosts, reports the profile of this host, and updates its problems. On the leader of the catalog, it also
+    /// copies the members and starts the planner. Returns the commands for the first group that end drains.
     pub(crate) fn tick(
         &mut self,
         catalog: &mut CatalogCopy,
@@ -198,6 +200,8 @@ impl Coordinator {
         self.drains.tick(catalog, groups)
     }
 
+    /// Notes the replicas that a changed record reports as broken. If no problem is known yet and the group lacks a replica, it makes
+    /// `tick` update the problems early.
     pub(crate) fn record_changed(&mut self, id: GroupId, catalog: &CatalogCopy, now: Tick) {
         if let Some(record) = catalog.record(id).filter(|_| catalog.is_usable()) {
             self.observations.record_changed(id, record, now);
@@ -207,6 +211,8 @@ impl Coordinator {
         }
     }
 
+    /// Proposes the profile of this host (zone, kinds, free space), if the catalog has another one. The flags say whether all members can
+    /// read its newer fields: versions of kinds, failing kinds, and free room.
     fn register(
         &self,
         catalog: &mut CatalogCopy,
@@ -236,6 +242,7 @@ impl Coordinator {
         }
     }
 
+    /// Starts the planner in a background job, unless its input is unchanged, or the last plan is still being computed or committed.
     fn start_plan(&mut self, catalog: &CatalogCopy, settings: &Settings, now: Tick) {
         let (patience, max_moves) = (
             UNEVEN_PERIODS * settings.limits.meter_ticks,
@@ -261,6 +268,7 @@ impl Coordinator {
         }
     }
 
+    /// Takes the result of a job: stores the measured disk space, or proposes the planned changes to the catalog.
     pub(crate) fn done(
         &mut self,
         done: CoordinatorDone,
@@ -302,7 +310,8 @@ impl Coordinator {
         }
     }
 
-    /// A host that hears no majority of the cluster may be the one that is cut off. So it calls no group lost.
+    /// Updates the problems and the metrics about groups that lack replicas or a majority. A host that hears no majority of the cluster
+    /// (`is_isolated`) may be the one that is cut off, so it reports no such problem.
     fn record_placement(&mut self, view: &ClusterView, groups: &GroupsView, is_isolated: bool) {
         let input = (view.catalog.head.index, view.health.clone(), is_isolated);
         let input = view.catalog.moving.is_empty().then_some(input);

@@ -128,7 +128,7 @@ impl CatalogCopy {
         self.is_lost || self.error.is_some() || is_stalled
     }
 
-    /// Returns whether this host may act on its copy.
+    /// Returns whether this host may act on its copy: the replica runs, and has again reached the index on which the host has last acted.
     pub(super) fn is_usable(&self) -> bool {
         self.is_running && (self.view.catalog.head.index >= self.acted || planted!(PlacedReplay))
     }
@@ -178,13 +178,15 @@ impl CatalogCopy {
         }
     }
 
+    /// Writes the current index of the catalog to the WAL, so that this host never acts on an older catalog after a restart. `written` is
+    /// the event that reports when this is durable.
     pub(super) fn store_acted(&mut self, written: Written, storage: &mut Storage) {
         self.acted = self.view.catalog.head.index;
         write_acted(storage.report(written), self.acted);
     }
 
-    /// Makes sure that this host never acts on a catalog before those of these indexes that it has reached. Returns the index up to which
-    /// this is durable.
+    /// Persists the current index of the catalog, if the copy has reached one of these `indexes` and has not stored it yet. Returns the
+    /// durable index: even after a restart, this host never acts on an older catalog.
     pub(super) fn secure(
         &mut self,
         mut indexes: impl Iterator<Item = u64>,
@@ -281,6 +283,7 @@ impl CatalogCopy {
         });
     }
 
+    /// Ends a proposal: its author may decide again, and its caller receives the result.
     fn conclude(&mut self, proposal: Proposal, result: Result<Option<u64>, PlacementError>) {
         self.count_planned(&proposal.change, -1);
         if let Some(author) = proposal.author {
@@ -299,6 +302,7 @@ impl CatalogCopy {
         }
     }
 
+    /// Proposes a change of a group for its local replica. Does nothing while an earlier change of that replica has no result.
     pub(super) fn propose_for(&mut self, id: GroupId, change: GroupChange) {
         self.propose(
             Author::Replica(id),
@@ -306,6 +310,7 @@ impl CatalogCopy {
         );
     }
 
+    /// Turns the call of a user into a command, and proposes it. If the call has to wait, the caller receives `Ok(None)` and retries.
     pub(crate) fn order(&mut self, order: Order, caller: Orderer) {
         match self.view.decide(order) {
             Ok(Some(CatalogChange::Group(.., GroupChange::Split(..)))) if self.delays_splits => {
@@ -316,6 +321,7 @@ impl CatalogCopy {
         }
     }
 
+    /// Proposes that a group on all hosts becomes a placed group, beginning with its current voters.
     pub(crate) fn adopt(&mut self, about: Description, group: &RunningGroup, caller: Orderer) {
         let founders = group.founders().into_iter().map(ReplicaId::of).collect();
         let voters = group
@@ -405,6 +411,8 @@ impl PlacedGroups for CatalogCopy {
         self.view.needs(name, remaining)
     }
 
+    /// Counts the replicas on all hosts with this member name. Each unfinished adoption may also have a voter on any host, so the result
+    /// is at least their number.
     fn replicas_of(&self, name: &str, members: &Members) -> usize {
         let catalog = &self.view.catalog;
         let hosts = members.known.iter().filter(|it| it.1.name == name);
@@ -415,12 +423,14 @@ impl PlacedGroups for CatalogCopy {
         stored.unsigned_abs().max(adoptions.count())
     }
 
+    /// Returns whether placement lets a change of the members complete: each added member has reported its profile to the catalog, and
+    /// each removed one has no replicas left. Without placement, or with a stopped catalog, there is nothing to wait for.
     fn is_ready_for(&self, change: &NamesChange, members: &Members) -> bool {
         let Head {
             roster, profiles, ..
         } = &self.view.catalog.head;
-        let registered = || roster.names.iter().filter(|it| profiles.contains_key(it.0));
-        let is_known = |name| registered().any(|it| it.1 == name);
+        let registered = || roster.names.iter().filter(|&(host, _)| profiles.contains_key(host));
+        let is_known = |name| registered().any(|(_, known)| known == name);
         let is_drained = |name: &String| self.replicas_of(name, members) == 0;
         let is_ready = change.add.iter().all(is_known) && change.remove.iter().all(is_drained);
         !self.is_enabled() || self.is_lost || is_ready

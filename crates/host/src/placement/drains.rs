@@ -27,7 +27,8 @@ impl Drains {
         changes
     }
 
-    /// Takes back the last removal if too few hosts remain. Its call does this in half of the time, but may have ended with its host.
+    /// Returns the command that takes back the last removal of a member, if too few hosts have remained for some time. The call that
+    /// removes the member does this in half of that time, but may have ended with its host.
     fn withdrawal(&mut self, view: &ClusterView, groups: &GroupsView) -> Option<ClusterChange> {
         let (wanted, roles) = (groups.wanted(), groups.wanted().roles());
         let is_current = groups
@@ -60,6 +61,7 @@ fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
     })
 }
 
+/// Returns the commands that remove the draining members without replicas.
 /// The catalog gives no replicas to a host that it knows as draining. So a host that has none now stays without any.
 fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
     let mut draining = catalog.view.catalog.head.roster.draining.clone();

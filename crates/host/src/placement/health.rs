@@ -90,6 +90,7 @@ fn lasting<K: Ord + Copy>(since: &SortedMap<K, Tick>, ticks: u64, now: Tick) -> 
 }
 
 impl Observations {
+    /// Counts each newly broken replica as a failure of its group on its host, so that the planner avoids this host for a while.
     pub(super) fn record_changed(&mut self, id: GroupId, record: &Record, now: Tick) {
         for &replica in &record.broken {
             let last = self.setbacks.entry((id, replica.host())).or_default();
@@ -126,7 +127,8 @@ impl Observations {
         }
     }
 
-    /// Completes a judgement that has only the silent, the lost and the unfit hosts.
+    /// Completes `health` with all that depends on time: lasting faults of hosts, overdue moves, and hosts with recently failed replicas.
+    /// The backoff for such a host doubles with each failure of the same group.
     pub(super) fn judge(
         &mut self,
         mut health: PlacementHealth,

@@ -102,6 +102,7 @@ impl Kinds {
         self.0.get(name).map_or(0, |it| it.version)
     }
 
+    /// Registers a kind, and wraps the functions of its state machine `M` so that the engine can call them without knowing the type.
     pub(crate) fn add<M: Machine + Placeable>(
         &mut self,
         name: String,
@@ -141,6 +142,7 @@ impl Kinds {
         self.0.insert(name, Arc::new(kind));
     }
 
+    /// Fails unless the kind with this name is registered, and has state machines of the type `M`.
     pub(crate) fn check<M: Machine>(&self, name: &str) -> Result<(), PlacementError> {
         match self.0.get(name).map(|it| it.of) {
             None => Err(PlacementError::UnknownKind(name.to_owned())),
@@ -153,6 +155,7 @@ impl Kinds {
 }
 
 impl Kind {
+    /// Runs an encoded query on a replica, and turns a panic into an error.
     /// Returns `None` if the replica has ended, so that another one has to answer.
     pub(crate) fn answer(
         &self,

@@ -70,6 +70,7 @@ impl Lists {
         true
     }
 
+    /// Removes the next due event, and records it as known to the program.
     fn take(&mut self) -> Option<LeadershipEvent> {
         let (group, event) = self.due.pop_first()?;
         match event.term {
@@ -107,6 +108,7 @@ impl LeadershipEvents {
     }
 }
 
+/// Returns the event that describes how this host leads a group, or `None` if it does not.
 /// A placed group counts only when its name leads to a handle, and so not in the middle of its split or its restore.
 fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) -> Option<LeadershipEvent> {
     let group = groups.get(id).filter(|it| it.is_leader())?;
@@ -124,6 +126,7 @@ fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) -> Option
 }
 
 impl Listener {
+    /// Compares the leadership of a group with what the program knows, and wakes the program if they differ.
     fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) {
         if self.lists.lock().set(id, leadership(id, catalog, groups)) {
             // One waiting signal is enough.

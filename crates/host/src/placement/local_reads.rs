@@ -26,6 +26,8 @@ pub(crate) struct LocalRead {
 }
 
 impl LocalRead {
+    /// Starts the read on the local replica, and sends that replica to `finder`. If a voter belongs here but is not open yet, the caller
+    /// has to retry. Otherwise it gets an error, which names the probable leader if the read needs one.
     pub(crate) fn begin(
         self,
         host: HostId,

@@ -56,6 +56,7 @@ struct StoredCatalog(
     #[serde(default)] BTreeMap<String, Reservation>,
 );
 
+/// Returns the keys whose values differ, each with its new value, or with `None` if it was removed.
 fn differences<K: Ord + Clone, V: PartialEq + Clone>(
     old: &BTreeMap<K, V>,
     new: &BTreeMap<K, V>,
@@ -94,6 +95,7 @@ pub(crate) struct CatalogMachine {
 }
 
 impl CatalogMachine {
+    /// Moves the changes of the last command or snapshot into `updates`, from which the engine updates its copy.
     fn publish(&mut self) {
         let (mut updates, catalog) = (self.updates.lock(), &mut self.catalog);
         updates.head = Some(catalog.head.clone());

@@ -10,7 +10,7 @@ use std::time::Instant;
 use super::catalog::{CatalogChange, GroupWeight};
 use super::copy::{Author, CatalogCopy};
 use super::reconciler::Reconciler;
-use super::sizes::{Measured, Sizes};
+use super::sizes::{Measured, MeasurementNumber, Sizes};
 use super::weight::Trend;
 use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::Jobs;
@@ -28,7 +28,7 @@ struct MeteredUse {
     /// Whether the last measurement has begun after the last change of the state.
     is_measured: bool,
     /// The number of its job, until that ends.
-    job: Option<u64>,
+    job: Option<MeasurementNumber>,
 }
 
 pub(crate) struct Meter {
@@ -52,6 +52,7 @@ impl Meter {
         }
     }
 
+    /// Returns the counters of a group, and marks it as active. Returns `None` if the meter is off, or this host does not lead the group.
     fn activity(&mut self, id: GroupId, groups: &GroupsView) -> Option<&mut MeteredUse> {
         self.period_start.and_then(|_| leader(id, groups))?;
         Some(self.active.get_or_insert_with(id, MeteredUse::default))
@@ -93,6 +94,8 @@ impl Meter {
         self.measure(reconciler, groups);
     }
 
+    /// Ends a period of this length, and proposes the weights that have clearly changed. Forgets the groups that are idle or led
+    /// elsewhere.
     fn report(&mut self, seconds: f64, catalog: &mut CatalogCopy, groups: &GroupsView) {
         // Ticks that were late can follow each other at once.
         let seconds = seconds.max(groups.settings.tick().as_secs_f64());
@@ -120,6 +123,7 @@ impl Meter {
         catalog.propose(Author::Meter, changes.collect());
     }
 
+    /// Starts a job that measures the sizes of the active groups whose states have changed, unless one is running.
     fn measure(&mut self, reconciler: &Reconciler, groups: &GroupsView) {
         self.sizes.tick(groups.now());
         let Some(number) = self.sizes.next_number() else {

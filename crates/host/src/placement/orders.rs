@@ -54,6 +54,7 @@ pub(crate) enum GroupOrder {
 }
 
 impl ClusterView {
+    /// Looks a group up by its name. Fails if it does not exist, or if an unfinished restore has reserved the name.
     pub(crate) fn find(&self, name: &str) -> Result<(GroupId, &Record), PlacementError> {
         if self.catalog.reserved.contains_key(name) {
             return Err(PlacementError::Restoring(name.to_owned()));
@@ -148,6 +149,7 @@ impl ClusterView {
         })
     }
 
+    /// Fails unless a new group can take this name.
     pub(super) fn check_name(&self, name: &str) -> Result<(), PlacementError> {
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             return Err(PlacementError::Name);
@@ -170,7 +172,8 @@ impl ClusterView {
         }
     }
 
-    /// With `may_lack`, a minority of the hosts can be lost members.
+    /// Checks the name and the policy of a new group, and chooses its hosts, beginning with `first`. With `may_lack`, a minority of them
+    /// can be lost members. Returns `Ok(None)` in place of an error about hosts while some have not reported their profiles.
     fn first_hosts(
         &self,
         about: &Description,
@@ -213,6 +216,7 @@ impl ClusterView {
         choice.founders(&about.kind, first, usable)
     }
 
+    /// Returns the change for an order about one group. Returns `Ok(None)` if the order has to wait, for example for a move or a split.
     fn decide_for(
         &self,
         record: &Record,
@@ -260,6 +264,7 @@ impl ClusterView {
         })
     }
 
+    /// Returns the change that makes the member `to` the wanted leader.
     /// A paused catalog refuses changes of leaders, so it gets a move without new replicas.
     fn move_leader(&self, record: &Record, to: String) -> Result<GroupChange, PlacementError> {
         let is_wanted = |&it: &ReplicaId| self.name(it.host()) == to && self.works(record, it);

@@ -138,7 +138,8 @@ pub(super) fn plan(
 }
 
 impl Planner {
-    /// Removes the groups for which `change` returns something, because a plan changes each group only once.
+    /// Adds the result of `change` for each group to the plan. Removes these groups from `records`, because a plan changes each only
+    /// once.
     fn decide(
         &mut self,
         records: &mut Records,
@@ -154,6 +155,7 @@ impl Planner {
         });
     }
 
+    /// Plans the moves for one reason. For each other group, completes a move that only waits for an absent voter.
     fn step(&mut self, records: &mut Records, reason: MoveReason) {
         self.decide(records, |it, id, record| {
             it.retarget(id, record, reason)
@@ -183,7 +185,8 @@ impl Planner {
             .collect()
     }
 
-    /// A move that waits for a host must not keep other groups from being repaired.
+    /// Counts a move to `target` against the limits of its hosts. A move that waits for a host does not count, because it must not keep
+    /// other groups from being repaired.
     fn count_move(&mut self, record: &Record, target: &[HostId]) {
         if self.view.has_majority(record) && target.iter().all(|&it| self.view.is_running(it)) {
             for host in self.involved(record, target) {
@@ -195,6 +198,8 @@ impl Planner {
         }
     }
 
+    /// Returns the hosts that may be in the next target of a group: healthy hosts for its kind, and its voters that can stay. Omits the
+    /// hosts on which its replica is broken, is cut off, or has failed repeatedly.
     fn candidates(&self, id: GroupId, record: &Record) -> Vec<HostId> {
         let is_possible = |&host: &HostId| match record.replica_on(host) {
             Some(replica) => {
@@ -243,6 +248,8 @@ impl Planner {
         (!view.catalog.head.roster.stays(host)).then_some(MoveReason::Drain)
     }
 
+    /// Plans a move of a group for this reason, and counts it for the further decisions. Returns `None` if the group needs no such move,
+    /// or if one of the hosts already takes part in `max_moves` moves.
     fn retarget(
         &mut self,
         id: GroupId,
@@ -326,6 +333,7 @@ impl Planner {
         Some(GroupChange::Confirm(absent, epoch))
     }
 
+    /// Updates the planned totals of the hosts as if the group already were on `hosts`, with the first one as its leader.
     fn count_change(&mut self, record: &Record, hosts: &[HostId]) {
         self.view
             .planned
@@ -333,7 +341,8 @@ impl Planner {
         self.view.planned.count_hosts(hosts, record.weight, 1);
     }
 
-    /// Replaces the replicas with faults, and corrects their number.
+    /// Returns new hosts for a group, which replace its faulty replicas and correct their number. Returns `None` if the hosts would stay
+    /// the same or be too few, or if a move must not begin now.
     fn mend(&self, id: GroupId, record: &Record, reason: MoveReason) -> Option<Vec<HostId>> {
         let (view, target) = (&self.view, record.target());
         let is_suspect = view.health.suspect.contains(&id);
@@ -436,6 +445,7 @@ impl Planner {
         best.map(|it| it.1)
     }
 
+    /// Plans a change of the leader, if the group is at rest and another healthy replica is clearly better.
     fn lead(&mut self, id: GroupId, record: &Record) -> Option<GroupChange> {
         let mut hosts = hosts_of(record.target());
         self.choice(id, record)

@@ -77,6 +77,7 @@ pub(crate) fn write_mark(batch: &mut Batch, id: GroupId, mark: &ReplicaMark) {
 }
 
 impl Local<'_> {
+    /// Returns whether a recovery has frozen the local replica, and the copy of the catalog does not have its result yet.
     fn awaits_recovery(&self, id: GroupId, record: &Record) -> bool {
         let (log, hold) = (self.storage.log(id), self.storage.hold(id));
         planted!(ChosenDestroyed => return record.awaits(hold.filter(|hold| log.term(log.last_index()).is_ok_and(|it| it.0 < hold.term))));
@@ -193,6 +194,7 @@ impl Reconciler {
         self.incarnations.insert(id, Box::new(incarnation));
     }
 
+    /// Sets the stage of the local replica of a group, if there is one.
     fn enter(&mut self, id: GroupId, stage: ReplicaStage) {
         if let Some(incarnation) = self.incarnations.get_mut(&id) {
             // A further recovery can let such a replica run again.
@@ -278,7 +280,8 @@ impl Reconciler {
         }
     }
 
-    /// Records whether a replica has opened. Beside replicas that work, one with data can fail because of this data.
+    /// Records whether replicas of this kind open on this host. After a success, only the failure of an empty replica counts against the
+    /// kind, because any other one can fail because of its own data.
     fn note_opening(&mut self, id: GroupId, has_opened: bool, local: &Local<'_>) {
         let is_blank = || {
             let record = local.catalog.record(id);
@@ -297,7 +300,8 @@ impl Reconciler {
         self.failures.get(&id).is_none_or(|it| now >= it.retry_at)
     }
 
-    /// `arriving` are the groups whose snapshots this host is receiving.
+    /// Records broken replicas as failed, and schedules the groups that wait for another review. `arriving` are the groups whose
+    /// snapshots this host is receiving.
     pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &Storage, arriving: &[GroupId]) {
         self.limit_waiting_parents(groups, storage, arriving);
         if groups.now() % ELECTION_TICKS == 0 {
@@ -331,7 +335,8 @@ impl Reconciler {
         }
     }
 
-    /// Returns whether the next tick has to review the group again.
+    /// Compares the local replica of a group with the catalog, and takes the next step to create, open, close or destroy it. Returns
+    /// whether the next tick has to review the group again.
     fn review_one(&mut self, id: GroupId, local: &mut Local<'_>) -> bool {
         let record = local.catalog.view.catalog.records.get(&id).cloned();
         let (record, now) = (record.as_deref(), local.groups.now());
@@ -368,7 +373,7 @@ impl Reconciler {
                 }
             }
             (ReplicaStage::Running, Some(record)) if local.groups.contains(id) => {
-                return self.do_duties(id, record, local)
+                return self.drive_replica(id, record, local)
                     | self.report_health(id, own, record, local);
             }
             (ReplicaStage::Running, _) => {
@@ -453,7 +458,8 @@ impl Reconciler {
         Some(true)
     }
 
-    /// Begins an incarnation. Returns whether this has to wait, because the remaining space is reserved for votes.
+    /// Begins a new replica on this host by writing its mark to the WAL. Returns true if this has to wait because the disk is full: the
+    /// remaining space is reserved for votes.
     fn mark(
         &mut self,
         id: GroupId,
@@ -498,6 +504,8 @@ impl Reconciler {
         self.due.insert(id);
     }
 
+    /// Takes the result of the job that has removed the data of a replica, or has set it aside. After a removal, deletes the group from
+    /// the WAL, including its mark. After an error, the reconciler retries later.
     pub(crate) fn cleared(
         &mut self,
         id: GroupId,

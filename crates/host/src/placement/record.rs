@@ -154,6 +154,7 @@ impl Record {
         Some(record)
     }
 
+    /// Replaces all replicas by new ones on these hosts, which become the first voters. Returns `None` without hosts or without free ids.
     pub(super) fn found_on(&mut self, hosts: &[HostId]) -> Option<()> {
         (self.replicas, self.broken, self.moving) = Default::default();
         self.voters = self.replicas_on(hosts)?;
@@ -176,6 +177,7 @@ impl Record {
         moving.map_or(&self.voters, |it| &it.target.voters)
     }
 
+    /// Returns the group from which this one is being split off, until the catalog knows that this parent has completed the split.
     pub(crate) fn parent(&self) -> Option<GroupId> {
         match self.seed.as_deref()? {
             Seed::Split(parent, _) => *parent,
@@ -197,7 +199,7 @@ impl Record {
             && self.replica_on(host).is_some_and(is_founder)
     }
 
-    /// Both groups of a split have to stay on the same hosts.
+    /// Returns whether the group is the parent or the child of a running split. It must not move then, because both need the same hosts.
     pub(super) fn is_splitting(&self) -> bool {
         self.child.is_some() || self.parent().is_some()
     }
@@ -211,6 +213,7 @@ impl Record {
             )
     }
 
+    /// Returns whether the group has its first state, and does not move. For a group from a backup, all its voters then have the data.
     pub(crate) const fn is_restored(&self) -> bool {
         self.seed.is_none() && self.moving.is_none()
     }
@@ -232,6 +235,7 @@ impl Record {
         self.is_restoring() || is_alone && spreads && !self.is_adopting
     }
 
+    /// Returns whether no move, split or restore of the group is in progress.
     pub(crate) const fn is_at_rest(&self) -> bool {
         self.moving.is_none() && self.seed.is_none() && self.child.is_none()
     }
@@ -241,6 +245,8 @@ impl Record {
         self.incarnations.get(&host).copied().unwrap_or(0)
     }
 
+    /// Returns the number that distinguishes the next replica on a host from its earlier ones, or `None` if the numbers are used up.
+    /// During an adoption it is 0, because the existing replicas keep their ids.
     pub(super) fn next_incarnation(&self, host: HostId) -> Option<u16> {
         let next = self.last_incarnation(host) + 1;
         (next < ROUTE).then_some(if self.is_adopting { 0 } else { next })
@@ -261,6 +267,7 @@ impl Record {
         hosts.iter().map(|&it| self.replica_on(it)).collect()
     }
 
+    /// Begins a move to these hosts, in place of any current one. Returns `None` without hosts, or if one has no replica id left.
     pub(super) fn retarget(&mut self, hosts: &[HostId], reason: MoveReason) -> Option<()> {
         let target = Target {
             epoch: self.epoch,
@@ -274,7 +281,8 @@ impl Record {
         Some(())
     }
 
-    /// Completes the move when all its voters have confirmed it. A voter that does not know the new members would still need the old ones.
+    /// Records that a voter has reached the target, and completes the move when all have. A voter that does not know the new members
+    /// would still need the old ones. Returns `None` if the group has no move with this epoch.
     pub(super) fn confirm(&mut self, replica: ReplicaId, epoch: u64) -> Option<()> {
         let moving = self.moving.as_mut().filter(|it| it.target.epoch == epoch)?;
         let (target, confirmed) = (&moving.target, &mut moving.confirmed);
@@ -320,6 +328,7 @@ impl Record {
         self.recovery.map_or(0, |it| it.term)
     }
 
+    /// Stores the term of a recovery that the catalog has missed. Returns `None` if the record already has this term or a later one.
     pub(super) fn note_recovery(&mut self, term: u64) -> Option<()> {
         let (is_short, kept) = (false, None);
         (term > self.recovery_term()).then(|| {
@@ -375,6 +384,8 @@ impl Record {
         self.replica_on(host).unwrap_or(host.replica(next))
     }
 
+    /// Rewrites the record after an unsafe recovery: the surviving replica is the only voter, and a move adds the others. Returns `None`
+    /// if the target is empty.
     pub(super) fn continue_as(&mut self, group: Continuation) -> Option<()> {
         let Continuation {
             term,

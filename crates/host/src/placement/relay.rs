@@ -80,6 +80,7 @@ impl ReadRequest {
         matches!(self, Self::Query(_) | Self::Confirmed(_))
     }
 
+    /// Returns whether the leader has to confirm its leadership with a majority for this request, even if it has a lease.
     pub(super) const fn needs_majority(&self) -> bool {
         matches!(self, Self::Confirmed(_) | Self::Watch(..) | Self::Ready)
     }

@@ -114,6 +114,8 @@ pub struct MoveReport {
 }
 
 impl ClusterView {
+    /// Builds the report from the catalog and from the answers of the hosts. If two replicas claim to lead, the higher term counts.
+    /// `is_current` says whether the leader of the catalog has confirmed this copy.
     pub(crate) fn report(mut self, findings: SurveyResults, is_current: bool) -> PlacementReport {
         let SurveyResults {
             mut sightings,
@@ -193,6 +195,7 @@ impl ClusterView {
         names
     }
 
+    /// Builds the report of one group from its record, the answer of its leader, and its replicas that make no progress.
     fn describe(
         &self,
         id: GroupId,
@@ -230,6 +233,7 @@ impl ClusterView {
     }
 }
 
+/// Joins the texts whose flags are true, each after a comma.
 fn remarks<const N: usize>(all: [(bool, &str); N]) -> String {
     let remarks = all.iter().filter(|it| it.0);
     remarks.flat_map(|it| [", ", it.1]).collect()

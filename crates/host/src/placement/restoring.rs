@@ -45,7 +45,7 @@ impl ClusterView {
         groups.iter().any(|it| reserved(&it.name) == it.origin)
     }
 
-    /// Returns `None` if the restore of these groups has begun, and has not ended.
+    /// Returns why there is no restore of these groups to continue, or `None` if one has begun and has not ended.
     pub(crate) fn why_not_unfinished(&self, groups: &[Description]) -> Option<String> {
         (!self.awaits_any(groups)).then(|| match self.restore_problem() {
             Some(problem) => format!("{problem}. It needs that backup, and the same options"),
@@ -53,7 +53,8 @@ impl ClusterView {
         })
     }
 
-    /// Checks all groups of a restore, before it changes anything.
+    /// Checks all groups of a restore before it changes anything, and returns what exists under each name. With `skips`, an existing
+    /// group is left alone instead of being an error.
     pub(crate) fn occupants(
         &self,
         groups: &[Description],
@@ -104,7 +105,7 @@ impl ClusterView {
             .count()
     }
 
-    /// Returns a majority of the replicas that a group can have in this cluster.
+    /// Returns the size of a majority of the replicas that a group can have in this cluster. Fails if too few hosts can take one.
     fn needed_hosts(&self, about: &Description) -> Result<usize, PlacementError> {
         let (wanted, usable) = (about.policy.replicas, self.suitable(&about.kind).count());
         let needed = wanted.min(self.members_with(&about.kind)) / 2 + 1;
@@ -145,6 +146,8 @@ impl ClusterView {
         self.profile(host).is_some_and(|it| !it.is_nearly_full)
     }
 
+    /// Returns whether the attempt to restore a group with a reserved name cannot complete: its move has ended with too few voters, it
+    /// has no majority, or it waits for a host that cannot store it.
     fn is_stuck(&self, record: &Record) -> bool {
         let is_unable = |it: &ReplicaId| {
             !self.can_store(it.host()) || !record.voters.contains(it) && !self.has_room(it.host())
@@ -181,7 +184,7 @@ impl ClusterView {
         Ok(lost)
     }
 
-    /// Returns `None` if the restore on the host `me` has to wait.
+    /// Returns the next step with which the host `me` restores one group, or `Ok(None)` if it has to wait.
     pub(crate) fn restore_step(
         &self,
         about: &Description,

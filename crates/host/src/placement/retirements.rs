@@ -51,6 +51,7 @@ impl Retirements {
         self.calls.begin(storage.about.starts, questions, caller);
     }
 
+    /// Stores the request of a host to confirm that this host no longer serves a deleted group. `advance` answers it.
     pub(crate) fn asked(
         &mut self,
         (from, ticket): (HostId, Ticket),
@@ -76,7 +77,8 @@ impl Retirements {
         self.asked.retain(|_, it| now - it.1 <= SURVEY_TICKS);
     }
 
-    /// Call this after the reconciler has reviewed its replicas.
+    /// Sends the requests of this host, and answers its callers. Confirms each received request whose replica neither runs nor can return
+    /// after a restart. Call this after the reconciler has reviewed its replicas.
     pub(crate) fn advance(
         &mut self,
         local: &mut Local<'_>,

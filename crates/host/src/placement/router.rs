@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use self::route::SendLimits;
-use self::route::{FinishedWrites, Route};
+use self::route::{FinishedWrites, ReadNumber, Route};
 use super::copy::CatalogCopy;
 use super::record::Record;
 use super::relay::{ReadRequest, Relay, RelayOutbox};
@@ -71,6 +71,8 @@ impl Router {
         !self.touched.is_empty()
     }
 
+    /// Returns the route for a new call, and schedules it for sending and for ticks. A new route begins with the leader from the catalog.
+    /// Its writes are numbered from the count of all calls, so it never reuses a number of an earlier route.
     fn route(&mut self, id: GroupId, catalog: &CatalogCopy, now: Tick) -> &mut Route {
         self.calls += 1;
         self.touched.insert(id);
@@ -88,7 +90,7 @@ impl Router {
         route
     }
 
-    /// Returns the number of the next write.
+    /// Queues a write for the leader of a group. Returns the number that the next write to this group gets.
     pub(crate) fn write(
         &mut self,
         id: GroupId,
@@ -102,7 +104,8 @@ impl Router {
         writes.numbers().end
     }
 
-    /// Returns `None` if the writes to a group fail.
+    /// Returns the host of the leader and the number of the oldest unfinished write, for flow control. Returns `None` if the writes to
+    /// the group fail.
     pub(crate) fn state(&self, id: GroupId, catalog: &CatalogCopy) -> Option<GroupState> {
         let (leader, oldest) = match self.routes.get(&id) {
             Some(route) if route.has_failed => return None,
@@ -121,6 +124,7 @@ impl Router {
         })
     }
 
+    /// Queues a read request for the leader of a group.
     pub(crate) fn ask(
         &mut self,
         id: GroupId,
@@ -129,7 +133,7 @@ impl Router {
         catalog: &CatalogCopy,
         now: Tick,
     ) {
-        let number = self.calls;
+        let number = ReadNumber(self.calls);
         self.route(id, catalog, now).ask(number, question, caller);
     }
 
@@ -146,6 +150,7 @@ impl Router {
         )
     }
 
+    /// Notes that a caller has given up. If the leader holds requests of this route, a later tick cancels those without a caller.
     pub(crate) fn quit(&mut self, id: GroupId, now: Tick) {
         if let Some(route) = self.routes.get_mut(&id).filter(|it| it.has_held()) {
             route.has_quitters = true;
@@ -159,6 +164,7 @@ impl Router {
             .extend(self.routes.contains_key(&id).then_some(id));
     }
 
+    /// Passes the due messages of the touched routes to `outbox`, and fails the calls to deleted groups.
     /// Sends only what the connections have room for. After a lost frame, all routes would send their calls again, in the same order. The
     /// calls of a group that does not answer could then displace those of the later groups forever.
     pub(crate) fn send(
@@ -209,6 +215,7 @@ impl Router {
         }
     }
 
+    /// Passes a message from a replica to the route of its group: news about the leader, results of writes, or answers to reads.
     pub(crate) fn receive(&mut self, id: GroupId, relay: Relay, now: Tick) {
         let (Some(route), start) = (self.routes.get_mut(&id), self.origin.start) else {
             return;
@@ -225,10 +232,10 @@ impl Router {
                 );
             }
             Relay::Answer(ticket, answer) if ticket.start == start => {
-                route.answer(ticket.number, answer)
+                route.answer(ReadNumber(ticket.number), answer)
             }
             Relay::Held(replica, ticket) if ticket.start == start => {
-                route.hold(replica, ticket.number, now)
+                route.hold(replica, ReadNumber(ticket.number), now)
             }
             Relay::Answer(..)
             | Relay::Held(..)
@@ -259,7 +266,8 @@ impl Router {
         }
     }
 
-    /// `is_full` returns whether the disk of a host is full.
+    /// Checks the timeouts of the active routes, fails the writes that wait for full disks, and drops idle routes. `is_full` returns
+    /// whether the disk of a host is full.
     pub(crate) fn tick(
         &mut self,
         catalog: &CatalogCopy,
@@ -306,6 +314,7 @@ impl Router {
         }
     }
 
+    /// Returns a problem for each group whose calls have waited too long: a slow split, or the members for which the calls wait.
     pub(crate) fn problems(
         &self,
         catalog: &CatalogCopy,
@@ -316,7 +325,7 @@ impl Router {
             .iter()
             .filter_map(|id| self.routes.get_key_value(id));
         let waiting =
-            routes.filter(move |it| !it.1.is_empty() && it.1.waited(now) > CALL_WAITING_TICKS);
+            routes.filter(move |(_, it)| !it.is_empty() && it.waited(now) > CALL_WAITING_TICKS);
         waiting.filter_map(|(&id, _)| {
             let (record, view) = (catalog.record(id)?, &catalog.view);
             let voters = record.voters.iter();

@@ -47,12 +47,17 @@ struct WaitingQueries {
 }
 
 impl WaitingQueries {
-    /// A query that hangs makes the leader hand over. The first piece of a large state can take long on each replica.
+    /// Returns whether no request asks for a chunk of a backup. Only then does the job count as a query, which makes the leader hand over
+    /// if it hangs. The first chunk of a large state can take long on each replica.
     fn has_only_queries(&self) -> bool {
         let mut questions = self.questions.iter();
         questions.all(|it| !matches!(it.1, ReadRequest::Piece(..)))
     }
 }
+
+/// The id that the caller of a backup has chosen for its copy, as in `ReadRequest::Piece`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct CopyId(u64);
 
 /// A copy of the state that a backup fetches piece by piece.
 #[derive(Default)]
@@ -70,7 +75,7 @@ struct Guests {
     term: Option<Term>,
     /// The hosts that have called, and the copies, each with the tick of its last use.
     hosts: LiteMap<HostId, Tick>,
-    copies: SortedMap<u64, (Arc<Mutex<BackupCopy>>, Tick)>,
+    copies: SortedMap<CopyId, (Arc<Mutex<BackupCopy>>, Tick)>,
     waiting: Vec<WaitingQueries>,
     watches: Option<Box<Watches>>,
 }
@@ -93,6 +98,8 @@ pub(crate) struct Server {
 }
 
 impl BackupCopy {
+    /// Returns the chunk with this number, with up to `size` bytes and a final marker byte. Chunk 0 takes the copy, and a retry gets the
+    /// last chunk again. The result is empty if the request does not continue this copy.
     fn piece(
         &mut self,
         take_copy: impl FnOnce() -> io::Result<Box<dyn Read + Send>>,
@@ -115,11 +122,12 @@ impl BackupCopy {
     }
 }
 
-/// Without an answer, the replica has ended.
+/// Returns the message with an answer. Without one, the replica has ended, and the message makes the caller's host retry.
 fn reply_of(replica: ReplicaId, ticket: Ticket, answer: Option<Result<Bytes, String>>) -> Relay {
     answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(ticket, it))
 }
 
+/// Removes the requests of transactions from `commands`, and returns them. Returns `None` if there are none.
 fn take_transactions(commands: &mut Vec<Bytes>) -> Option<Vec<Bytes>> {
     commands.iter().find(|it| is_transaction_request(it))?;
     let (requests, others) = commands
@@ -294,7 +302,8 @@ impl Server {
         Some(())
     }
 
-    /// Reacts to the output of a group.
+    /// Runs after a group has produced output. If its leadership has changed, the calling hosts have to retry. Otherwise, if reads were
+    /// granted (`has_reads`), their requests are answered.
     pub(crate) fn attend(
         &mut self,
         id: GroupId,
@@ -350,6 +359,7 @@ impl Server {
         }
     }
 
+    /// Sends the results of verifications, and forgets the watches, calling hosts and backup copies that were not used for some time.
     pub(crate) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
         outbox.shrink_to(groups.settings.limits.turns);
         self.verifications.tick(groups, outbox);
@@ -372,6 +382,8 @@ impl Server {
 }
 
 impl Guests {
+    /// Returns the job that answers these requests on the apply thread of the group, after their read was granted. A watch whose answer
+    /// is unchanged is reported as such, so that the server holds it.
     fn answer_job(
         &mut self,
         waiting: WaitingQueries,
@@ -380,7 +392,7 @@ impl Guests {
     ) -> TypedJob<Answered> {
         for (_, question) in &waiting.questions {
             if let ReadRequest::Piece(copy, _) = question {
-                self.copies.entry(*copy).or_default().1 = groups.now();
+                self.copies.entry(CopyId(*copy)).or_default().1 = groups.now();
             }
         }
         let (id, replica) = (group.id(), Arc::clone(&group.applier.replica));
@@ -397,7 +409,7 @@ impl Guests {
                     | ReadRequest::Confirmed(it)
                     | ReadRequest::Watch(it, _) => waiting.kind.answer(&*replica, it),
                     &ReadRequest::Piece(copy, number) => {
-                        let piece = copies[&copy]
+                        let piece = copies[&CopyId(copy)]
                             .0
                             .lock()
                             .piece(|| replica.backup(), number, size);

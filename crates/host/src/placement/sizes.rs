@@ -15,9 +15,13 @@ use crate::machine::AnyReplica;
 use crate::small::SortedMap;
 use crate::tuning::{MAX_HANGING_CALLS, MEASURE_TICKS};
 
+/// The id of a job that measures sizes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct MeasurementNumber(u64);
+
 /// The result of a job.
 pub(crate) struct Measured {
-    pub(super) job: u64,
+    pub(super) job: MeasurementNumber,
     pub(super) sizes: SortedMap<GroupId, u64>,
 }
 
@@ -25,7 +29,7 @@ pub(crate) struct Measured {
 pub(super) type MeasuredGroup = (GroupId, Arc<Kind>, Arc<dyn AnyReplica>);
 
 struct Measurement<T> {
-    number: u64,
+    number: MeasurementNumber,
     surveys: Vec<T>,
     /// The group that the job is measuring.
     current: Arc<AtomicU64>,
@@ -38,7 +42,7 @@ pub(super) struct Sizes<T> {
     running: Option<Measurement<T>>,
     count: u64,
     /// The group at which each abandoned job hangs, by the number of the job.
-    hanging: SortedMap<u64, GroupId>,
+    hanging: SortedMap<MeasurementNumber, GroupId>,
 }
 
 impl<T> Sizes<T> {
@@ -52,10 +56,12 @@ impl<T> Sizes<T> {
     }
 
     /// Returns the number of the next job, if it can begin.
-    pub(super) fn next_number(&self) -> Option<u64> {
-        self.running.is_none().then_some(self.count + 1)
+    pub(super) fn next_number(&self) -> Option<MeasurementNumber> {
+        let next = MeasurementNumber(self.count + 1);
+        self.running.is_none().then_some(next)
     }
 
+    /// Returns whether a job may ask a group for its size: no earlier job hangs in this group, and not too many hang in total.
     pub(super) fn can_measure(&self, id: GroupId) -> bool {
         self.hanging.len() < MAX_HANGING_CALLS && self.hanging.values().all(|&it| it != id)
     }
@@ -73,7 +79,7 @@ impl<T> Sizes<T> {
         (self.running.is_none() && !self.waiting.is_empty()).then_some(())?;
         let subjects = Vec::from_iter(subjects.filter(|it| self.can_measure(it.0)));
         self.count += 1;
-        let (number, current) = (self.count, Arc::<AtomicU64>::default());
+        let (number, current) = (MeasurementNumber(self.count), Arc::<AtomicU64>::default());
         self.running = Some(Measurement {
             number,
             surveys: mem::take(&mut self.waiting),
@@ -92,14 +98,15 @@ impl<T> Sizes<T> {
         }))
     }
 
-    /// Returns the surveys that have waited for the job with this number.
-    pub(super) fn finish(&mut self, number: u64) -> Vec<T> {
+    /// Records the end of a job. Returns the surveys that still wait for it, which are none if it was abandoned.
+    pub(super) fn finish(&mut self, number: MeasurementNumber) -> Vec<T> {
         self.hanging.remove(&number);
         let running = self.running.take_if(|it| it.number == number);
         running.map_or_else(Vec::new, |it| it.surveys)
     }
 
-    /// Returns the surveys that have to be answered without sizes.
+    /// Abandons a job that has stayed at one group for more than `MEASURE_TICKS`. Returns the surveys that have to be answered without
+    /// sizes. If too many jobs hang already, this one keeps its place, so that no further one begins.
     pub(super) fn tick(&mut self, now: Tick) -> Vec<T> {
         let has_room = self.hanging.len() < MAX_HANGING_CALLS;
         let Some(running) = &mut self.running else {

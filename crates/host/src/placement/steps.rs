@@ -33,7 +33,7 @@ const fn explain(reason: MoveReason) -> &'static str {
     }
 }
 
-/// Call this while `view` still has the old record.
+/// Logs how the `new` record of a group differs from the old one. Call this while `view` still has the old record.
 pub(super) fn log_change(id: GroupId, new: Option<&Record>, view: &ClusterView, journal: &Journal) {
     let log =
         |line: LogLine, details: &dyn fmt::Display| journal.record_with(line.group(id), details);

@@ -38,6 +38,7 @@ pub(crate) enum Part {
 struct SurveyAnswer(HostId, Ticket, Vec<Sighting>);
 
 impl SurveyAnswer {
+    /// Adds the measured sizes, and returns the message for the asking host.
     fn with(self, sizes: &SortedMap<GroupId, u64>) -> Outgoing {
         let Self(host, ticket, mut sightings) = self;
         for sighting in &mut sightings {
@@ -65,7 +66,8 @@ pub(crate) struct Surveys {
 /// What a host knows about the other replicas of its groups.
 type KnownReplicas<'a> = (&'a Liveness, &'a Transport, &'a CatalogCopy);
 
-/// The size of a stream is unknown, and `all` is 0. The size of the state is then an estimate.
+/// Returns `done` as a percentage of `all`. For a stream, `all` is 0 because its size is unknown. The result then refers to `estimate`,
+/// and stays below 100.
 fn percent_of(done: u64, all: u64, estimate: u64) -> u8 {
     let (done, all) = match all {
         0 => (done.min(estimate / 100 * 99), estimate),
@@ -74,6 +76,7 @@ fn percent_of(done: u64, all: u64, estimate: u64) -> u8 {
     (100.0 * done as f64 / all.max(1) as f64) as u8
 }
 
+/// Describes a running replica for a survey: its term, its voters, and how far each learner has caught up.
 fn sighting(group: &RunningGroup, (hosts, transport, catalog): KnownReplicas<'_>) -> Sighting {
     let percent = |&learner: &NodeId| {
         let name = (group.id().0, learner.get());
@@ -111,7 +114,8 @@ impl Surveys {
         }
     }
 
-    /// Asks the hosts of one placed group about it, if they all know this question. Otherwise asks all hosts about all groups.
+    /// Starts a survey for `caller`. Asks only the hosts of the group `of`, if they all support that request (`is_known`). Otherwise asks
+    /// all running hosts about all groups.
     pub(crate) fn begin(
         &mut self,
         (of, is_known, caller): (GroupId, bool, Sender<SurveyResults>),
@@ -129,6 +133,7 @@ impl Surveys {
         self.follow_up(outbox);
     }
 
+    /// Adds a part of the answer of a host to its survey, and answers the caller if the survey is complete.
     pub(crate) fn receive(&mut self, ticket: Ticket, part: Part, outbox: &mut RelayOutbox) {
         let is_last = matches!(part, Part::Sightings(_));
         // Only the leader describes a single group.
@@ -177,7 +182,8 @@ impl Surveys {
         self.measure(reconciler, groups);
     }
 
-    /// Informs the host `from` about the replica of a group if it leads, and else about nothing.
+    /// Answers `Relay::Describe`, with which the host `from` asks about one group. The answer is empty unless the local replica leads. A
+    /// job adds the size of the state, unless the state machine is slow or stuck and would delay the answer.
     pub(crate) fn describe(
         &mut self,
         (from, ticket, id): (HostId, Ticket, GroupId),
@@ -186,11 +192,11 @@ impl Surveys {
         others: KnownReplicas<'_>,
         outbox: &mut RelayOutbox,
     ) {
-        let leader = reconciler.running(id, groups).find(|it| it.1.is_leader());
-        let sightings = leader.map(|it| sighting(it.1, others));
+        let leader = reconciler.running(id, groups).find(|(_, it)| it.is_leader());
+        let sightings = leader.map(|(_, group)| sighting(group, others));
         let answer = SurveyAnswer(from, ticket, sightings.into_iter().collect());
-        let working = leader.filter(|it| !it.1.is_machine_slow() && !it.1.is_machine_stuck());
-        let Some((kind, group)) = working.and_then(|it| Some((reconciler.kind_of(it.0)?, it.1)))
+        let working = leader.filter(|(_, it)| !it.is_machine_slow() && !it.is_machine_stuck());
+        let Some((kind, group)) = working.and_then(|(mark, group)| Some((reconciler.kind_of(mark)?, group)))
         else {
             return outbox.push_back(answer.with(&SortedMap::new()));
         };
@@ -204,7 +210,8 @@ impl Surveys {
             }));
     }
 
-    /// Answers the survey of the host `from` about the group whose log this is. For the catalog, describes all leaders.
+    /// Answers `Relay::Survey` of the host `from`. For one group, describes its local replica, and a job reads from `log` where it ends.
+    /// If `log` is that of the catalog, describes all placed groups that this host leads, with their sizes.
     pub(crate) fn answer(
         &mut self,
         (from, ticket, log): (HostId, Ticket, GroupLog<AnyFiles>),
@@ -214,8 +221,8 @@ impl Surveys {
     ) {
         let of = log.id();
         let running = reconciler.running(of, groups);
-        let running = running.filter(|it| of != CATALOG || it.1.is_leader());
-        let mut sightings = Vec::from_iter(running.map(|it| sighting(it.1, others)));
+        let running = running.filter(|(_, group)| of != CATALOG || group.is_leader());
+        let mut sightings = Vec::from_iter(running.map(|(_, group)| sighting(group, others)));
         if of == CATALOG {
             self.sizes
                 .waiting
@@ -234,12 +241,13 @@ impl Surveys {
         }));
     }
 
+    /// Starts a job that measures the groups that this host leads, if answers wait for sizes and no such job is running.
     fn measure(&mut self, reconciler: &Reconciler, groups: &GroupsView) {
         if self.sizes.waiting.is_empty() {
             return;
         }
         let running = reconciler.running(CATALOG, groups);
-        let leaders = running.filter(|it| it.1.is_leader() && !it.1.is_machine_stuck());
+        let leaders = running.filter(|(_, it)| it.is_leader() && !it.is_machine_stuck());
         let subjects = leaders.filter_map(|(mark, group)| {
             let replica = Arc::clone(&group.applier.replica);
             Some((group.id(), reconciler.kind_of(mark)?, replica))
@@ -267,7 +275,7 @@ impl Surveys {
         }
     }
 
-    /// Tells the caller whether this is the backup of an inert group.
+    /// Reads a backup in a job, and reports to the caller whether it is marked as inert: its group runs no timers and no effects.
     pub(crate) fn look_for_mark(&mut self, backup: Backup, caller: Sender<bool>) {
         self.jobs.push(TypedJob::background(|| {
             reply(caller, backup().is_ok_and(is_inert));
@@ -275,6 +283,7 @@ impl Surveys {
         }));
     }
 
+    /// Builds the report from the results of a survey in a job, for the group `of`, or for all groups if that is the catalog.
     pub(crate) fn report(
         &mut self,
         (of, findings, is_current): (GroupId, SurveyResults, bool),

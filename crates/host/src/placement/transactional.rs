@@ -164,7 +164,8 @@ impl Evaluation {
 /// [`evaluate`] for the type of a kind.
 pub(crate) type Evaluate = fn(&dyn Any, &[u8], bool) -> io::Result<Option<Evaluation>>;
 
-/// Returns `None` if the request needs other latches than its caller has named. During an upgrade, the two programs can differ.
+/// Decodes a request, evaluates it on `machine`, and encodes the response. Returns `Ok(None)` if the request needs other latches than its
+/// caller has named, which can happen between two programs during an upgrade.
 pub(crate) fn evaluate<M: Transactional + 'static>(
     machine: &dyn Any,
     mut request: &[u8],

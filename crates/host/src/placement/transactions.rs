@@ -95,6 +95,7 @@ pub(crate) struct Transactions {
     pub(crate) jobs: Jobs<Evaluated>,
 }
 
+/// Returns the term and the last step of a split in which this replica leads, or `None` if it does not lead.
 fn leading_period(group: &RunningGroup) -> Option<Period> {
     group
         .is_leader()
@@ -167,6 +168,7 @@ impl Transactions {
         Some(())
     }
 
+    /// Fails the evaluations that take too long, by logging a failure as their result.
     pub(crate) fn tick(&mut self, groups: &mut Groups) {
         for (&id, table) in &mut self.tables {
             let Some(request) = table.expire() else {
@@ -181,6 +183,7 @@ impl Transactions {
         }
     }
 
+    /// Takes the results of a job: logs the finished evaluations, queues the others again, and starts the next job.
     pub(crate) fn done(
         &mut self,
         done: Evaluated,
@@ -234,7 +237,8 @@ impl Transactions {
 }
 
 impl Table {
-    /// Returns `None` if the request is invalid.
+    /// Queues a request for its latches. It is evaluated only when the entry `after` is applied. Drops a duplicate, and any request above
+    /// the memory limit. Returns `None` if the request is invalid.
     fn add(&mut self, request: Bytes, after: LogIndex) -> Option<()> {
         let request = TransactionRequest::decode(request)?;
         let keys = Keys::take_from(&mut request.content())?;
@@ -255,6 +259,7 @@ impl Table {
         Some(())
     }
 
+    /// Proposes the entry with the command and the response of a transaction. It keeps its latches until the entry is applied.
     fn log(&mut self, id: RequestId, evaluation: &Evaluation, group: &mut RunningGroup) {
         let (transaction, Evaluation { command, response }) = (
             self.open.get_mut(&id).expect("it has no entry yet"),
@@ -277,6 +282,7 @@ impl Table {
         job.expired
     }
 
+    /// Ends a transaction because an entry with its id was applied, unless this leader has not logged it yet.
     fn finish(&mut self, id: RequestId) {
         if let Entry::Occupied(open) = self.open.entry(id) {
             if open.get().entry_bytes.is_some() {
@@ -312,6 +318,8 @@ impl Table {
         }
     }
 
+    /// Returns a job that evaluates the next requests that have their latches. Returns `None` if none is due, a job is running, or too
+    /// many bytes of entries are not applied yet.
     fn next_job(&mut self, group: &RunningGroup) -> Option<TypedJob<Evaluated>> {
         self.drop_abandoned();
         // Commands can be much larger than their requests, by which the callers are admitted.
@@ -377,6 +385,7 @@ struct Evaluator {
 }
 
 impl Evaluator {
+    /// Evaluates one request on the state machine. An error or a panic becomes a failure response.
     fn attempt(&self, request: &TransactionRequest) -> EvaluationOutcome {
         if self.applier.replica.has_result(request.id) {
             // The entry of a duplicate only makes the leader send the first result again.

@@ -24,6 +24,7 @@ pub(crate) struct ClusterView {
 }
 
 impl ClusterView {
+    /// Returns a copy for a background job, which shares the records.
     pub(super) fn for_job(&self) -> Self {
         Self {
             catalog: self.catalog.shared(),
@@ -53,10 +54,12 @@ impl ClusterView {
         self.catalog.head.roster.names.contains_key(&host)
     }
 
+    /// Returns whether a host is no member, or has been silent for so long that its replicas are replaced.
     pub(super) fn is_lost(&self, host: HostId) -> bool {
         !self.is_member(host) || self.health.lost.contains(&host)
     }
 
+    /// Returns whether a host answers, and has no known fault such as a failing disk or repeated restarts.
     pub(super) fn is_well(&self, host: HostId) -> bool {
         self.is_running(host) && !self.health.unfit.contains(&host)
     }
@@ -72,6 +75,7 @@ impl ClusterView {
             .is_some_and(|it| it.version >= self.catalog.head.version_of(kind))
     }
 
+    /// Returns whether a host is known to lack a kind or its current version. A host that has not reported yet does not count.
     pub(super) fn lacks_kind(&self, host: HostId, kind: &str) -> bool {
         self.profile(host)
             .is_some_and(|it| !self.has_kind(it, kind))
@@ -149,6 +153,7 @@ impl ClusterView {
         self.is_running(replica.host()) && !record.broken.contains(&replica)
     }
 
+    /// Returns whether a replica is not reported as broken, and its host answers and has no lasting fault.
     pub(super) fn works(&self, record: &Record, replica: ReplicaId) -> bool {
         self.can_vote(record, replica) && !self.health.sick.contains(&replica.host())
     }

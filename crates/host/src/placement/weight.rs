@@ -100,6 +100,7 @@ impl Trend {
         stored.with(bytes, calls)
     }
 
+    /// Adds the calls per second of one period. Returns the load for the catalog: 0 if the group is idle, or else a coarse mean.
     fn add_load(&mut self, stored: u32, rate: f64) -> u32 {
         let is_quiet = 2.0 * rate < MIN_LOAD as f64;
         self.quiet = if is_quiet {
@@ -119,6 +120,7 @@ impl Trend {
         }
     }
 
+    /// Adds a measured size. Returns the size for the catalog, which stays `stored` unless the mean clearly differs.
     fn add_size(&mut self, stored: u64, size: u64) -> u64 {
         let (size, mean) = (size.min(MAX_SIZE_BYTES) as f64, self.size.value);
         // Compactions let the size of a busy group swing. A larger step is no noise, but for example a split.

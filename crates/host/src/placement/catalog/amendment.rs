@@ -35,7 +35,7 @@ fn substitute_name(id: GroupId) -> String {
 }
 
 impl Catalog {
-    /// A repetition, and an amendment of an earlier recovery, change no group.
+    /// Records the result of an unsafe recovery. A duplicate, and an amendment of an earlier recovery, change no group.
     pub(super) fn amend(&mut self, mut amendment: Amendment) {
         amendment.orphans.retain(|it| !self.has_issued(it.id));
         for orphan in amendment.orphans {
@@ -55,12 +55,14 @@ impl Catalog {
         }
     }
 
+    /// Ensures that new groups get ids above `id`, which a lost part of the catalog has issued.
     fn skip_ids_until(&mut self, id: GroupId) {
         if RESERVED.contains(&id) {
             self.head.created = self.head.created.max(id.0 - RESERVED.start.0);
         }
     }
 
+    /// Creates a record for the lost child of a split, under a substitute name and with one replica on the host of its parent.
     fn add_orphan(&mut self, Orphan { id, about, host }: Orphan) -> Option<()> {
         let name = substitute_name(id);
         let mut record = Record::new(about.of_child(name), &[host], false)?;
@@ -85,6 +87,8 @@ impl Catalog {
         Some(())
     }
 
+    /// Stores the replicas with which a recovered group continues, and creates its record if the catalog has lost it. Returns `None` if
+    /// nothing is stored, for example because the group is deleted or already has this recovery.
     fn continue_group(&mut self, mut group: Continuation) -> Option<()> {
         let id = group.id;
         let mut record = match (self.records.get(&id), group.about.take()) {

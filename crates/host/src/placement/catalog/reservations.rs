@@ -53,6 +53,7 @@ impl Catalog {
         Some((id, self.get(id)?))
     }
 
+    /// Returns whether a group comes from a backup, and its restore has not completed, so that its name is still reserved.
     pub(crate) fn is_unfinished(&self, record: &Record) -> bool {
         record.about.origin.is_some() && self.reserved.contains_key(&record.about.name)
     }
@@ -108,6 +109,7 @@ impl Catalog {
             && reserved == about.origin.filter(|it| *it != RestoreOrigin::INERT)
     }
 
+    /// Replaces the reservation of a group by the result of `change`, where `None` ends it. Returns `None` if nothing has changed.
     fn change_reservation(
         &mut self,
         id: GroupId,
@@ -120,7 +122,7 @@ impl Catalog {
         Some(())
     }
 
-    /// Notes that a group has begun on its founder.
+    /// Stores how many voters need the data of a newly created group before its restore counts as complete.
     pub(super) fn begin_restored(&mut self, id: GroupId) {
         self.change_reservation(id, |it, record| {
             let least_voters = record

@@ -60,6 +60,8 @@ impl Planner {
         exchanges.find(|it| may_give(it.0)).map(|it| it.1)
     }
 
+    /// Returns the hosts of a group after a move that evens out the stored bytes. Until the imbalance has lasted, it only notes the
+    /// imbalance, and returns `None`.
     pub(super) fn even_sizes(&mut self, id: GroupId, record: &Record) -> Option<Vec<HostId>> {
         (record.weight.bytes > 0 && self.is_healthy(id, record)).then_some(())?;
         let exchanges = self.exchanges(id, record, MoveReason::Size).into_iter();
@@ -86,6 +88,7 @@ impl Planner {
         });
     }
 
+    /// Returns the voter that should lead a busy group instead, if this clearly evens out the calls of the two hosts.
     fn less_busy_leader(&self, id: GroupId, record: &Record) -> Option<HostId> {
         let (view, choice, calls) = (&self.view, self.choice(id, record), record.weight.calls);
         (calls > 0 && self.is_healthy(id, record)).then_some(())?;

@@ -33,11 +33,13 @@ fn interruption(group: &RunningGroup, storage: &Storage) -> Option<u64> {
     recovery.filter(|&it| it > applied.map_or(0, |it| it.0))
 }
 
+/// Returns whether other hosts probably have the data of a group: it has a leader, and no recovery is in progress.
 fn has_other_copies(group: &RunningGroup, storage: &Storage) -> bool {
     group.leader().is_some() && interruption(group, storage).is_none()
 }
 
-/// A replica that applies an old split again after a start soon hears its leader.
+/// Returns whether this replica may be the last copy: a recovery is in progress, or it has no leader. The second case counts only two
+/// election timeouts after the opening, because a restarted replica needs time to hear its leader.
 fn is_alone(group: &RunningGroup, storage: &Storage) -> bool {
     interruption(group, storage).is_some()
         || !has_other_copies(group, storage) && group.age() > 2 * ELECTION_TICKS
@@ -70,7 +72,8 @@ impl Reconciler {
         })
     }
 
-    /// Allows the command of a frozen parent, unless this host has to copy it for the child first.
+    /// Decides whether a parent that is frozen for a split may apply its command, which drops the data of the child. If this host still
+    /// needs that data, it offers the state to the child first. If the state may be the last copy, it is set aside first.
     pub(super) fn copy_for_child(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
         let Some((group, child)) = local.groups.get(id).and_then(|it| Some((it, it.child()?)))
         else {
@@ -143,7 +146,8 @@ impl Reconciler {
         });
     }
 
-    /// Returns whether a transfer may begin. The sender repeats a refused one.
+    /// Returns whether the transfer of a snapshot to this host may begin. The sender retries a refused one. A snapshot from after a split
+    /// lacks the data of the child, so it is refused for a limited time, until this host has that child.
     pub(crate) fn accepts_snapshot(
         &mut self,
         snapshot: &Announcement,

@@ -10,14 +10,15 @@ use crate::placement::record::Record;
 use crate::placement::relay::{Relay, Ticket};
 use crate::tuning::{HANGING_TICKS, LOADING_TICKS, STEADY_TICKS};
 
-/// Returns the number of ticks after which a replica is replaced whose opening or removal shows no progress.
+/// Returns the timeout in ticks after which a replica counts as broken, if its opening or its removal shows no progress.
 fn patience(local: &Local<'_>) -> u64 {
     LOADING_TICKS.saturating_add(local.groups.settings.repair_ticks())
 }
 
 impl Reconciler {
-    /// Returns whether there is more to do.
-    pub(super) fn do_duties(
+    /// Passes the decisions of the catalog to a running replica: the version of its kind, its target voters, its leader, and its split.
+    /// Reports a reached target or an unrecorded recovery back. Returns whether the next tick has to review the group again.
+    pub(super) fn drive_replica(
         &mut self,
         id: GroupId,
         record: &Record,
@@ -75,7 +76,7 @@ impl Reconciler {
             self.on_probation
                 .insert(id, (failure.since, now + STEADY_TICKS));
         }
-        let is_on_probation = self.on_probation.get(&id).is_some_and(|it| now < it.1);
+        let is_on_probation = self.on_probation.get(&id).is_some_and(|&(_, until)| now < until);
         if !is_on_probation {
             self.on_probation.remove(&id);
         }
@@ -114,7 +115,7 @@ impl Reconciler {
         let hangs = || local.life_cycle.hanging_ends(now).any(|it| it == id);
         if let Some((new, _)) = new
             .zip(old.blocks_since)
-            .filter(|it| now - it.1 > patience(local) || hangs())
+            .filter(|&(_, since)| now - since > patience(local) || hangs())
         {
             local
                 .catalog

@@ -16,7 +16,8 @@ use crate::storage::read_on_disk;
 use crate::tuning::MAX_GROUP_PROBLEMS;
 
 impl Reconciler {
-    /// Returns `None` if there is nothing to do, or if the next attempt is not due.
+    /// Starts a job that saves a replica to a file, if it may have writes that a recovery has dropped. Returns `None` if there is nothing
+    /// to save, or if the next attempt is not due.
     pub(super) fn begin_setting_aside(&mut self, id: GroupId, local: &mut Local<'_>) -> Option<()> {
         planted!(ReplacedDestroyed => return None);
         self.may_retry(id, local.groups.now()).then_some(())?;
@@ -63,7 +64,8 @@ impl Reconciler {
         Some(())
     }
 
-    /// Returns `None` if the result belongs to another stage.
+    /// Takes the result of that job, reports the file in a notice, and returns the replica to its earlier stage. Returns `None` if the
+    /// replica is not being set aside, so that the result belongs to another job.
     pub(super) fn end_setting_aside(
         &mut self,
         id: GroupId,

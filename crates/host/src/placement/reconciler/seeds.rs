@@ -106,7 +106,8 @@ impl Reconciler {
         local.life_cycle.open(request, local.groups, local.storage);
     }
 
-    /// Returns `None` if the replica must not start now. Without a copy, it gets its state from the leader.
+    /// Chooses the first state of a founding replica that has no entries. `Some(Some(_))` reads it from a frozen parent or a backup. With
+    /// `Some(None)`, the replica starts empty, and gets any state from its leader. With `None`, it must not start now.
     fn first_state(
         &mut self,
         id: GroupId,
@@ -165,6 +166,8 @@ impl Reconciler {
         }
     }
 
+    /// Checks whether the opening of a replica has ended, and makes it running or closed. If an empty replica finds data of another
+    /// directory, that is no failure: the next attempt removes this data first.
     pub(super) fn poll_opening(&mut self, id: GroupId, local: &mut Local<'_>) {
         let Some(incarnation) = self.incarnations.get_mut(&id) else {
             return;

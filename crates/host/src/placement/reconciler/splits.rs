@@ -19,7 +19,8 @@ use crate::placement::catalog::GroupChange;
 use crate::placement::record::{Record, Seed, hosts_of};
 use crate::tuning::{LOADING_TICKS, SPLIT_TICKS};
 
-/// Lets a group begin that has its first state from a backup or from its parent.
+/// Lets a new group begin to serve, when it has its first state from a backup or from its parent. Runs on its leader. A frozen child
+/// first completes its split, and then the catalog is informed.
 fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut Local<'_>) {
     let stage = |split: Option<Split>| split.filter(|it| it.child == id).map(|it| it.stage);
     let is_done = |parent| {
@@ -82,6 +83,7 @@ fn first_directive(
 }
 
 impl Reconciler {
+    /// Takes the next step of a split for a running replica. Each replica keeps the data for the child, and the leader drives the steps.
     pub(super) fn advance_split(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
         let Some(group) = local.groups.get(id) else {
             return;
@@ -98,6 +100,7 @@ impl Reconciler {
         }
     }
 
+    /// Takes the next step on the leader of a parent: freezes it, completes or aborts the split, or reports the end to the catalog.
     fn split_group(
         &mut self,
         id: GroupId,
@@ -126,7 +129,8 @@ impl Reconciler {
         }
     }
 
-    /// Lets a frozen parent continue if its child has begun. Returns whether it should give up instead.
+    /// Lets a frozen parent complete its split if the child has committed an entry of its own. Returns true if the parent should abort
+    /// instead, after `SPLIT_TICKS`. That timeout begins again while this host copies the state.
     fn continue_split(&mut self, id: GroupId, split: Split, local: &mut Local<'_>) -> bool {
         let (child, now) = (split.child, local.groups.now());
         let (replica, record) = (local.groups.get(child), local.catalog.record(child));

@@ -32,6 +32,7 @@ pub(super) struct Versions {
 }
 
 impl Versions {
+    /// Puts the version at which this host pins its services into its profile. `u32::MAX` means that it pins none.
     fn hold(&mut self, version: u32) {
         match version {
             u32::MAX => self.programs.remove(HELD),
@@ -43,6 +44,7 @@ impl Versions {
 }
 
 impl Reconciler {
+    /// Returns whether the program has read the data of all local replicas of a kind, and the highest version that they have stored.
     fn replicas_of(&self, kind: &str, groups: &GroupsView, storage: &Storage) -> KindReplicas {
         let mut all = KindReplicas {
             have_read: true,
@@ -61,6 +63,8 @@ impl Reconciler {
         all
     }
 
+    /// Computes for each kind of services the version that its replicas may use, and the version for which this host reports that it is
+    /// ready. If the first one changes, the replicas of the kind are reviewed.
     pub(crate) fn review_versions(
         &mut self,
         catalog: &mut CatalogCopy,
@@ -133,6 +137,7 @@ impl Reconciler {
         &self.versions.programs
     }
 
+    /// Passes the allowed version of its kind to a running replica, if that kind is a service.
     pub(super) fn pass_version(&self, id: GroupId, groups: &mut Groups) {
         let kind = self
             .mark_of(id)
@@ -142,6 +147,7 @@ impl Reconciler {
         }
     }
 
+    /// Returns a notice for each kind whose version is below the program of this host, with the members for which the upgrade waits.
     pub(crate) fn notices(&self, catalog: &CatalogCopy) -> impl Iterator<Item = Notice> {
         let head = &catalog.view.catalog.head;
         self.versions

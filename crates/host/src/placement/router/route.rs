@@ -27,6 +27,10 @@ const SLOWEST_RATE: u64 = 64;
 /// The callers of finished writes, each with the host of its leader, and their results.
 pub(super) type FinishedWrites = Vec<((Caller, HostId), Option<Bytes>)>;
 
+/// The id of a read request of this host. It travels as the number of a `Ticket`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReadNumber(pub(super) u64);
+
 /// The limits for the messages of a route, in bytes.
 pub(super) struct SendLimits {
     pub(super) message_bytes: u64,
@@ -48,14 +52,15 @@ pub(super) struct Route {
     has_sent: bool,
     /// Whether the last writes have ended with an error.
     pub(super) has_failed: bool,
-    questions: BTreeMap<u64, (ReadRequest, AnswerSender)>,
-    unasked: u64,
+    questions: BTreeMap<ReadNumber, (ReadRequest, AnswerSender)>,
+    /// The requests from this number on have not been sent to the current leader.
+    unasked: ReadNumber,
     /// The questions that the leader holds, and the tick since which it has had the oldest one.
-    held: BTreeMap<u64, (ReadRequest, AnswerSender)>,
+    held: BTreeMap<ReadNumber, (ReadRequest, AnswerSender)>,
     held_since: Tick,
     /// Whether a caller may have given up a held question, and the numbers of such questions that the leader still has.
     pub(super) has_quitters: bool,
-    quit: Vec<u64>,
+    quit: Vec<ReadNumber>,
     /// The numbers of the oldest write and of the oldest question, and the ticks since which they have been the oldest.
     fronts: [(Option<u64>, Tick); 2],
     /// The tick from which the leader has had time for the calls.
@@ -82,7 +87,7 @@ impl Route {
             has_sent: false,
             has_failed: false,
             questions: BTreeMap::new(),
-            unasked: 0,
+            unasked: ReadNumber(0),
             held: BTreeMap::new(),
             held_since: now,
             has_quitters: false,
@@ -108,10 +113,11 @@ impl Route {
         self.sent_at = now + (routes as u64 / SLOWEST_RATE).min(MAX_ROUTE_PATIENCE);
     }
 
-    pub(super) fn ask(&mut self, number: u64, question: ReadRequest, caller: AnswerSender) {
+    pub(super) fn ask(&mut self, number: ReadNumber, question: ReadRequest, caller: AnswerSender) {
         self.questions.insert(number, (question, caller));
     }
 
+    /// Returns whether no call is unfinished, apart from the requests that the leader holds.
     pub(super) fn is_empty(&self) -> bool {
         self.writes.is_empty() && self.questions.is_empty()
     }
@@ -128,8 +134,9 @@ impl Route {
         !self.held.is_empty()
     }
 
-    /// Records that a replica holds a question.
-    pub(super) fn hold(&mut self, replica: ReplicaId, number: u64, now: Tick) {
+    /// Records that the leader keeps a request for a later answer, so that it is not retried. If its caller has given up, the next `send`
+    /// cancels it. Ignores the messages of other replicas.
+    pub(super) fn hold(&mut self, replica: ReplicaId, number: ReadNumber, now: Tick) {
         if self.leader != Some(replica) || self.held.contains_key(&number) {
             return;
         }
@@ -139,7 +146,7 @@ impl Route {
         match self
             .questions
             .remove(&number)
-            .filter(|it| !it.1.is_closed())
+            .filter(|(_, caller)| !caller.is_closed())
         {
             Some(question) => drop(self.held.insert(number, question)),
             None => self.quit.push(number),
@@ -154,11 +161,11 @@ impl Route {
                 self.fronts = [(None, now); 2];
             }
             self.questions.append(&mut self.held);
-            self.unasked = 0;
+            self.unasked = ReadNumber(0);
         }
     }
 
-    /// Returns whether the held questions are due for their renewal.
+    /// Queues the held requests again if their renewal is due, and returns whether it was.
     pub(super) fn renew(&mut self, now: Tick) -> bool {
         let is_due = self.has_held() && now - self.held_since >= RENEWAL_TICKS;
         if is_due {
@@ -172,12 +179,13 @@ impl Route {
         now - self.fronts[0].1.min(self.fronts[1].1)
     }
 
+    /// Makes a replica the receiver of the calls. If it is a new one, all unfinished calls are sent again.
     pub(super) fn follow(&mut self, leader: ReplicaId, now: Tick) {
         if self.leader.replace(leader) != Some(leader) {
             self.recall_held(now);
             self.writes.rewind();
             self.next_search = self.next_search.min(now + self.pause);
-            (self.unasked, self.sent_at) = (0, self.sent_at.max(now));
+            (self.unasked, self.sent_at) = (ReadNumber(0), self.sent_at.max(now));
         }
     }
 
@@ -188,6 +196,7 @@ impl Route {
             .map(|(_, caller)| caller)
     }
 
+    /// Ends the writes with these numbers, and adds their callers and results to `finished`. Ignores duplicates.
     pub(super) fn finish(
         &mut self,
         results: impl Iterator<Item = (u64, Option<Bytes>)>,
@@ -200,7 +209,7 @@ impl Route {
         finished.extend(taken);
     }
 
-    pub(super) fn answer(&mut self, number: u64, answer: Result<Bytes, String>) {
+    pub(super) fn answer(&mut self, number: ReadNumber, answer: Result<Bytes, String>) {
         let held = self.held.remove(&number);
         if let Some((_, caller)) = held.or_else(|| self.questions.remove(&number)) {
             self.pause = 0;
@@ -223,16 +232,18 @@ impl Route {
         }
     }
 
+    /// Ends all calls, because the group no longer exists. The error of the writes shows whether any write has left this host.
     pub(super) fn deleted(mut self) {
         self.fail_writes(match self.has_sent {
             true => WriteError::GroupDeleted,
             false => WriteError::NoSuchGroup,
         });
         let questions = self.questions.into_values().chain(self.held.into_values());
-        questions.for_each(|it| reply(it.1, None));
+        questions.for_each(|(_, caller)| reply(caller, None));
     }
 
-    /// Drops the calls whose callers have given up, and doubts a leader that does not answer.
+    /// Drops the calls whose callers have given up. Forgets a leader that does not answer in time, so that `send` searches again. With
+    /// `is_reliable`, the connection reports its losses, so writes get a longer timeout.
     pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
         if std::mem::take(&mut self.has_quitters) {
             self.held.retain(|&number, (_, caller)| {
@@ -243,10 +254,10 @@ impl Route {
         }
         if now - self.swept_at >= ELECTION_TICKS {
             self.swept_at = now;
-            self.questions.retain(|_, it| !it.1.is_closed());
+            self.questions.retain(|_, (_, caller)| !caller.is_closed());
             for number in self.writes.numbers() {
                 let write = self.writes.get(number);
-                if write.is_some_and(|it| it.1.result.is_closed()) {
+                if write.is_some_and(|(_, caller)| caller.result.is_closed()) {
                     self.take(number);
                     // This is no answer. Otherwise, callers with short timeouts would keep the long timer from ever firing.
                     if is_reliable && self.fronts[0].0 == Some(number) {
@@ -255,7 +266,7 @@ impl Route {
                 }
             }
         }
-        let oldest_question = self.questions.keys().next().copied();
+        let oldest_question = self.questions.keys().next().map(|number| number.0);
         let fronts = [self.writes.numbers().next(), oldest_question];
         for (known, front) in self.fronts.iter_mut().zip(fronts) {
             if front.is_none() || known.0 != front {
@@ -310,13 +321,15 @@ impl Route {
         }
     }
 
-    fn ticket(&self, number: u64) -> Ticket {
+    fn ticket(&self, ReadNumber(number): ReadNumber) -> Ticket {
         Ticket {
             start: self.writes.id(number).origin.start,
             number,
         }
     }
 
+    /// Builds the next message with unsent writes and reads, and charges it to `room`. Returns `None` if nothing is left, or nothing
+    /// fits.
     fn next_calls(&mut self, leader: ReplicaId, room: &mut SendLimits) -> Option<Relay> {
         let max_bytes = room.message_bytes.min(room.lane_bytes);
         let (mut commands, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
@@ -343,7 +356,7 @@ impl Route {
             }
             bytes += question.size_bytes();
             questions.push((self.ticket(number), question.clone()));
-            self.unasked = number + 1;
+            self.unasked = ReadNumber(number.0 + 1);
         }
         self.has_sent |= !commands.is_empty();
         room.lane_bytes = room.lane_bytes.saturating_sub(bytes);
@@ -372,7 +385,7 @@ mod tests {
             );
             let (caller, _answer) = tokio::sync::oneshot::channel();
             route.queue_behind(routes, Tick::START);
-            route.ask(0, ReadRequest::Ready, caller);
+            route.ask(ReadNumber(0), ReadRequest::Ready, caller);
             (0..1000).find(|&now| {
                 route.tick(Tick::after_start(now), false);
                 route.leader.is_none()

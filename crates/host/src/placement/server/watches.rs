@@ -66,7 +66,7 @@ impl Watches {
         self.held.insert(asked, (watched, now));
     }
 
-    /// Returns false if this watch is not held.
+    /// Keeps a watch from expiring. Returns false if it is not held.
     pub(super) fn renew(&mut self, asked: Asked, now: Tick) -> bool {
         self.held.get_mut(&asked).map(|it| it.1 = now).is_some()
     }
@@ -102,6 +102,7 @@ impl Watches {
         self.is_reviewing.then(|| all.collect())
     }
 
+    /// Ends a review, and drops the watches that have got new answers.
     pub(super) fn end_review(&mut self, changes: &Changes) {
         self.is_reviewing = false;
         changes.iter().for_each(|it| self.release(it.0));

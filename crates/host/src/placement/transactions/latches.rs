@@ -45,6 +45,7 @@ impl<O: Copy + Ord> Latches<O> {
         self.admit();
     }
 
+    /// Moves the held back owners into the queues of their keys, in order, until an owner of the whole group blocks the way.
     fn admit(&mut self) {
         while let Some((owner, keys)) = self.held_back.pop_front() {
             if self.is_exclusive || keys.hashes.is_none() && !self.claims.is_empty() {
