@@ -189,6 +189,14 @@ fn io_error(number: u64) -> impl FnOnce(io::Error) -> LogError {
     }
 }
 
+/// Like [`io_error`], for a file without a number. The name `.` stands for the directory.
+fn io_error_of(file: &str) -> impl FnOnce(io::Error) -> LogError {
+    move |error| LogError::Io {
+        file: file.to_owned(),
+        error,
+    }
+}
+
 /// The name of a log file that is being created. When it is complete, it gets its final name.
 const NEW: &str = "new";
 /// The same for a kept file.
@@ -375,10 +383,7 @@ impl<F: Files> Log<F> {
     pub(crate) fn probe(&mut self) -> Result<(), LogError> {
         planted!(IdleDiskUnprobed => return self.record_end().or(Ok(())));
         let written = self.end.write(&self.files, self.extent());
-        written.map_err(|error| LogError::Io {
-            file: END_FILE.to_owned(),
-            error,
-        })
+        written.map_err(io_error_of(END_FILE))
     }
 
     const fn extent(&self) -> Extent {

@@ -10,8 +10,8 @@ use super::index::Place;
 use super::reuse::{Reuse, is_unused};
 use super::segment::{FrameReader, HEADER_BYTES, NextFrame, SegmentHeader, VERSION};
 use super::{
-    ActiveSegment, KEPT, Log, LogError, NEW, NEW_KEPT, NUMBER_BITS, Options, SharedLog, io_error,
-    name_of,
+    ActiveSegment, END_FILE, KEPT, Log, LogError, NEW, NEW_KEPT, NUMBER_BITS, Options, SharedLog,
+    io_error, io_error_of, name_of,
 };
 use crate::files::{File, Files};
 use crate::small::SortedMap;
@@ -55,7 +55,7 @@ impl<F: Files> Log<F> {
             kept_loads: 0,
             reuse: Reuse::new(),
         };
-        log.end = End::open(&log.files).map_err(io_error(0))?;
+        log.end = End::open(&log.files).map_err(io_error_of(END_FILE))?;
         let headers = log.find_segments()?;
         let mut last = None;
         for (at, &header) in headers.iter().enumerate() {
@@ -64,7 +64,7 @@ impl<F: Files> Log<F> {
         }
         log.check_end(last.as_ref())?;
         log.check_for_gaps()?;
-        log.find_reserve().map_err(io_error(0))?;
+        log.find_reserve().map_err(io_error_of("."))?;
         log.reserve();
         let extent = log.end.extent;
         let is_recorded = extent.is_some_and(|it| it.last_write == log.next_sequence - 1);
@@ -79,11 +79,11 @@ impl<F: Files> Log<F> {
 
     /// Opens all log files and reads their headers. Returns the headers in the order of the file numbers.
     fn find_segments(&mut self) -> Result<Vec<SegmentHeader>, LogError> {
-        let names = self.files.names().map_err(io_error(0))?;
+        let names = self.files.names().map_err(io_error_of("."))?;
         // The process may have stopped while it created a file.
         let is_leftover = |&name: &&String| name == NEW || name == NEW_KEPT || is_unused(name);
         for name in names.iter().filter(is_leftover) {
-            self.files.remove(name).map_err(io_error(0))?;
+            self.files.remove(name).map_err(io_error_of(name))?;
         }
         let numbers_of = |kind: u64| {
             let numbers = names.iter().filter_map(|name| {
@@ -98,7 +98,7 @@ impl<F: Files> Log<F> {
         self.check_numbers(&numbers)?;
         self.first_number = numbers.first().copied().unwrap_or(1);
         // The name of the last file may not be durable yet.
-        self.files.sync_names().map_err(io_error(0))?;
+        self.files.sync_names().map_err(io_error_of("."))?;
         for number in numbers_of(KEPT) {
             match number < self.first_number {
                 true => self.load_kept(number)?,
