@@ -190,6 +190,26 @@ fn no_modules_import_each_other_in_a_circle() {
     assert!(edges.is_empty(), "{edges:#?}");
 }
 
+#[test]
+fn different_types_have_different_names() {
+    let (sources, mut modules) = (sources(), BTreeMap::new());
+    for (module, text) in &sources {
+        for line in code(text).filter(|it| !it.starts_with(' ')) {
+            let mut words = line.split(|it: char| !it.is_alphanumeric());
+            let keyword = words.find(|it| ["struct", "enum", "trait", "type"].contains(it));
+            if let Some(name) = keyword.and(words.next()) {
+                let other = modules.insert(name, module);
+                // Both types with the name `Work` are released.
+                assert!(
+                    other.is_none() || name == "Work",
+                    "{module} defines another `{name}`"
+                );
+            }
+        }
+    }
+    assert!(modules.len() > 500, "the types are found");
+}
+
 /// The driver yields twice to serve its connections. Tokio does not promise that this is enough, and a further round would add latency.
 #[test]
 fn two_yields_serve_a_connection_with_data() {

@@ -527,7 +527,9 @@ impl RunningGroup {
     }
 
     fn refused_ticks(&self) -> u64 {
-        self.refusals.as_deref().map_or(0, |&(first, last)| last - first)
+        self.refusals
+            .as_deref()
+            .map_or(0, |&(first, last)| last - first)
     }
 
     /// Returns whether this replica stores and applies what its leader sends.
@@ -601,7 +603,10 @@ impl RunningGroup {
             problems.push(Problem::Log { error });
         }
         let is_long = |since: Tick| now - since > 2 * ELECTION_TICKS;
-        let slow = self.transfers.iter().filter(|(_, _, since)| is_long(*since));
+        let slow = self
+            .transfers
+            .iter()
+            .filter(|(_, _, since)| is_long(*since));
         for to in slow.map(|(name, ..)| name.clone()) {
             problems.push(Problem::LeadershipWaits {
                 group,

@@ -429,7 +429,12 @@ impl PlacedGroups for CatalogCopy {
         let Head {
             roster, profiles, ..
         } = &self.view.catalog.head;
-        let registered = || roster.names.iter().filter(|&(host, _)| profiles.contains_key(host));
+        let registered = || {
+            roster
+                .names
+                .iter()
+                .filter(|&(host, _)| profiles.contains_key(host))
+        };
         let is_known = |name| registered().any(|(_, known)| known == name);
         let is_drained = |name: &String| self.replicas_of(name, members) == 0;
         let is_ready = change.add.iter().all(is_known) && change.remove.iter().all(is_drained);

@@ -351,8 +351,6 @@ impl Reconciler {
         };
         let own = mark.replica;
         let wanted = record.filter(|it| it.is_adopting || it.replicas.contains(&own));
-        let recovered =
-            assigned.filter(|(new, it)| it.recovered_from == Some(own) && it.founders == [*new]);
         match (stage, wanted) {
             (
                 ReplicaStage::Marking
@@ -389,34 +387,47 @@ impl Reconciler {
                     self.open(id, record, local);
                 }
             }
-            // A recovery may choose this replica.
-            (ReplicaStage::Closed, None)
-                if record.is_some_and(|it| local.awaits_recovery(id, it)) => {}
-            // A host that was given up has returned. Its replica is the last copy if the recovered one gets lost too.
-            (ReplicaStage::Closed, None)
-                if assigned.is_none() && record.is_some_and(Record::is_short) =>
-            {
-                self.begin_setting_aside(id, local);
-            }
-            (ReplicaStage::Closed, None) => match recovered {
-                Some((new, record)) => {
-                    if !self.mark(id, new, record, local) {
-                        write_to_recover(&mut local.storage.batch, id, true);
-                    }
-                }
-                None => {
-                    self.failures.remove(&id);
-                    self.on_probation.remove(&id);
-                    self.enter(id, ReplicaStage::Condemning);
-                    local
-                        .catalog
-                        .store_acted(Written::Incarnation(id), local.storage);
-                }
-            },
+            (ReplicaStage::Closed, None) => self.dispose(id, own, record, local),
             (ReplicaStage::Condemned, _) if self.may_retry(id, now) => self.clear(id, local),
             (ReplicaStage::Condemned | ReplicaStage::SettingAside(..), _) => {}
         }
         true
+    }
+
+    /// Decides about the data of the closed replica `own`, which the catalog no longer lists. `record` is `None` for a deleted group.
+    fn dispose(
+        &mut self,
+        id: GroupId,
+        own: ReplicaId,
+        record: Option<&Record>,
+        local: &mut Local<'_>,
+    ) {
+        // A recovery may choose this replica.
+        if record.is_some_and(|it| local.awaits_recovery(id, it)) {
+            return;
+        }
+        match record.and_then(|it| Some((it.replica_on(local.storage.me())?, it))) {
+            // A host that was given up has returned. Its replica is the last copy if the recovered one gets lost too.
+            None if record.is_some_and(Record::is_short) => {
+                self.begin_setting_aside(id, local);
+            }
+            // A recovery continues with this data, under a new id.
+            Some((new, record))
+                if record.recovered_from == Some(own) && record.founders == [new] =>
+            {
+                if !self.mark(id, new, record, local) {
+                    write_to_recover(&mut local.storage.batch, id, true);
+                }
+            }
+            Some(_) | None => {
+                self.failures.remove(&id);
+                self.on_probation.remove(&id);
+                self.enter(id, ReplicaStage::Condemning);
+                local
+                    .catalog
+                    .store_acted(Written::Incarnation(id), local.storage);
+            }
+        }
     }
 
     /// Begins to remove the data of a replica. Only its kind knows the data of a state machine with its own disk, so the mark waits for it.

@@ -409,10 +409,11 @@ impl Guests {
                     | ReadRequest::Confirmed(it)
                     | ReadRequest::Watch(it, _) => waiting.kind.answer(&*replica, it),
                     &ReadRequest::Piece(copy, number) => {
-                        let piece = copies[&CopyId(copy)]
-                            .0
-                            .lock()
-                            .piece(|| replica.backup(), number, size);
+                        let piece =
+                            copies[&CopyId(copy)]
+                                .0
+                                .lock()
+                                .piece(|| replica.backup(), number, size);
                         Some(piece.map_err(|it| it.to_string()))
                     }
                     &ReadRequest::KeySpan(limits) => {

@@ -192,11 +192,14 @@ impl Surveys {
         others: KnownReplicas<'_>,
         outbox: &mut RelayOutbox,
     ) {
-        let leader = reconciler.running(id, groups).find(|(_, it)| it.is_leader());
+        let leader = reconciler
+            .running(id, groups)
+            .find(|(_, it)| it.is_leader());
         let sightings = leader.map(|(_, group)| sighting(group, others));
         let answer = SurveyAnswer(from, ticket, sightings.into_iter().collect());
         let working = leader.filter(|(_, it)| !it.is_machine_slow() && !it.is_machine_stuck());
-        let Some((kind, group)) = working.and_then(|(mark, group)| Some((reconciler.kind_of(mark)?, group)))
+        let Some((kind, group)) =
+            working.and_then(|(mark, group)| Some((reconciler.kind_of(mark)?, group)))
         else {
             return outbox.push_back(answer.with(&SortedMap::new()));
         };

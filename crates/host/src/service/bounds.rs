@@ -6,19 +6,19 @@
 //! A host need not have a replica, so it learns this clock only from refusals. It tries its last reading first. The clock runs no faster
 //! than real time, so any reading gives a bound, after subtracting the time between the first attempt and the arrival of that reading.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::envelope::{self, KeyTime};
-use crate::small::SortedMap;
 
 /// The number of groups whose readings a host keeps. A missing one costs a further write.
 const MAX_GROUPS: usize = 200_000;
 
 /// The last reading of each group, and the time of its arrival.
 #[derive(Debug, Default)]
-pub struct Bounds(SortedMap<u64, (KeyTime, Instant)>);
+pub struct Bounds(BTreeMap<u64, (KeyTime, Instant)>);
 
 /// Returns a time on the key clock of a group that is not later than `first`, the first attempt of a call. Subtracts the time between
 /// `first` and the arrival of the reading.

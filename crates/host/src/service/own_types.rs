@@ -92,12 +92,12 @@ impl<'a> Input<'a> {
 struct Decoder<'a, const NAMED: bool>(Input<'a>);
 
 /// The elements of a list or the pairs of a map that were not read yet.
-struct Parts<'d, 'a, const NAMED: bool> {
+struct Elements<'d, 'a, const NAMED: bool> {
     decoder: &'d mut Decoder<'a, NAMED>,
     left: u32,
 }
 
-impl<const NAMED: bool> Parts<'_, '_, NAMED> {
+impl<const NAMED: bool> Elements<'_, '_, NAMED> {
     fn end(self) -> Result<(), Error> {
         match self.left {
             0 => Ok(()),
@@ -163,12 +163,12 @@ impl<'a, const NAMED: bool> Deserializer<'a> for &mut Decoder<'a, NAMED> {
     }
 
     fn deserialize_seq<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        let mut parts = Parts {
+        let mut elements = Elements {
             left: self.0.list_len()?,
             decoder: self,
         };
-        let value = visitor.visit_seq(&mut parts)?;
-        parts.end()?;
+        let value = visitor.visit_seq(&mut elements)?;
+        elements.end()?;
         Ok(value)
     }
 
@@ -186,12 +186,12 @@ impl<'a, const NAMED: bool> Deserializer<'a> for &mut Decoder<'a, NAMED> {
     }
 
     fn deserialize_map<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
-        let mut parts = Parts {
+        let mut elements = Elements {
             left: self.0.map_len()?,
             decoder: self,
         };
-        let value = visitor.visit_map(&mut parts)?;
-        parts.end()?;
+        let value = visitor.visit_map(&mut elements)?;
+        elements.end()?;
         Ok(value)
     }
 
@@ -223,7 +223,7 @@ impl<'a, const NAMED: bool> Deserializer<'a> for &mut Decoder<'a, NAMED> {
     }
 }
 
-impl<'a, const NAMED: bool> SeqAccess<'a> for Parts<'_, 'a, NAMED> {
+impl<'a, const NAMED: bool> SeqAccess<'a> for Elements<'_, 'a, NAMED> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'a>>(
@@ -242,7 +242,7 @@ impl<'a, const NAMED: bool> SeqAccess<'a> for Parts<'_, 'a, NAMED> {
     }
 }
 
-impl<'a, const NAMED: bool> MapAccess<'a> for Parts<'_, 'a, NAMED> {
+impl<'a, const NAMED: bool> MapAccess<'a> for Elements<'_, 'a, NAMED> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'a>>(

@@ -28,7 +28,7 @@ pub(crate) struct SortedMap<K, V> {
 
 /// The position of a key. A missing key has that at which it would be inserted.
 #[derive(Clone, Copy)]
-struct Position {
+struct KeyPosition {
     chunk: usize,
     offset: usize,
     is_occupied: bool,
@@ -57,7 +57,7 @@ impl<K, V> SortedMap<K, V> {
         self.len = 0;
     }
 
-    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Position
+    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> KeyPosition
     where
         K: Borrow<Q>,
     {
@@ -66,7 +66,7 @@ impl<K, V> SortedMap<K, V> {
         let pairs = self.chunks.get(chunk).map_or(&[][..], Vec::as_slice);
         let found = pairs.binary_search_by(|(its, _)| its.borrow().cmp(key));
         let (Ok(offset) | Err(offset)) = found;
-        Position {
+        KeyPosition {
             chunk,
             offset,
             is_occupied: found.is_ok(),
@@ -127,7 +127,7 @@ impl<K, V> SortedMap<K, V> {
     }
 
     #[inline(never)]
-    fn insert_at(&mut self, mut at: Position, pair: (K, V)) -> &mut V {
+    fn insert_at(&mut self, mut at: KeyPosition, pair: (K, V)) -> &mut V {
         if self.chunks.is_empty() {
             self.chunks = vec![Vec::new()];
         } else if self.chunks[at.chunk].len() == CHUNK {
@@ -154,13 +154,14 @@ impl<K, V> SortedMap<K, V> {
 
     /// All callers of [`retain`](Self::retain) with these types share this code.
     fn retain_with(&mut self, keeps: &mut dyn FnMut(&K, &mut V) -> bool) {
-        let mut len = 0;
         self.chunks.retain_mut(|pairs| {
-            pairs.retain_mut(|(key, value)| keeps(key, value));
-            len += pairs.len();
+            pairs.retain_mut(|(key, value)| {
+                let is_kept = keeps(key, value);
+                self.len -= usize::from(!is_kept);
+                is_kept
+            });
             !pairs.is_empty()
         });
-        self.len = len;
     }
 
     pub(crate) fn first_key_value(&self) -> Option<(&K, &V)> {
@@ -231,20 +232,20 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
     }
 
-    pub(crate) fn entry(&mut self, key: K) -> Entry<'_, K, V> {
+    pub(crate) fn entry(&mut self, key: K) -> MapEntry<'_, K, V> {
         let at = self.find(&key);
-        Entry { map: self, at, key }
+        MapEntry { map: self, at, key }
     }
 }
 
 /// A key that can be missing in its map.
-pub(crate) struct Entry<'a, K, V> {
+pub(crate) struct MapEntry<'a, K, V> {
     map: &'a mut SortedMap<K, V>,
-    at: Position,
+    at: KeyPosition,
     key: K,
 }
 
-impl<'a, K, V> Entry<'a, K, V> {
+impl<'a, K, V> MapEntry<'a, K, V> {
     pub(crate) fn and_modify(self, change: impl FnOnce(&mut V)) -> Self {
         if self.at.is_occupied {
             change(&mut self.map.chunks[self.at.chunk][self.at.offset].1);

@@ -154,7 +154,9 @@ impl Formation {
         self.doubtful.remove(address);
         let all = greetings.iter();
         let same = all.filter(|(_, (other, _))| other.identity.replica == replica);
-        if earlier.is_none_or(|(old, _)| old.identity.replica != replica) && same.clone().count() > 1 {
+        if earlier.is_none_or(|(old, _)| old.identity.replica != replica)
+            && same.clone().count() > 1
+        {
             self.doubtful.extend(same.map(|it| it.0.clone()));
         }
     }

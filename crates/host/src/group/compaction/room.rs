@@ -49,7 +49,8 @@ impl RoomWaiters {
 
     /// Returns whether writes have been waiting for room for more than an election timeout.
     pub(super) fn is_lacking(&self, now: Tick) -> bool {
-        self.waits.is_some_and(|(first, _)| now - first > ELECTION_TICKS)
+        self.waits
+            .is_some_and(|(first, _)| now - first > ELECTION_TICKS)
     }
 
     /// Ends the period of shortage if no write has had to wait recently, and forgets the groups that no longer wait.

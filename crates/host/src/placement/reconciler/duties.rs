@@ -76,7 +76,10 @@ impl Reconciler {
             self.on_probation
                 .insert(id, (failure.since, now + STEADY_TICKS));
         }
-        let is_on_probation = self.on_probation.get(&id).is_some_and(|&(_, until)| now < until);
+        let is_on_probation = self
+            .on_probation
+            .get(&id)
+            .is_some_and(|&(_, until)| now < until);
         if !is_on_probation {
             self.on_probation.remove(&id);
         }

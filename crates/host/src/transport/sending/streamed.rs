@@ -19,7 +19,12 @@ const HANGS: &str = "the reader of the state machine stands still";
 impl Sending {
     /// Begins a transfer whose receiver has accepted the link. Fails it if the receiver does not support streams (`is_known`), or if the
     /// reader hangs.
-    pub(super) fn begin_stream(&mut self, id: StreamId, is_known: bool, connections: &mut Connections) {
+    pub(super) fn begin_stream(
+        &mut self,
+        id: StreamId,
+        is_known: bool,
+        connections: &mut Connections,
+    ) {
         match is_known {
             false => self.fail_stream(
                 id,
@@ -33,7 +38,12 @@ impl Sending {
     }
 
     /// Closes a stream, and ends its transfer. The next attempt begins at the first byte.
-    pub(super) fn fail_stream(&mut self, id: StreamId, error: SendError, connections: &mut Connections) {
+    pub(super) fn fail_stream(
+        &mut self,
+        id: StreamId,
+        error: SendError,
+        connections: &mut Connections,
+    ) {
         let offer = self.offers().find(|it| it.stream == Some(id));
         let outcome = offer.map(|it| Transferred {
             key: it.key,
