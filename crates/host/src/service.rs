@@ -179,11 +179,13 @@ impl Context {
     }
 }
 
-/// Returns a hash of an encoded value. It is the same in all releases, and does not depend on the order of maps.
+/// Returns a hash of an encoded value. It is the same in all releases, and does not depend on the order of maps. Returns 0 if the bytes
+/// are incomplete or nested too deeply.
 pub(crate) fn digest_of(encoded: &[u8]) -> u64 {
     value::Value::split(encoded).map_or(0, |it| it.0.digest())
 }
 
+/// Converts milliseconds since 1970 to a time.
 fn time_of(milliseconds: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(milliseconds)
 }

@@ -155,7 +155,8 @@ pub struct Settings {
     pub seed: u64,
 }
 
-/// Returns the letters by which zones are compared. Otherwise a slip in one setting would put a majority into one real zone.
+/// Returns the name of a zone in lower case and without outer spaces, for comparisons. Otherwise two spellings would count as two zones,
+/// and a majority could end up in one real zone.
 pub(crate) fn zone_key(zone: &str) -> impl Iterator<Item = char> {
     zone.trim().chars().flat_map(char::to_lowercase)
 }
@@ -200,7 +201,8 @@ impl Settings {
         }
     }
 
-    /// Returns the stored formats that this host lets its cluster begin.
+    /// Returns the newer stored formats that this host lets its cluster start to write. These are the ones that the release in
+    /// `compatible_with` reads, or all without this setting, as far as this host supports them.
     pub(crate) fn allowed_formats(&self) -> Features {
         let release = self
             .compatible_with
@@ -211,12 +213,14 @@ impl Settings {
             .shared_with(self.features)
     }
 
-    /// Returns for how long this host votes for no other one after it has heard a leader, if it promises this.
+    /// Returns for how many milliseconds this host votes for no other one after it has heard a leader. Returns `None` if leases are
+    /// disabled.
     pub(crate) fn lease_millis(&self) -> Option<u64> {
         self.has_leases
             .then_some(self.election_timeout.as_millis() as u64)
     }
 
+    /// Returns the duration of one tick.
     pub(crate) fn tick(&self) -> Duration {
         self.election_timeout / ELECTION_TICKS as u32
     }
@@ -275,6 +279,7 @@ impl Settings {
     }
 
     /// Returns the options of the WAL. A file has at most a quarter of the size limit, because space is freed by removing whole files.
+    /// `salt` is the random number by which the log tells its own frames from the data of entries.
     pub(crate) fn log_options(&self, salt: u64) -> Options {
         let default = Options::default();
         let segment_bytes = default.segment_bytes.min(self.max_log_bytes / 4);
@@ -292,8 +297,8 @@ impl Settings {
         (self.max_log_bytes / 8).min(1 << 20)
     }
 
-    /// Returns the size of the entries by which a paced replica gains on its leader in a tick. A byte of an entry costs several times as
-    /// much as one of a snapshot.
+    /// Returns how many bytes of entries a replica whose catch-up is rate-limited gains on its leader in a tick. This is a quarter of the
+    /// rate of snapshots, because a byte of an entry costs several times as much. `limits.gain_bytes` is the minimum.
     pub(crate) fn gain_bytes(&self) -> u64 {
         let of_snapshots = self.snapshot_bytes_per_second as f64 * self.tick().as_secs_f64();
         (of_snapshots as u64 / 4).max(self.limits.gain_bytes)

@@ -23,7 +23,7 @@ const FEW: usize = 4;
 /// The allocator of glibc is fastest up to this size, above all when many groups have fragmented the memory.
 pub(crate) const SMALL_BYTES: usize = 120;
 
-/// Makes room for one more element.
+/// Returns the queue, with room for exactly one more element while it has fewer than `FEW`. A longer queue grows as usual.
 pub(crate) fn grow_queue<T>(queue: &mut VecDeque<T>) -> &mut VecDeque<T> {
     if queue.len() < FEW {
         queue.reserve_exact(1);
@@ -31,7 +31,8 @@ pub(crate) fn grow_queue<T>(queue: &mut VecDeque<T>) -> &mut VecDeque<T> {
     queue
 }
 
-/// Moves all elements. A single one usually stays within [`SMALL_BYTES`].
+/// Moves all elements to the end of `to`. An empty `to` gets only the room that it needs, so a single element usually stays within
+/// `SMALL_BYTES`.
 pub(crate) fn append<T>(to: &mut Vec<T>, from: &mut Vec<T>) {
     if to.is_empty() {
         to.reserve_exact(from.len());
@@ -39,9 +40,10 @@ pub(crate) fn append<T>(to: &mut Vec<T>, from: &mut Vec<T>) {
     to.append(from);
 }
 
-/// Makes room for an element with this key.
+/// Returns the map, with room for exactly one more element if `key` is new and the map has fewer than `FEW`. The caller inserts the key.
 pub(crate) fn grow_map<K: Ord + Copy, V>(map: &mut LiteMap<K, V>, key: K) -> &mut LiteMap<K, V> {
     if map.len() < FEW && !map.contains_key(&key) {
+        // The map is taken apart to reserve exactly one element in its vector. The order stays the same.
         let mut pairs = std::mem::take(map).into_tuple_vec();
         pairs.reserve_exact(1);
         *map = LiteMap::from_sorted_store_unchecked(pairs);

@@ -5,6 +5,9 @@
 //!
 //! A file contains the snapshot, and after it the CRC-32 of the snapshot in little-endian byte order. The file gets its final
 //! name only when it is complete and durable.
+//!
+//! A *provisional* snapshot only shortens the next start of a service that must keep its log during an upgrade. It replaces no entries.
+//! `traffic.watch` wraps a reader, so that each read counts as progress of its group during a long opening or restore.
 
 mod aside;
 mod reserve;
@@ -76,7 +79,8 @@ impl<F: Files> Snapshots<F> {
         Self::open_with(files, random, SYNC_BYTES)
     }
 
-    /// Like [`open`](Self::open). `random` becomes a part of the names of incomplete files.
+    /// Like [`open`](Self::open). `random` becomes a part of the names of incomplete files. A growing file is synced after each
+    /// `sync_bytes`.
     pub(crate) fn open_with(files: F, random: u64, sync_bytes: u64) -> io::Result<Self> {
         let mut complete = BTreeSet::new();
         for name in files.names()? {
@@ -129,6 +133,7 @@ impl<F: Files> Snapshots<F> {
         &self.files
     }
 
+    /// Returns the free space and the size of the disk, or `None` if they are unknown.
     pub(crate) fn space(&self) -> Option<DiskSpace> {
         let (free_bytes, size_bytes) = self.files.space_bytes()?;
         Some(DiskSpace {
@@ -163,13 +168,14 @@ impl<F: Files> Snapshots<F> {
         })
     }
 
-    /// Like [`read`](Self::read). Returns `None` for a small snapshot, and after an error.
+    /// Like `read`, but returns `None` after an error, and for a snapshot of at most `large_bytes`.
     pub(crate) fn read_if_large(&self, group: GroupId, id: LogId) -> Option<impl Read + use<F>> {
         let is_large = |it: &Checked<_>| it.rest > Some(self.large_bytes);
         self.read(group, id).ok().filter(is_large)
     }
 
-    /// Reads a whole snapshot. Returns its size, or the inner error if it is missing or damaged.
+    /// Reads a whole snapshot. Returns its size, or the inner error if it is missing or damaged. The outer error is any other failure,
+    /// which another attempt may not have.
     pub(crate) fn check(&self, group: GroupId, id: LogId) -> io::Result<io::Result<u64>> {
         let content = self.read(group, id);
         match content.and_then(|mut it| io::copy(&mut it, &mut io::sink())) {
@@ -340,6 +346,7 @@ impl<F: Files> Partial<F> {
         self.size_bytes
     }
 
+    /// Returns the number of further bytes after which `append` syncs the file.
     pub(crate) const fn bytes_until_sync(&self) -> u64 {
         self.snapshots.sync_bytes - self.size_bytes % self.snapshots.sync_bytes
     }
@@ -348,9 +355,11 @@ impl<F: Files> Partial<F> {
         self.file.read_at(buffer, offset)
     }
 
-    /// Appends bytes to the file. If the disk is full, uses the space that is kept for it. After an error, drop the file.
+    /// Appends bytes to the file. If the disk is full, uses the space that is kept for it. After an error, drop the file. Syncs the file
+    /// each time its size reaches another multiple of `sync_bytes`.
     pub(crate) fn append(&mut self, piece: &[u8]) -> io::Result<()> {
         while let Err(error) = self.file.write_at(piece, self.size_bytes) {
+            // `make_room` removes the spare file, or else the reserve file if this snapshot may use it.
             if !is_disk_full(&error) || !self.make_room() {
                 return Err(error);
             }
@@ -365,6 +374,7 @@ impl<F: Files> Partial<F> {
 
     /// Makes the file durable under its final name. It must contain the snapshot and its checksum.
     pub(crate) fn finish(mut self, group: GroupId, id: LogId) -> io::Result<()> {
+        // `planted!` is false except in fault-injection builds.
         if !planted!(SnapshotUnsynced) {
             self.file.sync()?;
         }
@@ -410,6 +420,7 @@ impl<R> WithChecksum<R> {
         &mut self.hasher
     }
 
+    /// Returns whether the content and the whole checksum were read.
     pub(crate) fn is_finished(&self) -> bool {
         self.end == Some(CHECKSUM_BYTES)
     }

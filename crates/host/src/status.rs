@@ -138,6 +138,7 @@ impl fmt::Display for Verification {
 }
 
 impl Verification {
+    /// Creates a result for the comparison at this log index, without any members yet.
     pub(crate) const fn at(index: u64) -> Self {
         Self {
             index,

@@ -60,7 +60,8 @@ impl<T> Standby<T> {
         self.state.lock().aside.take()
     }
 
-    /// Waits until a job takes too long, and returns the value. Returns `None` after [`end`](Self::end).
+    /// Waits until a job takes too long, and returns the value. Returns `None` after [`end`](Self::end). A job takes too long if no
+    /// further one has begun for half of `Job::MAX_DELAY`, and the value still lies aside.
     pub(super) fn wait(&self) -> Option<T> {
         let (mut state, mut seen) = (self.state.lock(), None);
         while state.other != Other::Ends {
@@ -78,6 +79,7 @@ impl<T> Standby<T> {
         None
     }
 
+    /// Makes `wait` return `None`, so that the waiting thread ends.
     pub(super) fn end(&self) {
         self.state.lock().other = Other::Ends;
         self.is_changed.notify_one();

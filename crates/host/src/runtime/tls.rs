@@ -67,6 +67,7 @@ struct Loaded {
 }
 
 impl TlsFiles {
+    /// Returns the contents of the CA file, the certificate and the key, in this order.
     fn read(&self) -> Result<[Vec<u8>; 3], TlsError> {
         Ok([
             pem::read(&self.authority)?,
@@ -77,6 +78,8 @@ impl TlsFiles {
 }
 
 impl Loaded {
+    /// Parses the `content` of the files, and builds both sides of mutual TLS. `files` only provides the paths for errors. Does not check
+    /// whether the own certificate is valid: `verify` does that.
     fn new(
         files: &TlsFiles,
         content: [Vec<u8>; 3],
@@ -147,6 +150,7 @@ impl Loaded {
         })
     }
 
+    /// Returns an error if a host with the same CA would refuse the own certificate at the time `now`.
     fn verify(&self, now: UnixTime) -> Result<(), rustls::Error> {
         self.own.verify(&self.names, now)
     }
@@ -167,7 +171,8 @@ impl Tls {
         Ok(Self { files, current })
     }
 
-    /// Reads the files again, and checks the certificate. Returns what an operator has to correct.
+    /// Reads the files again, and checks the certificate. Returns what an operator has to correct. Also sets the metric for the expiry of
+    /// the certificate in use, even if the new files are unusable.
     pub(super) fn check(&self) -> Result<(), String> {
         let now = UnixTime::now();
         let unusable = |error| format!("the new TLS files cannot be used: {error}");
@@ -210,6 +215,7 @@ impl Tls {
     pub(super) async fn connect(&self, address: &str, stream: TcpStream) -> io::Result<PeerStream> {
         let name = server_name(address)?;
         let connector = self.current.lock().connector.clone();
+        // `Quiet` keeps a write to a closed connection from raising `SIGPIPE`.
         Ok(Box::new(connector.connect(name, Quiet(stream)).await?))
     }
 
@@ -229,6 +235,7 @@ fn error_in(path: &Path, error: impl ToString) -> TlsError {
     TlsError::new(path, error.to_string())
 }
 
+/// Returns the DNS name or the IP address in `host:port`, for which a certificate has to be valid.
 fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');

@@ -37,6 +37,7 @@ impl Bounds {
     /// Adds a bound to a call that was first made at the time `first`.
     #[must_use]
     pub fn add_to(&self, call: &[u8], group: u64, first: Instant) -> Bytes {
+        // Without a reading, the bound is 0. A group that has dropped keys then refuses the call, and so supplies a reading.
         let bound = self.0.get(&group).map(|&it| bound(it, first));
         envelope::with_bound(bound.unwrap_or_default(), call)
     }
@@ -49,6 +50,7 @@ impl Bounds {
         group: u64,
         [first, now]: [Instant; 2],
     ) -> bool {
+        // `horizon` is the lowest bound that the group accepts.
         let Some((reading, horizon)) = envelope::decode_forgotten(result) else {
             return false;
         };

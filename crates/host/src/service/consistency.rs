@@ -8,6 +8,10 @@
 //! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees. `settling` is a
 //!   shorter way for equal results.
 //! * `checksums` takes the place of the states if a state machine chooses the data to compare.
+//!
+//! A *service* is a typed state machine, and its *program* is the user's code on one host, which has a version. An *item* is the result
+//! of a command, or a state, at a log index. Arrays of two elements have one for each of the `KINDS`. A *second hash* complements the
+//! CRC-32 of an item, and earlier releases do not send it. A *placed* group is a shard, with replicas on only some hosts.
 
 mod checksums;
 mod clocks;
@@ -67,7 +71,7 @@ enum Note {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct DigestReport {
-    /// The number of the start of the replica.
+    /// A counter that rises each time the replica is started or opened again.
     start: u32,
     /// The milliseconds since 1970.
     clock: u64,
@@ -94,13 +98,16 @@ impl DigestReport {
 struct Supplement {
     /// The highest version to which the group may rise.
     allows: u32,
-    /// See [`Lacks`](crate::machine::Lacks).
+    /// Whether the state of the sender lacks fields that another version has written, and that the group may still need.
     is_incomplete: bool,
+    /// The version of the last program that has dropped unknown fields from the state of the sender, or 0.
     dropped_by: u32,
 }
 
-/// Returns the supplement and the second hashes that follow a note.
+/// Returns the supplement and the second hashes that follow a note. Either one is empty if the sender has omitted it, or if it cannot be
+/// decoded.
 fn after_note(note: &[u8]) -> (Option<Supplement>, Vec<u64>) {
+    // `Value::split` returns the first MessagePack value and the remaining bytes. The first call skips the note itself.
     let Some((more, seconds)) = Value::split(note).and_then(|it| Value::split(it.1)) else {
         return (None, Vec::new());
     };
@@ -214,7 +221,7 @@ pub(crate) struct Condition {
     pub(crate) is_verifying: bool,
     /// False for the first group, whose reports spread the clocks right after a start, and beside hosts of earlier releases.
     pub(crate) may_be_quiet: bool,
-    /// See [`LeaderProgress::has_read`].
+    /// Whether the program has applied all entries that the replica had when it was opened.
     pub(crate) has_read: bool,
 }
 
@@ -273,7 +280,8 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// Returns `None` if the replicas of this group have nothing to tell each other.
+    /// Returns `None` if the replicas of this group have nothing to tell each other. `start` distinguishes this run of the replica from
+    /// earlier ones. `rules` is `None` unless the state machine is a service. The comparison begins after the index `applied`.
     pub(crate) fn new(
         (me, start): (NodeId, u32),
         rules: Option<Rules>,
@@ -317,18 +325,21 @@ impl Checks {
         self.rules.as_ref().is_some_and(|it| (it.has_key)(command))
     }
 
+    /// Returns the record of the fields that this program has ignored or dropped in the data of other versions. Only a service has one.
     pub(crate) fn losses(&self) -> Option<&Losses> {
         Some(&self.rules.as_ref()?.losses)
     }
 
-    /// Returns whether neither this replica nor one that it has heard lacks values.
+    /// Returns whether neither this replica nor a peer with a recent report lacks fields of another version that the group may still
+    /// need.
     pub(crate) fn are_complete(&self, tick: Tick) -> bool {
         let mut peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
         peers.all(|it| !it.is_incomplete)
             && self.losses().is_none_or(|it| !it.lacks().is_incomplete())
     }
 
-    /// Returns the data about upgrades that follows each report of a service, or `None` for another state machine.
+    /// Returns the data about upgrades that follows each report of a service, or `None` for another state machine. It contains the
+    /// highest version that this replica allows, and which losses of fields its state has had.
     fn supplement(&self, own: Condition) -> Option<Supplement> {
         let lacks = self.losses().filter(|_| self.knows_versions())?.lacks();
         Some(Supplement {
@@ -338,7 +349,7 @@ impl Checks {
         })
     }
 
-    /// Asserts that this replica offers only what it has.
+    /// Asserts that the kept items of each stream lie within the range of indexes that it offers.
     pub(crate) fn check_invariants(&self) {
         self.streams.iter().for_each(ItemStream::check_invariants);
     }
@@ -380,6 +391,7 @@ impl Checks {
             Some(items) => stream.extend(items, last, tick),
             None => stream.skip(last),
         }
+        // A busy leader can have asked this replica to delay its next digest. That pause ends if the results need too much memory.
         self.limit_pause(tick);
     }
 
@@ -393,12 +405,14 @@ impl Checks {
     pub(crate) const fn ask_once(&mut self, is_checking: bool) -> bool {
         let asks = !is_checking || self.unanswered == MAX_UNANSWERED;
         if asks {
+            // The report is sent without a backoff, but the backoff applies again right after it.
             self.unanswered = 1;
         }
         asks
     }
 
-    /// Returns whether this replica needs the reports of all others again and again.
+    /// Returns whether this replica needs the reports of all others again and again. This is so during `verify`. A service also needs
+    /// them if it may not be quiet, lacks the clocks for a timestamp, or follows an upgrade.
     fn asks_all(&self, own: Condition) -> bool {
         own.is_verifying
             || self.is_service()
@@ -415,8 +429,9 @@ impl Checks {
         self.is_done() && !self.peers.values().any(|it| it.asks)
     }
 
-    /// Sends the reports that are due. Returns false if there is nothing to do before the next item, note or call of `verify`,
-    /// or before a lost host comes back.
+    /// Sends the reports that are due. Returns false if there is nothing to do before the next item, note or call of `verify`, or before
+    /// a lost host comes back. `clock` is the wall clock in milliseconds since 1970. `is_lost` returns whether the host of a replica is
+    /// absent.
     pub(crate) fn tick(
         &mut self,
         members: &Membership,
@@ -424,10 +439,13 @@ impl Checks {
         own: Condition,
         is_lost: &dyn Fn(NodeId) -> bool,
     ) -> bool {
+        // A waiting `verify` does not wait for the checksums of absent hosts.
         self.note_lost(members, is_lost);
+        // An inquiry asks each peer for a new report, to learn the version of its program. The value is its first tick.
         let (asks_all, inquiry) = (self.asks_all(own), self.running_inquiry(tick));
         self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(tick));
         if asks_all || inquiry.is_some() {
+            // Neither the backoff nor the short comparison of `settling` may delay these reports.
             (self.unanswered, self.settling.until) = (0, Tick::START);
         } else if self.is_calm() {
             return false;
@@ -450,6 +468,7 @@ impl Checks {
         others.retain(|&id| id != self.me);
         self.peers
             .retain(|id, it| others.contains(id) || tick - it.tick <= FRESH_REPORT_TICKS);
+        // Compares the waiting digests, and then drops the items that are too old or that no peer needs.
         others.iter().for_each(|&id| self.advance(id, tick));
         self.streams
             .iter_mut()
@@ -463,6 +482,7 @@ impl Checks {
         let own_id = own.is_placed.then_some(&self.me);
         let verdicts: LiteMap<_, _> = others.iter().chain(own_id).map(verdicts).collect();
         if self.is_service() {
+            // Records whether a peer may run a newer program. A long time without one means that its upgrade was rolled back.
             self.watch_programs(&others, tick);
         }
         let (mut has_asked, more) = (asks_all || inquiry.is_some(), self.supplement(own));
@@ -495,7 +515,7 @@ impl Checks {
         self.streams.iter().any(|it| it.is_open(with))
     }
 
-    /// Returns the tick of the next reports.
+    /// Returns the tick of the next reports. The short comparison of `settling` can postpone them.
     fn due(&self) -> Tick {
         let due = self.sent.map_or(Tick::START, |it| it + self.period);
         due.max(self.settling.until)
@@ -511,6 +531,7 @@ impl Checks {
         if self.is_done() {
             self.peers = LiteMap::new();
             self.streams.iter_mut().for_each(ItemStream::forget_all);
+            // An inquiry about the programs of the peers relies on the reports that were just dropped.
             self.end_inquiry();
         }
     }
@@ -542,11 +563,14 @@ impl Checks {
             Note::Report(report) => {
                 note_clock(report.clock);
                 let is_foreign = report.mistakes(from) || report.mistakes(self.me);
+                // `situation` returns its condition, and records the case for tests. `planted!` is false except in fault-injection
+                // builds.
                 if situation("a standing concerns another replica", is_foreign)
                     && !planted!(ServiceOtherReplica)
                 {
                     return None;
                 }
+                // The peer has begun regular reports, so this replica stops waiting for the short comparison.
                 self.settling.until = Tick::START;
                 let is_new = self.start_of(from) != Some(report.start);
 
@@ -653,6 +677,8 @@ impl Checks {
         let Some(own) = self.losses().map(Losses::lacks) else {
             return Some(span);
         };
+        // `dropped_by` is the version of the last program that has dropped unknown fields from a state, or 0. `dropped_by_snapshot` is
+        // that value after the next own snapshot. `needs_copy` means that this program has lost fields.
         let has_same_version = peer.version == self.version();
         let drops_alike = peer.dropped_by == own.dropped_by_snapshot();
         // The peer can lack values that its current program knows, or that a corrected one with the same version keeps.
@@ -664,7 +690,8 @@ impl Checks {
         (is_complete && is_comparable && peer.verdicts[kind].differs.is_some()).then_some(span)
     }
 
-    /// Returns where this replica differs from a majority of the voters, if these agree with each other.
+    /// Returns where this replica differs from a majority of the voters, if these agree with each other. With `needs_same_version`, only
+    /// peers that run the same program as this replica count.
     pub(crate) fn diverged(&self, members: &Membership, needs_same_version: bool) -> Option<Span> {
         let peers = self.peers.iter();
         let mut cases = peers.flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
@@ -681,7 +708,8 @@ impl Checks {
         })
     }
 
-    /// Returns whether a replica is silent, or will not reach an index.
+    /// Returns whether `verify` should stop waiting for a peer. Either the peer has paused before `index`, or it has sent no report
+    /// although this replica has asked for `FRESH_REPORT_TICKS`.
     fn is_away(&self, id: NodeId, index: u64, tick: Tick) -> bool {
         let is_overdue = |since: Tick| tick - since > FRESH_REPORT_TICKS;
         match self.fresh(id, tick) {
@@ -693,6 +721,7 @@ impl Checks {
 
     /// Returns how the state of a replica compares at an index. `None` while the comparison continues.
     pub(crate) fn likeness(&self, id: NodeId, index: u64, tick: Tick) -> Option<Likeness> {
+        // A state machine that chooses its data to verify is compared by checksums, and not through the stream of states.
         if let Some(own) = self.checksum(self.me, index) {
             return self.likeness_to(own, id, index, tick);
         }

@@ -1,5 +1,7 @@
 //! A serializer without output. It refuses values that the real one would encode wrongly, or with a stack overflow. It also sees what
 //! the encoding does not show.
+//!
+//! Each visited value is counted in a `StepCounter`, by which another thread tells a slow encoding from one that hangs.
 
 use std::any::type_name;
 use std::cell::RefCell;
@@ -63,6 +65,7 @@ pub(super) fn shape(value: &impl Serialize, steps: &StepCounter) -> ShapeNotes {
     shape.into_inner()
 }
 
+/// The serializer: the current depth, the progress counter, and the notes if they are collected.
 #[derive(Clone, Copy)]
 struct Level<'a>(
     usize,
@@ -170,6 +173,7 @@ impl Serializer for Level<'_> {
         Ok(false)
     }
 
+    /// Refuses a content that is encoded like `None`, because it would be decoded as `None`.
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> IsNil {
         match self.enter(value)? {
             true => Err(ShapeError::Ambiguous),
@@ -177,10 +181,12 @@ impl Serializer for Level<'_> {
         }
     }
 
+    /// A newtype is encoded as its content, so it looks like `None` if the content does.
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: StaticName, value: &T) -> IsNil {
         self.enter(value)
     }
 
+    /// The encoding contains the name of the variant, so it never looks like `None`.
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
         _: StaticName,

@@ -98,6 +98,7 @@ impl EffectId {
         time_of(self.time)
     }
 
+    /// Parses the 56 hexadecimal digits that `Display` writes.
     fn parse(text: &str) -> Option<Self> {
         (text.len() == 56 && text.bytes().all(|it| it.is_ascii_hexdigit())).then_some(())?;
         let field = |range| u64::from_str_radix(&text[range], 16).ok();

@@ -4,6 +4,8 @@
 //! each). A call with a key continues with the two limits of the keys (8 bytes each), the size of the key (4 bytes), and the key.
 //! A result begins with its kind (1 byte). A reply that has changed in its encoding is followed by the reason and by [`CHANGED`], which
 //! earlier releases ignore.
+//!
+//! A *key* is an idempotency key. A *stamp* is the time and the version of the group, which the leader attaches to a log entry.
 
 use std::cell::Cell;
 
@@ -105,6 +107,8 @@ impl KeyTime {
     }
 }
 
+/// Prefixes an encoded call with a time that is not later than its first attempt. The replicas refuse an unknown key if they have dropped
+/// a key that was added since then.
 pub(super) fn with_bound(bound: KeyTime, call: &[u8]) -> Bytes {
     bound.between(BOUNDED, call)
 }
@@ -202,10 +206,12 @@ pub fn encode_call<S: Service>(
     })
 }
 
+/// Returns whether an encoded command has an idempotency key. Only such calls get a bound.
 pub(super) fn has_key(command: &[u8]) -> bool {
     matches!(command.first(), Some(&(KEYED_CALL | STRICT_CALL | BOUNDED)))
 }
 
+/// Encodes the command of a timer, in an allocation of its own.
 pub(super) fn encode_timer<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
     // A distant timer would keep its whole block.
     seal::<S>(TIMER, command, |_| ()).map(|it| Bytes::copy_from_slice(&it))
@@ -245,7 +251,8 @@ struct Encoder {
 }
 
 impl Encoder {
-    /// Removes and returns the encoded bytes.
+    /// Removes and returns the encoded bytes. Up to an eighth of `block_bytes`, they are copied into the shared block. Larger ones keep
+    /// their buffer.
     fn take(&mut self, block_bytes: usize) -> Bytes {
         let length = self.encoded.len();
         if length > block_bytes / 8 {
@@ -259,7 +266,8 @@ impl Encoder {
         self.block.split().freeze()
     }
 
-    /// Marks the encoded reply if the caller would get another one. A reply that cannot be decoded needs no mark.
+    /// Marks the encoded reply if the caller would get another one. A reply that cannot be decoded needs no mark. The mark is the reason,
+    /// followed by `CHANGED`. A reply that only differs from itself, as with a NaN, gets none.
     fn check_reply<R: Serialize + DeserializeOwned + PartialEq>(&mut self, reply: &R) {
         let (bytes, steps) = (&self.encoded[1..], StepCounter::default());
         let has_changed = format::decode::<R>(bytes).is_ok_and(|it| it != *reply);
@@ -292,6 +300,7 @@ impl Encoder {
     }
 }
 
+/// Encodes a reply as the result of a command, with the reusable encoder of this thread.
 pub(super) fn encode_reply<R: Serialize + DeserializeOwned + PartialEq>(reply: &R) -> Bytes {
     let mut encoder = REPLIES.try_with(Cell::take).unwrap_or_default();
     let bytes = encoder.encode_reply(reply);
@@ -336,6 +345,7 @@ pub fn decode_reply<S: Service>(mut result: &[u8]) -> Result<S::Reply, CallError
     }
     match *result {
         _ if result == OTHER_COMMAND => Err(CallError::OtherCommand),
+        // `reading::reply` ignores unknown fields, but refuses a changed number and a field that may have been renamed.
         [REPLY, ref reply @ ..] => mark_of(reply).map_or_else(|| reading::reply(reply), Err).map_err(CallError::Reply),
         [REFUSED, a, b, c, d] => Err(CallError::NeedsVersion(u32::from_le_bytes([a, b, c, d]))),
         [BAD_REPLY, ref reason @ ..] => Err(CallError::Reply(String::from_utf8_lossy(reason).into_owned())),

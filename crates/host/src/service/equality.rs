@@ -2,6 +2,9 @@
 //!
 //! Sets and vectors have the same encoding, so only `PartialEq` can decide. What would mislead it is first removed from the bytes: each
 //! NaN, and the fields that only one of the programs has.
+//!
+//! A `DecodedValue` has a value and its *differences*: what changes when this program decodes the bytes and encodes them again. A field
+//! is *gained* if only the second encoding has it, and *lost* if only the first one has it.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -34,7 +37,8 @@ fn are_equal_without<T: DeserializeOwned + PartialEq>(
     Some(own? == other?)
 }
 
-/// Returns whether the encoded value of another host equals that of this one, or `None` if they cannot be compared.
+/// Returns whether the encoded value of another host equals that of this one, or `None` if they cannot be compared. `is_other_version` is
+/// true if the other host runs another version of the program.
 pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     own: &[u8],
     other: &[u8],
@@ -46,12 +50,14 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     if mine.value == theirs.value {
         return Some(true);
     }
+    // A difference is foreign if only the bytes of the other host show it, so its program encodes the type in another way.
     let is_foreign = |it: &&Difference| {
         mine.differences
             .iter()
             .all(|own| (own.change, &own.field) != (it.change, &it.field))
     };
     let foreign = Vec::from_iter(theirs.differences.iter().filter(is_foreign));
+    // The other program has not written these fields, so they are left out of the comparison.
     let gained = foreign
         .iter()
         .filter(|it| it.change == DifferenceKind::Gained);
@@ -70,6 +76,7 @@ pub(super) fn is_same<T: Serialize + DeserializeOwned + PartialEq>(
     };
     // The other program may not know a field that this one leaves out.
     hidden.extend(&skipped);
+    // The values certainly differ only if the programs differ in nothing but their fields, and the skipped fields do not explain it.
     let is_known = |it: &&Difference| {
         matches!(
             it.change,

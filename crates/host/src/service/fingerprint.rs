@@ -30,9 +30,11 @@ struct Container {
 }
 
 impl Fingerprint {
-    /// Takes the complete values and headers at the beginning of `bytes`, and returns their size.
+    /// Hashes the complete simple values and headers at the beginning of `bytes`, and returns their size. The header of a list or a map
+    /// with elements opens a container.
     fn take(&mut self, bytes: &[u8]) -> usize {
         let mut rest = bytes;
+        // `head` returns the sizes of a MessagePack header and of its data, and in `parts` the number of values inside.
         while let Some(head) = head(rest) {
             let Some((own, next)) = rest.split_at_checked(head.header + head.data) else {
                 break;
@@ -63,6 +65,7 @@ impl Fingerprint {
     fn add(&mut self, mut hash: u64) {
         while let Some(container) = self.open.last_mut() {
             container.missing -= 1;
+            // A key waits for its value, so that both are hashed as a pair. The sum makes the order of the elements irrelevant.
             match container.is_map && container.missing % 2 == 1 {
                 true => container.key = mix(hash),
                 false => container.sum = container.sum.wrapping_add(mix(container.key ^ hash)),

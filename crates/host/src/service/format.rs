@@ -1,4 +1,7 @@
 //! The encoding of commands, replies and states: MessagePack with the names of fields and variants.
+//!
+//! `depth::check` refuses a value that is nested too deeply, or has an option that would be decoded as `None`. Parameters named `steps`
+//! count the progress, by which another thread tells a slow encoding from one that hangs.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
@@ -31,7 +34,8 @@ pub(super) fn encode_within(
     limited.0.1.map_or(Ok(false), |_| written.map(|()| true))
 }
 
-/// Writes a value whose shape was checked. Returns the fingerprint of its bytes.
+/// Writes a value whose shape was checked. Returns the fingerprint of its bytes. A fingerprint is a hash that does not depend on the
+/// order of lists and maps.
 pub(super) fn stream(
     value: &impl Serialize,
     out: &mut dyn Write,
@@ -56,6 +60,7 @@ pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
     let value = T::deserialize(&mut deserializer).ok()?;
     // The checksum of a file is at its end.
     io::copy(&mut from, &mut io::sink()).ok()?;
+    // Encodes the value again, and compares the fingerprint with that of the bytes that were read.
     (stream(&value, &mut io::sink(), steps).ok()? == from.get_ref().1).then_some(value)
 }
 
@@ -78,6 +83,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     T::deserialize(&mut deserializer).map_err(|error| error.to_string().chars().take(200).collect())
 }
 
+/// A writer that counts each write as a step of progress. It does not pass on `flush`.
 struct Counted<'a, W>(W, &'a StepCounter);
 
 impl<W: Write> Write for Counted<'_, W> {
@@ -123,7 +129,8 @@ impl Write for Expected<'_> {
     }
 }
 
-/// Decodes a value, and returns how it differs from `bytes`.
+/// Decodes a value, and returns how it differs from `bytes`. For this, it encodes the value again. The usual case of identical bytes
+/// needs no second buffer.
 pub(super) fn decode_and_compare<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     steps: &StepCounter,

@@ -2,6 +2,8 @@
 //!
 //! All replicas must keep the same keys. But the size of a reply can differ between versions of a program. So keys and replies each
 //! have half of the memory, and a key stays when its reply has to go.
+//!
+//! All times are milliseconds on the clock by which keys age: the sum of the monotonic time that the leaders have recorded in the log.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -56,6 +58,7 @@ impl IdempotencyKeys {
         keys
     }
 
+    /// Returns a copy of all keys for a snapshot, the oldest first.
     pub(super) fn list(&self) -> Vec<Kept> {
         self.list.iter().cloned().collect()
     }
@@ -72,6 +75,7 @@ impl IdempotencyKeys {
         {
             return Some(Bytes::from_static(OTHER_COMMAND));
         }
+        // `REPEATED` marks the result of a duplicate. Nothing follows it if the first result was not kept.
         let result = kept.result.as_deref().unwrap_or_default();
         Some([&[REPEATED], result].concat().into())
     }
@@ -103,6 +107,7 @@ impl IdempotencyKeys {
         self.list.iter_mut().for_each(|it| it.added = None);
     }
 
+    /// Drops keys from the oldest on, and stops at the first one that has not expired.
     pub(super) fn expire(&mut self, now: u64) {
         while self.list.front().is_some_and(|it| it.until < now) {
             self.pop();

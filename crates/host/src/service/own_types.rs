@@ -31,7 +31,7 @@ fn expected(what: &str) -> Error {
 }
 
 impl<'a> Input<'a> {
-    /// Skips a value without content, if it comes next.
+    /// Consumes the next byte if it is this marker, and returns whether it was.
     fn takes(&mut self, marker: rmp::Marker) -> bool {
         let rest = self.0.strip_prefix(&[marker.to_u8()]);
         rest.map(|it| self.0 = it).is_some()
@@ -57,6 +57,7 @@ impl<'a> Input<'a> {
         rmp::decode::read_map_len(&mut self.0).map_err(|_| expected("a map"))
     }
 
+    /// Consumes the next `len` bytes. Returns `None` if the length is unknown, or the input is too short.
     fn content(&mut self, len: Option<u32>) -> Option<&'a [u8]> {
         let content;
         (content, self.0) = self.0.split_at_checked(len? as usize)?;
@@ -82,6 +83,7 @@ impl<'a> Input<'a> {
         Ok((self.text()?, has_content))
     }
 
+    /// Skips one complete value, with all values inside it.
     fn skip(&mut self) -> Result<(), Error> {
         (_, self.0) = Value::split(self.0).ok_or_else(|| expected("a complete value"))?;
         Ok(())
@@ -98,6 +100,7 @@ struct Elements<'d, 'a, const NAMED: bool> {
 }
 
 impl<const NAMED: bool> Elements<'_, '_, NAMED> {
+    /// Returns an error if the visitor has left elements unread.
     fn end(self) -> Result<(), Error> {
         match self.left {
             0 => Ok(()),
@@ -130,7 +133,7 @@ impl<'a, const NAMED: bool> Deserializer<'a> for &mut Decoder<'a, NAMED> {
 
     forward_to_deserialize_any! { <V: Visitor<'a>> f32 f64 char unit_struct }
 
-    /// The samples of each format show that no type of the host needs this.
+    /// Always fails, because the host's types ask for a specific kind of value. Tests with samples of each format check this.
     fn deserialize_any<V: Visitor<'a>>(self, _: V) -> Result<V::Value, Error> {
         Err(expected("a type that the host uses"))
     }
@@ -237,6 +240,7 @@ impl<'a, const NAMED: bool> SeqAccess<'a> for Elements<'_, 'a, NAMED> {
         Ok(Some(seed.deserialize(&mut *self.decoder)?))
     }
 
+    /// Each element has at least one byte, so a wrong length cannot announce more elements than the input can hold.
     fn size_hint(&self) -> Option<usize> {
         Some(self.decoder.0.0.len().min(self.left as usize))
     }

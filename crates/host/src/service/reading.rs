@@ -6,6 +6,11 @@
 //! | an unknown field that fits a missing one | dropped | refused | refused | refused | refused |
 //! | another text, variant or shape | dropped | refused | refused | accepted | refused |
 //! | another number | refused | refused | refused | refused | refused |
+//!
+//! A *difference* is what changes when this program decodes the bytes and encodes them again. A field is *lost* if the second encoding
+//! lacks it, and a value is *converted* if it becomes another text, variant or shape. The *rivals* of a lost field are the fields beside
+//! it that only the second encoding has. A value is *blank* if it is `None`, false, zero or empty. A *question* is a query that the
+//! leader answers.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -57,6 +62,7 @@ pub(super) struct DecodedValue<'a, T> {
 }
 
 impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
+    /// Decodes a value, and finds its differences. `steps` counts the progress, so that another thread can detect a hang.
     pub(super) fn of(bytes: &'a [u8], steps: &'a StepCounter) -> Result<Self, String> {
         decode_and_compare(bytes, steps).map(|it| Self::new(bytes, steps, it))
     }
@@ -107,7 +113,8 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
         refused.map_or(Ok(()), |it| Err(describe(it)))
     }
 
-    /// Returns whether the value of an unknown field would also fit a field that is missing in the data.
+    /// Returns whether the value of an unknown field would also fit a field that is missing in the data. It tests this by decoding the
+    /// bytes again with each candidate name in place of the unknown one.
     fn may_be_renamed(&self, lost: &Difference) -> bool {
         let skipped = self.skipped.iter().copied().filter(|_| !lost.is_nil);
         let names = lost.rivals.iter().map(String::as_str).chain(skipped);
@@ -142,11 +149,13 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
             let error = self.error_with(start..end, ODD_NAME);
             return error.is_some_and(|it| it.starts_with("unknown variant"));
         }
+        // Replaces the value after the name. An unknown field is ignored with any value, so an error proves that the name is known.
         let value = Value::split(&self.bytes[end..]).map_or(0, |it| it.0.0.len());
         self.error_with(end..end + value, ODD_VALUE).is_some()
     }
 
-    /// Decides which names have only changed. The bytes do not show this: a lost value can equal the default of a new field.
+    /// Decides which names have only changed. The bytes do not show this: a lost value can equal the default of a new field. A name that
+    /// the program knows as an alias counts as renamed. Any other one counts as lost, or stays converted.
     fn examine_names(&mut self) {
         let (mut differences, mut probes) = (std::mem::take(&mut self.differences), 0..MAX_PROBES);
         for it in differences.iter_mut().filter(|it| !it.key.is_empty()) {
@@ -168,7 +177,7 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
         self.differences = differences;
     }
 
-    /// Returns an error unless the value has everything.
+    /// Returns an error if the decoding has lost a field, or has changed a number, a text, a variant or a shape.
     pub(super) fn check_complete(&self) -> Result<(), String> {
         self.refuse(is_loss)
     }
@@ -241,6 +250,7 @@ pub(super) fn first_state<T: Serialize + DeserializeOwned>(
         Ok((state, lost)) if lost.iter().all(|it| it.is_blank) => Ok((Some(state), lost)),
         // The newer program has only renamed or added fields, so a group can begin during such an upgrade.
         _ if writer.is_gt() && has_all_values(bytes, own) => {
+            // The caller records this loss without a name, because it is unknown which fields the newer program has added.
             let unknown = LostValue {
                 field: String::new(),
                 path: String::new(),
@@ -262,7 +272,7 @@ pub(super) fn check_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Re
     }
 }
 
-/// Decodes a reply or an answer.
+/// Decodes a reply or an answer. Ignores unknown fields, but refuses a changed number and a field that may have been renamed.
 pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let steps = StepCounter::default();
     let reading = match decode_and_compare::<T>(bytes, &steps)? {

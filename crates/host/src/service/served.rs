@@ -1,4 +1,9 @@
 //! The state machine that runs a [`Service`].
+//!
+//! The host calls `prepare` and then `apply_now` for each command. A *stamp* is the time and the version of the group, which the leader
+//! attaches to an entry. Its *lineage* is a random number of that leader and term, which a recovery cannot repeat. The *supplied* state
+//! is the one that this host has passed to `new`, and the first leader's one replaces it. `losses` records the fields of other versions
+//! that this program has ignored or dropped.
 
 use std::any::type_name;
 use std::cmp::Ordering;
@@ -84,7 +89,8 @@ impl<S: Service> Served<S> {
         }
     }
 
-    /// Returns the values that this program has not understood, and one that it would change in its next snapshot.
+    /// Returns the values that this program has not understood, and one that it would change in its next snapshot. To find the latter, it
+    /// encodes a whole snapshot and discards the bytes.
     pub(crate) fn lost_values(&self) -> io::Result<Vec<LostValue>> {
         let inspection = Arc::<Inspection>::default();
         io::copy(
@@ -109,6 +115,7 @@ impl<S: Service> Served<S> {
         Ok(values)
     }
 
+    /// Returns an error if this program is too old for a group with this version.
     fn check_version(version: u32) -> Result<(), String> {
         match version <= S::VERSION {
             true => Ok(()),
@@ -132,7 +139,8 @@ impl<S: Service> Served<S> {
         Ok(value)
     }
 
-    /// Returns the supplied state for the log: the version of this program (4 bytes, little-endian), and the encoding.
+    /// Returns the supplied state for the log: the version of this program (4 bytes, little-endian), and the encoding. Returns `None`
+    /// after the first stamp, or if the state is too large or does not come back from its encoding.
     fn first_state(&self) -> Option<&Bytes> {
         let encode = || {
             let mut out = S::VERSION.to_le_bytes().to_vec();
@@ -195,6 +203,7 @@ impl<S: Service> Served<S> {
     /// Returns the result for a call that must not be applied: its key is known, or may have been dropped since the first attempt.
     /// Returns `None` if the call has to be applied. Also drops the expired keys.
     fn result_without_effect(&mut self, keyed: Option<&Keyed>) -> Option<Bytes> {
+        // A bound is a time not later than the first attempt of the call. The horizon is the time since which no key was dropped.
         if let Some(it) = keyed.filter(|it| it.bound.is_some()) {
             self.keys
                 .get_or_insert_default()
@@ -204,6 +213,7 @@ impl<S: Service> Served<S> {
         let (keyed, keys) = keyed.zip(self.keys.as_ref())?;
         keys.result(&keyed.key.name, keyed.digest).or_else(|| {
             let (bound, horizon) = keyed.bound.zip(keys.horizon)?;
+            // A recovery can set the clock of the keys back, so a bound from another lineage proves nothing.
             let earliest = if bound.lineage == self.lineage {
                 bound.passed
             } else {
@@ -248,7 +258,9 @@ impl<S: Service> Served<S> {
         result
     }
 
-    /// Replaces everything by a snapshot. `decode` gets the bytes after its first part, and the order of its writer and this program.
+    /// Replaces everything by a snapshot. `decode` gets the bytes after the header and its remarks, and how the version of the writer
+    /// compares with this one. An error of the kind `Unsupported` means that this program cannot read the snapshot. The state is then
+    /// unchanged.
     fn restore(
         &mut self,
         bytes: &[u8],
@@ -298,6 +310,8 @@ impl<S: Service> Machine for Served<S> {
     const IS_TYPED: bool = true;
     const SERVICE_VERSION: u32 = S::VERSION;
 
+    /// Returns the version of the service, and the functions with which the host examines commands and compares replicas without knowing
+    /// `S`.
     fn rules(&self) -> Option<Rules> {
         static NEEDS: LazyLock<NeedsVersion> =
             LazyLock::new(|| Arc::new(|command| Envelope::open(command).map_or(0, |it| it.needs)));
@@ -313,6 +327,8 @@ impl<S: Service> Machine for Served<S> {
         })
     }
 
+    /// Adopts the initial state that a leader has put into the log, in the format of `first_state`. Does nothing after the first stamp.
+    /// Returns an error if this program cannot read that state.
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String> {
         let Some((&writer, stored)) = first_state.split_first_chunk().filter(|_| self.time == 0)
         else {
@@ -360,9 +376,11 @@ impl<S: Service> Machine for Served<S> {
                 }
             }
         };
+        // The log has no initial state before this command, so only a snapshot can store it.
         if self.supplied.take().is_some() {
             self.losses.lack_first_state();
         }
+        // A program can be rolled back only until the group reaches its version.
         if version > self.version {
             self.losses.set_group_version(version);
         }
@@ -372,6 +390,8 @@ impl<S: Service> Machine for Served<S> {
         Ok(())
     }
 
+    /// Returns what the leader acts on: the time, the version, the next timer, and the initial state until the log contains it. Omits a
+    /// timer that needs a higher version than the group has.
     fn agenda(&self) -> Agenda {
         let timer = self.state.next_timer();
         let timer = timer.filter(|it| S::needs_version(&it.1) <= self.version);
@@ -385,10 +405,14 @@ impl<S: Service> Machine for Served<S> {
         }
     }
 
+    /// Prepares a state from a backup for another cluster or group, whose hosts may run an earlier release. Drops the horizon of the
+    /// keys, which such a release cannot read.
     fn leave_cluster(&mut self) {
         self.keys.iter_mut().for_each(|it| it.end_horizon());
     }
 
+    /// Returns for how many milliseconds into the past all idempotency keys are still known. `limits` contains the time for which keys
+    /// are kept, in milliseconds, and their memory in bytes.
     fn key_span(&self, limits: (u64, u64)) -> u64 {
         self.keys
             .as_ref()
@@ -399,6 +423,7 @@ impl<S: Service> Machine for Served<S> {
         Some(self.apply(command.index))
     }
 
+    /// Returns `None`, because a service stores nothing on a disk of its own.
     fn stored_position(&self) -> io::Result<Option<Bytes>> {
         Ok(None)
     }
@@ -411,6 +436,8 @@ impl<S: Service> Machine for Served<S> {
         self.save_inspected(Arc::default())
     }
 
+    /// Clones the state and the keys, and returns a reader that encodes them at its first read. That reader reports its progress and the
+    /// flaws of the encoding through `inspection`.
     fn save_inspected(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
         let header = SnapshotHeader {
             writer: S::VERSION,
@@ -425,7 +452,9 @@ impl<S: Service> Machine for Served<S> {
             horizon: self.keys.as_ref().and_then(|it| it.horizon),
         };
         let remarks = Remarks {
+            // The version of the last program that has dropped unknown fields from this state, or 0.
             dropped_by: self.losses.lacks().dropped_by_snapshot(),
+            // The encoding sets this if the state does not come back equal.
             has_changed: false,
             lineage: self.lineage,
         };
@@ -437,12 +466,15 @@ impl<S: Service> Machine for Served<S> {
         )))
     }
 
+    /// Restores a snapshot from a copy in memory, with the rules for data of other versions.
     fn load(&mut self, from: &mut dyn Read, _: &[u8]) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
         self.restore(&bytes, reading::stored)
     }
 
+    /// Restores a large snapshot without keeping its bytes in memory. Fails unless the state certainly has the same encoding in this
+    /// program. After an error, the host calls `load` with the same data.
     fn load_stream(&mut self, from: &mut dyn Read, _: &[u8]) -> io::Result<()> {
         let first = snapshot::read_first_part(&mut *from)?;
         self.restore(&first, |_, _| {

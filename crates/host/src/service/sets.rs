@@ -12,6 +12,7 @@ use super::value::{Shape, Value, head};
 
 /// Encodes a value, so that equal hash sets have the same digest.
 pub(crate) fn encode_sorted(value: &impl Serialize) -> Result<Vec<u8>, String> {
+    // `checked_shape` refuses what cannot be encoded correctly, counts the lists, and notes which of them are hash sets.
     let (shape, mut bytes) = (checked_shape(value)?, Vec::new());
     write(value, &mut bytes)?;
     let encoded = (!shape.hash_sets.is_empty()).then(|| Value::split(&bytes));

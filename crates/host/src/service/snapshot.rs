@@ -2,6 +2,8 @@
 //!
 //! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The first part is a [`SnapshotHeader`], which
 //! [`Remarks`] can follow. Earlier releases ignore these. All three are encoded with `format`.
+//!
+//! An `Inspection` is shared with the host. It receives the progress of the encoding in `steps`, and its flaws through `conclude`.
 
 use std::fmt::Display;
 use std::io::{self, Chain, Cursor, Read};
@@ -35,7 +37,7 @@ pub(super) struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// Its callers are generic, and would otherwise compile this decoder again in the crate of each service.
+    /// Decodes a header. This function is not generic, so that the crate of each service does not compile the decoder again.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         format::decode(bytes)
     }
@@ -58,7 +60,8 @@ pub(super) struct Remarks {
     pub(super) lineage: u64,
 }
 
-/// Returns the header, the remarks and the state.
+/// Returns the header, the remarks and the state. Missing or unreadable remarks become the default. Returns `None` if the first part is
+/// incomplete.
 pub(super) fn split(mut snapshot: &[u8]) -> Option<(&[u8], Remarks, &[u8])> {
     let length = snapshot.try_get_u64_le().ok()?;
     let (first, state) = snapshot.split_at_checked(length.try_into().ok()?)?;
@@ -66,7 +69,8 @@ pub(super) fn split(mut snapshot: &[u8]) -> Option<(&[u8], Remarks, &[u8])> {
     Some((header.0, format::decode(remarks).unwrap_or_default(), state))
 }
 
-/// Compares the states in two snapshots. See [`equality::is_same`].
+/// Compares the states in two snapshots as decoded values. Returns `None` if they cannot be compared. `is_other_version` is true if
+/// another version of the program has written `other`.
 pub(super) fn is_same<S: Service>(
     own: &[u8],
     other: &[u8],
@@ -74,6 +78,7 @@ pub(super) fn is_same<S: Service>(
 ) -> Option<bool> {
     let ((header, mine, own), (_, theirs, other)) = (split(own)?, split(other)?);
     // The first state of the leader will replace the supplied ones.
+    // The time is 0 before the first command.
     if format::decode(header).is_ok_and(|it: Time| it.time == 0) {
         return Some(true);
     }
@@ -82,7 +87,7 @@ pub(super) fn is_same<S: Service>(
     (!is_same || mine.has_changed == theirs.has_changed).then_some(is_same)
 }
 
-/// Returns the size of the first part, and that part.
+/// Encodes the size of the first part, and that part. Omits remarks that have the default values.
 fn first_part(
     header: &SnapshotHeader,
     remarks: Remarks,
@@ -146,7 +151,8 @@ fn write<S: Service>(
     Ok(Some([first, out]))
 }
 
-/// Like the end of [`write`], for a large state. Either the clone or its decoded copy is in memory, and usually none of the bytes.
+/// Like the end of [`write`], for a large state. Either the clone or its decoded copy is in memory, and usually none of the bytes. Writes
+/// the first part and the state to `spool`, and reads the state back to check that it can be restored.
 fn stream<S: Service>(
     first: &[u8],
     state: S,
@@ -161,6 +167,7 @@ fn stream<S: Service>(
         read_first_part(spool).map_err(|it| it.to_string())
     };
     rewind(spool)?;
+    // This check keeps no bytes, but can fail for harmless reasons. The exact check below then decides.
     if format::decode_stream::<S>(&mut &mut *spool, steps).is_some() {
         return Ok(());
     }
@@ -190,6 +197,8 @@ impl<S> Lazy<S> {
 }
 
 impl<S: Service> Read for Lazy<S> {
+    /// The first call encodes and checks the whole snapshot. If the state is too large, it fails, and the host has to take the stream
+    /// from the inspection.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some((header, remarks, state, inspection)) = self.0.take() {
             let parts = write(&header, remarks, state, &inspection).map_err(unsavable)?;

@@ -2,6 +2,9 @@
 //!
 //! serde ignores unknown fields, and attributes such as `flatten` and `other` hide them from any deserializer. So only the second
 //! encoding shows what the program has understood. The order of lists does not count here, because that of a `HashSet` changes.
+//!
+//! The *original* is the first encoding, and the *copy* is the second one. An `owner` is a hash that keeps the differences of equally
+//! named fields in different structs apart.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Write;
@@ -76,6 +79,7 @@ pub(super) fn differences(original: &[u8], copy: &[u8]) -> Vec<Difference> {
     walk.found
 }
 
+/// Returns a hash of the whole value that does not depend on the order of lists and maps.
 fn hash(value: Value<'_>) -> u64 {
     value.unordered_hash(&|_| true)
 }
@@ -108,6 +112,7 @@ fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<DifferenceKind> {
         }
         (Shape::Integer(integer), Shape::Float(float))
         | (Shape::Float(float), Shape::Integer(integer)) => whole(float) == Some(integer),
+        // MessagePack has no integers of 128 bits, so these are encoded as 16 big-endian bytes.
         (Shape::Integer(integer @ ..0), Shape::Blob(bytes)) if bytes == integer.to_be_bytes() => {
             return Some(DifferenceKind::Widened);
         }
@@ -127,6 +132,7 @@ fn change_of(original: Value<'_>, copy: Value<'_>) -> Option<DifferenceKind> {
         {
             true
         }
+        // Another shape is no change if the copy still contains all names and simple values of the original.
         _ => return (!contains_all(copy, original, true)).then_some(DifferenceKind::Converted),
     };
     (!is_same_number).then_some(DifferenceKind::Corrupted)
@@ -191,7 +197,8 @@ impl<'a> DifferenceWalk<'a> {
         }
     }
 
-    /// Records a change of the value under a key, or of a text, together with the position of that name.
+    /// Records a change of the value under a key, or of a text, together with the position of that name. Returns the difference if this
+    /// value is its best example until now. `name` must be a slice of the original.
     fn note_name(
         &mut self,
         change: DifferenceKind,
@@ -263,6 +270,7 @@ impl<'a> DifferenceWalk<'a> {
         if lost.is_empty() && gained.is_empty() {
             return;
         }
+        // Equal keys can be at different positions, as in a `HashMap`.
         let (pairs, lost, gained) = pair(lost, gained, |it| it.0.digest());
         for (old, new) in pairs {
             self.inside(PathStep::Key(old.0), |it| it.compare(old.1, new.1));
@@ -349,7 +357,8 @@ impl<'a> DifferenceWalk<'a> {
         );
     }
 
-    /// Finds the copy of each item by the fields that both sides have, or else by its position among the rest.
+    /// Finds the copy of each item by the fields that both sides have, or else by its position among the rest. Calls `compare` for each
+    /// item of `old`, with `None` if no copy remains.
     fn compare_items<T: Copy>(
         &mut self,
         old: Vec<T>,
@@ -374,7 +383,8 @@ impl<'a> DifferenceWalk<'a> {
             .for_each(|old| compare(self, old, new.next()));
     }
 
-    /// Records a change at the current path. Returns the position of its difference if this value is the best example until now.
+    /// Records a change at the current path. Returns the position of its difference if this value is the best example until now. The best
+    /// example is the first value, unless a later one is the first that is not `None`, or not blank (false, zero or empty).
     fn note(&mut self, change: DifferenceKind, value: Value<'a>, owner: u64) -> Option<usize> {
         let key = |it: &PathStep<'a>| {
             if let PathStep::Key(key) = it {
@@ -423,6 +433,7 @@ impl<'a> DifferenceWalk<'a> {
         Some(at)
     }
 
+    /// Returns the current path as a text such as `users[3].name`.
     fn describe_path(&self) -> String {
         let mut text = String::new();
         for step in &self.path {

@@ -113,6 +113,7 @@ pub(super) const fn mix(number: u64) -> u64 {
     (mixed ^ mixed >> 31).wrapping_add(0x9e37_79b9_7f4a_7c15)
 }
 
+/// Returns a hash of raw bytes. Snapshots contain digests that depend on it, so it must never change.
 pub(super) fn hash_of(bytes: &[u8]) -> u64 {
     let words = bytes.chunks(8).map(number);
     words.fold(mix(bytes.len() as u64), |all, it| mix(all ^ it))
@@ -140,8 +141,10 @@ impl<'a> Value<'a> {
         Some((Self(&bytes[..bytes.len() - rest.len()]), rest))
     }
 
+    /// Returns the MessagePack type of this value, and its content. An extension counts as a blob.
     pub(super) fn shape(self) -> Shape<'a> {
         let data = &self.0[head(self.0).expect("it was split off").header..];
+        // Shifting left and then right by this number of bits extends the sign of a short integer.
         let unused = 64 - 8 * data.len().min(8) as u32;
         match Marker::from_u8(self.0[0]) {
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Shape::List(Values(data)),
@@ -267,6 +270,7 @@ impl<'a> Value<'a> {
 }
 
 impl<'a> Values<'a> {
+    /// Returns the keys and the values of a map as pairs.
     pub(super) fn entries(mut self) -> impl Iterator<Item = (Value<'a>, Value<'a>)> + Clone {
         std::iter::from_fn(move || Some((self.next()?, self.next()?)))
     }

@@ -53,6 +53,7 @@ impl<K, V> Page<K, V> {
         pairs: Vec::new(),
     };
 
+    /// Returns the index in `pairs` that the id with this bit has, or would get: the number of lower ids in the page.
     const fn position(&self, bit: u64) -> usize {
         (self.bits & (bit - 1)).count_ones() as usize
     }
@@ -165,6 +166,7 @@ impl<K: Id, V> IdMap<K, V> {
         later.map(|(id, value)| (id, value))
     }
 
+    /// Returns the pairs in the order of their ids. It sorts the pages first, because `order` cannot lend them mutably one by one.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         let mut pages = Vec::from_iter(self.pages.iter_mut().map(|it| (*it.0, it.1)));
         pages.sort_unstable_by_key(|it| it.0);

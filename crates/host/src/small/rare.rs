@@ -48,6 +48,7 @@ impl<C: Collection> Rare<C> {
         self.0 = None;
     }
 
+    /// Returns the collection if it is allocated, even if it is empty. Unlike `deref_mut`, this never allocates.
     pub(crate) fn get_if_used(&mut self) -> Option<&mut C> {
         self.0.as_deref_mut()
     }

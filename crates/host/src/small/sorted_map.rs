@@ -126,6 +126,8 @@ impl<K, V> SortedMap<K, V> {
         pair
     }
 
+    /// Inserts a pair at the position that `find` has returned. A full chunk is first split in half, but a new last key begins a new
+    /// chunk.
     #[inline(never)]
     fn insert_at(&mut self, mut at: KeyPosition, pair: (K, V)) -> &mut V {
         if self.chunks.is_empty() {

@@ -1,5 +1,8 @@
 //! Files that are set aside, because they may contain the last copy of some data: damaged ones, and the data from before a split, a recovery,
 //! an upgrade or a faulty encoding. Nothing removes them.
+//!
+//! `on_piece` is called after each written chunk, so that the caller can report progress. A name from `name_of` sorts by group, and then
+//! by log position.
 
 use std::io::{self, Read};
 
@@ -50,11 +53,12 @@ impl<F: Files> Snapshots<F> {
             self.files
                 .rename(incomplete, &format!("{name}{SET_ASIDE}"))?;
         }
+        // Otherwise dropping `partial` would try to remove the temporary file.
         partial.name = None;
         self.files.sync_names()
     }
 
-    /// Like [`write_set_aside`](Self::write_set_aside), in the format of the backup of one group.
+    /// Like `write_set_aside`, but writes `content` and then its CRC-32, which is the format of the backup of one group.
     pub(crate) fn write_state_aside(
         &self,
         name: &str,
@@ -74,6 +78,7 @@ impl<F: Files> Snapshots<F> {
         on_piece: &dyn Fn(),
     ) -> io::Result<()> {
         let mut from = match self.read_raw(group, id) {
+            // The file is missing, or too short to contain a checksum.
             Err(error) if is_permanent(&error) => return Ok(()),
             opened => opened?.1,
         };
@@ -104,7 +109,7 @@ impl<F: Files> Snapshots<F> {
             .any(|it| it.starts_with(label) && it.ends_with(SET_ASIDE)))
     }
 
-    /// Returns the names without their common ending, and the sizes.
+    /// Lists the files that are set aside: their names without the ending `.set-aside`, and their sizes in bytes.
     pub(crate) fn files_set_aside(&self) -> io::Result<Vec<(String, u64)>> {
         let names = self.files.names()?;
         let found = names

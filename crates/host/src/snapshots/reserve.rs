@@ -1,4 +1,7 @@
 //! The files that only keep disk space for later snapshots. Does not decide which snapshot may use the reserve.
+//!
+//! The *spare* file is an old snapshot, which any new one may remove if the disk is full. The *reserve* is an allocated file for the
+//! snapshots of the catalog group.
 
 use std::io;
 
@@ -19,7 +22,7 @@ impl<F: Files> Snapshots<F> {
         self.size_of(SPARE)
     }
 
-    /// Creates the reserve, if it is missing and the disk has the space.
+    /// Creates the reserve with a size of `bytes`, unless it is already that large. After an error, removes the file.
     pub(crate) fn reserve(&self, bytes: u64) {
         let create = || self.files.create(RESERVE)?.allocate(bytes);
         if self.size_of(RESERVE) < bytes && create().is_err() {
@@ -28,7 +31,7 @@ impl<F: Files> Snapshots<F> {
         }
     }
 
-    /// Like [`begin`](Self::begin), for a snapshot that may be allowed to use the reserve.
+    /// Creates the temporary file for a new snapshot. With `has_reserve`, that snapshot may remove the reserve if the disk is full.
     pub(crate) fn begin_with(&self, has_reserve: bool) -> io::Result<Partial<F>> {
         let mut partial = self.begin()?;
         partial.has_reserve = has_reserve;

@@ -17,6 +17,7 @@ pub(crate) struct Traffic(Arc<AssertUnwindSafe<Mutex<BTreeSet<GroupId>>>>);
 pub(crate) struct ProgressReader<R>(R, GroupId, Traffic);
 
 impl Traffic {
+    /// Wraps a reader, so that each successful read records progress of `group`.
     pub(crate) fn watch<R>(&self, group: GroupId, reader: R) -> ProgressReader<R> {
         ProgressReader(reader, group, self.clone())
     }

@@ -21,6 +21,7 @@ pub(super) struct OwnCertificate {
 }
 
 impl OwnCertificate {
+    /// Verifies the chain as an accepting host would at `second`, which counts from the Unix epoch.
     fn verify_as_client(&self, second: u64) -> Result<(), Error> {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(second));
         let verified = self
@@ -33,6 +34,7 @@ impl OwnCertificate {
         verify_server_name(&ParsedCertificate::try_from(&self.chain[0])?, name)
     }
 
+    /// Returns whether the certificate is issued for this name. Checks neither its signature nor its expiry.
     pub(super) fn covers(&self, name: &ServerName<'_>) -> bool {
         self.verify_name(name).is_ok()
     }
@@ -47,6 +49,7 @@ impl OwnCertificate {
             now,
             self.provider.signature_verification_algorithms.all,
         )?;
+        // If the certificate covers none of the names, the error is that of the first name.
         match names
             .first()
             .filter(|_| !names.iter().any(|it| self.covers(it)))
@@ -59,6 +62,7 @@ impl OwnCertificate {
     /// Returns the time of the expiry if it is near. The certificate must be valid now.
     pub(super) fn near_expiry(&self, now: UnixTime) -> Option<humantime::Rfc3339Timestamp> {
         let now = UNIX_EPOCH + Duration::from_secs(now.as_secs());
+        // A certificate needs renewal when less than 14 days and less than a sixth of its lifetime remain.
         let near = self.chain.iter().filter(|it| pem::needs_renewal(it, now));
         let expiries = near.filter_map(pem::expiry).filter(|it| *it >= now);
         // The file can contain certificates that the verification does not need.

@@ -125,6 +125,7 @@ pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>,
     .map_err(|it| describe(&it, "certificate"))
 }
 
+/// Returns the first private key in the content of a PEM file.
 pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let text = tidy(bytes);
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {

@@ -28,7 +28,8 @@ pub(super) struct ChecksumRuns {
 }
 
 impl Checks {
-    /// Keeps the checksums from this index on, also those that arrive later. `None` if no call waits.
+    /// Keeps the checksums from the index `first` on, also those that arrive later. `None` means that no call of `verify` waits, and
+    /// drops all.
     pub(crate) fn keep_checksums(&mut self, first: Option<u64>) {
         match first {
             Some(first) => {
@@ -42,13 +43,15 @@ impl Checks {
         }
     }
 
-    /// Records that a job computes the checksum of this replica for the `verify` at this index.
+    /// Records that a job computes the checksum of this replica for the `verify` at this index. `inspection` shows the progress of that
+    /// job.
     pub(crate) fn begin_checksum(&mut self, index: u64, inspection: Arc<Inspection>) {
         let all = self.checksums.get_or_insert_default();
         all.running.insert(index, inspection);
     }
 
-    /// Sends the result of a job to the other members. Returns the latest job that still runs.
+    /// Stores the result of the own job for `index`, and sends it to the other members. Returns the index and the progress of the latest
+    /// job that still runs.
     pub(crate) fn end_checksum(
         &mut self,
         index: u64,
@@ -68,6 +71,7 @@ impl Checks {
         let all = self.checksums.as_mut()?;
         all.running.remove(&index);
         all.ended = all.ended.max(index);
+        // Peers conclude from a skipped index that no checksum will follow. So the stream must stay before the first running job.
         let first = all.running.keys().next();
         let last = first.map_or(all.ended, |it| all.ended.min(it - 1));
         self.streams[CheckKind::States as usize].skip(last);
@@ -89,6 +93,7 @@ impl Checks {
         }
     }
 
+    /// Returns the checksum of the replica `of` for the `verify` at this index, if it has arrived and is still kept.
     pub(crate) fn checksum(&self, of: NodeId, index: u64) -> Option<&Checksum> {
         self.checksums.as_ref()?.found.get(&(index, of))
     }
@@ -143,6 +148,8 @@ impl Checks {
             (Ok(_), Some(Ok(_))) => Some(Likeness::Different),
             (_, Some(_)) => Some(Likeness::Unknown),
             (_, None) => {
+                // A recent report whose states reach the index shows that no checksum will follow. `is_away` covers a silent or paused
+                // peer.
                 let has_passed = self
                     .fresh(id, tick)
                     .is_some_and(|it| it.last_state >= index);

@@ -86,12 +86,15 @@ impl Clocks {
         self.reading_of(ReplicaId::of(replica))
     }
 
+    /// Returns the last clock reading of the host of a replica.
     fn reading_of(&self, replica: ReplicaId) -> Option<&ClockReading> {
+        // The id of a replica contains that of its host. In a cluster that was founded with larger ids, the whole id names the host.
         let host = known_host(replica, |it| self.others.contains_key(it));
         self.others.get(&host)
     }
 
-    /// Returns how far the clock of a host is ahead of the own one. The way through the network lowers this.
+    /// Returns by how many seconds the clock of a host is ahead of the own one, or `None` without a recent reading. The network delay
+    /// lowers the result.
     pub(crate) fn offset_seconds(&self, host: HostId, now: Moment) -> Option<f64> {
         Some((self.reading_of(host.member())?.at(now.instant) as f64 - now.clock as f64) / 1000.0)
     }
@@ -112,7 +115,8 @@ impl Clocks {
         voters.filter_map(|&id| clock(id)).filter(is_reached).max()
     }
 
-    /// Returns the time for the commands of the leader `me`. `None` if it knows too few clocks.
+    /// Returns the time for the commands of the leader `me`. `None` if it knows too few clocks. This is the time of the voters, but at
+    /// most `max_offset` ahead of the time that most hosts of the cluster have reached.
     pub(super) fn time(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
         let time = self.time_of_voters(members, me, now)?;
         planted!(ServiceGroupClocks => return Some(time));
@@ -163,7 +167,7 @@ impl Clocks {
     }
 
     /// Drops old readings. Then computes the time that most members have reached, whether the own clock is wrong, and the horizon for
-    /// timers.
+    /// timers. `cluster` is as in `set_members`.
     pub(crate) fn tick(&mut self, cluster: Option<(&Membership, NodeId)>, now: Moment) {
         self.others.iter_mut().for_each(|it| it.1.age_ticks += 1);
         self.others
@@ -198,7 +202,8 @@ impl Clocks {
         self.wrong_ticks > FRESH_REPORT_TICKS
     }
 
-    /// Returns by how many milliseconds the time of a group is ahead, unless correct clocks can explain this.
+    /// Returns by how many milliseconds the time of a group is ahead, unless correct clocks can explain this. Returns `None` while the
+    /// own clock differs from those of a majority, because it is then no reference.
     pub(crate) fn lead_of(&self, time: u64) -> Option<u64> {
         let tolerance = self
             .max_offset

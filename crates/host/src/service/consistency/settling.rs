@@ -4,6 +4,9 @@
 //! and all replicas drop these results. In any other case nothing happens, until the reports begin.
 //!
 //! These notes cost as much as the messages of the write. So the leader on a busy host asks for a pause, in which a few results gather.
+//!
+//! The *reports* are the regular comparison, in which each replica exchanges digests with each other one. A *stream* keeps the results
+//! that are not compared yet.
 
 use almadia::{Membership, NodeId};
 
@@ -34,6 +37,7 @@ impl Checks {
     /// Delays the regular reports, so that a single digest per follower can do the comparison. Does nothing if reports have already
     /// begun. Call this before new results are added.
     pub(crate) fn begin_settling(&mut self, tick: Tick) {
+        // `peers` has the last report of each peer. `is_done` means that nothing waits for a comparison, and nothing differs.
         if self.peers.is_empty() && self.is_done() {
             self.settling.until = tick.max(self.settling.pause_end) + SETTLING_TICKS;
         }
@@ -52,7 +56,8 @@ impl Checks {
         tick < self.settling.until
     }
 
-    /// Returns the tick at which the gathered results have to be offered.
+    /// Returns the tick at which the gathered results have to be offered. Returns `None` without a pause, or if the regular reports no
+    /// longer wait.
     pub(crate) fn pause_end(&self, tick: Tick) -> Option<Tick> {
         Some(self.settling.pause_end).filter(|&it| it > Tick::START && self.is_settling(tick))
     }
@@ -62,7 +67,8 @@ impl Checks {
         tick < self.settling.pause_end && self.streams[RESULTS].len() > 1
     }
 
-    /// Sends the digest of a follower that has applied its whole log.
+    /// Sends the digest of a follower that has applied its whole log. Sends nothing during a pause, without kept results, or if the
+    /// regular reports no longer wait.
     pub(crate) fn offer_results(&mut self, leader: NodeId, tick: Tick) {
         if tick < self.settling.pause_end {
             return;

@@ -1,4 +1,7 @@
 //! The time that the leader of a service gives to its commands, and the timers that become due.
+//!
+//! A *stamp* is the time and the version of the group, which the leader attaches to a log entry. The *agenda* is what the applied state
+//! shows: its time, its version and its next timer. All times are milliseconds since 1970.
 
 use almadia::Membership;
 use bytes::Bytes;
@@ -61,7 +64,8 @@ impl Checks {
         );
     }
 
-    /// Suspends or resumes the timers of a service. They are suspended while the group is inert.
+    /// Suspends or resumes the timers of a service. They are suspended while the group is inert: a restored copy that must run no timers
+    /// and no effects.
     pub(crate) fn hold_timers(&mut self, holds: bool) {
         if self.is_service() && holds != self.holds_timers() {
             let schedule = self.schedule.get_or_insert_default();
@@ -73,7 +77,8 @@ impl Checks {
         self.schedule.as_ref().is_some_and(|it| it.holds_timers)
     }
 
-    /// Returns what is wrong with the next timer.
+    /// Returns what is wrong with the next timer: its command cannot be encoded, or it has stayed due for more than `OVERDUE_TICKS`
+    /// despite applied commands.
     pub(crate) fn timer_fault(&self) -> Option<String> {
         let schedule = self.schedule.as_ref().filter(|it| !it.holds_timers)?;
         match (&schedule.agenda.timer, schedule.overdue.as_deref()) {
@@ -115,8 +120,9 @@ impl Checks {
             .for_each(|it| it.lacks_clocks = false);
     }
 
-    /// Returns the stamp for the next entries of this leader. `None` if they have to wait for the clocks or the reports of others.
-    /// `own` is needed only while the program [is ahead](Self::is_ahead).
+    /// Returns the stamp for the next entries of this leader, or `None` if they have to wait for the clocks or the reports of others.
+    /// Records whether clocks are missing, so that the reports ask for them. Pass `own` only while the program has a higher version than
+    /// the group, which may then rise.
     pub(crate) fn stamp(
         &mut self,
         members: &Membership,
@@ -137,7 +143,8 @@ impl Checks {
         })
     }
 
-    /// Returns the state that the log has to contain before any command.
+    /// Returns the encoded initial state of the service, until the log contains it. It has to precede any command. A simulated host of an
+    /// earlier release stores none.
     pub(crate) fn first_state(&self) -> Option<&Bytes> {
         self.agenda()
             .first_state
@@ -145,7 +152,8 @@ impl Checks {
             .filter(|_| self.knows_versions())
     }
 
-    /// Returns the command that a leader with this stamp has to append: a timer that is due, or one that only carries the stamp.
+    /// Returns the command that a leader with this stamp has to append: a timer that is due, or one that only carries the stamp. The
+    /// latter has no effect of its own, and is needed to raise the version or to store the initial state.
     pub(crate) fn duty(&self, stamp: Stamp) -> Option<Due> {
         let agenda = self.agenda();
         let (command, overdue) = match agenda.timer.as_ref().filter(|_| !self.holds_timers()) {

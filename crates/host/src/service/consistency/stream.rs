@@ -2,6 +2,9 @@
 //!
 //! A replica keeps its recent items, and offers each peer the digest of those that the peer has not compared yet. If the peer has
 //! another digest for this range, it asks for the items themselves. Only items that also differ as decoded values count.
+//!
+//! An *item* is the result of a command, or a state, at a log index. It has two hashes, of which earlier releases know only the first. An
+//! *inquiry* fetches the items of a peer after two digests have differed.
 
 use std::collections::VecDeque;
 
@@ -159,7 +162,8 @@ impl ItemStream {
         }
     }
 
-    /// Adds all items up to the index `last`.
+    /// Adds all items up to the index `last`. Then drops the oldest ones while the size limit is exceeded. Ignores the call if the stream
+    /// has already reached `last`.
     pub(super) fn extend(&mut self, items: Items, last: u64, tick: Tick) {
         if last <= self.span.last {
             return;
@@ -174,6 +178,7 @@ impl ItemStream {
             let index = it.index;
             HashedItem { index, sum }
         }));
+        // Without contents, only the hashes of the items can be compared.
         if items.have_contents() {
             self.contents.get_or_insert_default().push(items);
         }
@@ -313,6 +318,7 @@ impl ItemStream {
         Some(self.offer_of(span))
     }
 
+    /// Returns the log index up to which items were added or skipped.
     pub(super) const fn end(&self) -> u64 {
         self.span.last
     }
@@ -365,6 +371,7 @@ impl ItemStream {
         let peer = self.peers.get_mut(&with)?;
         let offer = peer.offer.take_if(|it| it.span.last <= end);
         let agrees = offer.is_some_and(|it| it.agrees_with(self.offer_of(it.span)));
+        // `offer_of` has borrowed all of `self`, so the peer is looked up again.
         let peer = self.peers.get_mut(&with)?;
         if let Some(Span { after, last }) = offer.map(|it| it.span) {
             let verdict = &mut peer.verdict;
@@ -389,7 +396,8 @@ impl ItemStream {
         peer.question()
     }
 
-    /// Returns the first items that a question asks for, with about `max_bytes` bytes.
+    /// Returns the first items that a question asks for, with about `max_bytes` bytes. A first item that is too large is sent in chunks.
+    /// The response has no items if this replica lacks a part of the span.
     pub(super) fn answer(&self, question: ItemRequest, max_bytes: usize) -> ItemResponse {
         let Span { after, last } = question.span;
         let mut answer = ItemResponse {
@@ -416,6 +424,7 @@ impl ItemStream {
                 }
                 break;
             }
+            // Each item counts 16 further bytes for its index and its framing.
             room = room.saturating_sub(bytes.len() + 16);
             answer.items.push((item.index, bytes));
             answer

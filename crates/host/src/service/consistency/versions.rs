@@ -1,6 +1,10 @@
 //! When the version of a group rises.
 //!
 //! A group on all hosts asks all its members. A placed group follows its kind, about which the catalog asks all hosts.
+//!
+//! A *program* is the user's service on one host, and has a version. The version of the group decides which commands are allowed. A
+//! *placed* group is a shard, and its *kind* is the type of service that it shares with other shards. The *agenda* has the applied
+//! version and time of the group. Its time is 0 before the first command.
 
 use almadia::{Membership, NodeId};
 
@@ -96,6 +100,7 @@ impl Checks {
         }
         let (own, schedule) = (self.version(), self.schedule.get_or_insert_default());
         let earlier = schedule.kind.replace(kind);
+        // A host has run a newer program until now. `is_upgrade_undone` counts from this tick.
         if earlier.is_some_and(|it| it.newest > own) {
             schedule.newer_seen = tick;
         }
@@ -110,13 +115,16 @@ impl Checks {
                 .is_none_or(|it| it.allowed > self.agenda().version)
     }
 
-    /// Returns whether this replica has to notice each change of another program. A placed one learns of this through its kind.
+    /// Returns whether this replica has to notice each change of another program. A placed one learns of this through its kind. It has to
+    /// while its program is newer than the group, or while its state lacks fields that another version has written.
     pub(super) fn follows_programs(&self) -> bool {
         self.kind().is_none()
             && (self.is_ahead() || self.losses().is_some_and(|it| it.lacks().is_incomplete()))
     }
 
-    /// Asks the other replicas for their reports. Returns whether those on running hosts have answered, or have had time to do so.
+    /// Asks the other replicas for their reports. Returns whether those on running hosts have answered, or have had time to do so. This
+    /// only starts an inquiry, unless a recent one exists: `tick` sends the requests. A host counts as running if it has recently sent
+    /// its clock.
     pub(crate) fn inquire(&mut self, members: &Membership, clocks: &Clocks, tick: Tick) -> bool {
         let inquiry = &mut self.schedule.get_or_insert_default().inquiry;
         inquiry.take_if(|it| tick - *it >= FRESH_REPORT_TICKS);
@@ -148,7 +156,9 @@ impl Checks {
             .filter(|_| !planted!(ServiceKindIgnored))
     }
 
-    /// Returns the version that everything allows now, and whether it may be higher in a moment.
+    /// Returns the highest version to which the group may rise now, and whether that may be higher in a moment. A placed group is limited
+    /// by its kind, and by the programs of this replica and of peers with recent reports. Another group needs a recent report of each
+    /// member, or the version is 0.
     fn allowed(&self, members: &Membership, own: LeaderProgress, tick: Tick) -> (u32, bool) {
         let others = members.members().into_iter().filter(|&it| it != self.me);
         let peers = Vec::from_iter(others.map(|id| self.fresh(id, tick)));
@@ -209,7 +219,8 @@ impl Checks {
         Some(if is_safe { version } else { current })
     }
 
-    /// Returns the members for which the version of a group on all hosts waits.
+    /// Returns the members for which the version of a group on all hosts waits. These allow no higher version, or have sent no recent
+    /// report. The list is empty for a placed group.
     pub(crate) fn awaited(&self, members: &Membership, has_read: bool, tick: Tick) -> Vec<NodeId> {
         let allows = |id| match id == self.me {
             true => self.allows(has_read),
@@ -220,7 +231,8 @@ impl Checks {
         awaited
     }
 
-    /// Notes whether any member of a group on all hosts may run a newer program than this one.
+    /// Notes whether any member of a group on all hosts may run a newer program than this one. A member without a recent report counts as
+    /// newer. `is_upgrade_undone` uses the recorded tick.
     pub(super) fn watch_programs(&mut self, others: &[NodeId], tick: Tick) {
         let of = |&id: &NodeId| self.fresh(id, tick).map_or(u32::MAX, |it| it.version);
         if self.kind().is_none() && others.iter().map(of).max() > Some(self.version()) {

@@ -60,10 +60,11 @@ impl EffectQueue {
     }
 }
 
-/// Keeps a `T` for each group with effects.
+/// Keeps a `T` for each group with effects. This is its *source*, from which the caller lists the effects of the group.
 pub(crate) struct EffectSchedule<T> {
     limits: EffectLimits,
     groups: BTreeMap<GroupId, GroupEffects<T>>,
+    /// The groups that wait to start an attempt, in round-robin order. A group *has a turn* while it is in this queue.
     turns: VecDeque<GroupId>,
     pauses: BTreeSet<(Instant, GroupId, EffectId)>,
     running: usize,
@@ -142,6 +143,7 @@ impl<T> EffectSchedule<T> {
                 }
                 EffectStage::Running | EffectStage::Obsolete => *stage = EffectStage::Obsolete,
                 EffectStage::Due(_) | EffectStage::Paused(_) if is_pending => {}
+                // These two arms remove the effect from its queue, and return false, so that `retain` drops it too.
                 EffectStage::Due(place) => return group.due.waiting.remove(&place).is_none(),
                 EffectStage::Paused(end) => return !self.pauses.remove(&(end, id, *effect)),
             }
