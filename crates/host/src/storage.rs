@@ -12,6 +12,10 @@
 //!
 //! The batches are written in their order. So users' writes must never use up the reserve of a full disk: the deletion of a group would
 //! wait behind them forever. Only few of them wait for a disk that can fill soon, and a full disk takes them only while much is left.
+//!
+//! The *reserve* is disk space that the log has allocated in advance, and uses when the disk is full. *Cleaning* removes old files of the
+//! log. It can move the entries of groups that cannot be compacted into separate *kept files*. The *catalog* is the group that records
+//! where the placed groups run. A *hold* is the stored decision of an unsafe recovery about a replica.
 
 mod fetches;
 pub(crate) mod group;
@@ -223,7 +227,7 @@ impl Storage {
         }
     }
 
-    /// Returns the id of this directory.
+    /// Returns the id of this host, which was created together with its directory.
     pub(crate) const fn me(&self) -> HostId {
         self.about.identity.replica
     }
@@ -239,6 +243,7 @@ impl Storage {
         self.log.other(id)
     }
 
+    /// Returns whether the durable log of a group has got beyond index 0. Compacted entries count too.
     pub(crate) fn has_entries(&self, id: GroupId) -> bool {
         self.log(id).last_index() > LogIndex::ZERO
     }
@@ -257,14 +262,17 @@ impl Storage {
         self.holds.insert(id, hold);
     }
 
+    /// Returns the ids of all groups that have durable data in the log.
     pub(crate) fn logged_groups(&self) -> Vec<GroupId> {
         self.log.groups()
     }
 
+    /// Returns the size of the log, as the last job has reported it.
     pub(crate) const fn size_bytes(&self) -> u64 {
         self.state.size_bytes
     }
 
+    /// Returns the current limit of the log, which `grow` can have raised.
     pub(crate) fn max_bytes(&self) -> u64 {
         self.state.max_bytes.max(self.grown_bytes)
     }
@@ -274,8 +282,10 @@ impl Storage {
         self.max_bytes() - u64::from(self.cleans_early) * (self.max_bytes() / 4)
     }
 
-    /// Sets a limit above that of the settings. A lower one applies only as fast as the log shrinks, so that no write has to wait.
+    /// Sets a limit above that of the settings. A lower one applies only as fast as the log shrinks, so that no write has to wait. With
+    /// `cleans_early`, cleaning begins at three quarters of the limit.
     pub(crate) fn grow(&mut self, max_bytes: u64, cleans_early: bool) {
+        // The earlier limit stays, but only up to nine tenths of the current size.
         let earlier = self.grown_bytes.min(self.state.size_bytes / 10 * 9);
         (self.grown_bytes, self.cleans_early) = (max_bytes.max(earlier), cleans_early);
     }
@@ -301,7 +311,8 @@ impl Storage {
         self.report(written);
     }
 
-    /// Lets the job that closes the log store the starts of the other hosts.
+    /// Lets the job that closes the log store the starts of the other hosts. Other hosts are recognized as old copies by these records.
+    /// Does nothing on a full disk.
     pub(crate) fn store_last_starts(&self, starts: &Starts) {
         if !self.is_disk_full() {
             let mut batch = Batch::default();
@@ -328,7 +339,8 @@ impl Storage {
         self.others.is_due
     }
 
-    /// Returns a job for the writer. Its result contains the time that it has taken.
+    /// Wraps work on the log as a job, whose result also contains the time that it has taken. The jobs of the log run one after the
+    /// other, and only a copy runs beside them.
     pub(crate) fn job(&self, job: LogJob) -> TypedJob<(LogReport, Duration)> {
         let (writer, is_copy) = (Arc::clone(&self.writer), matches!(job, LogJob::Copy(_)));
         let queue = if is_copy { Queue::Copy } else { Queue::Log };
@@ -357,7 +369,8 @@ impl Storage {
         }
     }
 
-    /// Returns the number of further bytes of users' writes that may wait for the disk. The last message can exceed it.
+    /// Returns the number of further bytes of users' writes that may wait for the disk. The last message can exceed it. The limit is a
+    /// quarter of the reserve, and applies only if the disk can fill soon.
     pub(crate) fn backlog_room(&self) -> u64 {
         match self.scarce_bytes {
             Some(_) => (self.state.reserve_bytes / 4).saturating_sub(self.waiting_bytes()),
@@ -368,6 +381,7 @@ impl Storage {
     /// Returns whether the disk is full, and `bytes` further bytes of this group would leave less than three eighths of the reserve.
     /// Votes, cleaning and the catalog need that part.
     pub(crate) fn exhausts_reserve(&self, id: GroupId, bytes: u64) -> bool {
+        // On a full disk, `left_bytes` is the allocated space that the log has not used yet.
         let needed = || self.waiting_bytes() + bytes + self.state.reserve_bytes / 8 * 3;
         self.is_disk_full() && needed() > self.state.left_bytes && !self.is_catalog(id)
     }
@@ -384,6 +398,7 @@ impl Storage {
 
     /// Returns whether a group is the catalog of placement. The id is not enough: without placement, a group of the user can have it.
     pub(crate) fn is_catalog(&self, id: GroupId) -> bool {
+        // Only a host with placement stores the value that `read_acted` returns.
         id == CATALOG && read_acted(&self.log(CATALOG)).is_some()
     }
 
@@ -398,12 +413,13 @@ impl Storage {
         (free / 2).saturating_sub(self.waiting_bytes())
     }
 
-    /// Returns whether writes would not have to wait soon, even if the log had `bytes` more.
+    /// Returns whether `bytes` further bytes would still leave room for more than a sixteenth of the limit. Writes then need not wait
+    /// soon.
     pub(crate) fn has_spare_room(&self, bytes: u64) -> bool {
         self.room() > self.max_bytes() / 16 + bytes
     }
 
-    /// Returns the size that the log can have when all changes are written, in bytes. See [`Self::room`] for the factor.
+    /// Returns the size that the log can have when all changes are written, in bytes. See `room_with` for the factor 2.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.state.size_bytes + 2 * (self.unwritten_bytes + self.batch.size_bytes() as u64)
     }
@@ -413,7 +429,8 @@ impl Storage {
         self.accepted_bytes += bytes;
     }
 
-    /// Returns whether this round ends with a write that is probably short enough for an inline job.
+    /// Returns whether this round ends with a write that is probably short enough for an inline job. The thread of the engine runs such a
+    /// job itself.
     pub(crate) fn has_inline_write(&self) -> bool {
         !self.reports.is_empty()
             && self.batch.size_bytes() <= INLINE_WRITE_BYTES
@@ -435,6 +452,7 @@ impl Storage {
             self.unwritten
                 .push_back((bytes, mem::take(&mut self.reports)));
             self.writer.add(self.batch.take());
+            // After a failure, `tick` starts the next attempt.
             if self.write_failure.is_none() {
                 self.jobs.push(LogJob::Write);
             }
@@ -445,6 +463,7 @@ impl Storage {
         if needs_cleaning && !self.is_cleaning && is_due {
             (self.is_cleaning, self.is_untidy) = (true, false);
             self.next_clean = self.now + CLEAN_TICKS;
+            // One cleaning begins no further kept file after it has moved `kept_bytes`.
             let mut cleaning = Cleaning::new(stuck(), self.kept_bytes);
             (cleaning.grown_bytes, cleaning.target_bytes) = (self.grown_bytes, self.target_bytes());
             cleaning.damaged.clone_from(&self.damaged);
@@ -460,6 +479,7 @@ impl Storage {
         self.now - self.written_at <= 1 || !self.unwritten.is_empty()
     }
 
+    /// Returns whether no write, cleaning or check is queued or running.
     fn is_idle(&self) -> bool {
         self.unwritten.is_empty() && !self.is_cleaning && !self.is_checking
     }
@@ -492,7 +512,8 @@ impl Storage {
         self.damaged = damaged;
     }
 
-    /// Advances the clock by one tick. `is_voter` is true if other hosts rely on this log.
+    /// Advances the clock by one tick, and retries a failed write when that is due. `is_voter` is true if other hosts rely on this log.
+    /// Only then does a job regularly check that its files exist and that the disk accepts writes.
     pub(crate) fn tick(&mut self, is_voter: bool) {
         self.now += 1;
         if self.is_idle() {
@@ -502,6 +523,7 @@ impl Storage {
             self.worked_at = self.now;
         }
         if let Some((_, retry)) = self.write_failure.as_mut().filter(|it| self.now >= it.1) {
+            // Only one attempt runs at a time. If it fails, `finished` sets the next tick.
             *retry = Tick::NEVER;
             self.jobs.push(LogJob::Write);
         }
@@ -537,6 +559,7 @@ impl Storage {
                 scarce_bytes,
             } => {
                 self.scarce_bytes = scarce_bytes;
+                // A cleaning pauses while a separate job copies entries into a kept file, and continues after `Copied`.
                 self.is_cleaning = rest.is_some();
                 self.jobs.extend(rest.map(LogJob::Copy));
                 self.cleaned(failure, !kept.is_empty());
@@ -553,6 +576,7 @@ impl Storage {
                 if self.probe_failure.is_some() {
                     self.next_check = self.now + WRITE_RETRY_TICKS;
                 } else {
+                    // The probe is a small durable write, so it measures the sync time of an idle disk.
                     self.pace.written(0, took);
                 }
                 files.map_or_else(Consequence::Lost, |()| Consequence::Nothing)
@@ -569,6 +593,7 @@ impl Storage {
         self.written_at = self.now;
         // An empty batch does not reach the disk.
         if let bytes @ 1.. = self.unwritten.range(..count).map(|it| it.0).sum::<u64>() {
+            // Updates the measured speed of the disk, from which `window_room` and `is_hanging` follow.
             self.pace.written(bytes, took);
             if took >= LOGGED_WRITE {
                 self.journal.record_with(
@@ -586,6 +611,7 @@ impl Storage {
                 false => all.extend(reports),
             }
         }
+        // Forgets each hold that the log now contains, and all holds if no batch is pending.
         let is_unwritten =
             |id: GroupId, hold: &Hold| read_hold(&self.log.other(id)).is_none_or(|it| it != *hold);
         self.holds.retain(|&id, hold| {
@@ -613,6 +639,7 @@ impl Storage {
         self.has_cleaned = self.state.size_bytes <= self.target_bytes()
             && !self.state.is_disk_full
             && failure.is_none();
+        // Nothing is left to do, so the next cleaning may begin as soon as there is a reason for it.
         if self.has_cleaned && !self.is_untidy {
             self.next_clean = Tick::START;
         }
@@ -626,7 +653,8 @@ impl Storage {
         self.reading_since = is_reading.then_some(self.now);
     }
 
-    /// Returns whether a job or a read has taken an election timeout longer than the speed of the disk explains.
+    /// Returns whether a job or a read has taken an election timeout longer than the speed of the disk explains. The allowed time depends
+    /// on the size of the oldest unwritten batch, and is at most `HANGING_TICKS`.
     pub(crate) fn is_hanging(&self) -> bool {
         let since = self.reading_since.unwrap_or(self.now).min(self.progressed);
         let waited = self.now - since;
@@ -642,7 +670,7 @@ impl Storage {
         self.write_failure.is_none() && !self.is_hanging()
     }
 
-    /// Returns the number of further bytes that keep the queue of the disk short.
+    /// Returns how many more bytes may wait for the disk. The window adapts to the measured write times, so that the queue stays short.
     pub(crate) fn window_room(&self) -> u64 {
         self.pace
             .window_bytes()
@@ -682,6 +710,7 @@ impl Storage {
         assert_eq!(self.unwritten_bytes, bytes, "the room of the log is wrong");
     }
 
+    /// Returns the problems of the log for the status. An error that means a full disk is not listed as `Problem::Log`.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
         let write_failure = self.write_failure.as_ref().map(|it| &it.0);
         let write_failure = write_failure.or(self.probe_failure.as_ref());

@@ -15,6 +15,11 @@
 //!
 //! The engine passes frames to [`Transport::send`] and events of the network to [`Transport::handle`]. It then collects [`TransportEvent`]s, and
 //! finally the effects and jobs.
+//!
+//! A *lane* carries frames to one peer. Each peer has a data lane for entries and commands, and a control lane for small frames. A *mark*
+//! is a frame that asks the peer for a *receipt*. The `Budget` of a peer limits the bytes without a receipt. `Features` are the additions
+//! to the protocol that the release of a host knows. The id of a replica consists of the id of its host and an incarnation number, which
+//! `known` removes.
 
 mod admission;
 mod asking;
@@ -208,10 +213,12 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
+    /// Creates the transport without any links. The stored data about other hosts comes from `directory`.
     pub(crate) fn new(settings: &Settings, directory: &HostDirectory) -> Self {
         let piece_bytes = (settings.max_log_bytes / 4).min(MAX_PIECE_BYTES);
         let buffer_bytes = 4 * piece_bytes as usize;
         let snapshots = || directory.snapshots.clone();
+        // A host that has to join a cluster and knows no other host can only greet those that call it.
         let takes_calls = settings.only_joins && settings.others().next().is_none();
         Self {
             greeting: Greeting {
@@ -299,6 +306,7 @@ impl Transport {
         host != self.identity().replica && features.is_some_and(|it| !it.has(feature))
     }
 
+    /// Returns the host on which a replica runs.
     pub(crate) fn host_of(&self, replica: NodeId) -> HostId {
         self.known(ReplicaId::of(replica))
     }
@@ -330,12 +338,14 @@ impl Transport {
             return;
         }
         let kind = LaneKind::of(&frame);
+        // While the path is tested for the loss of large packets, this adds padding to the data lane.
         self.continue_test(to);
         if self.is_blocked(to) {
             return self.lose(to, kind);
         }
         let peer = self.peers.entry(to).or_default();
         let instant = self.instant.filter(|_| kind == LaneKind::Data);
+        // From time to time, a mark before the frame measures the round trip of an empty data lane.
         peer.mark(instant, Budget::takes_probe);
         let lane = &mut peer.lanes[kind as usize];
         // The next link can lead to an earlier release, which would close it.
@@ -352,6 +362,7 @@ impl Transport {
         {
             return;
         }
+        // A full lane drops the frame.
         if !lane.push(&frame, &self.connections) {
             return self.lose(to, kind);
         }
@@ -383,8 +394,8 @@ impl Transport {
         u64::from(self.start.count) << 32 | u64::from(losses)
     }
 
-    /// Records that frames for a peer were dropped, which changes its epoch. Reports the peer as unreachable at the first loss on the
-    /// data lane.
+    /// Records that frames for a peer were dropped, which changes its epoch at the next tick. Reports the peer as unreachable at the
+    /// first loss on the data lane.
     fn lose(&mut self, to: HostId, kind: LaneKind) {
         self.peers.entry(to).or_default().has_lost = true;
         if !std::mem::replace(&mut self.lane(to, kind).is_lost, true) && kind == LaneKind::Data {
@@ -403,7 +414,7 @@ impl Transport {
     }
 
     /// Sends an `InstallSnapshot` message together with the snapshot file. A [`TransportEvent::SnapshotSent`] follows. The receiver gets
-    /// `last_child` in its [`Announcement`].
+    /// `last_child` in its [`Announcement`]. It is the highest id of a group that was split off and whose data the snapshot may lack.
     pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message, last_child: GroupId) {
         self.offer(OutgoingSnapshot {
             key,
@@ -440,7 +451,8 @@ impl Transport {
     }
 
     /// Ends the streams of a group whose replica has another role or term. Its state could soon contain entries that a later leader has
-    /// committed, and these must not travel with the old term.
+    /// committed, and these must not travel with the old term. A stream is a snapshot that is sent directly from the state machine,
+    /// without a file.
     pub(crate) fn cancel_streams(&mut self, group: GroupId) {
         let is_stream = |it: &OutgoingSnapshot| it.key.group == group && it.stream.is_some();
         if self.sending.streams.close_group(group) {
@@ -455,6 +467,8 @@ impl Transport {
             .cancel(|offer| offer.key.group == group, &mut self.connections);
     }
 
+    /// Passes an event of the network to the connections. `next_report` processes its consequences. The result of a check of the TLS
+    /// files also schedules the next check.
     pub(crate) fn handle(&mut self, event: NetEvent) {
         if matches!(event, NetEvent::Certificates(_)) {
             self.next_reload = Some(self.connections.now + RELOAD_INTERVAL);
@@ -481,7 +495,8 @@ impl Transport {
         }
     }
 
-    /// Advances the clock. `is_open` returns whether a group runs on this host.
+    /// Advances the clock, and handles the timeouts and the keepalives of all links. Also reports the failed transfers whose backoff has
+    /// passed, and requests the check of the TLS files. `is_open` returns whether a group runs on this host.
     pub(crate) fn tick(&mut self, elapsed: Duration, is_open: &dyn Fn(GroupId) -> bool) {
         self.connections.tick(elapsed);
         let now = self.connections.now;
@@ -493,12 +508,16 @@ impl Transport {
                 lane.tick(&mut self.connections, peer.heard);
             }
         }
+        // These find or release the peers that only small packets reach, and those that accept no connection.
         self.end_old_tests();
         self.review_one_way_peers();
+        // Also gives the snapshot transfers their share of each link.
         self.tick_budgets();
         self.strangers.retain(|_, it| now - it.1 < STRANGER_TIME);
+        // Makes `effects` look at all lanes, which may have new pings or be due to connect again.
         self.written.clear();
         self.written.extend(self.peers.keys());
+        // After the limit of connections was hit, silent incoming links are closed sooner.
         let is_crowded = std::mem::take(&mut self.connections.has_refused);
         for (&link, role) in &mut self.roles {
             if let Role::Inbound(inbound) = role {
@@ -582,6 +601,7 @@ impl Transport {
             Some(Role::Inbound(_)) => self.receive_frames(link),
             Some(&Role::Lane(peer, kind)) => {
                 if let Some(answers) = connections.buffer(link).map(std::mem::take) {
+                    // Receipts free the budget. Any byte also shows that the lane works, which can begin or end a test of the path.
                     self.take_receipts(peer, &answers);
                     self.note_confirmation(peer, kind);
                 }
@@ -618,7 +638,9 @@ impl Transport {
         match self.roles.remove(&link) {
             Some(Role::Lane(peer, kind)) if self.lane(peer, kind).link == Some(link) => {
                 self.log_failure(peer, kind);
+                // A lane that stalls while the other one works hints at a path that loses large packets.
                 self.note_failure(peer, kind);
+                // Drops the waiting frames, and delays the next attempt to connect.
                 self.lane(peer, kind).failed(now);
                 self.lose(peer, kind);
             }
@@ -631,6 +653,7 @@ impl Transport {
             }
             Some(Role::Receiving) => self.receiving.ended(link, now),
             Some(Role::Comparing) => self.comparing.ended(link),
+            // A spare link has had its reply, and was only kept for a further request.
             Some(Role::Asking(_, exchange)) if exchange.is_spare => {}
             Some(Role::Asking(..)) => self
                 .reports
@@ -646,6 +669,7 @@ impl Transport {
         while let Some(to) = self.written.pop() {
             let peer = self.peers.entry(to).or_default();
             peer.mark(self.instant, Budget::takes_mark);
+            // A peer that is heard although its lanes fail is dialed even without frames, to learn when it accepts connections again.
             let is_tested =
                 peer.one_way.is_heard && peer.one_way.since.is_some_and(|it| peer.heard > it);
             for kind in [LaneKind::Data, LaneKind::Control] {
@@ -667,6 +691,7 @@ impl Transport {
         self.connections.effects.drain(..)
     }
 
+    /// Takes the new background jobs, which read and write snapshots, or read entries for a recovery.
     pub(crate) fn jobs(&mut self) -> impl Iterator<Item = TypedJob<TransportResult>> {
         let (reads, writes) = (self.sending.jobs.drain(..), self.receiving.jobs.drain(..));
         reads
@@ -682,6 +707,7 @@ impl Transport {
         self.connections.problem(address).or(blocked.map(|it| it.1))
     }
 
+    /// Returns the problems of the connections, the paths and the snapshot transfers. The names of groups and members are added later.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
         let errors = self.transfer_errors.iter();
         let transfers = errors.map(|((group, replica), (error, _))| Problem::Transfer {
@@ -729,7 +755,8 @@ impl Transport {
         self.receiving.groups()
     }
 
-    /// Sets the space for snapshots, if the disk has little.
+    /// Sets the free space for incoming snapshots, or `None` if the disk cannot fill soon. A snapshot that has filled the disk before is
+    /// refused unless it fits.
     pub(crate) const fn set_scarce_bytes(&mut self, bytes: Option<u64>) {
         self.receiving.scarce_bytes = bytes;
     }

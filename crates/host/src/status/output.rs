@@ -57,6 +57,7 @@ impl Serialize for Status {
         let problems = self.problems.iter().map(explain);
         out.serialize_field("problems", &Vec::from_iter(problems))?;
         out.serialize_field("transfers", &Vec::from_iter(transfers))?;
+        // Writes each listed field under its own name.
         macro_rules! fields {
             ($($field:ident)*) => { $(out.serialize_field(stringify!($field), &self.$field)?;)* };
         }
@@ -100,6 +101,7 @@ impl fmt::Display for Status {
         let mut replicas = Vec::from_iter(self.replicas.values().filter(|it| !it.name.is_empty()));
         sort_by_key(&mut replicas, |it| &it.name);
         for replica in replicas {
+            // `learners` names the members that are meant to have no vote. Any other non-voter is shown as catching up.
             let role = if replica.is_voter {
                 ""
             } else if self.learners.contains(&replica.name) {

@@ -1,6 +1,9 @@
 //! The parts from which a handle puts a [`Status`] together.
 //!
 //! The part of a group is small, and contains nothing about other hosts. So the engine need not look at it while the group sleeps.
+//!
+//! The engine writes these parts, and the handles of the public API read them. The first group runs on all hosts and stores the members
+//! of the cluster. A placed group runs only on some hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -115,6 +118,7 @@ impl HostFacts {
         }
     }
 
+    /// Returns the name of a member, or `None` if the host is not a known one.
     pub(crate) fn name(&self, host: HostId) -> Option<String> {
         let member = self.members.known.get(&host)?;
         Some(member.name.clone())
@@ -126,6 +130,7 @@ impl HostFacts {
             return reason.to_string();
         };
         let name = |&id: &NodeId| {
+            // The id is either that of a host, or that of a placed replica, whose lower bits are the id of its host.
             let known = self
                 .name(HostId::of_member(id))
                 .or_else(|| self.name(ReplicaId::of(id).host()));
@@ -141,7 +146,8 @@ impl HostFacts {
         format!("asks for {sort}: yes [{yes}], no [{no}], silent [{silent}]")
     }
 
-    /// Returns the id and the status of a replica, with the name and the reachability of its host.
+    /// Returns the id and the status of a replica, with the name and the reachability of its host. The id of the replica must be that of
+    /// its host: see `with_host_ids`.
     fn describe(&self, replica: &PublishedReplica) -> (u64, ReplicaStatus) {
         let contact = self
             .contacts
@@ -162,7 +168,7 @@ impl HostFacts {
 }
 
 impl GroupStatus {
-    /// Returns the first status of the first group.
+    /// Returns the status that the first group has when the host starts.
     pub(crate) fn new(updated: Instant) -> Self {
         Self {
             state: State::Waiting("the host has just started".to_owned()),
@@ -182,7 +188,8 @@ impl GroupStatus {
         }
     }
 
-    /// Returns the first status of another group on the same host. The group has no leader and no entries yet.
+    /// Returns the first status of another group on the same host. The group has no leader and no entries yet. It begins with the same
+    /// replicas as this group.
     pub(crate) fn of_new_group(&self, now: Instant) -> Self {
         let reason = "the group was just opened";
         Self {
@@ -201,7 +208,8 @@ impl GroupStatus {
         self.is_leader = false;
     }
 
-    /// Replaces the ids of placed replicas by those of their hosts.
+    /// Replaces the ids of placed replicas by those of their hosts. Such an id also contains an incarnation number, with which the lookup
+    /// of the host in `HostFacts` would fail.
     pub(crate) fn with_host_ids(mut self) -> Self {
         self.replicas
             .iter_mut()
@@ -224,6 +232,7 @@ impl GroupStatus {
             Leader::Unknown(reason) => (None, Some(hosts.explain(reason))),
             Leader::NotAsked(reason) => (None, Some((*reason).to_owned())),
         };
+        // The status of a sleeping group is not rewritten, but stays valid. So a group that has not ended is as fresh as the host.
         let updated = match self.state {
             State::Waiting(_) | State::Running | State::Paused(_) => hosts.updated,
             State::Removed | State::Outdated | State::Failed(_) | State::Closed => self.updated,
@@ -279,6 +288,7 @@ pub(crate) struct Published {
     /// Wakes the callers that wait for a status, at each tick and at the end.
     pub(crate) ticked: Notify,
     pub(crate) journal: Journal,
+    /// The time for which idempotency keys are kept, and the limit of their memory in bytes.
     pub(crate) key_limits: (Duration, u64),
     clock: WallClock,
     /// Whether placement is enabled. Then `groups` contains the catalog, which users do not see.
@@ -318,6 +328,7 @@ impl Published {
         self.has_placement.load(Ordering::Relaxed)
     }
 
+    /// Lets the handles see that placement is enabled. It is never disabled again.
     pub(crate) fn enable_placement(&self) {
         self.has_placement.store(true, Ordering::Relaxed);
     }

@@ -1,6 +1,8 @@
 //! The entries that a job reads from the disk for the Raft node of one group, so that the engine never waits for the disk.
 //!
 //! The node asks, and learns that the entries are not available yet. When they have arrived, it asks again.
+//!
+//! The purpose of a request is either to send entries to one peer, or a *scan*, in which the node searches its own log.
 
 use almadia::{Entries, EntriesRequest, LogIndex, Purpose, StorageError};
 
@@ -74,6 +76,7 @@ impl Fetches {
                 *purpose == Purpose::Scan && entries.last_id().is_some_and(|it| it.index > applied)
             }
         };
+        // `reduce` also frees the list if it is empty afterwards.
         self.0.reduce(|all| all.retain_mut(stays));
     }
 }

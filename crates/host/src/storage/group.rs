@@ -2,6 +2,9 @@
 //!
 //! Changes of the log and of the snapshot are always written together, so that they match after a crash. After a restart, a state
 //! machine in memory is first restored from the snapshot. Then the remaining log entries are applied again.
+//!
+//! The `write_*` and `read_*` functions access small values that the log stores for each group under one-byte keys. The log cannot delete
+//! a single value, so an empty one stands for a removed one.
 
 use std::io;
 
@@ -52,7 +55,7 @@ pub struct GroupStorage<F: Files = Directory> {
     members: Option<Box<ConfState>>,
     /// `None` if the Raft node reads from the disk itself.
     fetches: Option<OwnFetches>,
-    /// The paced replicas, and the first entry that each of them does not get yet.
+    /// The followers that catch up at a limited rate, each with the first entry that it must not get yet.
     pub(crate) ends: Box<[(NodeId, LogIndex)]>,
     /// Whether a replica that was added after the last snapshot gets this one, because no later one can be written.
     pub(crate) has_final_snapshot: bool,
@@ -98,6 +101,7 @@ impl<F: Files> GroupStorage<F> {
     /// Sets the members with which the Raft node starts. Pass the membership that results from all entries that the state machine
     /// has applied.
     pub(crate) fn begin_with(&mut self, members: ConfState) {
+        // `initial_state` falls back to the first members only without a snapshot. In that case, no copy has to be kept.
         let is_first = members == self.first_members && self.log.value(SNAPSHOT).is_none();
         self.members = (!is_first).then(|| Box::new(members));
     }
@@ -128,7 +132,7 @@ impl<F: Files> GroupStorage<F> {
         }
     }
 
-    /// See [`GroupLog::index_after`].
+    /// Returns the index of an entry that is about `bytes` bytes after the entry `first`, or `None` if the log ends earlier.
     pub(crate) fn index_after(&self, first: LogIndex, bytes: u64) -> Option<LogIndex> {
         self.log.index_after(first, bytes)
     }
@@ -174,6 +178,8 @@ impl<F: Files> Storage for GroupStorage<F> {
         })
     }
 
+    /// Returns entries for the Raft node. Returns `TemporarilyUnavailable` if a job has to read them first, or if the disk fails. Also
+    /// does so if `ends` holds back all of them from their receiver.
     fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError> {
         let mut request = *request;
         let is_receiver = |it: &&(NodeId, _)| request.purpose == Purpose::Send(it.0);
@@ -304,7 +310,7 @@ pub fn is_to_recover<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(RECOVER).is_some_and(|mark| !mark.is_empty())
 }
 
-/// Returns whether opening a group reads a snapshot, or applies entries.
+/// Returns whether opening a group may have to read a snapshot, or to apply entries for a recovery. A removed snapshot counts too.
 pub(crate) fn has_state<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(SNAPSHOT).is_some() || is_to_recover(log)
 }
@@ -314,6 +320,7 @@ pub(crate) fn snapshot_id<F: Files>(log: &GroupLog<F>) -> Option<LogId> {
     Some(Snapshot::decode(log.value(SNAPSHOT)?).ok()?.last_included)
 }
 
+/// Returns whether this is a replica of a placed group, which runs only on some hosts.
 pub(crate) fn is_placed<F: Files>(log: &GroupLog<F>) -> bool {
     log.value(PLACED).is_some()
 }
@@ -338,7 +345,8 @@ pub(crate) fn read_diverged<F: Files>(log: &GroupLog<F>) -> Option<(u64, u64)> {
     Some((value.try_get_u64_le().ok()?, value.try_get_u64_le().ok()?))
 }
 
-/// Records that a state machine stores its state itself, and which members it has at a position.
+/// Records that a state machine stores its state itself, and which members it has at the entry `last`. The value is encoded as a snapshot
+/// without data.
 pub(crate) fn write_on_disk(batch: &mut Batch, group: GroupId, last: LogId, members: &ConfState) {
     let position = Snapshot {
         last_included: last,
@@ -348,12 +356,14 @@ pub(crate) fn write_on_disk(batch: &mut Batch, group: GroupId, last: LogId, memb
     batch.put(group, ON_DISK, &position.encode());
 }
 
+/// Returns the position and the members from `write_on_disk`, as a snapshot without data.
 pub(crate) fn read_on_disk<F: Files>(log: &GroupLog<F>) -> Option<Snapshot> {
     Snapshot::decode(log.value(ON_DISK)?).ok()
 }
 
 /// Removes the entries and the snapshot of a replica. It keeps its identity, and continues in this term.
 pub(crate) fn write_blank<F: Files>(batch: &mut Batch, log: &GroupLog<F>, term: Term) {
+    // This removes all values of the group too, so those that identify the replica are stored again.
     batch.remove(log.id());
     for key in [FIRST, VERSION, PLACED] {
         log.value(key).inspect(|it| batch.put(log.id(), key, it));

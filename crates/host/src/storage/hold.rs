@@ -22,6 +22,7 @@ pub(crate) fn write_hold(batch: &mut Batch, group: GroupId, hold: &Hold) {
     batch.put(group, HOLD, &bytes);
 }
 
+/// Returns the durable hold of a replica, or `None` if it has none or the value cannot be decoded.
 pub(crate) fn read_hold<F: Files>(log: &GroupLog<F>) -> Option<Hold> {
     rmp_serde::from_slice(&log.value(HOLD)?).ok()
 }

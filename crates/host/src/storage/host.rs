@@ -117,13 +117,15 @@ pub(crate) struct HostDirectory {
 }
 
 impl HostDirectory {
-    /// Opens the log and the snapshots. Also stores that the host was started one more time.
+    /// Opens the log and the snapshots. Also stores that the host was started one more time. Creates an id for a new host. Fails if the
+    /// directory is marked as an old copy, or has snapshots but no data about its host.
     pub(crate) fn open(files: AnyFiles, settings: &Settings) -> Result<Self, OpenError> {
         let failed = |error| OpenError::Directory {
             path: settings.directory.clone(),
             error,
         };
         let mut random = Random(Xoshiro256PlusPlus::seed_from_u64(settings.seed));
+        // Also removes incomplete snapshot files. The random number becomes a part of the names of new incomplete files.
         let mut snapshots =
             Snapshots::open_with(files.clone(), random.id(), settings.limits.step_bytes)
                 .map_err(failed)?;
@@ -149,6 +151,7 @@ impl HostDirectory {
         };
         planted!(StartUncounted => about.starts = 0);
         about.starts += 1;
+        // A leader may still rely on the promise of the last run not to vote, even if the new settings promise less.
         about.lease_millis = about.lease_millis.max(settings.lease_millis());
         let start = Start {
             count: about.starts,
@@ -214,7 +217,8 @@ pub(super) struct PeerRecordWriter {
 }
 
 impl PeerRecordWriter {
-    /// Adds only what has changed, and at most once in a tick.
+    /// Adds only what has changed, and at most once in a tick. If it was already called in this tick, it only sets `is_due`, and the
+    /// caller has to call it again.
     pub(super) fn write(
         &mut self,
         (batch, now): (&mut Batch, Tick),
@@ -245,6 +249,7 @@ pub(super) fn write_starts(batch: &mut Batch, starts: &Starts) {
     put(batch, STARTS, starts);
 }
 
+/// Adds the fence to `batch`: the decision of the last unsafe recovery about which hosts remain in the cluster.
 pub(crate) fn write_fence(batch: &mut Batch, fence: Option<&HostFence>) {
     put(batch, FENCE, &fence);
 }

@@ -96,6 +96,7 @@ impl Reach {
     pub fn of<F: Files>(log: &GroupLog<F>) -> Result<Self, StorageError> {
         let last = log.last_index();
         let committed = log.hard_state().commit_index.min(last);
+        // Only committed entries are compacted, even if the stored commit index is older.
         let committed = committed.max(log.begins_after().index);
         let mut terms = Vec::new();
         for index in committed.0..=last.0 {
@@ -139,7 +140,7 @@ impl Reach {
         LogId::new(earlier.map_or(0, |&(term, _)| term), index)
     }
 
-    /// Returns the log with which a group continues.
+    /// Returns the log with which a group continues, by the two rules in the overview. `reach` returns the description of an item.
     pub(crate) fn latest<T>(logs: &[T], reach: impl Fn(&T) -> &Self) -> Option<&T> {
         let committed = logs.iter().map(|it| reach(it).last_committed()).max()?;
         let complete = logs.iter().filter(|it| !reach(it).lacks(committed));
@@ -190,6 +191,7 @@ pub fn later_entries<F: Files>(
     own: &Reach,
     other: &Reach,
 ) -> impl Iterator<Item = Result<AppendEntries, StorageError>> + use<F> {
+    // A log that lacks a committed entry of the other one is outdated, and yields no messages.
     let own = Some(own).filter(|own| !own.lacks(other.last_committed()));
     let committed = own.map(Reach::last_committed).unwrap_or_default();
     let is_later = |own: &&Reach| other.lacks(own.last_committed()) || own.last() > other.last();
@@ -261,6 +263,7 @@ pub fn take_over<F: Files>(log: &GroupLog<F>, later: &AppendEntries) -> Option<B
 ///
 /// If a log cannot be read.
 pub fn reaches<F: Files>(log: &GroupLog<F>) -> Result<Vec<Reach>, StorageError> {
+    // The id 0 has the data of the host itself, and is no Raft group.
     let groups = log.groups().into_iter().filter(|&group| group > GroupId(0));
     groups.map(|group| Reach::of(&log.other(group))).collect()
 }

@@ -1,6 +1,9 @@
 //! The jobs that write and clean the log.
 //!
 //! A write combines all waiting batches, so that they share one fsync. `storage.rs` decides when these jobs run.
+//!
+//! The *reserve* is a file that the log allocates in advance, and uses when the disk is full. A *kept file* has the entries that cleaning
+//! has moved out of the log, because their groups are stuck and cannot be compacted.
 
 use std::collections::VecDeque;
 
@@ -96,11 +99,12 @@ impl LogWriter {
         }
     }
 
+    /// Queues a batch for the next `Write` or `Close` job.
     pub(crate) fn add(&self, batch: Batch) {
         self.waiting.lock().push_back(batch);
     }
 
-    /// Writes a batch before the waiting ones. These must not concern the same group.
+    /// Writes a batch durably on the calling thread, before the waiting ones. These must not concern the same group.
     pub(crate) fn write_now(&self, batch: &Batch) -> Result<(), LogError> {
         self.log.lock().write(batch)
     }
@@ -123,7 +127,9 @@ impl LogWriter {
                 })
             }
             LogJob::Check => self.with_log(|log| {
+                // Tests the disk with a durable write, which records where the log ends.
                 let probe = log.probe();
+                // A log that is no longer busy deletes the old files that it has retained for reuse.
                 log.review_reuse();
                 let files = log.check_files();
                 Some(LogOutcome::Checked {
@@ -134,7 +140,9 @@ impl LogWriter {
             }),
             LogJob::Close => self.with_log(|log| {
                 while let Some(LogOutcome::Written(_)) = self.write(log) {}
+                // With this record, the next start notices if the end of the log is missing. An error is ignored.
                 drop(log.record_end());
+                // Deletes the old files that were retained for reuse.
                 log.remove_unused();
                 None
             }),
@@ -197,16 +205,20 @@ impl LogWriter {
         } = self.snapshots.space()?;
         metrics::gauge!("almadia_disk_free_bytes").set(free as f64);
         metrics::gauge!("almadia_disk_size_bytes").set(size as f64);
+        // The disk can fill soon if its free space is below `TIGHT_BYTES` plus twice the limit of the log.
         (free.saturating_sub(TIGHT_BYTES) / 2 < log.max_bytes()).then_some(())?;
+        // `read_acted` has a value only on a host with placement, and so with a catalog.
         if !log.is_disk_full() && read_acted(&log.group(CATALOG)).is_some() {
             self.snapshots.reserve(log.reserve_bytes() / 4);
         }
+        // The spare file only keeps space for later snapshots, so its size counts as free.
         Some(free + self.snapshots.spare_bytes())
     }
 
     /// Cleans the log to its target size, or to twice its reserve on a full disk. Then tries to restore the reserve.
     fn clean(&self, log: &mut Log<AnyFiles>, mut cleaning: Box<Cleaning<AnyFiles>>) -> LogOutcome {
         log.grown_bytes = cleaning.grown_bytes;
+        // Decides whether old files are retained for reuse or deleted. Only a busy log on a disk with much space retains them.
         log.plan_reuse();
         let max_bytes = if log.is_disk_full() {
             // Every file that can go helps. Moving entries into kept files would free nothing.
@@ -224,6 +236,7 @@ impl LogWriter {
         if !self.snapshots.is_writing() {
             log.reserve();
         }
+        // On a full disk, extends the current file if the used reserve is nearly exhausted.
         log.refill();
         LogOutcome::Cleaned {
             scarce_bytes: self.review_space(log),

@@ -1,6 +1,9 @@
 //! The links that other hosts open.
 //!
 //! Decides which hosts may connect: those of this cluster, unless their directory is an old copy. Receives their frames.
+//!
+//! A *greeting* describes the identity and the listed addresses of a host. A *fence* is the decision of an unsafe recovery about which
+//! hosts remain. A *lane* is an outgoing link for frames, and a *mark* is a frame that asks for a receipt.
 
 use std::time::Duration;
 
@@ -25,7 +28,9 @@ use crate::tuning::{
 pub(super) struct Inbound {
     pub(super) from: HostId,
     start: Start,
+    /// Whether the sender expects acknowledgements and pings an idle link. The first release does neither.
     confirms: bool,
+    /// Whether bytes have arrived since the last acknowledgement.
     has_news: bool,
     /// The number of marks without a receipt, and whether they have waited for the disk.
     pub(super) marks: usize,
@@ -56,11 +61,13 @@ impl Inbound {
 }
 
 impl Transport {
-    /// Answers the handshake of another host.
+    /// Answers the handshake of another host. After a welcome, records the address of the caller and assigns the link to the part that
+    /// serves its purpose. After any other answer, closes the link.
     pub(super) fn called(&mut self, link: Link, hello: &Hello) {
         let features = hello.features.shared_with(self.own_features);
         let answer = self.answer(hello, features);
         self.connections.answer(link, &answer);
+        // The conversion to Raft node ids fails only for the id 0, which stands for no host.
         let nodes = hello
             .from
             .member_node()
@@ -74,6 +81,7 @@ impl Transport {
         if hello.address.is_some() {
             (peer.address, peer.announced) = (hello.address.clone(), hello.address.clone());
         }
+        // The caller runs, so the lanes to it may connect again without their backoff.
         peer.lanes.iter_mut().for_each(Lane::hurry);
         let role = match hello.purpose {
             Purpose::Greet | Purpose::Frames(..) => Role::Inbound(Inbound {
@@ -91,6 +99,7 @@ impl Transport {
                     .opened(link, from, features, &mut self.connections);
                 Role::Receiving
             }
+            // Current releases use this purpose for requests with replies. Earlier ones use it to fetch entries for a recovery.
             Purpose::Compare(..) if features.has(Features::RECOVERY) => {
                 Role::Asked(RequestStream::accepted(now))
             }
@@ -116,6 +125,7 @@ impl Transport {
         if let Some(cluster) = hello.cluster.filter(|_| !is_of_cluster) {
             self.note_stranger(hello, cluster);
         }
+        // `check_fences` can also adopt a later fence of the caller. `terms` refuses an earlier release after the end of an upgrade.
         if let Some(refusal) = is_of_cluster
             .then(|| {
                 self.check_fences(hello)
@@ -135,6 +145,7 @@ impl Transport {
         if let Some(refusal) = self.refusal(cluster, to) {
             return refusal;
         }
+        // Two hosts that both wait to join have nothing to exchange, and must stay blank until they learn the fence of the cluster.
         if self.are_both_new(hello) {
             return HelloAnswer::Other;
         }
@@ -252,13 +263,16 @@ impl Transport {
                 return self.connections.close(link);
             };
             if matches!(frame, Frame::Mark) {
+                // `send_receipts` answers the marks later, when the disk has room.
                 self.marked.extend((inbound.marks == 0).then_some(link));
                 inbound.marks += 1;
                 continue;
             }
             if let Frame::Alive(life) = frame {
+                // If the peer later starts with a lower last write, its directory is an old copy.
                 self.starts.reported(from, life.last_write);
             }
+            // Until the peer has accepted a connection from this process, this host itself may be an old copy.
             if !peer.has_admitted && !planted!(OldCopyApplies) {
                 distrust_commit(&mut frame);
             }

@@ -42,6 +42,7 @@ fn frame(content: &[u8]) -> Bytes {
 }
 
 impl RequestStream {
+    /// Returns the state of the answering end while it waits for a request.
     pub(super) const fn accepted(now: Duration) -> Self {
         Self {
             request: None,
@@ -68,6 +69,7 @@ impl RequestStream {
         }
     }
 
+    /// Restarts the timeout of the link.
     pub(super) const fn progress(&mut self, now: Duration) {
         self.progressed = Some(now);
     }
@@ -89,11 +91,12 @@ impl Transport {
             is_spare: false,
             progressed: None,
         };
+        // Between hosts with `Features::RECOVERY`, this purpose stands for any request. `send_request` continues after the handshake.
         self.dial(to, Purpose::Compare, Role::Asking(to, exchange))
     }
 
-    /// Like [`ask`](Self::ask), but uses the link of an earlier such request. Only a handshake checks the fences, so the request must
-    /// change no stored data.
+    /// Like `ask`, but reuses an idle link of an earlier `ask_again` if there is one, and keeps the link open after the reply. Only a
+    /// handshake checks whether a recovery has excluded a host, so the request must change no stored data.
     pub(crate) fn ask_again(&mut self, to: HostId, request: &[u8]) -> Link {
         let spare = self
             .roles
@@ -120,7 +123,7 @@ impl Transport {
         }
     }
 
-    /// Continues after the handshake with a host that has these features.
+    /// Sends the waiting request after the handshake with a host that has these features. Fails it if that release knows no requests.
     pub(super) fn send_request(&mut self, link: Link, features: Features) {
         if !features.has(Features::RECOVERY) {
             return self.end_request(link, Err(NoReply::OldRelease));
@@ -133,6 +136,7 @@ impl Transport {
     }
 
     fn end_request(&mut self, link: Link, result: Result<Bytes, NoReply>) {
+        // Without its role, the end of the link does not cause a second `Replied`.
         self.roles.remove(&link);
         self.connections.close(link);
         self.reports

@@ -56,6 +56,7 @@ impl Comparing {
         }
     }
 
+    /// Registers a link after its handshake. `from` is this host and `to` is the caller, as in the messages that will be sent.
     pub(super) fn opened(&mut self, link: Link, from: NodeId, to: NodeId, now: Duration) {
         self.links
             .insert(link, (ComparisonStage::AwaitsReaches { from, to }, now));
@@ -106,6 +107,7 @@ impl Comparing {
             }
         };
         *state = (stage, connections.now);
+        // `sent` is called as soon as the operating system has accepted these bytes.
         connections.send_watched(link, bytes.freeze());
     }
 
@@ -127,6 +129,7 @@ impl Comparing {
         self.links.remove(&link);
     }
 
+    /// Closes the links that have made no progress for `TRANSFER_PROGRESS_TIMEOUT`.
     pub(super) fn tick(&self, connections: &mut Connections) {
         for (&link, &(_, progressed)) in &self.links {
             if connections.now - progressed > TRANSFER_PROGRESS_TIMEOUT {

@@ -140,6 +140,7 @@ impl Connections {
         let Some(mut dial) = previous.dial else {
             return;
         };
+        // The host was not found at the known socket addresses, so these may be outdated.
         if previous.stage != ConnectionStage::Resolving {
             self.look_up(&dial.address);
         }
@@ -148,6 +149,7 @@ impl Connections {
             if !is_known && !address.is_empty() {
                 self.look_up(&address);
             }
+            // An address that is being looked up is tried too. `resolved` then connects it.
             if is_known || self.names.is_awaited(&address) {
                 let connection = Connection {
                     attempt: previous.attempt + 1,
@@ -162,7 +164,8 @@ impl Connections {
         self.notices.push_back(LinkEvent::Ended(link));
     }
 
-    /// Starts a DNS lookup for an address that is unresolved or has failed, unless one runs or has just ended.
+    /// Starts a DNS lookup for an address that is unresolved or has failed, unless one runs or has just ended. Also moves the first known
+    /// socket address to the end, so that the next attempt begins with another one.
     fn look_up(&mut self, address: &str) {
         if self.names.doubt(address, self.now) {
             self.effects
@@ -175,7 +178,8 @@ impl Connections {
         self.names.forget(address);
     }
 
-    /// Connects a link to its current address, if its socket addresses are known.
+    /// Connects a link to its current address, if its socket addresses are known. Also queues its `Hello`, and restarts the time for the
+    /// handshake.
     fn connect(&mut self, link: Link) {
         let deadline = self.now + self.extended(CONNECT_TIMEOUT);
         let Some(connection) = self.all.get_mut(&link) else {
@@ -203,10 +207,12 @@ impl Connections {
         }
     }
 
+    /// Sends the answer to the `Hello` of a caller.
     pub(super) fn answer(&mut self, link: Link, answer: &HelloAnswer) {
         self.send(link, json(answer));
     }
 
+    /// Queues bytes on a link, unless it has ended. A `LinkEvent::Sent` follows only about once for each `RECEIPT_BYTES`.
     pub(super) fn send(&mut self, link: Link, bytes: Bytes) {
         self.queue(link, bytes, RECEIPT_BYTES);
     }
@@ -256,6 +262,7 @@ impl Connections {
         }
     }
 
+    /// Removes the state of a link and closes its socket, if it has one. Causes no `LinkEvent`.
     fn remove(&mut self, link: Link) -> Option<Connection> {
         let connection = self.all.remove(&link)?;
         if connection.stage != ConnectionStage::Resolving {
@@ -278,9 +285,11 @@ impl Connections {
             .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
     }
 
+    /// Processes an event of the network, and queues the resulting notices and effects. Ignores the events of replaced connections.
     pub(super) fn handle(&mut self, event: NetEvent) {
         match event {
             NetEvent::Resolved(address, sockets) => self.resolved(&address, sockets),
+            // Accepted links sort after all dialed ones, so this counts the incoming links.
             NetEvent::Accepted(id)
                 if self.all.iter_from(&Link::Accepted(0)).count() >= self.limits.accepted =>
             {
@@ -319,6 +328,7 @@ impl Connections {
                 }
             }
             NetEvent::Closed(id, tls_error) => self.closed(id, tls_error),
+            // A problem of the own certificates has no address, and is stored under the empty one.
             NetEvent::Certificates(Ok(())) => drop(self.problems.remove("")),
             NetEvent::Certificates(Err(error)) => self.report("", Problem::Certificates { error }),
         }
@@ -384,7 +394,7 @@ impl Connections {
     }
 
     /// Decodes the first frame of a link once it is complete: the `Hello` of a caller, or the answer to the own one. The link is then
-    /// open.
+    /// open. Records a refusal as a problem of the address, and clears that problem after any other answer.
     fn shake_hands(&mut self, link: Link) {
         let Some(connection) = self.all.get_mut(&link) else {
             return;
@@ -428,6 +438,7 @@ impl Connections {
             .extend(has_more.then_some(LinkEvent::Received(link)));
     }
 
+    /// Records a problem at an address, in place of the last one there. `tick` forgets it after `PROBLEM_TIME`.
     fn report(&mut self, address: &str, problem: Problem) {
         self.problems
             .insert(address.to_owned(), (problem, self.now));

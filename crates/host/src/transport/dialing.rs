@@ -1,4 +1,7 @@
 //! The links that this host opens: the addresses that it tries, its handshake, and the answers of other hosts.
+//!
+//! A *greeting* describes the identity and the listed addresses of a host. A *lane* is a link for frames, with either data or small
+//! control frames.
 
 use std::collections::BTreeSet;
 
@@ -11,6 +14,7 @@ use crate::membership::{ClusterId, Features, HostId};
 use crate::tuning::MAX_OTHERS;
 
 impl Transport {
+    /// Returns the first frame of a link that this host dials.
     fn hello(&self, purpose: Purpose) -> Hello {
         Hello {
             version: VERSION,
@@ -23,7 +27,9 @@ impl Transport {
             features: self.own_features,
             others: self.features_of_peers(),
             fence: self.fence.clone(),
+            // A blank host has never admitted another one, so it has no data from before a recovery.
             is_blank: self.fence_status().is_blank,
+            // The settings on which other hosts depend: the allowed storage formats, and the lease time.
             terms: self
                 .own_features
                 .has(Features::BOUNDS)
@@ -31,13 +37,16 @@ impl Transport {
         }
     }
 
+    /// Returns the protocol features that the peers have announced. The handshake passes them on, because a new host may never hear from
+    /// a lost member.
     fn features_of_peers(&self) -> Vec<(HostId, Features)> {
         let ids = self.peers.keys().copied();
         let known = ids.filter_map(|id| Some((id, *self.features.get(&id)?)));
         known.take(MAX_OTHERS).collect()
     }
 
-    /// Opens a link to a replica. Tries its known addresses first, and then all listed addresses.
+    /// Opens a link to a replica. Tries its known addresses first, and then all listed addresses. `purpose` builds the purpose from the
+    /// cluster and `to`. `role` names the part that serves the link.
     pub(super) fn dial(
         &mut self,
         to: HostId,
@@ -67,7 +76,8 @@ impl Transport {
         }
     }
 
-    /// Makes sure that the next greeting from an address comes from the host that a new lookup finds there.
+    /// Makes sure that the next greeting from an address comes from the host that a new lookup finds there. Forgets the result of DNS,
+    /// and closes a running request for a greeting.
     pub(crate) fn distrust(&mut self, address: &str) {
         self.connections.forget(address);
         for (&link, role) in &self.roles {
@@ -94,6 +104,7 @@ impl Transport {
             HelloAnswer::Greeting(greeting)
                 if matches!(self.roles.get(&link), Some(Role::Greeting(_))) =>
             {
+                // This host has reached itself, and so learns its own address.
                 if greeting.identity.replica == self.identity().replica {
                     self.address = Some(address.clone());
                 }
@@ -118,8 +129,10 @@ impl Transport {
                 }
                 self.lane(peer, kind).opened(features, now);
                 if kind == LaneKind::Data {
+                    // Flow control forgets the bytes that were in flight on the last link.
                     self.budget(peer).reconnect();
                 }
+                // The waiting frames are flushed next. After a loss on the data lane, `regain` reports the peer as reachable.
                 self.written.push(peer);
                 self.regain(peer, kind);
                 peer
@@ -145,6 +158,7 @@ impl Transport {
         };
         self.connections.set_peer(link, peer);
         let peer = self.peers.entry(peer).or_default();
+        // The welcome also shows that the peer does not know this directory as an old copy.
         (peer.address, peer.has_admitted) = (Some(address), true);
     }
 }

@@ -1,4 +1,6 @@
 //! Asking other hosts for their greetings, without a running host.
+//!
+//! A greeting describes the identity and the listed addresses of a host. The requests are anonymous: their `Hello` names no sender.
 
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ struct AddressProbe {
 }
 
 impl Discovery {
+    /// Dials all addresses at once. They are asked repeatedly until `duration` has passed.
     pub(crate) fn new(addresses: impl Iterator<Item = String>, duration: Duration) -> Self {
         let mut discovery = Self {
             connections: Connections::default(),
@@ -98,6 +101,7 @@ impl Discovery {
         self.connections.effects.pop_front()
     }
 
+    /// Returns whether each address has had an attempt and the time has passed. Without addresses, returns true at once.
     pub(crate) fn is_finished(&self) -> bool {
         let are_asked = self.addresses.values().all(|it| it.was_asked);
         self.addresses.is_empty() || are_asked && self.connections.now >= self.duration

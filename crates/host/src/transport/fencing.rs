@@ -1,4 +1,7 @@
 //! The links with hosts that a recovery has excluded.
+//!
+//! An unsafe recovery leaves a *fence*, which lists the hosts that remain in the cluster and excludes all others. A *blank* directory has
+//! never admitted another host. It has no old data, so a fence excludes it only if it names that host as lost.
 
 use super::wire::{Hello, HelloAnswer};
 use super::{Role, Transport, TransportEvent};
@@ -10,6 +13,7 @@ impl Transport {
         self.fence.as_ref()
     }
 
+    /// Returns the facts from which the fence of another host decides whether it excludes this one.
     pub(super) fn fence_status(&self) -> FenceStatus<'_> {
         FenceStatus {
             host: self.identity().replica,
@@ -23,12 +27,14 @@ impl Transport {
     /// Such a caller has nothing to send. If it were admitted, this directory would no longer be blank, and would still lack the fence.
     pub(super) fn are_both_new(&self, hello: &Hello) -> bool {
         let (identity, own) = (self.identity(), self.fence_status());
+        // The plan lists the members with which the cluster was formed.
         let is_founder = |id| identity.plan.iter().any(|it| it.members.contains_key(&id));
         let is_new = own.is_blank && own.fence.is_none() && !is_founder(identity.replica);
         is_new && hello.is_blank && hello.fence.is_none() && !is_founder(hello.from)
     }
 
-    /// Refuses the hosts that a fence excludes from now on. The caller has to store it.
+    /// Refuses the hosts that a fence excludes from now on. The caller has to store it. Also closes the incoming links for frames from
+    /// hosts that do not remain, and all incoming snapshots and log comparisons.
     pub(crate) fn set_fence(&mut self, fence: HostFence) {
         for (&link, role) in &self.roles {
             let stays = match role {
@@ -48,7 +54,8 @@ impl Transport {
         self.fence = Some(fence);
     }
 
-    /// Compares the fences of this host and of a caller from the same cluster. Returns the answer if one of them is excluded.
+    /// Compares the fences of this host and of a caller from the same cluster. Returns the answer if one of them is excluded. If only
+    /// this host is excluded, also reports that to the engine. If neither is, adopts the fence of the caller if it is a later one.
     pub(super) fn check_fences(&mut self, hello: &Hello) -> Option<HelloAnswer> {
         let caller = FenceStatus {
             host: hello.from,

@@ -6,6 +6,9 @@
 //!
 //! The budget of the peer keeps a lane short. A broken lane drops its frames, and so does one that has no budget and is full.
 //! That is safe, because Raft and the callers' hosts send important ones again.
+//!
+//! The features of a link depend on the release of the peer. With `SUPERVISION`, it confirms bytes and knows pings. With `FLOW`, it also
+//! answers *marks* with *receipts*, from which the budget learns how many bytes are in flight.
 
 use std::time::Duration;
 
@@ -145,7 +148,8 @@ impl Lane {
             .map_or(!self.is_lost, |it| it.has(Features::FLOW))
     }
 
-    /// Returns whether the lane has frames or is being tested, and may try to connect now.
+    /// Returns whether the lane has frames or is being tested, and may try to connect now. The caller sets `is_tested` to learn whether a
+    /// peer that it hears accepts connections again.
     pub(super) fn wants_link(&self, now: Duration, is_tested: bool) -> bool {
         self.link.is_none() && (is_tested || !self.pending.is_empty()) && now >= self.retry_at
     }
@@ -157,6 +161,7 @@ impl Lane {
             self.tested = connections.now;
             self.unconfirmed_since.get_or_insert(connections.now);
             connections.send(link, self.pending.split().freeze());
+            // Frees the memory of a buffer that a burst has made large.
             if self.pending.capacity() > 1 << 20 {
                 self.pending = BytesMut::new();
             }
@@ -168,6 +173,7 @@ impl Lane {
         self.features.is_some_and(|it| it.has(feature))
     }
 
+    /// Records that the handshake is complete, with the features that both hosts know. Resets the backoff.
     pub(super) fn opened(&mut self, features: Features, now: Duration) {
         self.features = Some(features);
         (self.opened, self.drained) = (now, now);
@@ -199,6 +205,7 @@ impl Lane {
         }
     }
 
+    /// Lets `pad` add its pings again on the same link, for a new test of the path.
     pub(super) const fn forget_padding(&mut self) {
         self.since_padding = None;
     }
@@ -214,7 +221,8 @@ impl Lane {
         self.retry_at = Duration::ZERO;
     }
 
-    /// Records that the link has failed. The waiting frames are dropped, because they are too old when the host runs again.
+    /// Records that the link has failed. The waiting frames are dropped, because they are too old when the host runs again. The backoff
+    /// before the next attempt doubles, up to `MAX_BACKOFF`.
     pub(super) fn failed(&mut self, now: Duration) {
         let backoff = (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
         *self = Self {
@@ -230,6 +238,8 @@ impl Lane {
         let (Some(link), Some(_), now) = (self.link, self.features, connections.now) else {
             return;
         };
+        // A peer of the first release confirms nothing. Any frame from it then counts as a sign of life, and its link is renewed
+        // regularly.
         let confirms = self.has(Features::SUPERVISION);
         let since = self.unconfirmed_since;
         let (limit, since) = match confirms {

@@ -28,7 +28,8 @@ impl Names {
         }
     }
 
-    /// Records that the wanted host was not found at the known socket addresses. Returns whether a lookup has to begin.
+    /// Records that the wanted host was not found at the known socket addresses. Returns whether a lookup has to begin. The caller must
+    /// then start it. The first socket address moves to the end.
     pub(super) fn doubt(&mut self, address: &str, now: Duration) -> bool {
         if address.parse::<SocketAddr>().is_ok() {
             return false;
@@ -54,6 +55,7 @@ impl Names {
         let name = self.0.entry(address.to_owned()).or_default();
         name.is_looked_up = false;
         name.next_lookup = now + LOOKUP_INTERVAL;
+        // The same result keeps the order that `doubt` has produced, and a failure keeps the old addresses.
         let is_same = sockets.len() == name.sockets.len()
             && sockets.iter().all(|it| name.sockets.contains(it));
         if !sockets.is_empty() && !is_same {

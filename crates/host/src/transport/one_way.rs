@@ -30,6 +30,7 @@ impl Transport {
             Vec::new(),
         );
         for (&id, peer) in &mut self.peers {
+            // A lane has lost frames, and neither lane is open. `has(Features::NONE)` is true for any open lane.
             let fails = peer.lanes.iter().any(|it| it.is_lost)
                 && !peer.lanes.iter().any(|it| it.has(Features::NONE));
             peer.one_way.is_heard = now - peer.heard <= self.connections.extended(SILENCE_TIMEOUT);

@@ -5,6 +5,8 @@
 //! a silent host, and elect other leaders, route around it and replace its replicas.
 //!
 //! A snapshot that stalls also begins a test. The padding consists of pings, which each host that confirms bytes knows.
+//!
+//! `lane.has(Features::SUPERVISION)` means that the lane is open, and that its peer confirms bytes.
 
 use std::mem;
 use std::time::Duration;
@@ -25,7 +27,8 @@ pub(super) struct PathTest {
 }
 
 impl Transport {
-    /// Begins to test the path to a peer, unless a test runs.
+    /// Begins to test the path to a peer, unless a test runs. Does nothing for an unknown peer, or for one that confirms no bytes.
+    /// `continue_test` adds the padding with the next frame.
     pub(crate) fn test_path(&mut self, to: HostId) {
         let is_possible =
             self.peers.contains_key(&to) && self.all_have(&[to], Features::SUPERVISION);
@@ -48,7 +51,8 @@ impl Transport {
             .is_some_and(|it| it.problem.is_some())
     }
 
-    /// Pads each new link during a test. Only frames cause this, so the test of a former member ends.
+    /// Adds padding to the data lane during a test, once for each link. `send` calls this for each frame. A former member gets no frames,
+    /// so its test ends.
     pub(super) fn continue_test(&mut self, to: HostId) {
         if self.path_tests.contains_key(&to) {
             let now = self.connections.now;
@@ -57,7 +61,7 @@ impl Transport {
     }
 
     /// Records whether a link has ended by stalling while the other lane is open, which hints at a wrong MTU. Call this before the lane
-    /// forgets the link.
+    /// forgets the link. During a test, the stall of an open link also keeps the test from expiring.
     pub(super) fn note_failure(&mut self, to: HostId, kind: LaneKind) {
         let now = self.connections.now;
         let lane = self.lane(to, kind);
@@ -111,6 +115,7 @@ impl Transport {
             if let Some(link) = self.lane(to, kind).link {
                 self.connections.close(link);
             }
+            // Drops the waiting frames, and records their loss. For the data lane, that reports the peer as unreachable.
             self.lane(to, kind).failed(now);
             self.lose(to, kind);
         }
@@ -132,7 +137,7 @@ impl Transport {
         }
     }
 
-    /// Makes a peer notice that its frames were lost.
+    /// Closes the links on which a peer sends frames to this host, so that the peer notices that its frames were lost.
     pub(super) fn close_links_from(&mut self, peer: HostId) {
         for (&link, role) in &self.roles {
             if matches!(role, Role::Inbound(it) if it.from == peer) {

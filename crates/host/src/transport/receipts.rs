@@ -1,6 +1,10 @@
 //! The marks and the receipts on the lanes for data, and the [`Budget`] of each peer.
 //!
 //! A receipt is one byte in the opposite direction of its connection, where it waits behind no frame. A confirmation is the byte 0.
+//!
+//! A *mark* is a frame that asks the peer for a receipt. The budget limits the bytes without a receipt. A *sender* is a replica or a
+//! route (the calls to a placed group). If it has used up its allowance, it waits for a *turn*. Only a peer with `Features::FLOW` answers
+//! marks.
 
 use std::time::{Duration, Instant};
 
@@ -33,6 +37,7 @@ impl Peer {
     }
 
     /// Returns the send budget for this peer, and creates it on first use. It limits the senders only if receipts can be expected.
+    /// `unit_bytes` is the smallest size of its window.
     fn budget(&mut self, unit_bytes: u64) -> &mut Budget {
         let budget = self.budget.get_or_insert_with(|| Budget::new(unit_bytes));
         budget.is_limited =
@@ -74,7 +79,8 @@ impl Transport {
                 .is_some_and(|it| it.lanes[LaneKind::Data as usize].has(Features::FLOW))
     }
 
-    /// Returns a peer whose budget has room, and the sender that has its turn now.
+    /// Returns a peer whose budget has room, and the sender that has its turn now. The caller lets it send, and must then call `end_turn`
+    /// on the budget of that peer.
     pub(crate) fn begin_turn(&mut self) -> Option<(HostId, Sender)> {
         let mut wanted = self
             .peers
@@ -89,7 +95,8 @@ impl Transport {
         })
     }
 
-    /// Answers the marks that have arrived, unless their senders have to wait for the disk of this host.
+    /// Answers the marks that have arrived, unless their senders have to wait for the disk of this host. Holding receipts back slows the
+    /// senders down. A delayed receipt is marked as late, so that it is not taken for a slow link.
     pub(crate) fn send_receipts(&mut self, is_disk_busy: bool) {
         self.marked.retain(|link| {
             let Some(Role::Inbound(inbound)) = self.roles.get_mut(link) else {
@@ -110,8 +117,8 @@ impl Transport {
         });
     }
 
-    /// Returns budget for each receipt among the bytes that a peer has sent back. A receipt that has not waited for its disk can also
-    /// measure the round trip.
+    /// Frees a part of the budget for each receipt among the bytes that a peer has sent back. The receipt for a probe (a mark on an empty
+    /// link) also measures the round trip, unless it has waited for the disk.
     pub(super) fn take_receipts(&mut self, from: HostId, answers: &[u8]) {
         let Some(now) = self.instant else {
             return;
@@ -131,7 +138,8 @@ impl Transport {
         }
     }
 
-    /// Ticks the budget of each peer, and gives the snapshot transfers to this peer their share of the link.
+    /// Ticks the budget of each peer, and gives the snapshot transfers to this peer their share of the link. `Budget::tick` returns that
+    /// share in bytes only while writes wait for the link. Otherwise the transfers are not limited by it.
     pub(super) fn tick_budgets(&mut self) {
         for (&id, peer) in &mut self.peers {
             self.sending
@@ -147,6 +155,7 @@ impl Transport {
 
     /// Returns the longest round trip to a connected peer. An earlier release sends no receipts, and counts with `unknown`.
     pub(crate) fn longest_round_trip(&self, unknown: Duration) -> Duration {
+        // `has(Features::NONE)` is true for any open lane.
         let connected = self
             .budgets()
             .filter(|(id, _)| self.peers[id].lanes[LaneKind::Data as usize].has(Features::NONE));
@@ -162,7 +171,8 @@ impl Transport {
             .unwrap_or_default()
     }
 
-    /// Returns the links and the disks of peers for which senders wait now.
+    /// Returns the links and the disks of peers that are bottlenecks now, because senders wait for their budgets. With `do_callers_wait`,
+    /// writes are waiting for admission on this host. A link whose latency shows a queue then counts too.
     pub(crate) fn full_resources(&self, do_callers_wait: bool) -> impl Iterator<Item = Resource> {
         self.budgets()
             .filter(move |(_, it)| it.is_full(do_callers_wait))

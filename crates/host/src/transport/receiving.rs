@@ -2,6 +2,9 @@
 //!
 //! Jobs write the arriving bytes into a file. The Raft node gets the `InstallSnapshot` message only when this file is complete,
 //! checked and durable. The file of an interrupted transfer stays for a while, so that the next attempt can continue it.
+//!
+//! A transfer begins with a header: the message, and the size of the snapshot. A *stream* is a snapshot that the sender produces while it
+//! sends, so its header has an id in place of a size. The *name* of a transfer is the `SnapshotDigest` from this header.
 
 use std::io;
 use std::time::Duration;
@@ -77,6 +80,7 @@ impl Download {
         content: &[Bytes],
         checksum: Option<u32>,
     ) -> io::Result<Option<Self>> {
+        // Only a snapshot of the catalog may use the reserved space of a full disk.
         let begin = || snapshots.begin_with(self.name.group == CATALOG);
         let mut file = self.file.take().map_or_else(begin, Ok)?;
         for piece in content {
@@ -301,11 +305,13 @@ impl Receiving {
         let result = match result {
             Ok(Some(download)) => {
                 (transfer.download, transfer.progressed) = (Some(download), connections.now);
+                // The sender of a stream keeps each chunk until it is acknowledged here.
                 if transfer.pieces > 0 {
                     connections.send(link, vec![PIECE_WRITTEN; transfer.pieces].into());
                 }
                 return match connections.buffer(link) {
                     Some(_) => self.write(link, connections),
+                    // The link has ended during the job.
                     None => self.ended(link, connections.now),
                 };
             }
@@ -345,7 +351,8 @@ impl Receiving {
         }
     }
 
-    /// Ends the transfers of the groups that no longer run, and of senders that are silent.
+    /// Ends the transfers of the groups that no longer run, and of senders that are silent. Sends keepalives to the senders that can
+    /// resume. Discards the interrupted downloads that have expired, or whose groups no longer run.
     pub(super) fn tick(
         &mut self,
         is_open: &dyn Fn(GroupId) -> bool,
@@ -376,6 +383,7 @@ impl Receiving {
         }
     }
 
+    /// Returns the groups of the running transfers whose headers have arrived.
     pub(super) fn groups(&self) -> Vec<GroupId> {
         self.describe().map(|it| GroupId(it.group)).collect()
     }

@@ -2,6 +2,10 @@
 //!
 //! Each snapshot has a link of its own, so that it does not delay other messages. Jobs read the file in pieces, as fast as the
 //! link and the rate limit allow. They also compute its checksum, so the sender notices if its own file is damaged.
+//!
+//! An *offer* is a snapshot that waits or is being sent. A *stream* is a snapshot that the state machine produces during the transfer,
+//! without a file. Two limits apply: `allowance` is the rate limit of all transfers, and `credit` is the share of one transfer on a busy
+//! link.
 
 mod streamed;
 
@@ -163,6 +167,8 @@ pub(super) struct Sending {
 }
 
 impl Sending {
+    /// `piece_bytes` is the largest chunk, and is lowered to an eighth of the rate. `start` is the number of this start of the host,
+    /// which makes the ids of streams unique.
     pub(super) fn new(
         snapshots: Snapshots<AnyFiles>,
         bytes_per_second: u64,
@@ -251,6 +257,7 @@ impl Sending {
         stalled.map(|it| it.offer.host()).collect()
     }
 
+    /// Registers a transfer whose link is being dialed. It has no timeout yet, because the handshake has its own.
     pub(super) fn begin(&mut self, link: Link, offer: OutgoingSnapshot) {
         let transfer = OutgoingTransfer {
             offer,
@@ -270,6 +277,7 @@ impl Sending {
     pub(super) fn opened(&mut self, link: Link, features: Features, connections: &mut Connections) {
         if let Some(transfer) = self.transfers.get_mut(&link) {
             transfer.resumes = features.has(Features::RESUMPTION);
+            // An earlier release does not expect `last_child` in the header.
             if !features.has(Features::RECOVERY) {
                 transfer.offer.last_child = GroupId::NONE;
             }
@@ -293,7 +301,8 @@ impl Sending {
         }
     }
 
-    /// Sends the result of [`UnreadSnapshot::read`].
+    /// Continues a transfer after a job: sends the header once the file is open, and later each chunk. Fails the transfer after an error.
+    /// A missing or damaged file counts as lost, so that the group writes it again.
     pub(super) fn was_read(&mut self, piece: Piece, connections: &mut Connections) {
         let Piece { link, source, read } = piece;
         let Some(transfer) = self.transfers.get_mut(&link) else {
@@ -336,6 +345,7 @@ impl Sending {
         };
         transfer.extend(now);
         if transfer.stage == SendStage::AwaitsOffset {
+            // The receiver reports how many bytes it has (8 bytes), and their CRC-32 (4 bytes).
             if buffer.len() < 12 {
                 return;
             }
@@ -345,6 +355,7 @@ impl Sending {
                     source.offset = offset.min(source.size);
                     source.hasher = Hasher::new_with_initial(checksum);
                 }
+                // A stream cannot go back, so it fails if it no longer has the bytes at this offset.
                 (None, Some(id)) if !self.streams.resume(id, offset) => {
                     return self.fail_stream(id, SendError::Connection, connections);
                 }
@@ -372,7 +383,7 @@ impl Sending {
         self.continue_all(connections);
     }
 
-    /// Reads the next piece of each transfer whose link has room, if the rate limit allows it.
+    /// Sends the ready chunks of the streams. Starts to read the next chunk of each file whose link has room, if the limits allow it.
     fn continue_all(&mut self, connections: &mut Connections) {
         let has_allowance = self.allowance > 0;
         self.continue_streams(connections);
@@ -394,6 +405,7 @@ impl Sending {
         }
     }
 
+    /// Returns whether the transfer on this link has passed its timeout.
     pub(super) fn has_stalled(&self, link: Link, now: Duration) -> bool {
         self.transfers
             .get(&link)
@@ -410,6 +422,8 @@ impl Sending {
         self.finish(link, Err(error), connections);
     }
 
+    /// Ends a transfer, closes its link and records the outcome. A stream stays open after a failure, so that the next attempt can resume
+    /// it.
     fn finish(&mut self, link: Link, result: Result<(), SendError>, connections: &mut Connections) {
         if let Some(OutgoingTransfer { offer, .. }) = self.transfers.remove(&link) {
             connections.close(link);
@@ -427,6 +441,7 @@ impl Sending {
         let earned = (self.bytes_per_second as f64 * elapsed.as_secs_f64()).clamp(1.0, 1e15) as i64;
         self.allowance = earned.min(self.allowance + earned);
         if self.transfers.is_empty() && self.waiting.is_empty() {
+            // Streams outlast their transfers, and are closed when they have been unused for too long.
             return self.streams.tick(connections.now, &BTreeSet::new());
         }
         for (&link, transfer) in &mut self.transfers {
@@ -438,6 +453,7 @@ impl Sending {
                 _ => (transfer.done_bytes, Duration::ZERO),
             };
         }
+        // Also fails the transfers whose state machines hang.
         self.tick_streams(connections);
         let stalled = self.stalled_hosts();
         if !stalled.is_empty() {
@@ -461,10 +477,12 @@ impl Sending {
         {
             let earned =
                 bytes.map(|it| (it / count).max(self.piece_bytes.div_ceil(MAX_PIECE_TICKS)) as i64);
+            // A debt from the last tick is carried over, but unused credit is not.
             transfer.credit = earned.map(|it| it + transfer.credit.unwrap_or(0).min(0));
         }
     }
 
+    /// Returns the running and the waiting transfers for the status.
     pub(super) fn describe(&self) -> impl Iterator<Item = SnapshotTransfer> {
         let running = self
             .transfers
@@ -482,6 +500,7 @@ impl Sending {
 }
 
 impl OutgoingTransfer {
+    /// Sends a chunk, and charges it to the credit. `Sending::sent` follows when the operating system has accepted it.
     fn send(&mut self, link: Link, (piece, is_last): (Bytes, bool), connections: &mut Connections) {
         metrics::counter!("almadia_snapshot_bytes_sent").increment(piece.len() as u64);
         self.credit = self.credit.map(|it| it - piece.len() as i64);

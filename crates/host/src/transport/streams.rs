@@ -174,7 +174,8 @@ impl Streams {
         }
     }
 
-    /// Returns the id of the stream for a message with a placeholder, and whether this stream is new.
+    /// Returns the id of the stream for a message with a placeholder, and whether this stream is new. Continues an open stream to the
+    /// same receiver if its state is still usable. Otherwise `capture` takes a new state later.
     pub(super) fn open(
         &mut self,
         group: GroupId,
@@ -226,6 +227,7 @@ impl Streams {
         self.close_if(|it| it.group == group)
     }
 
+    /// Closes the streams that meet the condition. Returns whether there were any.
     fn close_if(&mut self, condition: impl Fn(&SnapshotStream) -> bool) -> bool {
         let ids = Vec::from_iter(
             self.open
@@ -292,7 +294,8 @@ impl Streams {
         }
     }
 
-    /// Takes the result of a job. Returns the id of its stream, and whether the receiver can use it. Close the stream if not.
+    /// Takes the result of a job. Returns the id of its stream, and whether the receiver can use it. Close the stream if not. Returns
+    /// `None` if the stream was closed meanwhile.
     pub(super) fn produced(
         &mut self,
         Produced(id, result): Produced,
@@ -302,6 +305,7 @@ impl Streams {
             return None;
         }
         let stream = self.open.get_mut(&id)?;
+        // This stays after an error, so that the stream no longer counts as busy.
         stream.producer = Producer::Ended;
         let take = |(producer, product)| {
             stream.producer = producer;

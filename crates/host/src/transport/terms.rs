@@ -1,4 +1,7 @@
 //! What follows from the settings and the releases of other hosts: whether an upgrade may end, and whether leases are safe.
+//!
+//! The *terms* of a host are the settings in its handshake: the storage formats that it allows, and its lease time. That is the time for
+//! which it promises not to vote after it has heard a leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,7 +36,8 @@ impl AllTerms {
         }
     }
 
-    /// Records the settings in the handshake of a peer, and whether its lease time is shorter than that of this host.
+    /// Records the settings in the handshake of a peer, and whether its lease time is shorter than that of this host. A peer that
+    /// announces no lease time counts as shorter. A release that sends no terms is not recorded.
     pub(super) fn note(&mut self, hello: &Hello) {
         self.others.remove(&hello.from);
         self.hasty.remove(&hello.from);
@@ -44,7 +48,8 @@ impl AllTerms {
         }
     }
 
-    /// Refuses an earlier release after the end of an upgrade. A removed host can still have to leave further groups.
+    /// Refuses a caller whose release lacks the storage formats that the cluster has begun. A removed host is admitted, because it can
+    /// still have to leave further groups.
     pub(super) fn refusal(&self, hello: &Hello) -> Option<HelloAnswer> {
         let is_admitted = hello.features.has(self.required) || self.removed.contains(&hello.from);
         let host = hello

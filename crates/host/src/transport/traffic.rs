@@ -32,6 +32,7 @@ impl Transport {
             &peer.lanes[kind as usize],
             LogLine::info("a connection has broken"),
         );
+        // `has(Features::NONE)` is true if the handshake of the link was complete.
         let line = match lane.has(Features::NONE) {
             false => LogLine::debug("a connection cannot be opened"),
             true if lane.has_stalled(self.connections.now) => {
@@ -42,7 +43,7 @@ impl Transport {
         self.journal.record(line.host(to));
     }
 
-    /// Records the round trip of an empty link.
+    /// Records the round trip of an empty link for the metrics, and updates the usual time. Logs it if it is far above that time.
     pub(super) fn note_round_trip(&mut self, to: HostId, took: Duration) {
         let Measurements {
             round_trips,
@@ -66,6 +67,8 @@ impl Transport {
         gauge!("almadia_peer_queue_bytes", peer.iter())
     }
 
+    /// Publishes the traffic, the failures and the round trips of a peer since the last call, and its current queue. `labels` name the
+    /// peer.
     pub(crate) fn record_metrics(&mut self, id: HostId, labels: &[Label]) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
@@ -81,6 +84,7 @@ impl Transport {
             .map(|it| it.queued_bytes(&self.connections))
             .sum();
         let in_flight = peer.budget.as_ref().map_or(0, |it| it.unconfirmed_bytes());
+        // Queued entries also count as in flight, so the two numbers are not added.
         Self::queue_gauge(labels).set(queued.max(in_flight) as f64);
         let times = histogram!("almadia_peer_round_trip_seconds", labels.iter());
         peer.measurements

@@ -195,7 +195,8 @@ pub(crate) struct Life {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
-/// Counts a message that this host drops, because it cannot decode it. The warnings become rarer, so a peer cannot flood the log.
+/// Counts a message that this host drops, because it cannot decode it. The warnings become rarer, so a peer cannot flood the log. `sort`
+/// names the kind of the message in the log.
 pub(crate) fn report_undecodable(sort: &str, from: Option<HostId>) {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     metrics::counter!("almadia_undecodable_messages").increment(1);
@@ -253,6 +254,8 @@ pub(crate) fn write_json(out: &mut BytesMut, value: &impl Serialize) {
 }
 
 impl Frame {
+    /// Appends the whole frame to `out`. Its content begins with the kind (1 byte) and a number (8 bytes): the group id, or the value of
+    /// a frame without a group.
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let (kind, number) = match *self {
             Self::Message(group, _) => (MESSAGE, group.0),
@@ -405,6 +408,7 @@ impl Frame {
             if matches!(message.body, Body::TransferLeader { .. }) {
                 message.from = sender.member_node().ok_or(Malformed)?;
             }
+            // The id of the replica is either that of its host as a whole, or has it in its lower bits.
             if HostId::of_member(message.from) != sender && HostId::of_node(message.from) != sender
             {
                 return Err(Malformed);
@@ -429,7 +433,8 @@ pub(crate) struct Lull {
     pub(crate) last: LogIndex,
 }
 
-/// Divides items into lists that have about `max_bytes`, so that each list fits into a frame.
+/// Divides items into lists that have about `max_bytes`, so that each list fits into a frame. The last item of a list can exceed that
+/// size.
 pub(crate) fn in_parts<T>(
     items: impl IntoIterator<Item = T>,
     max_bytes: u64,

@@ -41,6 +41,8 @@ pub(super) fn list(groups: &[u64], names: &BTreeMap<u64, String>) -> String {
     format!("[{}]", Vec::from_iter(groups.iter().map(label)).join(", "))
 }
 
+/// Formats `Problem::RestoreUnfinished`, with at most three names of the missing groups. `unix_millis` is the time of the backup, and
+/// `absent` names the members that cannot receive data.
 fn unfinished_restore(
     unix_millis: u64,
     (count, names): (usize, &[String]),
@@ -138,7 +140,8 @@ impl Problem {
         }
     }
 
-    /// Adds the names to a problem of a part, which knows only ids and addresses.
+    /// Fills in the names of the groups and hosts that a problem concerns. The module that has reported the problem knows only their ids
+    /// and addresses.
     pub(crate) fn add_names(
         &mut self,
         of_group: impl Fn(GroupId) -> Option<String>,
@@ -188,6 +191,7 @@ impl Problem {
 impl fmt::Display for Problem {
     #[expect(clippy::too_many_lines, reason = "one text for each problem")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The text is empty for a problem without a `group_name` field, whose arm does not use it.
         let group = self.label().map(|it| it.to_string()).unwrap_or_default();
         match self {
             Self::DiskFull => f.write_str("the disk is full, so this host rejects writes"),

@@ -1,4 +1,7 @@
 //! The transfers whose bytes come from a [stream](crate::transport::streams).
+//!
+//! A stream is a snapshot that the state machine produces during the transfer, without a file. A job first *captures* the state, which
+//! yields its position and a reader. After `SendError::NoStream`, the next attempt uses a file.
 
 use std::io;
 
@@ -94,6 +97,7 @@ impl Sending {
     ) -> Option<()> {
         let transfer = self.transfers.get_mut(&link)?;
         if transfer.stage == SendStage::Capturing {
+            // Until the state is captured, `head` starts that job and returns `None`. The real position then replaces the placeholder.
             let (head, offer) = (self.streams.head(id)?, &mut transfer.offer);
             offer.message.body = Body::InstallSnapshot(Box::new(head.snapshot.clone()));
             offer.last_child = head.last_child;
@@ -109,6 +113,7 @@ impl Sending {
         let piece = self.streams.next_piece(id)?;
         self.allowance -= piece.content_bytes as i64;
         transfer.done_bytes += piece.content_bytes;
+        // The chunk without content is the last one, and carries the checksum.
         transfer.send(link, (piece.bytes, piece.content_bytes == 0), connections);
         Some(())
     }
