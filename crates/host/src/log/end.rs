@@ -35,6 +35,7 @@ pub(super) struct End<F> {
 }
 
 impl<F: File> End<F> {
+    /// Returns the state for a directory without the file. The first write creates it.
     pub(super) const fn missing() -> Self {
         Self {
             file: None,
@@ -64,13 +65,14 @@ impl<F: File> End<F> {
             return Ok(());
         }
         let file = files.open(NAME)?;
+        // The read has to reach the disk, because the cache of the system would hide damage.
         file.drop_cache();
         let changed = || io::Error::new(io::ErrorKind::InvalidData, "it was changed or cut");
         let record = read_slot(&file, self.count % 2)?.filter(|it| it.0 == self.count);
         record.map(drop).ok_or_else(changed)
     }
 
-    /// Makes this extent durable.
+    /// Makes this extent durable. Writes nothing if the latest record already has it.
     pub(super) fn record(
         &mut self,
         files: &impl Files<File = F>,
@@ -88,6 +90,7 @@ impl<F: File> End<F> {
             Some(file) => file,
             None => {
                 let file = files.create(NAME)?;
+                // This takes the space of both slots now, so that later updates need no free space.
                 file.write_at(&[0; 2 * SLOT_BYTES as usize], 0)?;
                 files.sync_names()?;
                 self.file.insert(file)

@@ -1,6 +1,9 @@
 //! The entries that some groups have in one file, as the source of a copy.
 //!
 //! An extract has an index of its own. So it stays the same while the log is written.
+//!
+//! A *run* is a sequence of entries of one group that is stored and read as a whole. A *moved* entry is a copy that, unlike a new
+//! entry, does not truncate the log after it.
 
 use std::sync::Arc;
 
@@ -31,8 +34,10 @@ impl<F: Files> Log<F> {
         let shared = Arc::new(SharedLog::new([(from, file)].into()));
         for id in groups {
             let index = self.shared.group(id);
+            // `group` creates the empty index of this group in the extract.
             shared.group(id).write().runs = index.read().runs_in(from).copied().collect();
         }
+        // `requests` joins adjacent runs only up to this size.
         let max_run_bytes = (self.options.segment_bytes / 64).min(RUN_BYTES as u64);
         Extract {
             from,

@@ -1,6 +1,9 @@
 //! Read access to the log of one group.
 //!
 //! Finds the position of an entry in the index, and reads the entry from the log files. This code never writes.
+//!
+//! The index consists of *runs*: consecutive entries of one term, which are stored together under one checksum. Compaction leaves the
+//! bytes of a run in its file, and counts its removed first entries as `skipped`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,6 +46,7 @@ impl<F: Files> fmt::Debug for GroupLog<F> {
 }
 
 impl<F: Files> GroupLog<F> {
+    /// Creates a reader. Adds an empty index for the group if the log has none yet.
     pub(super) fn new(id: GroupId, shared: Arc<SharedLog<F::File>>) -> Self {
         let index = shared.group(id);
         Self { id, shared, index }
@@ -140,7 +144,8 @@ impl<F: Files> GroupLog<F> {
         last.map(|run| run.last().next())
     }
 
-    /// Returns about the size of the entries that a request reads, without reading them.
+    /// Returns about the size of the entries that a request reads, without reading them. Ignores `request.last`. At the size limit,
+    /// returns at least the average size of an entry in the last run, because a read returns at least one entry.
     pub(crate) fn size_of(&self, request: &EntriesRequest) -> u64 {
         let (group, mut sum) = (self.index.read(), 0);
         for run in group
@@ -205,6 +210,7 @@ impl<F: Files> GroupLog<F> {
                 break;
             };
             let mut bytes = read_run(&run, &*file)?;
+            // Entries have no fixed size, so decoding begins with the first stored one, even if that was compacted.
             let first = run.first.0 - run.skipped;
             for number in 0..run.skipped + run.count {
                 let id = LogId::new(run.term.0, first + number);
@@ -239,6 +245,7 @@ impl<F: Files> GroupLog<F> {
     }
 }
 
+/// Reads all stored bytes of a run, and verifies their checksum.
 fn read_run(run: &EntryRun, file: &impl File) -> Result<Bytes, LogError> {
     let mut bytes = vec![0; run.length as usize];
     file.read_at(&mut bytes, run.place.offset)

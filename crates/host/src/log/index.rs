@@ -1,6 +1,8 @@
 //! The index of the log in memory. It contains the position of each entry in the log files.
 //!
 //! Each group has its own index, which also contains its hard state and its other small values. This code does not read files.
+//!
+//! `grow_queue` and `grow_map` return their collection. They grow a small one by a single element, which saves memory with many groups.
 
 use std::collections::VecDeque;
 
@@ -143,6 +145,7 @@ impl GroupIndex {
         let start = self.runs.partition_point(|it| it.last() < run.first);
         let end = self.runs.partition_point(|it| it.first <= run.last());
         let overlapping: Vec<EntryRun> = self.runs.drain(start..end.max(start)).collect();
+        // The copy can cover only a part of the first and of the last old run. Their other entries keep their positions.
         let left = overlapping.first().and_then(|it| it.before(run.first));
         let right = overlapping.last().and_then(|it| it.after(run.last()));
         for part in [right, Some(run), left].into_iter().flatten() {
@@ -150,6 +153,7 @@ impl GroupIndex {
         }
     }
 
+    /// Returns the runs that are stored in the file with this number.
     pub(super) fn runs_in(&self, segment: u64) -> impl Iterator<Item = &EntryRun> {
         let runs = self.runs.iter();
         runs.filter(move |run| run.place.segment == segment)
@@ -175,6 +179,7 @@ impl GroupIndex {
         None
     }
 
+    /// Returns the index of the last entry. For an empty log, returns the index after which it begins.
     pub(super) fn last_index(&self) -> LogIndex {
         self.runs
             .back()

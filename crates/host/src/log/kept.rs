@@ -11,6 +11,10 @@
 //! 1. No kept file contains replaced entries. Otherwise they would return when the record that has replaced them is gone.
 //! 2. The log contains the list of the kept files, so that it notices a missing one.
 //! 3. The newest log file has the format version 2. So a release that does not know kept files refuses the directory.
+//!
+//! The *id* of a file contains its number in the lowest `NUMBER_BITS` bits. The id of a kept file also has the bit `KEPT`, and between
+//! both a counter for its version. An entry is *replaced* if Raft has overwritten it. A *run* is a sequence of entries that is stored
+//! together.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,6 +57,7 @@ impl<F: Files> Draft<F> {
         self.written = Some(self.write());
     }
 
+    /// Copies the entries into the temporary file `NEW_KEPT`, and makes its content durable.
     fn write(&self) -> Result<(), LogError> {
         let header = self.header;
         let error = || io_error(KEPT | header.number);
@@ -72,6 +77,7 @@ impl<F: Files> Draft<F> {
             Ok(())
         };
         self.entries.copy(&mut write)?;
+        // The empty frame marks the end of a complete file.
         write(&Batch::default())?;
         planted!(KeptUnsynced => return Ok(()));
         file.sync().map_err(error())
@@ -94,7 +100,8 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Begins a new version of the first of these files that is a kept file.
+    /// Begins a new version of the first of these files that is a kept file. Cleaning passes the damaged files. The new version gets
+    /// only the entries that are still needed.
     pub(super) fn draft_again(&self, files: &BTreeSet<FileId>) -> Option<Draft<F>> {
         let kept = self
             .kept
@@ -104,7 +111,8 @@ impl<F: Files> Log<F> {
         Some(self.draft(kept.id, users.iter().map(|it| it.group)))
     }
 
-    /// Completes a kept file.
+    /// Writes the draft unless `prepare` has done so, gives the file its final name durably, and makes the index refer to it. Copies
+    /// the entries again if some were replaced since the draft began.
     pub(super) fn keep(&mut self, mut draft: Draft<F>) -> Result<(), LogError> {
         let (from, number) = (draft.entries.from, draft.header.number);
         let is_replaced = |(group, last)| self.shared.group(group).read().is_replaced(last, from);
@@ -145,6 +153,7 @@ impl<F: Files> Log<F> {
         self.shared.segments.write().insert(id, Arc::new(file));
         for (group, record, place) in records {
             if let LogRecord::Moved { run, .. } = record {
+                // The runs of a group are in the order of their indexes, so the last one remains in `last`.
                 let (last, bytes) = groups.entry(group).or_insert((LogIndex(0), 0));
                 *last = LogIndex(run.first.0 + u64::from(run.count) - 1);
                 *bytes += u64::from(run.length);
@@ -163,6 +172,7 @@ impl<F: Files> Log<F> {
         for (&group, &(last, bytes)) in &kept.groups {
             let index = self.shared.group(group);
             let index = index.read();
+            // Compaction has removed all entries that this group has in the file.
             if last <= index.begins_after.index {
                 continue;
             }
@@ -207,6 +217,7 @@ impl<F: Files> Log<F> {
             }
         }
         if !self.kept.is_empty() && self.newest_version != VERSION_WITH_KEPT {
+            // This begins a new log file, which gets version 2 because kept files exist.
             self.roll()?;
         }
         Ok(())

@@ -90,7 +90,8 @@ impl Batch {
         self.bytes.clear();
     }
 
-    /// Removes and returns all changes. The next ones probably have a similar size, so there is memory for them.
+    /// Removes and returns all changes. The next ones probably have a similar size, so there is memory for them. The memory that is
+    /// reserved for them is at most 1 MiB.
     pub(crate) fn take(&mut self) -> Self {
         let next = Vec::with_capacity(self.bytes.len().min(1 << 20).next_power_of_two());
         Self {
@@ -148,11 +149,13 @@ impl Batch {
         self.header(REMOVE, group);
     }
 
+    /// Begins a record with its kind and its group.
     fn header(&mut self, kind: u8, group: GroupId) {
         self.bytes.push(kind);
         self.bytes.extend(group.0.to_le_bytes());
     }
 
+    /// Appends a length of 4 bytes, and then the value.
     fn value(&mut self, value: &[u8]) {
         self.bytes.extend(length_of(value).to_le_bytes());
         self.bytes.extend_from_slice(value);
@@ -180,6 +183,8 @@ impl Batch {
         }
     }
 
+    /// Adds one record of the kind `ENTRIES` or `MOVED`. The header of the run is filled in last, because it contains the length and
+    /// the checksum of the encoded entries.
     fn add_run(&mut self, kind: u8, group: GroupId, first: LogId, run: &[Entry]) {
         self.header(kind, group);
         let at = self.bytes.len();
@@ -228,6 +233,7 @@ impl RunHeader {
     }
 }
 
+/// Appends an entry to the body of a run. A command is stored without its term and its index, which follow from the header of the run.
 fn encode_entry(entry: &Entry, to: &mut Vec<u8>) {
     match &entry.payload {
         Payload::Data(data) => {
@@ -266,6 +272,7 @@ pub(super) fn decode_entry(bytes: &mut Bytes, id: LogId) -> Option<Entry> {
     }
 }
 
+/// Removes and returns the next `count` bytes. Returns `None` if fewer remain.
 fn take(from: &mut impl Buf, count: u32) -> Option<Bytes> {
     (count as usize <= from.remaining()).then(|| from.copy_to_bytes(count as usize))
 }

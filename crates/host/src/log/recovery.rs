@@ -1,6 +1,10 @@
 //! Opening the log after a restart.
 //!
 //! Decides which batches are valid after a crash, and whether data is missing.
+//!
+//! Each batch is stored in one *frame*, and the frames of all files have consecutive sequence numbers. The file `end` records the
+//! *extent*: the files and the last write that are known to be durable. A *kept file* contains entries that were moved out of a removed
+//! log file. Its id is the number of that file with the bit `KEPT`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -64,20 +68,24 @@ impl<F: Files> Log<F> {
         }
         log.check_end(last.as_ref())?;
         log.check_for_gaps()?;
+        // The reserve is a file that keeps space for a full disk. If it is missing and cannot be created, the disk counts as full.
         log.find_reserve().map_err(io_error_of("."))?;
         log.reserve();
         let extent = log.end.extent;
+        // If the file `end` records the last write, that write is durable and need not be repeated.
         let is_recorded = extent.is_some_and(|it| it.last_write == log.next_sequence - 1);
         // On a full disk, the log has to continue in its last file.
         let last = last.filter(|last| last.may_be_lost && !is_recorded || log.is_disk_full());
         if let Some(last) = last {
             log.repeat(&last)?;
         }
+        // This publishes the sequence number of the last write to the readers.
         log.note_last_write();
         Ok(log)
     }
 
-    /// Opens all log files and reads their headers. Returns the headers in the order of the file numbers.
+    /// Opens all log files and reads their headers. Returns the headers in the order of the file numbers. Also removes temporary files
+    /// and those that waited for reuse, and loads the kept files into the index.
     fn find_segments(&mut self) -> Result<Vec<SegmentHeader>, LogError> {
         let names = self.files.names().map_err(io_error_of("."))?;
         // The process may have stopped while it created a file.
@@ -137,7 +145,8 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Checks that the log contains all writes and all kept files that were durable.
+    /// Checks that the log contains all writes and all kept files that were durable. `last` is the last valid frame of the newest log
+    /// file.
     fn check_end(&self, last: Option<&Last>) -> Result<(), LogError> {
         let extent = self.end.extent;
         let is_short = extent.is_some_and(|it| it.last_write >= self.next_sequence);
@@ -147,6 +156,7 @@ impl<F: Files> Log<F> {
             let offset = end.unwrap_or(HEADER_BYTES as u64);
             return Err(LogError::damaged(self.next_number - 1, offset));
         }
+        // The log itself stores the list of the kept files that must exist.
         let mut listed = self.listed_kept(self.first_number);
         let missing = listed.find(|number| !self.kept.contains_key(number));
         missing.map_or(Ok(()), |number| Err(LogError::missing(KEPT | number)))
@@ -241,6 +251,7 @@ impl<F: Files> Log<F> {
         if self.is_disk_full() {
             return self.rewrite(last);
         }
+        // The new file begins at the sequence number of the old copy, so the next start ignores that copy.
         self.next_sequence -= 1;
         let batch = last.frame.get(last.batch.clone()).unwrap_or_default();
         self.open = Some(self.begin_segment(batch)?);
@@ -265,6 +276,7 @@ impl<F: Files> Log<F> {
         Ok(())
     }
 
+    /// Fails if a group lacks an entry between the start of its log and its last entry.
     fn check_for_gaps(&self) -> Result<(), LogError> {
         for (&group, index) in self.shared.groups.read().iter() {
             if let Some(index) = index.read().gap() {

@@ -52,7 +52,8 @@ impl<F: Files> Log<F> {
         open.map_or(0, |it| it.allocated.saturating_sub(it.end))
     }
 
-    /// Extends a reserve that is nearly used up. Otherwise snapshots would get all the space that cleaning has freed with its help.
+    /// On a full disk, appends zeros to the current log file if its allocated space is nearly used up. Otherwise snapshots would take
+    /// all the space that the removal of old log files has freed. A failed write is ignored.
     pub(crate) fn refill(&mut self) {
         let wanted = REFILL_BYTES.min(self.reserve_bytes() / 4);
         let lacking = wanted.saturating_sub(self.left_bytes());
@@ -66,7 +67,7 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Checks whether an earlier process has left a complete reserve file.
+    /// Checks whether an earlier process has left a complete reserve file. Stores the result in `has_reserve`.
     pub(super) fn find_reserve(&mut self) -> io::Result<()> {
         let is_there = self.files.names()?.iter().any(|name| name == RESERVE);
         self.has_reserve =
@@ -78,7 +79,8 @@ impl<F: Files> Log<F> {
         self.options.segment_bytes
     }
 
-    /// Makes the reserve file the next log file, and opens it.
+    /// Makes the reserve file the next log file, and opens it. The file gets the temporary name `NEW` until its first frame is durable.
+    /// From now on, the disk counts as full.
     pub(super) fn take_reserve(&mut self) -> io::Result<F::File> {
         self.has_reserve = false;
         self.files.rename(RESERVE, NEW)?;

@@ -2,6 +2,8 @@
 //!
 //! A new file is filled with zeros first, so each of its bytes is written twice. A reused file still contains its old frames. They have
 //! lower sequence numbers than all new ones, so the log ends at them as it does at zeros.
+//!
+//! *Cleaning* is the removal of old log files. A *review* is the periodic check of how much the log has written.
 
 use std::sync::Arc;
 
@@ -40,6 +42,7 @@ impl<F> Reuse<F> {
     }
 }
 
+/// Returns whether this is the name of a file that waits for its reuse.
 pub(super) fn is_unused(name: &str) -> bool {
     name.strip_suffix(UNUSED)
         .is_some_and(|it| it.len() == 16 && u64::from_str_radix(it, 16).is_ok())
@@ -48,6 +51,7 @@ pub(super) fn is_unused(name: &str) -> bool {
 impl<F: Files> Log<F> {
     /// Lets cleaning leave files for their reuse if the log is busy and the disk has much space. Otherwise removes them.
     pub(crate) fn plan_reuse(&mut self) {
+        // `space_bytes` returns the free and the total bytes of the disk. `max_bytes` is the size limit of the log.
         let has_space = |(free, _)| free / FREE_LOGS >= self.max_bytes();
         self.reuse.is_allowed = self.reuse.quiet_reviews < QUIET_REVIEWS
             && !self.is_disk_full()
@@ -57,7 +61,8 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Notices that the log is no longer busy. Call this regularly.
+    /// Counts the consecutive reviews between which the log has written less than 1/64 of a file. Then decides again whether files are
+    /// reused. Call this regularly.
     pub(crate) fn review_reuse(&mut self) {
         let is_quiet =
             std::mem::take(&mut self.reuse.written_bytes) < self.options.segment_bytes / 64;
@@ -68,6 +73,7 @@ impl<F: Files> Log<F> {
         self.plan_reuse();
     }
 
+    /// Removes all files that wait for their reuse, and ignores errors.
     pub(crate) fn remove_unused(&mut self) {
         for unused in self.reuse.files.drain(..) {
             // The next start tries it again.
@@ -102,7 +108,8 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Makes an unused file the next log file. Returns it with its size.
+    /// Makes an unused file the next log file. Returns it with its size. The file gets the temporary name `NEW`. Removes each file that
+    /// is still in use, exceeds the size limit, or cannot be renamed.
     pub(super) fn take_unused(&mut self) -> Option<(F::File, u64)> {
         loop {
             let has_room = self.has_room_for_unused();

@@ -53,6 +53,7 @@ pub(super) enum NextFrame<'a> {
 }
 
 impl SegmentHeader {
+    /// Encodes the magic bytes, a CRC-32 of the fields, and the fields in their order, all little-endian. The rest is zeros.
     pub(super) fn to_bytes(self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         let fields = [self.number, self.first_sequence, self.salt].map(u64::to_le_bytes);
@@ -92,6 +93,7 @@ impl SegmentHeader {
     /// Encodes a frame with this sequence number and this batch, and appends it to `to`.
     pub(super) fn frame(self, sequence: u64, batch: &[u8], to: &mut Vec<u8>) -> io::Result<()> {
         let length = u32::try_from(batch.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
+        // The salt keeps user data from looking like a frame with this sequence number.
         let mark = (sequence ^ self.salt).to_le_bytes();
         to.extend(checksum(length, mark, batch).to_le_bytes());
         to.extend(length.to_le_bytes());
@@ -102,6 +104,7 @@ impl SegmentHeader {
     }
 }
 
+/// Returns the CRC-32 of a frame. `mark` is its sequence number, combined with the salt by XOR.
 fn checksum(length: u32, mark: [u8; 8], batch: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&length.to_le_bytes());
@@ -161,7 +164,8 @@ impl<'a, F: File> FrameReader<'a, F> {
     }
 
     /// Reads the next frame, which begins at the offset `end`. If the frame is valid and has this sequence number, sets `end` to
-    /// the offset after the frame.
+    /// the offset after the frame. Otherwise searches the rest of the file for a later frame, to distinguish damage from the end of the
+    /// log.
     pub(super) fn next(&mut self, sequence: u64) -> io::Result<NextFrame<'_>> {
         let offset = self.end + FRAME_HEADER_BYTES as u64;
         if let Some(length) = self.skip(sequence)? {
@@ -170,6 +174,7 @@ impl<'a, F: File> FrameReader<'a, F> {
         }
         // Each frame is durable before the next one is written. So if there is a later frame, this one was durable.
         let last = sequence + self.size_bytes / ALIGNMENT;
+        // `last` is an upper bound for the sequence numbers in a file of this size. It rules out most random bytes without a checksum.
         let mut at = self.end + ALIGNMENT;
         while at < self.size_bytes {
             let is_later = |found| found > sequence && found <= last;

@@ -2,6 +2,10 @@
 //!
 //! The engine adds tasks to an [`Applier`], and starts a job for them. The job sends the results directly to the callers. If the
 //! disk of the state machine fails, the task stays in the queue until the engine starts another attempt.
+//!
+//! The *engine* is the event loop of the host, and a *job* is work that it hands off. An *inline* job runs on the thread of the engine.
+//! A *split* copies a group into a new one, its *child*. A later entry completes the split, and drops the data of the child from the
+//! parent.
 
 use std::collections::VecDeque;
 use std::hash::Hasher;
@@ -98,6 +102,8 @@ struct ApplyProgress {
 }
 
 impl Applier {
+    /// Creates an applier that does not count as fast yet. A state machine in memory begins with one entry in each call. One on a disk
+    /// gets all entries, because each transaction has a fixed cost.
     pub(crate) fn new(
         key: ReplicaKey,
         replica: Arc<dyn AnyReplica>,
@@ -143,7 +149,7 @@ impl Applier {
         }
     }
 
-    /// Returns whether the state machine is in memory, and has been fast recently.
+    /// Returns whether the state machine is in memory, and has been fast recently. The engine then runs its jobs inline.
     pub(crate) fn is_fast(&self) -> bool {
         self.doubts.load(Ordering::Relaxed) == 0
     }
@@ -153,7 +159,8 @@ impl Applier {
         self.is_stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Makes all jobs drop their tasks.
+    /// Makes all jobs drop their tasks. This is permanent: the replica has diverged, or its program needs an upgrade. The state can
+    /// still be saved.
     pub(crate) fn pause(&self) {
         self.is_paused.store(true, Ordering::Relaxed);
     }
@@ -164,6 +171,7 @@ impl Applier {
     }
 
     /// Allows the command with which a parent drops the data of this child. Returns whether that is new. A job has to follow then.
+    /// Later children have higher ids, so only the highest id is stored.
     pub(crate) fn release_child(&self, child: GroupId) -> bool {
         self.released_child.fetch_max(child.0, Ordering::Release) < child.0
     }
@@ -247,6 +255,7 @@ impl Applier {
             match self.perform(task.as_ref(), report) {
                 Ok(()) => (progress.is_stuck, progress.is_incomplete) = (false, false),
                 Err(ReplicaError::Disk(error)) => {
+                    // A restore is repeated as a whole. Failed commands stay in the replica, and `perform(None)` retries them.
                     let restore = task.filter(|task| matches!(task, Task::Restore(_)));
                     let operation = match restore {
                         Some(_) => Operation::Restore,
@@ -267,9 +276,11 @@ impl Applier {
             }
             if let Some(Task::Apply(runs)) = task.filter(|_| !self.replica.has_disk()) {
                 let count: usize = runs.iter().map(Entries::len).sum();
+                // Each `INLINE_APPLY_TIME` that this task took demands one fast task before the jobs run inline again.
                 let new = (took.div_duration_f64(INLINE_APPLY_TIME) as u8).min(MAX_DOUBTS);
                 let old = self.doubts.load(Ordering::Relaxed).saturating_sub(1);
                 self.doubts.store(old.max(new), Ordering::Relaxed);
+                // The next batch gets as many entries as fit into `SLICE_TIME`, but grows at most to twice the size of this one.
                 let fitting = count as f64 * SLICE_TIME.div_duration_f64(took);
                 progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));
             }
@@ -302,6 +313,7 @@ impl Applier {
     ) -> Result<(), ReplicaError> {
         let (group, mut writes) = (self.key.group, Vec::new());
         let (snapshots, origin) = (&*self.snapshots, self.callers.origin);
+        // `writes` receives the outcomes of the writes that this run of the host has sent, and of all writes routed from any host.
         let own = (origin, &mut writes);
         let summary = self
             .replica
@@ -326,7 +338,9 @@ impl Applier {
         Ok(())
     }
 
-    /// Begins to save the state. For [`SaveReason::Log`], a state machine with its own disk only makes its data durable.
+    /// Begins to save the state. For [`SaveReason::Log`], a state machine with its own disk only makes its data durable. Otherwise
+    /// takes a copy of the state, which `write` then stores in steps. `leave` contains the reasons for which a service may replace its
+    /// old snapshot during an upgrade. `inspection` receives the progress and the errors of the encoding.
     pub(crate) fn save(
         &self,
         purpose: SaveReason,
@@ -361,6 +375,8 @@ impl Applier {
             let Err(error) = io::copy(&mut content, &mut io::sink()) else {
                 return Ok(false);
             };
+            // For a state above `large_bytes`, the reader fails and leaves a stream, which only a real snapshot runs. Dropping the
+            // stream can run code of the user, so `guarded` catches a panic.
             let stream = inspection.take_stream().ok_or(error)?;
             guarded(|| {
                 drop(stream);
@@ -382,7 +398,8 @@ impl Applier {
         }
     }
 
-    /// Passes the copy of a state to `take`, piece by piece.
+    /// Passes the copy of a state to `take`, piece by piece. Fails when the group stops. Counts each read in `steps`, so that another
+    /// thread can distinguish a slow copy from one that hangs.
     pub(crate) fn read_copy(
         &self,
         mut copy: Box<dyn Read + Send>,
@@ -416,7 +433,8 @@ impl Applier {
         Ok((first.finalize(), second.finish()))
     }
 
-    /// Writes the next step of a copy, while further commands are applied.
+    /// Writes the next step of a copy, while further commands are applied. `pace` provides the clock and the pauses. An unfinished copy
+    /// is returned with the duration of this step, and a panic becomes an error.
     pub(crate) fn write(&self, saving: Box<Saving>, pace: &SnapshotPacer<'_>) -> SaveReport {
         let (clock, to) = (pace.now, (self.key.group, &*self.snapshots));
         let start = clock();

@@ -38,11 +38,13 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// Sends the result, and frees the memory that was reserved for the request.
     pub(crate) fn deliver(self, delivery: Delivery) {
         reply(self.result, Ok(delivery));
     }
 
-    /// Like `deliver`, for a routed write. Also names the host of the leader that has answered.
+    /// Like `deliver`, for a write that this host has routed to the leader of a placed group (a shard). Also names the host of the
+    /// leader that has answered.
     pub(crate) fn deliver_from((caller, leader): (Self, HostId), delivery: Delivery) {
         caller.deliver(Delivery { leader, ..delivery });
     }
@@ -79,6 +81,7 @@ impl WaitingCallers {
 }
 
 impl Callers {
+    /// Creates an empty list. `origin` identifies this run of the host in the ids of its writes.
     pub(crate) fn new(origin: Origin) -> Self {
         Self {
             origin,
@@ -96,6 +99,7 @@ impl Callers {
         // The requests of the engine itself have numbers too, but no callers.
         let position = (number - waiting.first) as usize;
         waiting.callers.resize_with(position, || None);
+        // `grow_queue` grows a short queue by only one slot, which saves memory with many groups.
         grow_queue(&mut waiting.callers).push_back(Some(caller));
     }
 
@@ -103,7 +107,8 @@ impl Callers {
         self.waiting.lock().callers.shrink_to_fit();
     }
 
-    /// Asserts that each caller waits for a result that the replicas still keep.
+    /// Asserts that each caller waits for a result that the replicas still keep. They keep results for at most `MAX_UNFINISHED`
+    /// consecutive write numbers of a host.
     pub(crate) fn check_invariants(&self) {
         let span = self.waiting.lock().callers.len() as u64;
         assert!(
@@ -112,6 +117,7 @@ impl Callers {
         );
     }
 
+    /// Returns the number of callers that have no result yet.
     pub(crate) fn count(&self) -> usize {
         self.waiting.lock().callers.iter().flatten().count()
     }

@@ -1,6 +1,13 @@
 //! The commands in the log entries of a group: writes of callers, changes of the members, and the creation of groups.
 //!
 //! Defines how commands are encoded. All integers are little-endian. `replica.rs` processes the commands.
+//!
+//! The header of a command contains its kind (1 byte), its origin (8 and 4 bytes), its number (8 bytes), and its distance from `oldest`
+//! (4 bytes). The *origin* is the run of the host that has sent it. `oldest` is the number of the oldest request of that run without a
+//! result.
+//!
+//! A *fenced* write is applied only in the `Period` of its earlier read, that is, in the same term and with no step of a split in
+//! between. A *split* copies a group into a new one, and the group applies no writes until the *thaw*.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -117,7 +124,8 @@ fn split_response(content: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(size as usize)
 }
 
-/// Returns the result of a valid write for which the state machine has returned this output.
+/// Returns the result of a valid write for which the state machine has returned this output. For a transaction, this is the response in
+/// its entry instead. `mark_applied` adds a leading byte, because an empty result means that the fence has refused the write.
 #[inline]
 pub(super) fn result_of(command: &[u8], output: Bytes) -> Bytes {
     match command[0] {
@@ -134,6 +142,7 @@ pub(crate) fn write_id(command: &[u8]) -> Option<RequestId> {
     is_write(command).then(|| id_of(command))?
 }
 
+/// Reads the id from the header of a command of any kind. Returns `None` if the header is incomplete.
 fn id_of(command: &[u8]) -> Option<RequestId> {
     let mut header = command.get(1..HEADER_BYTES)?;
     let origin = Origin {
@@ -146,7 +155,8 @@ fn id_of(command: &[u8]) -> Option<RequestId> {
     })
 }
 
-/// Returns whether the router of a host has sent this command to a placed group (a shard), rather than a replica of that group.
+/// Returns whether the router of a host has sent this command to a placed group (a shard), rather than a replica of that group. A
+/// router uses a reserved replica id in its origin.
 pub(crate) fn is_routed(command: &[u8]) -> bool {
     let replica = command.get(1..9);
     replica.is_some_and(|mut it| ReplicaId(it.get_u64_le()).is_route())
@@ -163,7 +173,8 @@ pub(crate) fn child_in(command: &[u8]) -> Option<GroupId> {
     Some(GroupId(decoded.id.number))
 }
 
-/// Returns the content of a command, if it is a reset.
+/// Returns the content of a command, if it is a reset. A reset is the entry with which an unsafe recovery replaces all members of a
+/// group.
 #[inline]
 pub(crate) fn reset_in(command: &[u8]) -> Option<Box<Reset>> {
     let json = command
@@ -190,6 +201,7 @@ pub(crate) struct TransactionRequest {
 }
 
 impl TransactionRequest {
+    /// Reads the header of a transaction request. Returns `None` if it is incomplete or invalid. The caller has to check the kind.
     pub(crate) fn decode(command: Bytes) -> Option<Self> {
         let id = id_of(&command)?;
         let unfinished = (&command[HEADER_BYTES - 4..]).get_u32_le();
@@ -248,6 +260,7 @@ impl LogCommand {
     ) -> Bytes {
         match guard {
             None => Self::encode(chunk, WRITE, id, oldest, data),
+            // The leader evaluates this request, and appends another entry in its place.
             Some(Guard::Latches) => Self::encode(chunk, TRANSACTION_REQUEST, id, oldest, data),
             Some(Guard::Fence(period)) => {
                 let content = [period.encode().as_flattened(), data].concat();
@@ -283,17 +296,19 @@ impl LogCommand {
         Self::about_group(DELETE_GROUP, id, oldest, group)
     }
 
+    /// Encodes the command at which all replicas compare their states.
     pub(crate) fn verify(id: RequestId, oldest: u64) -> Bytes {
         Self::encode(&mut BytesMut::new(), VERIFY, id, oldest, &[])
     }
 
+    /// Encodes a change of the roles of members, or of the features that the cluster uses.
     pub(crate) fn change_cluster(id: RequestId, oldest: u64, change: &ClusterChange) -> Bytes {
         let json = serde_json::to_vec(change).expect("it has no maps");
         Self::encode(&mut BytesMut::new(), CHANGE_CLUSTER, id, oldest, &json)
     }
 
-    /// Encodes a command that only lets the replicas drop the results of a host before the number `oldest`. Its own number is too far
-    /// ahead, so no release carries it out or keeps a result for it.
+    /// Encodes a command that only lets the replicas drop the results of a host before the number `oldest`. Replicas of all versions
+    /// ignore a request that is `MAX_UNFINISHED` or more ahead of `oldest`. So the empty change is not applied, and leaves no result.
     pub(crate) fn release(origin: Origin, oldest: u64) -> Bytes {
         let number = oldest + u64::from(u32::MAX);
         Self::change_names(
@@ -303,23 +318,27 @@ impl LogCommand {
         )
     }
 
-    /// Encodes the record that ends an upgrade. Like a directive, it belongs to no request.
+    /// Encodes the record that ends an upgrade. Like a directive, it belongs to no request. From this entry on, hosts may store data in
+    /// these `formats`.
     pub(crate) fn begin_formats(formats: Features) -> Bytes {
         let json = serde_json::to_vec(&ClusterChange::BeginFormats(formats));
         Self::without_origin(CHANGE_CLUSTER, 0, &json.expect("it has no maps"))
     }
 
+    /// Encodes a command that the leader of a placed group appends by itself. It assigns new voters, or begins or aborts a split.
     pub(crate) fn directive(directive: &Directive) -> Bytes {
         let json = serde_json::to_vec(directive).expect("it has no maps");
         Self::without_origin(DIRECTIVE, 0, &json)
     }
 
+    /// Encodes the entry with which an unsafe recovery replaces all members of a group.
     pub(crate) fn reset(reset: &Reset) -> Bytes {
         let json = serde_json::to_vec(reset).expect("all keys are numbers");
         Self::without_origin(RESET, 0, &json)
     }
 
-    /// Encodes a write for the catalog that no host waits for. `number` must be higher than that of each earlier such write.
+    /// Encodes a write for the catalog that no host waits for. `number` must be higher than that of each earlier such write. The
+    /// catalog is the group that records where the placed groups are.
     pub(crate) fn write_of_recovery(number: u64, data: &[u8]) -> Bytes {
         Self::without_origin(WRITE, number, data)
     }
@@ -339,6 +358,7 @@ impl LogCommand {
         Self::encode(&mut BytesMut::new(), kind, id, number, content)
     }
 
+    /// Encodes a command whose only content is the id of a group.
     fn about_group(kind: u8, id: RequestId, oldest: u64, group: GroupId) -> Bytes {
         let content = group.0.to_le_bytes();
         Self::encode(&mut BytesMut::new(), kind, id, oldest, &content)

@@ -186,7 +186,8 @@ pub trait Machine: Send + Sync + 'static {
         Agenda::default()
     }
 
-    /// Drops what only a cluster that has ended its upgrade may store. The state comes from a backup, and has no other replica yet.
+    /// Prepares a state from a backup for another cluster or group, while it has no other replica yet. A service drops the fields that
+    /// earlier releases do not know, because the new cluster may still contain such releases.
     #[doc(hidden)]
     fn leave_cluster(&mut self) {}
 
@@ -212,12 +213,15 @@ pub trait Machine: Send + Sync + 'static {
         unreachable!("only a state machine on a disk leaves commands for later")
     }
 
+    /// Returns the position that the last transaction has stored. A state machine in memory returns `None`.
     #[doc(hidden)]
     fn stored_position(&self) -> io::Result<Option<Bytes>>;
 
+    /// Makes all earlier transactions durable. Does nothing for a state machine in memory.
     #[doc(hidden)]
     fn make_durable(&self) -> io::Result<()>;
 
+    /// Returns a reader for a snapshot of the current state.
     #[doc(hidden)]
     fn save(&self) -> io::Result<Box<dyn Read + Send>>;
 
@@ -233,6 +237,7 @@ pub trait Machine: Send + Sync + 'static {
         self.save()
     }
 
+    /// Returns whether the host sends a snapshot while it reads it. See `DiskStateMachine::streams_snapshots`.
     #[doc(hidden)]
     fn wants_streams(&self) -> bool {
         false
@@ -244,6 +249,7 @@ pub trait Machine: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Replaces the state with a snapshot. Only a state machine on a disk stores `position` with it.
     #[doc(hidden)]
     fn load(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
 

@@ -6,6 +6,8 @@
 //! The log of a group consists of *periods*. Each term begins a new one, and so do the beginning and the end of a split. A period never
 //! returns. So after one copy of a write was refused, all later ones would be too. A refusal is stored like a result, and an earlier result
 //! comes first.
+//!
+//! A *split* copies a group into a new one, its *child*. The group is *frozen* meanwhile, and applies no writes.
 
 use almadia::Term;
 use bytes::{Buf, Bytes};

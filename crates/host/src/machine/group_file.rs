@@ -4,6 +4,8 @@
 //! state machine back to an earlier position, whose part of the file is still the same.
 //!
 //! The host keeps the content in memory too, so that it can replace a damaged file by one that fits all these positions.
+//!
+//! A *position* is the data of the host that the state machine stores with each transaction. A *mark* is a `FilePrefix`.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -51,6 +53,7 @@ impl std::panic::RefUnwindSafe for GroupFile {}
 impl GroupFile {
     pub(crate) const NAME: &str = NAME;
 
+    /// Creates the handle without touching the disk. No list is moved into the file until `allow_above` is called.
     pub(crate) const fn new(files: AnyFiles) -> Self {
         Self {
             files,
@@ -78,7 +81,8 @@ impl GroupFile {
         Ok(FilePrefix::default())
     }
 
-    /// Adds records after a mark, and makes them durable.
+    /// Adds records after a mark, and makes them durable. Overwrites any bytes that follow the mark. Returns the mark that includes the
+    /// new records.
     pub(crate) fn append(
         &self,
         after: FilePrefix,
@@ -104,7 +108,7 @@ impl GroupFile {
         })
     }
 
-    /// Continues with the file that a stored position refers to.
+    /// Continues with the file that a stored position refers to. Loads the part up to `mark` into memory, and verifies its checksum.
     pub(super) fn resume(&self, mark: FilePrefix) -> io::Result<()> {
         *self.content.lock() = read_bytes(&self.files, mark)?;
         Ok(())
@@ -124,7 +128,7 @@ impl GroupFile {
         size.ok_or_else(changed)
     }
 
-    /// Writes the file again.
+    /// Repairs the file from its content in memory. The rename of a durable temporary file makes this atomic.
     pub(crate) fn replace(&self) -> io::Result<()> {
         let (content, draft) = (self.content.lock(), format!("{NAME}{INCOMPLETE}"));
         let file = self.files.create(&draft)?;

@@ -1,4 +1,9 @@
 //! The list of all further groups of a cluster. It is a part of the state of the first group.
+//!
+//! It lists the groups that run on all hosts. A group is *adopted* when it becomes a placed group (a shard), which the catalog manages.
+//!
+//! A state machine on a disk stores the list in its *position*, with each transaction. A long list is in the file `groups` instead, and
+//! the position contains only a *mark*: the length and the checksum of its part of that file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -69,6 +74,7 @@ impl GroupList {
         self.0.as_ref().map_or(&NO_IDS, |it| &it.ids)
     }
 
+    /// Returns the number of all listed ids, including deleted and adopted ones.
     pub(crate) fn count(&self) -> usize {
         let ids = self.ids();
         ids.created.len() + ids.deleted.len() + ids.adopted.len()
@@ -94,7 +100,8 @@ impl GroupList {
         content.filed.iter_mut().for_each(|it| it.1.push(id));
     }
 
-    /// Removes a group that is not deleted, as if it had never existed. The file cannot describe this.
+    /// Removes a group that is not deleted, as if it had never existed, and queues this for `take_news`. The file has no record for
+    /// such a change, so the list stops using it.
     pub(crate) fn forget(&mut self, id: GroupId) {
         let content = self.0.get_or_insert_default();
         content.ids.created.remove(&id);
@@ -120,7 +127,8 @@ impl GroupList {
         &mut content.ids.created
     }
 
-    /// Returns the changes since the last call. `replica` is the id of this replica.
+    /// Returns the changes since the last call. `replica` is the id of this replica. A new group is flagged if that replica is not
+    /// among its first voters.
     pub(super) fn take_news(&mut self, replica: ReplicaId) -> GroupNews {
         let mut news = GroupNews::default();
         let changed = self.0.as_mut().map(|it| std::mem::take(&mut it.unreported));
@@ -173,6 +181,7 @@ impl GroupList {
             list.set(id, fate);
         }
         let content = list.0.get_or_insert_default();
+        // The file can have several records for a group, but `take_news` should report it once.
         content.unreported.sort_unstable();
         content.unreported.dedup();
         content.filed = Some((mark, Vec::new()));

@@ -3,6 +3,9 @@
 //! A replica that [keeps its history](super::losses) would apply all of it again at each start. So it also writes *provisional* snapshots,
 //! which only the same program on the same host reads. Such a file begins with the size of a [`Preface`] (8 bytes, little-endian), and
 //! that preface as JSON.
+//!
+//! The *history* of a replica is its last snapshot and the entries after it. A replica keeps it during an upgrade, because its own
+//! state can lack fields of another program version. To *set data aside* means to copy it into a file for the operator.
 
 use std::io::{self, BufReader, Cursor, Read};
 use std::sync::Arc;
@@ -59,7 +62,8 @@ pub(super) fn backup_of(
         .chain(entries_of(log, id.unwrap_or(LogId::ZERO), last)))
 }
 
-/// Returns the part of a backup that contains the entries after `prev_log`.
+/// Returns the part of a backup that contains the entries after `prev_log`. It ends at the index `last`. The reader fetches the entries
+/// on demand, and encodes each chunk as a Raft message with its size.
 pub(super) fn entries_of(
     log: &GroupLog<AnyFiles>,
     mut prev_log: LogId,
@@ -99,7 +103,9 @@ impl History {
         backup_of(&self.log, &self.snapshots, self.snapshot_id()?, last)
     }
 
-    /// Writes the [backup](Self::backup) into a file that only the operator deletes. Its name begins with `label`.
+    /// Writes the [backup](Self::backup) into a file that only the operator deletes. Its name begins with `label`. If the snapshot is
+    /// missing or damaged, saves its remains and the entries instead. Counts the progress in `inspection`, so that the job does not
+    /// seem to hang.
     pub(super) fn set_aside(
         &self,
         label: &str,
@@ -142,7 +148,8 @@ impl History {
         snapshots.write_state_aside(&file, &mut entries_of(&self.log, id, last), &on_piece)
     }
 
-    /// Returns the id in the name of a provisional snapshot. No entry has such a term, so the file never replaces another snapshot.
+    /// Returns the id in the name of a provisional snapshot. No entry has such a term, so the file never replaces another snapshot. The
+    /// term identifies the program and its build, and has its highest bit set.
     pub(super) fn provisional_id(&self, index: LogIndex) -> LogId {
         LogId::new((self.program ^ (self.build)()) | 1 << 63, index.0)
     }
@@ -154,7 +161,8 @@ impl History {
         [&(json.len() as u64).to_le_bytes(), &json[..]].concat()
     }
 
-    /// Opens the newest provisional snapshot after this index, if it is usable.
+    /// Opens the newest provisional snapshot after this index, if it is usable. It must come from this build, be undamaged, and match
+    /// the term in the log. Returns its position, the record of its lost fields, and a reader for its state.
     fn provisional_after(&self, index: LogIndex) -> Option<(Snapshot, LossRecord, Box<dyn Read>)> {
         let group = self.log.id();
         let is_usable = |it: &LogId| *it == self.provisional_id(it.index) && it.index > index;
@@ -163,6 +171,7 @@ impl History {
             .provisional(group)
             .into_iter()
             .rfind(is_usable)?;
+        // This reads the whole file, to verify its checksum before the state is replaced.
         self.snapshots.check(group, id).ok()?.ok()?;
         let (mut file, mut size) = (BufReader::new(self.snapshots.read(group, id).ok()?), [0; 8]);
         file.read_exact(&mut size).ok()?;
@@ -186,7 +195,7 @@ impl History {
         if let Some((position, record, file)) = self.provisional_after(replica.last_applied().index)
         {
             let restored = replica.restore(&position, file);
-            // The next attempt applies the entries.
+            // After an error, the provisional snapshots are removed, so that the next attempt applies the entries instead.
             restored
                 .inspect_err(|_| drop(self.snapshots.remove_provisional(self.log.id(), None)))?;
             self.losses.restore(record);

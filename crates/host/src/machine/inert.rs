@@ -1,4 +1,7 @@
 //! The mark in the backup of one inert group. Only the catalog knows otherwise that the group must run no timers and no effects.
+//!
+//! A backup is either a plain snapshot, or a header with the size of a snapshot, that snapshot, and entries. A snapshot begins with the
+//! data of the host, a `ReplicatedState`, which contains the mark. The data of the state machine follows.
 
 use std::io::{self, Cursor, Read};
 
@@ -28,6 +31,7 @@ pub(crate) fn marked(mut backup: impl Read, is_inert: bool) -> io::Result<impl R
         let (mut state, rest) = read_head(&mut backup)?;
         state.is_inert = true;
         head = state.to_bytes();
+        // The mark changes the size of the snapshot, so a backup with entries needs a new header.
         let header = rest.map(|it| ReplicaBackup::header(it + head.len() as u64));
         head.splice(..0, header.unwrap_or_default());
     }

@@ -1,4 +1,7 @@
 //! The results and the states that replicas compare, on their way from the state machine to the engine.
+//!
+//! An *item* is the encoded result of a command, or an encoded state, with its log index. `SMALL_BYTES` is the size up to which
+//! allocations are cheapest. `grow_queue` grows a short queue by only one slot, to save memory.
 
 use std::collections::VecDeque;
 
@@ -64,7 +67,7 @@ impl Items {
         }
     }
 
-    /// Creates a single item from the CRC-32 and the second hash of its bytes.
+    /// Creates a single item from the CRC-32 and the second hash of its bytes. The bytes themselves are not kept.
     pub(crate) fn hashed(index: u64, (checksum, second): (u32, u64)) -> Self {
         let mut item = ItemSummary::of(index, &checksum.to_le_bytes());
         item.hashes[1] = second;
@@ -94,7 +97,7 @@ impl Items {
         }
     }
 
-    /// Removes and returns all items.
+    /// Removes and returns all items. A shared buffer keeps its remaining capacity for the next batch.
     pub(crate) fn take(&mut self) -> Self {
         let take = |it: &mut BytesMut| match (it.capacity(), self.list.len()) {
             // After a single command, the group probably sleeps, and should keep no buffer.
@@ -127,6 +130,7 @@ impl Contents {
         at.checked_sub(1).map_or(self.start, |it| self.ends[it])
     }
 
+    /// Returns the offset of the first byte in `tail`.
     fn tail_offset(&self) -> u64 {
         self.offset(self.ends.len()) - self.tail.len() as u64
     }
@@ -137,7 +141,8 @@ impl Contents {
         bytes as usize + self.ends.len() * size_of::<u64>() + self.blocks.len() * BLOCK_BYTES
     }
 
-    /// Adds the contents of these items, if they have any.
+    /// Adds the contents of these items, if they have any. Small contents are collected in `tail`, and a larger one becomes a block.
+    /// The tail first becomes a block if the new contents do not fit.
     pub(crate) fn push(&mut self, items: Items) {
         let Some(block) = items.contents else {
             return;

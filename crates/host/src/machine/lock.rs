@@ -73,6 +73,7 @@ impl<T> StateLock<T> {
         }
     }
 
+    /// Like `read`, but returns `None` instead of waiting.
     pub(crate) fn try_read(&self) -> Option<RwLockReadGuard<'_, T>> {
         match self.is_held_long.load(Ordering::Relaxed) {
             true => self.state.try_read_recursive(),
@@ -87,6 +88,7 @@ impl<T> StateLock<T> {
             if let Some(state) = self.try_read() {
                 return read(&state);
             }
+            // This ends the turn from the last wake-up, so that the next change does not wait for this reader.
             drop(turn);
             let (reader, woken) = oneshot::channel();
             self.readers.lock().waiting.push(reader);
@@ -105,7 +107,8 @@ impl<T> StateLock<T> {
         read(&self.read())
     }
 
-    /// Calls `change` with the state, and then wakes the futures that wait for it.
+    /// Calls `change` with the state, and then wakes the futures that wait for it. First waits at most `TURN` for the readers that the
+    /// previous change has woken.
     pub(crate) fn change<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
         let woken = self.readers.lock().woken.take();
         if let Some(end) = woken {

@@ -3,6 +3,10 @@
 //! During an upgrade, an older program ignores added fields, and a newer one drops removed fields and writes a format that the older one
 //! may not read. So neither replaces the *history* of its replica: the last snapshot, and the entries after it. Another program
 //! then builds its state from the same data, on this host or on one that catches up.
+//!
+//! A *loss* is a field that this program has skipped while it decoded data of another version. It is *blank* if its value was `None`,
+//! false, zero or empty. To *set the history aside* means to copy it into a file for the operator. The *first state* is the state that
+//! the user supplies to a new group.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -100,6 +104,7 @@ pub struct Losses {
 impl std::panic::RefUnwindSafe for Losses {}
 
 impl Losses {
+    /// Creates an empty record for a program with this version. The group counts as version 1 until its real version is known.
     pub(crate) fn new(program: u32) -> Self {
         let losses = Self::default();
         losses.record.lock().lacks.program = program;
@@ -120,6 +125,7 @@ impl Losses {
         self.record.lock().clone()
     }
 
+    /// Replaces the record by the one that was stored with a provisional snapshot, and makes `take_news` return true.
     pub(crate) fn restore(&self, record: LossRecord) {
         *self.record.lock() = record;
         self.has_news.store(true, Ordering::Release);
@@ -143,14 +149,16 @@ impl Losses {
         self.has_news.store(true, Ordering::Release);
     }
 
-    /// Records that a snapshot has replaced the state.
+    /// Records that a snapshot has replaced the state. Clears the flags of the earlier losses. `version` is the version of the group in
+    /// the snapshot, and `dropped_by` is its value for the field of that name.
     pub(crate) fn begin_again(&self, version: u32, dropped_by: u32) {
         let lacks = &mut self.record.lock().lacks;
         lacks.forget(dropped_by);
         (lacks.events, lacks.is_ahead) = (lacks.events + 1, lacks.program > version);
     }
 
-    /// Records values that the program with the version `writer` has written.
+    /// Records fields that this program has lost from data of the version `writer`. They count as ignored if that version is newer, and
+    /// otherwise as dropped. Only the first loss of each sort, and a newly listed field, count as news.
     pub(crate) fn add(&self, writer: u32, lost: Vec<LostValue>) {
         let LossRecord { lacks, values } = &mut *self.record.lock();
         for value in lost {
@@ -170,6 +178,7 @@ impl Losses {
             {
                 Some((known, _)) => {
                     known.count += value.count;
+                    // The path should lead to an example that had a value.
                     if known.is_blank && !value.is_blank {
                         (known.path, known.is_blank) = (value.path, false);
                     }

@@ -2,6 +2,9 @@
 //!
 //! This work reads and writes files, so it runs as a job. Only the first group of a restarted host is opened by the caller, who
 //! then receives its errors.
+//!
+//! A *placed* group is a shard, which runs on some of the hosts. The *catalog* is the group that records them. A *position* is the log
+//! position with the data of the host, which a state machine on a disk stores with each transaction.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -102,6 +105,8 @@ impl Opening {
             .map_err(|error| OpenError::State(ReplicaError::Disk(error)))
     }
 
+    /// Returns the access to the stored snapshot and entries of a service. The service needs them while its state lacks fields of
+    /// another program version.
     pub(super) fn history(&self, rules: &Rules) -> History {
         History {
             log: self.log.clone(),
@@ -112,7 +117,8 @@ impl Opening {
         }
     }
 
-    /// Restores the state of the group into `machine`.
+    /// Restores the state of the group into `machine`. First completes a pending recovery, and creates the first state of a new group.
+    /// Returns the replica and the storage for its Raft node. Only a service has a `history`.
     pub(super) fn open<M: Machine>(
         mut self,
         mut machine: M,
@@ -133,6 +139,7 @@ impl Opening {
                     .restore_backup(self.watched(open()?))
                     .map_err(OpenError::State)?;
                 if !planted!(RestoredResults) {
+                    // This group counts its writes from 0, so the stored results would make them look like duplicates.
                     replica.forget_results();
                 }
                 self.begin_again(replica)?
@@ -143,6 +150,8 @@ impl Opening {
         let opened = replica.open_with(&mut storage, &self.snapshots, Arc::clone(&self.members));
         opened.map_err(OpenError::State)?;
         if let Some(history) = history {
+            // A provisional snapshot of the same program saves applying the entries again. It can have later members, with which the
+            // Raft node then has to start.
             history.skip_ahead(&mut replica).map_err(OpenError::State)?;
             storage.begin_with(replica.replicas().clone());
         }
@@ -151,10 +160,12 @@ impl Opening {
             drop(self.free_log(&replica));
         }
         if M::HAS_DISK && self.log.id() == FIRST_GROUP {
+            // A long list of groups goes into this file, instead of into each transaction.
             let file = Arc::clone(&self.group_file);
             replica.use_group_file(file).map_err(OpenError::State)?;
         }
         storage.streams = replica.machine().wants_streams();
+        // Results are collected for the consistency checks. A service also keeps their bytes, because it compares decoded values.
         let is_compared = self.divergence != Some(Divergence::Ignore);
         replica.results = is_compared.then(|| Items::new(replica.machine().rules().is_some()));
         Ok((replica, storage))
@@ -166,6 +177,7 @@ impl Opening {
         let (id, last) = (self.log.id(), replica.last_applied());
         let is_in_log =
             last.index >= self.log.first_index() && self.log.term(last.index) == Ok(last.term);
+        // `flush` makes the state durable. It returns `None` for a state machine in memory, which still needs its entries.
         let skips_flush = planted!(FullStartUnflushed) && M::HAS_DISK;
         if !is_in_log || !skips_flush && replica.flush()?.is_none() {
             return Ok(());
@@ -174,6 +186,7 @@ impl Opening {
         // The log must not begin after the commit index.
         hard_state.commit_index = hard_state.commit_index.max(last.index);
         batch.set_hard_state(id, hard_state);
+        // This compacts the log up to `last`, and drops its reference to a snapshot. The snapshot files up to `last` can then go.
         write_durable(&mut batch, id, last);
         self.writer.write_now(&batch).map_err(io::Error::other)?;
         self.snapshots
@@ -185,6 +198,7 @@ impl Opening {
         if let Some((first, last)) = read_diverged(&self.log) {
             return Err(ReplicaError::Diverged(first, last));
         }
+        // Only a service has rules with a version, and only the log of a service stores one.
         let own = machine.rules().map(|it| it.version);
         let unknown = match (read_version(&self.log), own) {
             (Some(_), None) => {
@@ -203,16 +217,19 @@ impl Opening {
         io::BufReader::new(self.snapshots.traffic.watch(self.log.id(), state))
     }
 
+    /// Wraps a state machine in a replica that refuses the stored data of other groups and clusters.
     fn replica<M: Machine>(&self, machine: M) -> Replica<M> {
         let mut replica = Replica::new(machine);
         replica.set_owner(self.owner, &self.former_clusters);
         replica
     }
 
-    /// Makes an empty log begin after the state that `machine` already contains.
+    /// Makes an empty log begin after the state that `machine` already contains. `has_state` is true if the state machine of this host
+    /// has that state. `begins` also detects an attempt that a crash has interrupted.
     fn derive<M: Machine>(&self, machine: M, has_state: bool) -> Result<M, OpenError> {
         let mut replica = self.replica(machine);
         replica.set_members(Members::clone(&self.members));
+        // This sets the voters, and gives the state the log index 1.
         replica.continue_with(self.voters.clone());
         if self.log.last_index() == LogIndex(0)
             && replica.begins(has_state).map_err(OpenError::State)?
@@ -246,6 +263,7 @@ impl Opening {
     /// they were not known to be committed.
     fn recover<M: Machine>(&self, machine: M) -> Result<M, OpenError> {
         if self.log.last_index() == LogIndex(0) {
+            // The log is empty, so only the mark that demands the recovery has to be removed.
             let mut batch = Batch::default();
             write_to_recover(&mut batch, self.log.id(), false);
             self.writer.write_now(&batch)?;
@@ -259,7 +277,8 @@ impl Opening {
         self.begin_again(replica)
     }
 
-    /// Replaces the whole log by a snapshot of the current state. From now on, the group has its new first voters.
+    /// Replaces the whole log by a snapshot of the current state. From now on, the group has its new first voters. Also advances the
+    /// state by one index, and removes the mark that demands a recovery.
     fn begin_again<M: Machine>(&self, mut replica: Replica<M>) -> Result<M, OpenError> {
         replica.continue_with(self.voters.clone());
         let mut batch =

@@ -20,6 +20,7 @@ pub trait Output: Sized + Send + 'static {
         joined(list.into_iter().map(Self::into_bytes))
     }
 
+    /// Reverses `list_into_bytes`. Returns `None` if the bytes are invalid.
     #[doc(hidden)]
     fn list_from_bytes(bytes: &Bytes) -> Option<Vec<Self>> {
         let (mut rest, mut list) = (bytes.clone(), Vec::new());

@@ -30,6 +30,7 @@ pub fn look_ahead<M: Machine, F: Files>(
             if let Payload::Change(change) = &entry.payload {
                 // An impossible change has no effect.
                 replicas = replicas.changed(change).unwrap_or(replicas);
+                // This records the names and the addresses of the added replicas.
                 members.changed(change);
             }
         }
@@ -69,6 +70,7 @@ pub fn replace_log<M: Machine, F: Files>(
     snapshots.write(log.id(), last, &mut content)?;
     let hard_state = hard_state_at(last, log);
     let mut batch = Batch::default();
+    // With a snapshot, this discards all entries, and makes the log begin after it.
     write(&mut batch, log.id(), Some(&snapshot), &[], Some(hard_state));
     Ok(batch)
 }

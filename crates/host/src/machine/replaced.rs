@@ -1,6 +1,9 @@
 //! How a closed replica is set aside, because a recovery has continued its group without its last writes.
 //!
 //! The file is the backup of one group. It has all entries of the log, because a follower does not know which ones were acknowledged.
+//!
+//! To *set aside* means to save the data in a file for the operator, before the replica is removed. An *inert* group runs no timers and
+//! no effects, and its backup records that.
 
 use std::io;
 use std::sync::Arc;
@@ -27,6 +30,7 @@ pub(crate) struct Replaced {
 }
 
 impl Replaced {
+    /// Returns a view of the log as Raft storage, without first members.
     fn storage(&self) -> GroupStorage<AnyFiles> {
         GroupStorage::new(self.log.clone(), ConfState::default())
     }
@@ -38,7 +42,8 @@ impl Replaced {
     }
 
     /// Writes a snapshot file for a state machine with its own disk, whose log continues no such file. Returns the last entry of the
-    /// snapshot, or `None` if the state machine has applied nothing.
+    /// snapshot, or `None` if the state machine has applied nothing. The error kinds `NotFound` and `InvalidData` mean that the state
+    /// does not match the log or is lost. `set_aside` then saves the remains.
     pub(crate) fn write_snapshot(&self, machine: impl Machine) -> io::Result<Option<LogId>> {
         let mut replica = Replica::new(machine);
         match replica.open(&mut self.storage(), &self.snapshots, Members::default()) {
@@ -62,6 +67,7 @@ impl Replaced {
             it.id.index > self.kept.index
                 && matches!(&it.payload, Payload::Data(data) if !data.is_empty())
         };
+        // Unless the log contains the last entry that the recovered group has, any of its data may be missing there.
         let has_kept =
             after <= self.kept.index && self.log.term(self.kept.index) == Ok(self.kept.term);
         let (mut last, mut has_further) = (after, !has_kept);
@@ -102,6 +108,7 @@ impl Replaced {
             return Ok(None);
         };
         let write = |id: Option<LogId>| {
+            // The log must continue the snapshot without a gap. Otherwise the snapshot counts as missing.
             let after = Some(id.unwrap_or(LogId::ZERO).index).filter(|&it| it >= start.index);
             let (last, _) = self.scan(after.ok_or(io::ErrorKind::NotFound)?)?;
             snapshots.write_state_aside(

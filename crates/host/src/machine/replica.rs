@@ -2,6 +2,10 @@
 //!
 //! Makes sure that each write is applied only once, and that stored data belongs to this group. This code does not access the
 //! Raft node.
+//!
+//! A *position* is the log position with the data of the host, which a state machine on a disk stores with each transaction. A *split*
+//! copies a group into a new one, its *child*. The group is *frozen* and applies no writes until the *thaw*, the write that completes
+//! the split. A *fenced* write is refused if the term or the split has changed since its read.
 
 mod backup;
 mod beginning;
@@ -168,6 +172,7 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), ReplicaError> {
         self.state.replicas.clone_from(storage.first_members());
         self.state.members = members;
+        // A position can refer to a part of the file `groups`, instead of listing the groups. `mark` describes that part.
         let mut mark = None;
         if let Some(position) = self.stored_position()? {
             mark = self.state.read_position(&mut &*position.data)?;
@@ -182,6 +187,7 @@ impl<M: Machine> Replica<M> {
             mark = None;
         }
         let LogId { index, .. } = self.last_applied();
+        // The log must continue the state without a gap, and must not end before it.
         if index.next() < storage.first_index()? || index > storage.last_index()? {
             return Err(ReplicaError::OtherDirectory(self.last_applied()));
         }
@@ -189,6 +195,7 @@ impl<M: Machine> Replica<M> {
             self.state.groups =
                 GroupList::read_file(snapshots.files(), mark).map_err(ReplicaError::GroupFile)?;
         }
+        // The Raft node starts with the members of the applied state.
         storage.begin_with(self.state.replicas.clone());
         Ok(())
     }
@@ -218,7 +225,8 @@ impl<M: Machine> Replica<M> {
         self.state.groups.ids().created.keys().copied()
     }
 
-    /// Returns the result that a request to create this group would have, if the group exists.
+    /// Returns the result that a request to create this group would have, if the group exists. That result lists the ids of its first
+    /// voters, 8 bytes each.
     pub(crate) fn first_voters_of(&self, group: GroupId) -> Option<Bytes> {
         self.state.first_voters(group)
     }
@@ -233,6 +241,7 @@ impl<M: Machine> Replica<M> {
         results.map(applied).collect()
     }
 
+    /// Returns whether this write was applied, and its result is still stored.
     pub(super) fn has_result(&self, id: RequestId) -> bool {
         self.state.requests.result(id).is_some()
     }
@@ -367,6 +376,8 @@ impl<M: Machine> Replica<M> {
                     split.stage = SplitStage::Done;
                     self.state.directed_mut().split = Some(split);
                 }
+                // The listed kinds belong to no caller, so they bypass the detection of duplicates. For all others, `admit` also drops
+                // the results that the sender no longer needs.
                 let admission = match is_thaw
                     || matches!(
                         command.content,
@@ -387,6 +398,7 @@ impl<M: Machine> Replica<M> {
                     Admission::Applied(result) => RequestOutcome::Known(Some(result)),
                     Admission::Forgotten => RequestOutcome::Known(None),
                 };
+                // On a disk, even a known outcome waits, so that all outcomes are reported in the order of the log.
                 match (outcome, M::HAS_DISK) {
                     (RequestOutcome::Known(result), false) => report(Applied { id, result }),
                     (outcome, _) => self.pending.push(PendingRequest { id, outcome }),
@@ -399,7 +411,8 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Passes a write to the state machine before it is applied, with the stamp and the initial state from the context of its entry.
-    /// Returns `NeedsUpgrade` if the program does not know the command or that state.
+    /// Returns `NeedsUpgrade` if the program does not know the command or that state. The stamp is the time and the version that the
+    /// leader of a service has assigned.
     #[inline]
     fn prepare(&mut self, write: &Command<'_>, context: &[u8]) -> Result<(), ReplicaError> {
         if let Some(first) = Stamp::first_state_in(context) {
@@ -419,7 +432,8 @@ impl<M: Machine> Replica<M> {
         matches!(content, &(Content::FencedWrite(it) | Content::Response(it)) if !Period::new(entry.term, self.state.split()).admits(it))
     }
 
-    /// Carries out a new request, and returns the result. A write on a disk is left for later.
+    /// Carries out a new request, and returns the result. A write on a disk is left for later. Stores the result for later duplicates.
+    /// A refused fenced write gets an empty result.
     fn request(
         &mut self,
         id: RequestId,
@@ -440,8 +454,10 @@ impl<M: Machine> Replica<M> {
                 if let Some(results) = &mut self.results {
                     results.push(index.0, &result);
                 }
+                // A fenced write gets a leading byte that marks it as applied. A transaction returns the response in its entry.
                 result_of(data, result)
             }
+            // This transaction has no command for the state machine.
             Content::Response(_) => result_of(data, Bytes::new()),
             Content::ChangeNames(change) => self.state.change_names(change, index.0).into_bytes(),
             Content::ChangeCluster(change) => self.state.change_cluster(change).into_bytes(),
@@ -456,6 +472,7 @@ impl<M: Machine> Replica<M> {
             Content::CreateGroup(group) => self.state.create_group(group),
             Content::DeleteGroup(group) => self.state.delete_group(group).into_bytes(),
             Content::Verify => {
+                // After this task, the state is copied for the comparison with the other replicas.
                 self.verified = Some(index);
                 index.0.into_bytes()
             }
@@ -472,6 +489,7 @@ impl<M: Machine> Replica<M> {
     /// [`ReplicaError::Results`] if the state machine returns a wrong number of results.
     pub fn complete(&mut self, mut report: impl FnMut(Applied)) -> Result<(), ReplicaError> {
         if self.pending_commands().is_some() {
+            // This writes the changes of a long list of groups into its file, so that the position need not contain the list.
             self.shorten_position();
         }
         let (state, pending) = (&mut self.state, &mut self.pending);
@@ -483,6 +501,7 @@ impl<M: Machine> Replica<M> {
         }
         let mut results = Vec::new();
         if !commands.is_empty() {
+            // The position contains the results, so they are recorded before it is encoded.
             let finish = |outputs: Vec<M::Output>| {
                 results = outputs.into_iter().map(Output::into_bytes).collect();
                 let writes = pending.iter().filter_map(|it| match &it.outcome {
@@ -515,6 +534,7 @@ impl<M: Machine> Replica<M> {
             };
             report(Applied { id, result });
         }
+        // `apply` has stopped at an unknown entry, and has left that error until the earlier commands are complete.
         let unknown = self.unknown.take();
         unknown.map_or(Ok(()), |it| Err(ReplicaError::NeedsUpgrade(it.into())))
     }
@@ -551,7 +571,8 @@ impl<M: Machine> Replica<M> {
         self.snapshot_by(|it| it.save_inspected(Arc::default()))
     }
 
-    /// Like [`snapshot`](Self::snapshot). `save` returns the part of the state machine.
+    /// Like [`snapshot`](Self::snapshot). `save` returns the part of the state machine. Fails while commands are pending, because the
+    /// state machine is then behind the data of the host.
     pub(super) fn snapshot_by(
         &self,
         save: impl FnOnce(&M) -> io::Result<Box<dyn Read + Send>>,
@@ -605,6 +626,8 @@ impl<M: Machine> Replica<M> {
                 .map_err(ReplicaError::of_lost_state)?;
         }
         let last = snapshot.last_included;
+        // A service first tries to decode a large snapshot as a stream, which needs less memory. After an error, it uses the normal
+        // way.
         if let Some(mut file) = M::IS_TYPED
             .then(|| snapshots.read_if_large(group, last))
             .flatten()
@@ -616,6 +639,7 @@ impl<M: Machine> Replica<M> {
         }
         let file = snapshots.read(group, last);
         let file = file.map(BufReader::new);
+        // The first read happens before the state changes, so that its error still allows another attempt.
         let file = file.and_then(|mut it| it.fill_buf().map(drop).map(|()| it));
         let file = file.map_err(|error| match is_permanent(&error) {
             true => ReplicaError::of_lost_state(error),
@@ -650,18 +674,21 @@ impl<M: Machine> Replica<M> {
             // Only a backup can move to another cluster.
             self.check_owner(state.owner)?;
         } else {
+            // The target voters and the split in a backup belong to the old group.
             state.directed = None;
         }
         self.install(state, from, load)
     }
 
-    /// Replaces the whole state. `from` contains the data of the state machine.
+    /// Replaces the whole state. `from` contains the data of the state machine. `state` is the data of the host, and `load` is the
+    /// method with which the state machine reads its part.
     fn install(
         &mut self,
         mut state: ReplicatedState,
         from: &mut dyn Read,
         load: SnapshotLoader<M>,
     ) -> Result<(), ReplicaError> {
+        // Only a backup can carry the mark `is_inert`, which disables timers and effects. A running state never has it.
         (state.owner, state.is_inert) = (self.owner, false);
         let loaded = load(&mut self.machine, from, &state.position());
         // A disk can be full for a while. In that case, the old state is still there.
@@ -673,6 +700,7 @@ impl<M: Machine> Replica<M> {
         // Reading to the end of a file shows whether the file has changed.
         io::copy(from, &mut io::sink())?;
         self.stored = state.last_applied;
+        // This queues a report for each group that only the old list contains.
         state.groups.follow(&self.state.groups);
         self.state = state;
         self.pending.clear();

@@ -6,6 +6,9 @@
 //! All replicas of a group must have the same [`Requests`]. Their clocks differ, so a replica cannot use its clock to decide when
 //! to delete a result. Instead, each command contains the number of the oldest write for which its host still waits. When a
 //! replica applies the command, it deletes the results of all earlier writes of that host.
+//!
+//! A *route* is the origin of the writes that a host sends to a placed group (a shard) through its router. `grow_map` and `grow_queue`
+//! return their collection, and grow a small one by only one element.
 
 use std::collections::VecDeque;
 
@@ -172,6 +175,7 @@ impl Requests {
         let former = self.origins.iter_mut();
         let former = former.filter(|(id, it)| !it.results.is_empty() && !is_member(**id));
         let mut former: Vec<&mut Session> = former.map(|(_, session)| session).collect();
+        // This is the number of sessions to clear. They keep their raised `oldest`, so that their old writes are never applied again.
         let kept = former.len().saturating_sub(MAX_FORMER);
         for session in former.drain(..kept) {
             session.finish_before(session.oldest + session.results.len() as u64);
@@ -190,7 +194,8 @@ impl Requests {
         }
     }
 
-    /// Returns the replicas and the routes whose results need much room.
+    /// Returns the replicas and the routes whose results need much room. These have more than `KEPT_RESULT_BYTES` in the encoding,
+    /// which adds 8 bytes to each result.
     pub(super) fn large_origins(&self) -> Vec<ReplicaId> {
         let size = |slot: &ResultSlot| match slot {
             ResultSlot::Applied(result) => 8 + result.len(),
@@ -250,7 +255,8 @@ impl Requests {
     }
 }
 
-/// Reads one result from the start of `bytes`, and removes it from there. Returns `None` if the bytes end too early.
+/// Reads one result from the start of `bytes`, and removes it from there. Returns `None` if the bytes end too early. The format stores
+/// the length plus 1, or 0 for a write without a result.
 fn read_result(bytes: &mut Bytes) -> Option<ResultSlot> {
     let Some(length) = bytes.try_get_u64_le().ok()?.checked_sub(1) else {
         return Some(ResultSlot::Unknown);

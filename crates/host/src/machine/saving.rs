@@ -2,6 +2,9 @@
 //!
 //! It works in steps, and returns to the engine after each of them. So the engine sees its progress, and can make it pause.
 //! Only the [stream](super::streaming) of a large service is one long step.
+//!
+//! The *history* of a service is its last snapshot and the entries after it. It has to stay while an upgrade makes the state lack
+//! fields of another program version. To *set it aside* means to copy it into a file for the operator.
 
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
@@ -54,7 +57,8 @@ pub(crate) enum SaveStep {
 
 impl Saving {
     /// Prepares to write a copy of a state. For a service, `service` contains its history, and the values that the copy lacks. If the
-    /// history has to stay, the file becomes a provisional snapshot, which begins with a preface.
+    /// history has to stay, the file becomes a provisional snapshot, which begins with a preface. `leave` contains the reasons for
+    /// which the history may be replaced early.
     pub(super) fn new(
         (snapshot, mut content): StateCopy,
         service: Option<(History, LossRecord)>,
@@ -83,7 +87,8 @@ impl Saving {
         })
     }
 
-    /// Writes until the next fsync of the file, or for about a tick.
+    /// Writes until the next fsync of the file, or for about a tick. At the end of the content, gives the file its final name.
+    /// `check_running` fails when the group stops.
     pub(crate) fn step(
         mut self: Box<Self>,
         (group, snapshots): (GroupId, &Snapshots<AnyFiles>),
@@ -93,6 +98,8 @@ impl Saving {
         check_running()?;
         let start = (pace.now)();
         let is_over = || check_running().is_err() || (pace.now)() - start >= pace.tick;
+        // Only the snapshot of the catalog may use the reserved disk space. `writing` counts this snapshot as in progress until it is
+        // dropped.
         let (mut file, writing) = match self.file.take() {
             Some(file) => file,
             None => (snapshots.begin_with(group == CATALOG)?, snapshots.writing()),
@@ -108,6 +115,8 @@ impl Saving {
                 match self.content.read(&mut piece[length..]) {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(error) => {
+                        // The reader of a large service fails on purpose, and leaves a stream that writes the rest. Without one, the
+                        // error is real.
                         let stream = self.inspection.take_stream().ok_or(error)?;
                         file.append(&piece[..std::mem::take(&mut length)])?;
                         let to_file = ToFile {
@@ -157,6 +166,7 @@ impl OfService {
             history.set_aside(&label, last.index, &self.inspection)?;
         }
         file.finish(group, last)?;
+        // The stored data no longer has the lost fields, so their record is cleared.
         history.losses.replaced(self.lacks);
         Ok(Saved::File(snapshot))
     }

@@ -30,6 +30,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
+    /// Encodes the context of an entry. `first_state` is the initial state of the service, or empty if the entry does not carry it.
     pub(crate) fn encode(self, first_state: &[u8]) -> Bytes {
         let (time, passed) = (self.time.to_le_bytes(), self.passed.to_le_bytes());
         let (version, lineage) = (self.version.to_le_bytes(), self.lineage.to_le_bytes());
@@ -118,7 +119,7 @@ pub struct Agenda {
 pub(crate) struct StepCounter(AtomicU64);
 
 impl StepCounter {
-    /// Only one thread may call this.
+    /// Counts one step. Only one thread may call this, because the increment is not atomic.
     #[inline]
     pub(crate) fn add(&self) {
         self.0.store(self.get().wrapping_add(1), Ordering::Relaxed);
@@ -192,10 +193,13 @@ impl Inspection {
         *self.stream.lock() = Some(stream);
     }
 
+    /// Removes and returns the function that `continue_with` has stored. After an error of the reader, `None` means that the error is
+    /// real.
     pub(crate) fn take_stream(&self) -> Option<SnapshotRest> {
         self.stream.lock().take()
     }
 
+    /// Publishes the current size of the snapshot file to other threads.
     pub(crate) fn set_written(&self, bytes: u64) {
         self.written_bytes.store(bytes, Ordering::Relaxed);
     }

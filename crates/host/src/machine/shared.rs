@@ -1,6 +1,10 @@
 //! The replica of a group, which the jobs of the engine change and the handles read.
 //!
 //! All calls of the user's state machine go through this file, which turns their panics into errors.
+//!
+//! The *history* of a service is its last snapshot and the entries after it. During an upgrade, the state can lack fields of another
+//! program version, which only the history has. A *position* is the log position with the data of the host, which a state machine on a
+//! disk stores with each transaction.
 
 use std::any::Any;
 use std::io::{self, Read};
@@ -175,6 +179,8 @@ impl<M: Machine> ReplicaSlot<M> {
         self.change(|replica| {
             let results = replica.results.as_mut().filter(|_| has_results);
             findings.results = results.map(Items::take);
+            // The last entry has requested a comparison of the states. The state machine can choose other data than its snapshot for
+            // it.
             if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
                 let inspection = Arc::<Inspection>::default();
                 let chosen = guarded(|| replica.machine().chosen_data()).transpose();
@@ -237,7 +243,7 @@ impl<M: Machine> ReplicaSlot<M> {
             self.panic = Some(Box::new((place.clone(), message.clone())));
             Err(ReplicaError::Panicked { place, message })
         });
-        // With these errors, the state has not changed.
+        // After these errors, the state is still consistent.
         self.is_intact = matches!(
             changed,
             Ok(()) | Err(ReplicaError::Disk(_) | ReplicaError::NeedsUpgrade(_))
@@ -303,6 +309,7 @@ impl<M: Machine> SharedReplica<M> {
         replica
     }
 
+    /// Inserts the state machine, as a replica that has applied nothing. `open` then restores its state.
     pub(crate) fn fill(&self, machine: M) {
         self.slot
             .change(|slot| slot.replica = Some(Replica::new(machine)));
@@ -323,7 +330,7 @@ impl<M: Machine> SharedReplica<M> {
         }
     }
 
-    /// Returns the replica, unless it must not be read.
+    /// Returns the replica, unless it must not be read. That is the case if it was dropped, may be incomplete, or has diverged.
     fn readable<'a>(&self, slot: &'a ReplicaSlot<M>) -> Option<&'a Replica<M>> {
         slot.get()
             .filter(|_| !self.is_sealed.load(Ordering::Relaxed))
@@ -376,6 +383,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         &self,
         mut opening: Opening,
     ) -> Result<(GroupStorage<AnyFiles>, StateSummary), OpenError> {
+        // For a placed group, this opens the state machine and calls `fill`. So it has to run before the slot is locked.
         opening.create_machine()?;
         self.slot.change(|slot| {
             let machine = slot.replica.take().map(Replica::into_machine);
@@ -401,7 +409,10 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         let report = |write: Applied| {
             steps.add();
             let is_own = write.id.origin == origin || planted!(OtherOrigin);
+            // The writes that any host has routed to this placed group are collected too, because their hosts may need an answer from
+            // this one.
             if is_own || write.id.origin.is_route() {
+                // The first write allocates room for only itself.
                 writes.reserve_exact(writes.is_empty().into());
                 writes.push(write);
             }
@@ -415,10 +426,12 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
                 Some(task) => replica.perform(task, snapshots, report),
                 None => replica.complete(report),
             });
+            // A failed restore does not repair a state that was already incomplete.
             slot.is_intact &= was_intact || changed.is_ok();
             match changed {
                 Ok(()) => slot.summary(!is_restore, None),
                 Err(ReplicaError::NeedsUpgrade(unknown)) => slot.summary(false, Some(unknown)),
+                // The snapshot is neither missing nor damaged. `Disk` makes the caller try the restore again.
                 Err(ReplicaError::Io(error)) if is_restore && !is_permanent(&error) => {
                     Err(ReplicaError::Disk(error))
                 }
@@ -466,6 +479,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
 
     fn flush(&self) -> io::Result<Option<Snapshot>> {
         let is_old = |slot: &ReplicaSlot<M>| slot.get().is_some_and(Replica::is_position_old);
+        // Only commands update the stored position. If other entries have followed, an empty transaction first stores the current one.
         if is_old(&self.slot.read()) {
             let store = |slot: &mut ReplicaSlot<M>| {
                 is_old(slot).then(|| slot.change(Replica::store_position))
@@ -474,6 +488,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
             stored.map_err(io::Error::other)?;
         }
         let flush = |slot: &ReplicaSlot<M>| slot.get().ok_or_else(stopped)?.flush();
+        // The disk can hang. With `read_long`, other readers do not queue behind a change that waits for this flush.
         guarded(|| self.slot.read_long(flush))
     }
 
@@ -511,6 +526,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
     }
 
     fn first_voters(&self, group: GroupId) -> Option<Bytes> {
+        // This does not wait for a change in progress, but returns `None`.
         self.slot.try_read()?.get()?.first_voters_of(group)
     }
 
@@ -522,6 +538,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
         let replica = self
             .slot
             .change(|slot| (slot.replica.take(), slot.history.take()));
+        // The destructor of the user runs outside the lock, and its panic is ignored.
         drop(catch_unwind(AssertUnwindSafe(|| drop(replica))));
     }
 }

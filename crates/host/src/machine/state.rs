@@ -5,6 +5,10 @@
 //! contains up to three JSON values in a row: the members, the groups, and [`Extras`]. Older releases ignore the third value.
 //!
 //! Only a position can have version 2. It lists no groups, and refers to [their file](super::group_file) instead.
+//!
+//! A *position* is this data as a state machine on a disk stores it with each transaction. A *placed* group is a shard, and the
+//! *catalog* is the group that manages them. It can *adopt* a group that ran on all hosts. A *census* lists the hosts and the groups
+//! that a recovery has found.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -87,6 +91,7 @@ impl ReplicatedState {
     /// Applies the command at `index`, which changes the wanted members of the cluster. Returns whether the change was accepted.
     pub(crate) fn change_names(&mut self, change: NamesChange, index: u64) -> bool {
         let members = Arc::make_mut(&mut self.members);
+        // With roles, one voter has to remain, and a removed member first drains its placed replicas.
         match &mut self.roles {
             Some(roles) => Arc::make_mut(roles).change_names(members, change, index),
             None => members.change_names(change),
@@ -108,6 +113,7 @@ impl ReplicatedState {
                 let (roles, members) = self.roles_mut();
                 roles.change_role(members, change)
             }
+            // This completes the removal of a member that has no placed replicas left.
             ClusterChange::Release(name, index) => {
                 let (roles, members) = self.roles_mut();
                 roles.release(members, &name, index)
@@ -120,11 +126,13 @@ impl ReplicatedState {
                 self.roles_mut().0.has_fenced_writes = true;
                 true
             }
+            // This ends an upgrade: hosts may store these formats from now on.
             ClusterChange::BeginFormats(formats) => {
                 let (roles, _) = self.roles_mut();
                 roles.formats = roles.formats.with(formats);
                 true
             }
+            // This promotes a learner, demotes a voter, or does both at once.
             ClusterChange::Exchange(exchange) => {
                 let (roles, members) = self.roles_mut();
                 roles.exchange(members, exchange)
@@ -149,10 +157,13 @@ impl ReplicatedState {
         }
     }
 
+    /// Returns the target voters and the last split of this group for a change. Creates this data if it is missing, and copies it if it
+    /// is shared.
     pub(super) fn directed_mut(&mut self) -> &mut Directed {
         Arc::make_mut(self.directed.get_or_insert_default())
     }
 
+    /// Returns the last split in which this group took part, even if it is complete or aborted.
     pub(crate) fn split(&self) -> Option<Split> {
         self.directed.as_ref()?.split
     }
@@ -162,7 +173,8 @@ impl ReplicatedState {
         self.directed.as_ref()?.frozen()
     }
 
-    /// Creates a group unless it exists, and returns its first voters. A deleted group has none.
+    /// Creates a group with the current voters of this one, unless it exists. Returns its first voters. The result is empty for a
+    /// deleted group, and for an id that the catalog manages.
     pub(crate) fn create_group(&mut self, group: GroupId) -> Bytes {
         if group != CATALOG && self.belongs_to_catalog(group) {
             return Bytes::new();
@@ -181,7 +193,7 @@ impl ReplicatedState {
         Some(voters.flat_map(|id| id.get().to_le_bytes()).collect())
     }
 
-    /// Deletes a group. Returns false if the cluster never had this group.
+    /// Deletes a group, unless the catalog manages it. Returns whether the group is deleted now, also by an earlier request.
     pub(crate) fn delete_group(&mut self, group: GroupId) -> bool {
         if !self.belongs_to_catalog(group) && self.groups.ids().created.contains_key(&group) {
             self.groups.set(group, Fate::Deleted);
@@ -201,6 +213,7 @@ impl ReplicatedState {
                 self.replicas = new.to_conf_state();
             }
         }
+        // This records the names and the addresses of the added replicas.
         Arc::make_mut(&mut self.members).changed(change);
     }
 
@@ -208,6 +221,7 @@ impl ReplicatedState {
     /// adjusts the lists of the members and of the groups to the remaining hosts.
     pub(crate) fn reset(&mut self, reset: Reset, index: u64) {
         self.replicas = reset.conf_state();
+        // A placed group also records the voters that it has to get next.
         if let Some(target) = reset.target {
             self.directed_mut().target = Some((target, index));
         }
@@ -241,11 +255,13 @@ impl ReplicatedState {
             .iter()
             .flat_map(|(voters, ids)| ids.iter().map(move |id| (voters, id)))
         {
+            // This adds a group that a host has but the list lacks. `forget` first removes a record that it was adopted.
             if !others.remove(id) && !voters.is_empty() && !self.groups.ids().deleted.contains(id) {
                 self.groups.forget(*id);
                 self.groups.set(*id, Fate::Created(voters.clone()));
             }
         }
+        // No remaining host has these groups. A lost catalog is created again at once.
         for id in others.into_iter().filter(|it| !census.adopted.contains(it)) {
             self.groups.forget(id);
             if id == CATALOG && self.belongs_to_catalog(CATALOG) {
@@ -304,7 +320,8 @@ impl ReplicatedState {
         [&MAGIC[..], numbers.as_flattened(), &requests, &members].concat()
     }
 
-    /// Reads the data that [`to_bytes`](Self::to_bytes) has written.
+    /// Reads the data that [`to_bytes`](Self::to_bytes) has written. Refuses data that refers to the file `groups`, because a snapshot
+    /// must contain the whole list.
     pub(crate) fn read(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
         let mark = self.read_position(from)?;
         mark.map_or(Ok(()), |_| Err(ReplicaError::UnknownSnapshot))

@@ -19,7 +19,8 @@ pub(crate) struct SnapshotPacer<'a> {
     pub(crate) pause: &'a dyn Fn(Duration),
 }
 
-/// Returns the pause after an fsync of a snapshot, if the work since the last one has taken this time.
+/// Returns the pause after an fsync of a snapshot, if the work since the last one has taken this time. The pause leaves the disk to the
+/// writes of the log. It is a multiple of `work`, with an upper limit in ticks.
 pub(crate) fn pause_after(work: Duration, tick: Duration) -> Duration {
     work.mul_f64(SAVE_PAUSE_FACTOR)
         .min(MAX_SAVE_PAUSE_TICKS * tick)
@@ -81,6 +82,7 @@ impl FileSpool<'_> {
 impl Write for FileSpool<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.attempt(|Self { to, paused_at, .. }| {
+            // `append` calls fsync after each fixed number of bytes. A write ends there, so that it can then pause for the log.
             let until_sync = to.file.bytes_until_sync();
             let piece = &bytes[..bytes.len().min(until_sync as usize)];
             to.file.append(piece)?;
@@ -106,6 +108,7 @@ impl Read for FileSpool<'_> {
         self.attempt(|Self { to, offset, .. }| {
             let length = (to.file.size_bytes() - *offset).min(buffer.len() as u64) as usize;
             to.file.read_at(&mut buffer[..length], *offset)?;
+            // The encoder reads its bytes back to check them. This shows that the job does not hang.
             to.inspection.steps.add();
             *offset += length as u64;
             Ok(length)

@@ -72,7 +72,8 @@ impl Features {
     }
 
     /// Returns the [formats](Self::FORMATS) that the release with this name reads. Earlier releases cannot be chosen, because hosts do not
-    /// wait for a record before they use the features that those lack.
+    /// wait for a record before they use the features that those lack. A release is named by its commit. Returns `None` for any other
+    /// name.
     pub(crate) fn formats_of(release: &str) -> Option<Self> {
         (release == "c0cd8d3b").then_some(Self::NONE)
     }

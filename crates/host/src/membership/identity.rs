@@ -38,6 +38,7 @@ impl Plan {
         ConfState::of_voters(self.members.keys().filter_map(|id| id.member_node()))
     }
 
+    /// Returns whether this number of replicas is more than half of the first members.
     pub(crate) fn is_majority(&self, replicas: usize) -> bool {
         replicas > self.members.len() / 2
     }

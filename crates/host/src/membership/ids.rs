@@ -32,7 +32,7 @@ impl HostId {
     /// Stands for no host in the formats.
     pub(crate) const NONE: Self = Self(0);
 
-    /// Returns the host of a replica of any group.
+    /// Returns the host of a replica of any group. Keeps the whole id if its bits for the host are 0.
     pub(crate) fn of_node(replica: NodeId) -> Self {
         let host = ReplicaId::of(replica).host();
         host.non_zero().unwrap_or(Self::of_member(replica))
@@ -82,6 +82,7 @@ impl ReplicaId {
         NodeId::new(self.0)
     }
 
+    /// Returns the host of a placed replica, by dropping the bits of the incarnation.
     pub(crate) const fn host(self) -> HostId {
         HostId(self.0 % (1 << HOST_BITS))
     }
@@ -101,7 +102,8 @@ impl ReplicaId {
     }
 }
 
-/// Like [`ReplicaId::host`], but also for a cluster that was founded with larger ids. Such a cluster has no placement.
+/// Like [`ReplicaId::host`], but also for a cluster that was founded with larger ids. Such a cluster has no placement. Keeps the whole
+/// id if `is_host` knows it as a host, or if its bits for the host are 0.
 pub(crate) fn known_host(replica: ReplicaId, is_host: impl FnOnce(&HostId) -> bool) -> HostId {
     let whole = replica.member_host();
     match replica.host().non_zero() {

@@ -1,6 +1,10 @@
 //! The detection of failed hosts.
 //!
 //! Each host regularly sends a keepalive message to the other hosts. Idle and sleeping groups rely on these messages.
+//!
+//! A *cut* is a partial partition: two running hosts that cannot reach each other. `masked` keeps the 54 bits of a host id that the id
+//! of a placed replica contains. `of_member` and `member` convert between the ids of a host and of its replica in the groups on all
+//! hosts.
 
 use std::collections::BTreeSet;
 
@@ -68,6 +72,7 @@ impl Liveness {
         self.note_heard(HostId::of_member(host));
     }
 
+    /// Records that a message from this host has arrived in the current tick.
     pub(crate) fn note_heard(&mut self, host: HostId) {
         self.heard.insert(host, self.now);
     }
@@ -89,6 +94,7 @@ impl Liveness {
         };
     }
 
+    /// Records whether a host must not become a leader, because it is about to stop or its log does not work.
     pub(crate) fn set_unfit(&mut self, host: HostId, is_unfit: bool) {
         match is_unfit {
             true => self.unfit.insert(host),
@@ -116,7 +122,8 @@ impl Liveness {
         self.slower.contains(&self.known(host.member()))
     }
 
-    /// Forgets which hosts have reported a full disk, or that they must not lead.
+    /// Forgets which hosts have reported a full disk, that they must not lead, or that they are behind. A removed host calls this,
+    /// because it gets no keepalives that would update these reports.
     pub(crate) fn forget_conditions(&mut self) {
         self.full.clear();
         self.unfit.clear();
@@ -148,6 +155,7 @@ impl Liveness {
     }
 
     /// Returns a host that may still reach a lost one. The running hosts take turns, because some of them may be cut off from it too.
+    /// Prefers a known detour. Otherwise returns `None` if the host is not lost, or if no other host runs.
     pub(crate) fn go_between(&self, host: HostId) -> Option<HostId> {
         if let Some(&known) = self.detours.get(&host) {
             return Some(known);

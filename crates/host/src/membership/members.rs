@@ -103,7 +103,8 @@ impl Members {
         self.is_complete_with(members, &BTreeSet::new())
     }
 
-    /// Returns whether the voters and the learners in `members` are exactly the wanted ones, outside a joint configuration.
+    /// Returns whether the voters and the learners in `members` are exactly the wanted ones, outside a joint configuration. `learners`
+    /// contains the names of the wanted members that do not vote.
     pub(crate) fn is_complete_with(
         &self,
         members: &ConfState,
@@ -119,7 +120,8 @@ impl Members {
     }
 
     /// Returns the goal of a group on all hosts. `candidates` have recently asked to become members. A replica that `is_silent` can be
-    /// replaced. Returns `None` until this host has applied the change that names each replica.
+    /// replaced. Returns `None` until this host has applied the change that names each replica. The goal lists the voters and the
+    /// learners that the group should have. `learners` names the members that do not vote, and `now` is the current membership.
     pub(crate) fn goal(
         &self,
         learners: &BTreeSet<String>,
@@ -136,11 +138,13 @@ impl Members {
             ..Goal::default()
         };
         for name in &self.wanted {
+            // `old` contains the current voters with this name, and `new` the current learners.
             let [old, new] = [&voting, &following]
                 .map(|all| Vec::from_iter(all.iter().filter(|it| it.1 == name).map(|it| it.0)));
             let outsider = |id: &HostId| id.member_node().filter(|&it| !now.contains(it));
             let mut asking = candidates.iter().filter(|it| it.1.name == *name);
             let candidate = asking.find_map(|(id, member)| Some((outsider(id)?, member)));
+            // The group has to record the name and the address of a candidate when it joins.
             goal.names
                 .extend(candidate.map(|(id, member)| (id, member.clone())));
             let candidate = candidate.map(|it| it.0);
@@ -154,6 +158,7 @@ impl Members {
                     .extend(candidate.filter(|_| old.is_empty() && new.is_empty()));
                 continue;
             }
+            // A learner that answers, or else a candidate, becomes the voter of this member, but only if all its old voters are silent.
             let successor = new.into_iter().find(|&it| !is_silent(it)).or(candidate);
             match successor.filter(|_| old.iter().all(|&it| is_silent(it))) {
                 Some(new) => {
@@ -161,6 +166,7 @@ impl Members {
                     goal.successors.extend(old.into_iter().map(|it| (it, new)));
                 }
                 None => {
+                    // While a wanted member has no voter, another voter leaves only in exchange for a new one.
                     goal.lacks_voter |= old.is_empty();
                     goal.voters.extend(old);
                 }

@@ -45,6 +45,7 @@ impl ReplicaBackup {
         message.encode()
     }
 
+    /// Reverses `encode_entries`. Any other message counts as an unknown format.
     pub(crate) fn decode_entries(message: Bytes) -> Result<Entries, ReplicaError> {
         match Message::decode(message).map(|it| it.body) {
             Ok(Body::AppendEntries(it)) => Ok(it.entries),
@@ -79,6 +80,7 @@ impl<M: Machine> Replica<M> {
             true => self.load_with_entries(&mut from)?,
             false => self.load(&mut from, &replicas, None, M::load)?,
         }
+        // The target voters and the split in `directed` belong to the old group.
         (self.state.replicas, self.state.directed) = (replicas, None);
         Ok(())
     }
@@ -91,6 +93,7 @@ impl<M: Machine> Replica<M> {
 
     /// Restores a backup of the second format: installs its snapshot, if it has one, and applies the entries after it.
     pub(super) fn load_with_entries(&mut self, from: &mut dyn Read) -> Result<(), ReplicaError> {
+        // This skips `MAGIC`, which `detect_backup` has checked.
         read_word(from)?;
         let size = read_word(from)?
             .map(u64::from_le_bytes)

@@ -1,4 +1,7 @@
 //! How an existing state becomes the first state of a new group, or of a new cluster.
+//!
+//! `leave_cluster` makes a service drop the fields that earlier releases do not know, because its new cluster may contain such
+//! releases.
 
 use std::sync::Arc;
 
@@ -39,6 +42,7 @@ impl<M: Machine> Replica<M> {
         members.known.extend(plan.members.clone());
         let names = plan.members.values().map(|member| member.name.clone());
         members.wanted.extend(names);
+        // The first members are voters, even if the old cluster had them as learners or was removing them.
         if let Some(roles) = self.state.roles.as_mut().map(Arc::make_mut) {
             for member in plan.members.values() {
                 roles.learners.remove(&member.name);
@@ -47,6 +51,7 @@ impl<M: Machine> Replica<M> {
         }
         let replicas = plan.conf_state();
         let voters = Arc::from(&*replicas.voters);
+        // All listed groups get the same first voters as this one.
         for first_voters in self.state.groups.rewrite().values_mut() {
             first_voters.clone_from(&voters);
         }
@@ -102,6 +107,7 @@ impl<M: Machine> Replica<M> {
     pub fn continue_with(&mut self, replicas: ConfState) {
         self.state.replicas = replicas;
         if let Some(directed) = &mut self.state.directed {
+            // The voters that placement had assigned to this group no longer apply.
             Arc::make_mut(directed).target = None;
         }
         let LogId { term, index } = self.state.last_applied;

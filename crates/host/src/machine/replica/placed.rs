@@ -1,4 +1,6 @@
 //! The parts of a replicated state that concern placement.
+//!
+//! A *split* copies a group, the parent, into a new one, the child. The parent is *frozen* meanwhile, and applies no writes.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use crate::machine::{Machine, Period};
 use crate::membership::{Directed, Roles, Split};
 
 impl<M: Machine> Replica<M> {
+    /// Returns the learners, the draining members and the enabled features of the cluster. Only the first group can have them.
     pub(crate) fn roles(&self) -> Option<Arc<Roles>> {
         self.state.roles.clone()
     }
@@ -22,11 +25,13 @@ impl<M: Machine> Replica<M> {
         self.state.directed.clone()
     }
 
+    /// Returns the last split in which this group took part, as the parent or as the child.
     pub(crate) fn split(&self) -> Option<Split> {
         self.state.split()
     }
 
-    /// Returns the period of the last applied entry.
+    /// Returns the period of the last applied entry. A period is a term together with the stage of the last split. A fenced write is
+    /// applied only in the period of its read.
     pub(crate) fn period(&self) -> Period {
         Period::new(self.state.last_applied.term, self.split())
     }
@@ -46,6 +51,7 @@ impl<M: Machine> Replica<M> {
     ) -> Result<(), ReplicaError> {
         let (has_entries, mut from) = Self::detect_backup(&mut from)?;
         if has_entries {
+            // This backup is a snapshot with entries. After they are applied, only the state machine keeps its data.
             self.load_with_entries(&mut from)?;
             self.machine.leave_cluster();
             let last_applied = LogId::new(1, self.state.last_applied.index.0 + 1);
@@ -69,10 +75,12 @@ impl<M: Machine> Replica<M> {
             let split = split.ok_or_else(|| {
                 std::io::Error::other("the parent has continued before it was copied")
             })?;
+            // Each replica of the child begins at the index of the freeze, even if it has copied the parent at a later entry.
             (index, state.directed_mut().split) = (split.index, Some(split));
         }
         state.last_applied = LogId::new(1, index);
         self.install(state, &mut from, M::load)?;
+        // A backup can come from another cluster. So a service drops the fields that earlier releases do not know.
         if child.is_none() {
             self.machine.leave_cluster();
         }

@@ -1,4 +1,7 @@
 //! The position that a state machine on a disk stores with each transaction.
+//!
+//! It contains the last applied entry and all replicated data of the host, including the list of groups. A long list is in the file
+//! `groups` instead. The position then contains a *mark*: the length and the checksum of its part of that file.
 
 use std::io;
 use std::sync::Arc;
@@ -29,7 +32,8 @@ impl<M: Machine> Replica<M> {
         Ok(())
     }
 
-    /// Lets a replica that was just opened keep its list of groups in this file.
+    /// Lets a replica that was just opened keep its list of groups in this file. If the stored position already refers to the file,
+    /// loads that part of it.
     pub(crate) fn use_group_file(&mut self, file: Arc<GroupFile>) -> Result<(), ReplicaError> {
         if let Some(mark) = self.state.groups.mark() {
             file.resume(mark).map_err(ReplicaError::GroupFile)?;
