@@ -72,6 +72,7 @@ impl LogLine {
         }
     }
 
+    /// Names a host as the peer of this line, in place of a replica.
     pub(crate) fn host(self, id: impl Into<Option<HostId>>) -> Self {
         Self {
             peer: id.into().map(HostId::member),
@@ -140,6 +141,7 @@ impl Journal {
         self.add(line, None);
     }
 
+    /// Like `record`, with a variable text. The details do not affect which lines count as similar.
     pub(crate) fn record_with(&self, line: LogLine, details: &dyn fmt::Display) {
         self.add(line, Some(details));
     }
@@ -167,6 +169,7 @@ impl Journal {
             summary: line,
             count: 0,
         });
+        // The summary names a group only if all its lines concern that group.
         tally.summary.group.take_if(|it| Some(*it) != line.group);
         tally.count += 1;
         tally.count <= LINES_PER_PERIOD
@@ -195,7 +198,8 @@ impl Journal {
         mem::take(&mut state.pending)
     }
 
-    /// Passes the lines to `tracing`. Names are fields with strings, so subscribers escape them.
+    /// Passes the lines to `tracing`. Names are fields with strings, so subscribers escape them. `now` is `None` at the end of the
+    /// engine, which emits the pending summaries too.
     pub(crate) fn flush(
         &self,
         now: Option<Instant>,
@@ -215,6 +219,8 @@ impl Journal {
                 _ => group_name(id),
             });
             let peer = line.peer.map(|id| {
+                // In a group on all hosts, the id of a replica is that of its host. The id of a placed replica also contains an
+                // incarnation.
                 host_name(id.member_host())
                     .or_else(|| host_name(id.host()))
                     .unwrap_or_else(|| id.to_string())

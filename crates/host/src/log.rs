@@ -182,6 +182,7 @@ impl LogError {
     }
 }
 
+/// Returns a function that adds the name of the file with this number to an I/O error.
 fn io_error(number: u64) -> impl FnOnce(io::Error) -> LogError {
     move |error| LogError::Io {
         file: name_of(number),
@@ -199,7 +200,7 @@ fn io_error_of(file: &str) -> impl FnOnce(io::Error) -> LogError {
 
 /// The name of a log file that is being created. When it is complete, it gets its final name.
 const NEW: &str = "new";
-/// The same for a kept file.
+/// The same for a kept file, which has the entries of stuck or closed groups that were moved out of an old log file.
 const NEW_KEPT: &str = "new-kept";
 /// The usual size of a page in the cache of the system.
 const PAGE_BYTES: u64 = 4096;
@@ -249,6 +250,7 @@ impl<F> SharedLog<F> {
         self.segments.read().get(&number).cloned()
     }
 
+    /// Returns the index of a group, and creates an empty one if there is none.
     fn group(&self, id: GroupId) -> Arc<RwLock<GroupIndex>> {
         if let Some(group) = self.groups.read().get(&id) {
             return Arc::clone(group);
@@ -256,6 +258,7 @@ impl<F> SharedLog<F> {
         Arc::clone(self.groups.write().get_or_insert_with(id, Arc::default))
     }
 
+    /// Returns the groups that have data in the log.
     fn groups(&self) -> Vec<GroupId> {
         let groups = self.groups.read();
         // A reader may exist for a group that was removed, or that has not begun yet.
@@ -363,8 +366,8 @@ impl<F: Files> Log<F> {
         self.sizes.values().sum()
     }
 
-    /// Returns the size to which the log is limited, in bytes. With very many groups, this is more than
-    /// [`Options::max_bytes`], because no compaction removes their values.
+    /// Returns the size to which the log is limited, in bytes. With very many groups, this is more than [`Options::max_bytes`], because
+    /// no compaction removes their values. Each log file begins with a copy of these values, such as the hard states.
     pub(crate) fn least_max_bytes(&self) -> u64 {
         self.options.max_bytes.max(8 * self.values_bytes)
     }
@@ -386,6 +389,7 @@ impl<F: Files> Log<F> {
         written.map_err(io_error_of(END_FILE))
     }
 
+    /// Returns what the file `end` records: the numbers of the oldest and the newest log file, and the sequence number of the last frame.
     const fn extent(&self) -> Extent {
         Extent {
             first_file: self.first_number,
@@ -401,6 +405,7 @@ impl<F: Files> Log<F> {
             let file = self.files.open(&name_of(number));
             file.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
         };
+        // A kept file is needed only after the log file from which it was copied is gone.
         let kept = self.listed_kept(self.first_number).map(|it| KEPT | it);
         let missing = logs.chain(kept).find(is_missing);
         missing.map_or(Ok(()), |number| Err(LogError::missing(number)))
@@ -521,6 +526,7 @@ impl<F: Files> Log<F> {
         };
         let written = written.and_then(|()| open.file.sync());
         written.map_err(io_error(header.number))?;
+        // The decision about the reuse of old log files depends on this count.
         self.reuse.written_bytes += end - start;
         open.end = end;
         open.allocated = allocated;
@@ -563,7 +569,9 @@ impl<F: Files> Log<F> {
         }
     }
 
-    /// Writes the beginning of a new log file into `file`, which already has `allocated` bytes of disk space.
+    /// Writes the beginning of a new log file into `file`, which already has `allocated` bytes of disk space. This is the header, and one
+    /// frame with the values of all groups and the batch `repeated`. Then it gives the file its final name, and registers it for the
+    /// readers.
     fn fill_segment(
         &mut self,
         file: F::File,

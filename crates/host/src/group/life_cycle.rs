@@ -9,6 +9,10 @@
 //! `attempts` opens groups, and `removal` removes their data. Releasing waits for the jobs of the state machine, and then drops it.
 //!
 //! Calls and results only mark their group as *due*. [`LifeCycle::settle`] then takes the next step with each such group.
+//!
+//! The *first group* holds the metadata of the cluster, including the list of the groups on all hosts. The *catalog* is the group that
+//! assigns *placed* groups (shards) to some of the hosts. A group is *pinned* while a job outside its own queue uses its state machine or
+//! its files. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
 
 mod attempts;
 mod removal;
@@ -105,6 +109,7 @@ pub(crate) struct LifeCycle {
 }
 
 impl LifeCycle {
+    /// Creates the life cycle without an open group, and publishes the further groups that have data in the log.
     pub(crate) fn new(
         settings: Arc<Settings>,
         published: Arc<Published>,
@@ -164,6 +169,7 @@ impl LifeCycle {
         &self.earlier
     }
 
+    /// Returns whether a group has stopped running, but its state machine is not dropped yet.
     pub(crate) fn has_ended(&self, id: GroupId) -> bool {
         self.ended.contains_key(&id)
     }
@@ -179,6 +185,7 @@ impl LifeCycle {
         has_machine || groups.is_pinned(id)
     }
 
+    /// Returns whether placed groups are enabled on this host.
     pub(crate) fn has_placement(&self) -> bool {
         self.published.has_placement()
     }
@@ -198,7 +205,7 @@ impl LifeCycle {
         self.attempts.stalled_ticks(id, now)
     }
 
-    /// Records that a group is reading or writing a whole state.
+    /// Records that a group is reading or writing a whole state. Its opening or its state machine then does not count as hanging.
     pub(crate) fn note_progress(&mut self, id: GroupId, groups: &mut Groups) {
         self.attempts.note_progress(id);
         if let Some(group) = groups.get_mut(id) {
@@ -224,11 +231,13 @@ impl LifeCycle {
 
     /// Returns whether only the catalog may open, close and delete this group.
     pub(crate) fn belongs_to_catalog(&self, id: GroupId) -> bool {
+        // `RESERVED` contains the ids of the catalog and of the groups that it creates.
         let is_reserved = self.has_placement() && RESERVED.contains(&id);
         is_reserved || self.placed.contains(&id) || self.is_adopted(id)
     }
 
-    /// Records whether this host has a placed replica of a group.
+    /// Records whether this host has a placed replica of a group. In both cases, the group leaves the list of the groups on all hosts. A
+    /// reserved id needs no record, because it shows the owner by itself.
     pub(crate) fn set_placed(&mut self, id: GroupId, is_placed: bool) {
         self.listed().remove(&id);
         match is_placed && !RESERVED.contains(&id) {
@@ -260,7 +269,8 @@ impl LifeCycle {
         }
     }
 
-    /// Records that a group still needs this host, which the first group has removed.
+    /// Records that a group still needs this host, which the first group has removed. `voters` are the encoded first voters of that
+    /// group, with which this host can still open it.
     pub(crate) fn learn_needed(&mut self, id: GroupId, voters: Bytes) {
         if id > FIRST_GROUP && !self.is_deleted(id) {
             self.needed.insert(id, voters);
@@ -279,6 +289,7 @@ impl LifeCycle {
         if let Some(group) = groups.remove(id) {
             let node = group.raft.node();
             let mut others = node.membership().members();
+            // The event names the replicas that may sleep and rely on this one. The first group never sleeps.
             others.retain(|&it| id != FIRST_GROUP && it != node.id());
             self.events.push_back(LifeEvent::Ended(id, others));
             let ended = Ended {
@@ -334,6 +345,7 @@ impl LifeCycle {
     /// Closes a group without handing over.
     pub(crate) fn close_at_once(&mut self, id: GroupId, groups: &mut Groups) {
         self.end(id, State::Closed, groups);
+        // No caller waits, so the answer goes into a channel without a receiver.
         self.close(id, oneshot::channel().0, groups);
     }
 
@@ -345,6 +357,7 @@ impl LifeCycle {
         }
     }
 
+    /// Registers a caller that waits until a group is closed, and makes a running replica hand its leadership over.
     fn begin_closing(&mut self, id: GroupId, caller: Waiter, groups: &mut Groups) {
         let (_, callers) = self.closing.entry(id).or_insert((groups.now(), Vec::new()));
         callers.push(caller);
@@ -364,6 +377,7 @@ impl LifeCycle {
             if self.removals.contains(id) {
                 // The user may now remove the data of the state machine.
                 self.listed().remove(&id);
+                // This removes the group from the log. When that is durable, the engine calls `remove_files` for its snapshots.
                 storage.report(Written::Removal(id)).remove(id);
             }
             self.open_deferred(id, groups, storage);
@@ -402,6 +416,7 @@ impl LifeCycle {
         false
     }
 
+    /// Continues with the group whose job has ended.
     pub(crate) fn done(&mut self, done: LifeDone, groups: &mut Groups, storage: &mut Storage) {
         match done {
             LifeDone::Opened(key, opened) if key.group == FIRST_GROUP => {
@@ -418,6 +433,8 @@ impl LifeCycle {
         }
     }
 
+    /// Drops the openings whose callers have given up, replaces hanging ones, and starts waiting removals. Marks all closing groups as
+    /// due, so that `settle` checks their hand-overs and timeouts.
     pub(crate) fn tick(&mut self, now: Tick, storage: &Storage, transport: &Transport) {
         self.drop_cancelled(now);
         self.attempts.tick(now);
@@ -440,6 +457,7 @@ impl LifeCycle {
         ended.map(|it| *it.0).chain(self.removals.hanging(now))
     }
 
+    /// Returns the groups that have stopped with an error, and those whose opening, state machine or removal hangs.
     pub(crate) fn problems(&self, now: Tick) -> impl Iterator<Item = Problem> {
         let hanging = self.attempts.hanging(now).chain(self.hanging_ends(now));
         let hanging = hanging.map(|it| Problem::MachineHanging {

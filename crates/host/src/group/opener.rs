@@ -35,11 +35,14 @@ impl Opener {
     pub(crate) fn open(self, settings: &Settings, status: GroupStatus) -> OpenResult {
         let (key, replica, mut opening) = (self.key, self.replica, self.opening);
         let placed = opening.beginning.placed();
+        // This is `Some` exactly for a replica of a placed group (a shard). It is true if the catalog wants this host as the leader.
         let campaigns = placed.map(|it| it.campaigns);
+        // An inert group is a restored copy that runs no timers and no effects.
         let is_inert = placed.is_some_and(|it| it.is_inert);
         if let Some(placed) = placed {
             (opening.origin.replica, opening.voters) = (placed.replica.0, placed.founders.clone());
         }
+        // A derived group begins with a state that no log entry contains. A replica with an empty log lacks it, and must not campaign.
         let is_derived = matches!(opening.beginning, Beginning::Derived(_));
         let is_catalog = matches!(opening.beginning, Beginning::Catalog);
         let is_to_lead =
@@ -76,7 +79,10 @@ impl Opener {
         }
         // So a host that restarts knows its replicas and its routes without a leader.
         raft.stores_commits = is_catalog;
+        // A leader then does not append the retry of a write that is still unapplied in its log.
         raft.omits_copies = settings.features.has(Features::FLOW);
+        // If the log records a recovery from the loss of a quorum, the replica enters its term and waits for it. The term 0 has no
+        // effect.
         raft.hold(Term(hold.map_or(0, |it| it.term)));
         if is_to_lead && !lacks_state {
             raft.campaign();
@@ -85,6 +91,7 @@ impl Opener {
 
         let applier = Applier::new(key, replica, Callers::new(origin), snapshots);
         let mut group = RunningGroup::new(raft, applier, Arc::new(Mutex::new(status)));
+        // Only a service has rules. `Checks` compares the replicas, and also keeps the version and the timer of a service.
         let rules = summary.rules.take().map(|it| *it);
         group.is_service = rules.is_some();
         let (own, applied) = ((me, key.start), summary.last_applied.index.0);
@@ -101,6 +108,8 @@ impl Opener {
     }
 }
 
+/// Builds the configuration of a Raft node whose state machine has reached `applied`. `origin` has the id of the replica and the number
+/// of this start. `seed` randomizes the election timeouts.
 fn config(
     settings: &Settings,
     origin: Origin,
@@ -132,8 +141,9 @@ fn is_to_lead(opening: &Opening) -> bool {
     voters.get(position).map(|it| it.get()) == Some(opening.origin.replica)
 }
 
-/// Returns whether the last entries are fewer than the terms since then. A host that fails right after each start may have caused this,
-/// by winning each election. It then has to let the others go first.
+/// Returns whether at least `BARREN_TERMS` terms have passed within the last `BARREN_TERMS` entries, so that the log shows little but
+/// elections. A host that fails right after each start may have caused this, by winning each election. It then has to let the others go
+/// first.
 fn has_only_elections(opening: &Opening) -> bool {
     let log = &opening.log;
     let index = LogIndex(log.last_index().0.saturating_sub(BARREN_TERMS));

@@ -29,6 +29,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
+    /// Records a message from a member. Ignores a peer that `tick` has not listed, so this has no effect on a follower.
     pub(crate) fn heard(&mut self, peer: NodeId, now: Tick) {
         if let Some(heard) = self.heard.get_mut(&peer) {
             *heard = now;
@@ -40,16 +41,19 @@ impl Peers {
         self.heard(peer, until);
     }
 
+    /// Records the report of a member that its state machine has many committed entries left to apply.
     pub(super) fn note_backlog(&mut self, peer: NodeId, now: Tick) {
         self.backlogs.insert(peer, now);
     }
 
+    /// Returns whether a member has recently reported a long backlog. A report expires unless the member repeats it.
     pub(super) fn has_backlog(&self, peer: NodeId, now: Tick) -> bool {
         self.backlogs
             .get(&peer)
             .is_some_and(|it| now - it < 2 * DECLINE_TICKS)
     }
 
+    /// Records that the replica on `host` asks to become a member. This is not a candidate in an election.
     pub(crate) fn candidate(&mut self, host: HostId, member: Member, now: Tick) {
         self.candidates.insert(host, (member, now));
     }

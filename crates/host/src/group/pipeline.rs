@@ -3,6 +3,8 @@
 //! Decides which output has to wait for writes to the disk. A message that confirms data waits until this data is durable. A
 //! snapshot from the leader is restored only after it is durable. This code accesses neither the Raft node nor the disk. The
 //! group passes the output of the node to this code, and reports when writes are durable.
+//!
+//! `planted!` switches on a deliberate fault for tests. In all other builds, it is false and runs no code.
 
 use std::collections::VecDeque;
 
@@ -57,8 +59,8 @@ struct Unwritten {
 }
 
 impl Pipeline {
-    /// A state machine on a disk can be ahead of the stored commit index. The node then starts with a higher one, which has to be stored
-    /// before the log is cut.
+    /// Creates an empty queue. A state machine on a disk can be ahead of the commit index in `stored`. The node then starts with a higher
+    /// `commit_index`, which has to be stored before the log is compacted.
     pub(crate) fn new(stored: HardState, commit_index: LogIndex) -> Self {
         let is_behind = stored.commit_index < commit_index && !planted!(PlacedCommitRaised);
         Self {
@@ -123,6 +125,7 @@ impl Pipeline {
         self.unwritten.iter().any(|it| it.ready.snapshot.is_some())
     }
 
+    /// Returns the last index of the newest snapshot from the leader that is not durable yet.
     pub(super) fn snapshot_index(&self) -> Option<LogIndex> {
         let snapshots = self
             .unwritten

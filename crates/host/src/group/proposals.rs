@@ -54,6 +54,7 @@ impl<T> Proposals<T> {
         }
     }
 
+    /// Removes and returns the sent proposal whose write has got its result. Returns `None` for the write of another part.
     pub(crate) fn finish(&mut self, number: WriteNumber) -> Option<T> {
         self.sent.remove(&number)
     }

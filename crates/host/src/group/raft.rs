@@ -3,6 +3,9 @@
 //! This file passes ticks and messages to the Raft node, and collects its output. The submodules decide about requests, members,
 //! leadership, compaction and sleep. The state machine is not part of this code, because another thread applies the entries: see
 //! `machine/replica.rs`.
+//!
+//! An idle node *rests*, with only some of the ticks, or *sleeps*, with none. A *recovery* replaces the voters after the loss of a
+//! quorum. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
 
 mod compaction;
 mod cuts;
@@ -166,6 +169,7 @@ impl<F: Files> Group<F> {
         Self::open_with(config, storage, origin, members, replace_after, None)
     }
 
+    /// Like `open`. If there is a `journal`, it receives the events of the Raft node as log lines.
     pub(super) fn open_with(
         config: Config,
         storage: GroupStorage<F>,
@@ -281,8 +285,8 @@ impl<F: Files> Group<F> {
         self.pace.is_idle(self.now)
     }
 
-    /// Marks the group as busy for some time. The Raft node of a busy group gets every tick, but the node of an idle group skips
-    /// most ticks.
+    /// Marks the group as busy for some time. The Raft node of a busy group gets every tick, but the node of an idle group skips most
+    /// ticks. This also ends a sleep, and keeps a leader from sleeping again for `AWAKE_TICKS`.
     pub(crate) fn wake(&mut self) {
         self.end_sleep();
         self.is_brief = false;
@@ -342,6 +346,8 @@ impl<F: Files> Group<F> {
         // While this node leads, the entries in its own log are not lost.
         match self.node.role() {
             RoleKind::Leader => {
+                // These calls update which peers can lead, and continue a membership change. They hand the leadership over if a peer
+                // reaches more replicas, if this replica is unhealthy or stopping, or if its disk is slow.
                 self.note_unfit_hosts(hosts);
                 self.avoid_cuts(hosts);
                 self.change_members();
@@ -356,16 +362,19 @@ impl<F: Files> Group<F> {
                 self.peers.forget();
             }
         }
+        // An unhealthy leader that commits nothing steps down here.
         self.watch_stall(hosts);
         match self.abstains() {
             true => self.tick_without_campaign()?,
             false => self.tick_with_campaign(ticks)?,
         }
+        // A follower that hears no leader plans to ask for a heartbeat, because the leader may sleep.
         self.note_silence();
         Ok(true)
     }
 
-    /// Returns whether the Raft node gets the current tick. An idle group skips most ticks.
+    /// Returns whether the Raft node gets the current tick. An idle group skips most ticks. This also wakes a sleeping leader that has to
+    /// hand over, a busy group, and a leader with a pending membership change. A node that sleeps on misses the tick, so its lease ends.
     fn is_due(&mut self, hosts: &Liveness) -> bool {
         if self.is_asleep() {
             if self.node.role() != RoleKind::Leader || !self.has_to_yield() {
@@ -393,6 +402,7 @@ impl<F: Files> Group<F> {
             || !(self.reads.is_empty() && self.pipeline.is_empty())
     }
 
+    /// Returns whether the leader is on another host whose keepalives have stopped. That host may have failed.
     fn has_lost_leader(&self, hosts: &Liveness) -> bool {
         let leader = self.node.leader();
         leader.is_some_and(|it| it != self.node.id() && hosts.is_silent(it))
@@ -435,6 +445,7 @@ impl<F: Files> Group<F> {
         if self.is_from_before_recovery(&message) || self.awaits_disk() {
             return Ok(());
         }
+        // This ends a sleep, unless the message only answers the last heartbeat before it.
         self.note_news(&message);
         self.peers.heard(message.from, self.now);
         if self.has_first_state && is_empty_candidate(&message) {
@@ -445,6 +456,7 @@ impl<F: Files> Group<F> {
             return Ok(());
         }
         let body = &message.body;
+        // A leader that has woken for a single request expects these answers. They must not keep it awake afterwards.
         let is_expected = self.is_brief && matches!(body, Body::AppendEntriesResponse(_));
         if !is_expected && !matches!(body, Body::Heartbeat(_) | Body::HeartbeatResponse(_)) {
             self.wake();
@@ -458,6 +470,7 @@ impl<F: Files> Group<F> {
         if let Body::TransferLeader { transferee } = message.body {
             self.log_hand_over(transferee, "a caller has requested it");
         }
+        // This replica was chosen to replace a lost leader. It repeats its own campaign instead of granting the pre-vote of a rival.
         if self.outranks(&message) {
             self.campaign();
             return self.halted();
@@ -522,6 +535,7 @@ impl<F: Files> Group<F> {
                     self.reads.answered(u64::from_le_bytes(number), index);
                 }
             }
+            // This remembers the writes in the new entries, so that their retries are not appended again.
             self.note_unapplied(&ready);
             let number = ready.number;
             if self.apply_changes(&ready)? {
@@ -570,6 +584,7 @@ impl<F: Files> Group<F> {
         self.journal.iter().for_each(|it| it.record(line));
     }
 
+    /// Returns the error that has stopped the Raft node for good, if there is one.
     fn halted(&self) -> Result<(), Halted> {
         self.node.halted().cloned().map_or(Ok(()), Err)
     }
@@ -639,7 +654,8 @@ fn is_empty_candidate(message: &Message) -> bool {
     vote.last_log == LogId::ZERO
 }
 
-/// Returns whether a message has writes of the term of its leader. A new leader needs the earlier ones committed before any read.
+/// Returns whether a message has users' writes from the term of its leader. Writes from earlier terms do not count, because a new leader
+/// must commit them before it can answer a read.
 fn has_new_writes(message: &Message) -> bool {
     matches!(&message.body, Body::AppendEntries(append) if append.entries.iter().any(|it| it.id.term == message.term && write_size(it) > 0))
 }

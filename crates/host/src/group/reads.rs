@@ -4,6 +4,8 @@
 //! machine has applied the entry at this index.
 //!
 //! This code accesses neither the Raft node nor the callers.
+//!
+//! `planted!` switches on a deliberate fault for tests. In all other builds, it is false and runs no code.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,8 @@
 //! One group that runs on this host: its Raft node, its callers, and the condition of its state machine.
+//!
+//! A *paused* replica applies nothing, because it needs an upgrade or has diverged. A diverged one is also *sealed*: its state must not
+//! reach a file or another host. To *save* means to make the state durable, so that the log can be compacted or a snapshot sent.
+//! `planted!` switches on a deliberate fault for tests, and is false in all other builds.
 
 mod activity;
 mod facts;
@@ -192,6 +196,7 @@ impl RunningGroup {
         }
     }
 
+    /// Returns the id of this run of the group. It changes when the group is opened again, so that late results are ignored.
     pub(crate) fn key(&self) -> ReplicaKey {
         self.applier.key
     }
@@ -200,7 +205,7 @@ impl RunningGroup {
         self.raft.node().storage().id()
     }
 
-    /// Returns whether the group has a leader, and this replica has applied an entry of it.
+    /// Returns whether the group has a leader, and this replica has applied an entry of the current term.
     pub(crate) fn is_current(&self) -> bool {
         self.leader().is_some() && self.term_at(self.applied) == Some(self.term())
     }
@@ -237,14 +242,15 @@ impl RunningGroup {
         self.leader().filter(|_| !self.is_leader())
     }
 
-    /// Returns whether no read waits, and only the entries of the next write wait for their commit.
+    /// Returns whether no read waits, and only the entries of the next write wait for their commit. The engine then has little to do
+    /// during that write, and may perform it on its own thread.
     pub(crate) fn has_single_batch(&self) -> bool {
         let node = self.raft.node();
         let is_alone = self.is_leader() && node.persisted_index() <= node.commit_index();
         (is_alone || node.last_log().index <= node.commit_index().next()) && self.readers.is_empty()
     }
 
-    /// Returns whether another host leads the group, and no caller of this host waits.
+    /// Returns whether another host leads the group, and no caller of this host waits. The work of this replica is then not urgent.
     pub(crate) fn has_time(&self) -> bool {
         self.other_leader().is_some() && self.readers.is_empty() && !self.raft.has_writes()
     }
@@ -302,6 +308,7 @@ impl RunningGroup {
                 false => taken.push((reader, None)),
             }
         }
+        // `answer` lets the first woken caller send the other results, which saves switches between threads.
         answer(taken, |reader, it| reply(reader, Ok(it)));
     }
 
@@ -309,12 +316,14 @@ impl RunningGroup {
     pub(crate) fn transfer(&mut self, to: String, caller: Waiter) {
         if !self.raft.is_removed() {
             self.transfers.push((to, caller, self.raft.current_tick()));
+            // The first attempt assumes no partial partition. `supervise` retries with the known ones.
             self.continue_transfers(&Cuts::default());
         }
     }
 
-    /// Requests all unfinished transfers of leadership again, because the leader may have changed or given up. Answers the callers
-    /// whose transfer has succeeded or has become impossible.
+    /// Requests all unfinished transfers of leadership again, because the leader may have changed or given up. Answers the callers whose
+    /// transfer has succeeded or has become impossible. `cuts` lists the partial partitions. No transfer is requested to a replica that
+    /// this host cannot reach.
     fn continue_transfers(&mut self, cuts: &Cuts) {
         for (name, caller, since) in self.transfers.take() {
             let voters: BTreeMap<String, u64> = self.raft.voters().collect();
@@ -335,6 +344,7 @@ impl RunningGroup {
         }
     }
 
+    /// Records that the disk has become full or has space again. The writes in `waiting` are then refused or proposed.
     pub(crate) fn set_disk_full(&mut self, is_full: bool) {
         if self.raft.is_disk_full() && !is_full {
             // A follower may have slept without all entries.
@@ -345,6 +355,7 @@ impl RunningGroup {
         self.retry_waiting();
     }
 
+    /// Passes the writes that the group could not accept to `write` again. Each is proposed, refused, or queued once more.
     fn retry_waiting(&mut self) {
         for (command, caller) in self.waiting.take() {
             self.write(command, caller);
@@ -375,7 +386,8 @@ impl RunningGroup {
         self.refusals = None;
     }
 
-    /// Records that the state machine has applied all entries up to `index`.
+    /// Records that the state machine has applied all entries up to `index`. This clears an earlier failure, and retries the writes that
+    /// have waited for earlier ones to finish.
     pub(crate) fn applied(&mut self, index: LogIndex) {
         (self.applied, self.progressed, self.apply_failure) =
             (index, self.raft.current_tick(), None);
@@ -383,6 +395,8 @@ impl RunningGroup {
         self.retry_waiting();
     }
 
+    /// Records that a task of the state machine has failed, and plans its retry. An error counts as progress, because the task does not
+    /// hang.
     pub(super) fn apply_failed(&mut self, operation: Operation, error: String) {
         self.progressed = self.raft.current_tick();
         let retry_at = self.raft.current_tick() + APPLY_RETRY_TICKS;
@@ -402,6 +416,7 @@ impl RunningGroup {
     }
 
     /// Clears the last failure to save, if this save makes up for it. Only a snapshot file does so when a file was needed.
+    /// `SaveReason::Log` means that the save only had to shorten the log.
     pub(super) fn save_succeeded(&mut self, is_file: bool) {
         self.save_failure
             .take_if(|it| is_file || it.1 == SaveReason::Log);
@@ -413,7 +428,8 @@ impl RunningGroup {
         self.save_failure = None;
     }
 
-    /// Records a failed save, and plans its retry with exponential backoff.
+    /// Records a failed save, and plans its retry with exponential backoff. If the purposes of the attempts differ, the need for a
+    /// snapshot file wins over that for a shorter log.
     pub(super) fn save_failed(&mut self, purpose: SaveReason, operation: Operation, error: String) {
         let last = self.save_failure.as_deref();
         let (count, earlier) = last.map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
@@ -434,7 +450,8 @@ impl RunningGroup {
         !self.is_sealed() && failure.is_none_or(|(it, _)| self.raft.current_tick() >= it.retry_at)
     }
 
-    /// Returns the purpose for which an earlier attempt has left the state unsaved.
+    /// Returns the purpose for which an earlier attempt has left the state unsaved. A missing or damaged snapshot counts as the need for
+    /// a file (`SaveReason::Host`), which outranks the need for a shorter log.
     pub(crate) fn unsaved(&self) -> Option<SaveReason> {
         let failed = self.save_failure.as_deref().map(|(_, purpose)| *purpose);
         failed.max(self.has_bad_snapshot.then_some(SaveReason::Host))
@@ -453,6 +470,7 @@ impl RunningGroup {
             // The remaining writes may have to wait for a long time.
             self.applier.callers.fail(WriteError::DiskHasFilled);
         }
+        // A follower with a full disk stores no new entries, so its reads may never reach their index.
         let lacks_entries = full_for(ELECTION_TICKS) && self.other_leader().is_some();
         let is_over = |(reader, since): &(Reader, Tick)| {
             reader.is_closed() || lacks_entries && now - since >= 2 * ELECTION_TICKS
@@ -473,6 +491,7 @@ impl RunningGroup {
             // The Raft node needs ticks to read the committed entries again.
             self.raft.wake();
         }
+        // The state machine does not hang if it has no work, or waits for the new group of a split. Otherwise it must have made a step.
         if self.queries == 0 && (self.applied >= self.handed || self.applier.awaits_child()) {
             self.progressed = now;
         } else if self.steps != self.applier.steps.get() {
@@ -486,10 +505,12 @@ impl RunningGroup {
         let since = self.barred_since.or(NonZeroU64::new(now.since_start()));
         self.barred_since = since.filter(|_| !may_lead);
         if self.is_machine_stuck() {
+            // The Raft node treats these entries as applied, so that an unapplied membership change does not prevent its election.
             self.raft.follow_without_machine(self.handed);
         }
     }
 
+    /// Returns whether clearly more committed entries wait than the state machine has applied in the last election timeout.
     pub(super) fn has_long_backlog(&self) -> bool {
         self.backlog.is_long(self.applied, self.committed()) && !planted!(BacklogIgnored)
     }
@@ -500,6 +521,7 @@ impl RunningGroup {
         failure.is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES)
     }
 
+    /// Records an error of reading the log or a snapshot. The replica counts as unhealthy until `supervise` lets the record expire.
     pub(super) fn read_failed(&mut self, error: String) {
         self.read_failure = Some(Box::new((error, self.raft.current_tick())));
     }
@@ -509,7 +531,8 @@ impl RunningGroup {
         self.apply_failure.is_some() || self.is_paused() || self.is_machine_hanging()
     }
 
-    /// Records that the state machine is reading a state.
+    /// Records that the state machine has made progress without applying an entry, for example with a snapshot. It then does not count as
+    /// hanging.
     pub(super) const fn note_progress(&mut self) {
         self.progressed = self.raft.current_tick();
     }
@@ -526,6 +549,7 @@ impl RunningGroup {
         self.refusals.get_or_insert_with(|| Box::new((now, now))).1 = now;
     }
 
+    /// Returns the ticks between the first and the last refusal since this follower has last had room for entries, or 0.
     fn refused_ticks(&self) -> u64 {
         self.refusals
             .as_deref()
@@ -560,6 +584,7 @@ impl RunningGroup {
                 .is_some_and(|it| now.since_start() - it.get() > LOADING_TICKS);
         let stays_learner =
             (self.cannot_save() || is_barred) && !node.membership().is_voter(node.id());
+        // This only records for the simulator that the case was reached.
         situation(
             "a learner stays barred from leading",
             stays_learner && is_barred,
@@ -570,11 +595,14 @@ impl RunningGroup {
             || !self.is_paused() && self.refused_ticks() > LOADING_TICKS
     }
 
+    /// Returns whether the state machine has had work, but has shown no progress, for more than `HANGING_TICKS`.
     pub(super) fn is_machine_hanging(&self) -> bool {
         !self.is_paused() && self.raft.current_tick() - self.progressed > HANGING_TICKS
     }
 
-    /// Returns the names of the other voters for which the callers of this host wait.
+    /// Returns the names of the other voters for which the callers of this host wait. For a leader, these are the voters that lag or are
+    /// silent. For a candidate, they are those that have not granted their vote. A follower waits for its leader, or for all others if it
+    /// knows none.
     fn awaited_members(&self) -> Vec<String> {
         let node = self.raft.node();
         let is_awaited = |&id: &NodeId| match (node.progress(id), node.why_no_leader()) {
@@ -588,6 +616,7 @@ impl RunningGroup {
         awaited.filter_map(|id| self.raft.name(id)).collect()
     }
 
+    /// Returns the problems of this replica for the status: failures, divergence, and operations that have waited for too long.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
         let (group, now) = (self.id().0, self.raft.current_tick());
         let mut problems = self.problems_of_checks();

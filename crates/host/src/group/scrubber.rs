@@ -10,6 +10,9 @@
 //! | `end`, `groups` | the job itself, from memory |
 //!
 //! Until then, the file is a [`Problem`].
+//!
+//! A *kept file* has entries that were moved out of an old log file. `planted!` switches on a deliberate fault for tests, and is false in
+//! all other builds.
 
 mod walk;
 
@@ -64,6 +67,7 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
+    /// Creates the scrubber, and schedules its first pass. A rate of 0 turns it off.
     pub(crate) fn new(settings: &Settings, storage: &Storage, group_file: Arc<GroupFile>) -> Self {
         let (rate, step_bytes) = (settings.scrub_bytes_per_second, settings.limits.scrub_bytes);
         let mut scrubber = Self {
@@ -84,6 +88,7 @@ impl Scrubber {
         scrubber
     }
 
+    /// Returns the number of ticks that reading `bytes` may take at the configured rate.
     fn ticks_for(&self, bytes: u64) -> u64 {
         (bytes as f64 / self.bytes_per_tick).ceil() as u64
     }
@@ -96,6 +101,7 @@ impl Scrubber {
         (self.pass, self.pass_began) = (self.pass + 1, self.next);
     }
 
+    /// Regularly retries the replacement of damaged files, and starts the next job when its pause has ended.
     pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &mut Storage) {
         let now = groups.now();
         if now % SCRUB_REVIEW_TICKS == 0 && !self.damaged.is_empty() {
@@ -172,6 +178,7 @@ impl Scrubber {
                     return false;
                 };
                 if !*is_asked && can_replace(group, last) && !planted!(DamagedSnapshotStays) {
+                    // This flag makes the group save a new snapshot at its next tick. It is cleared when the file is written.
                     (*is_asked, group.has_bad_snapshot) = (true, true);
                     groups.wake(id);
                     return true;
@@ -184,9 +191,12 @@ impl Scrubber {
             StoredFile::Log(file) => Some(file),
             StoredFile::End | StoredFile::Groups | StoredFile::Snapshot(..) => None,
         });
+        // The storage cleans the log until these files are gone.
         storage.replace_files(files.collect());
     }
 
+    /// Returns the first damaged files, and the error of a job that could read no file. Reports a hanging job as a hanging disk, unless
+    /// the storage has noticed that itself.
     pub(crate) fn problems(&self, now: Tick, storage: &Storage) -> impl Iterator<Item = Problem> {
         let first = self.damaged.iter().take(MAX_GROUP_PROBLEMS);
         let damaged = first.map(|(subject, it)| Problem::DamagedFile {

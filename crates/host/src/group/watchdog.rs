@@ -41,6 +41,7 @@ impl Watchdog {
         }
     }
 
+    /// Returns whether the job has made no step for `HANGING_TICKS`, plus twice the time that its encoding has taken.
     pub(super) fn is_hanging(&self, now: Tick) -> bool {
         // The decoding that follows an encoding shows no progress.
         now - self.progressed > HANGING_TICKS + 2 * self.encoding_ticks

@@ -2,6 +2,9 @@
 //!
 //! Gives each write its number, and decides when it is sent again. A group applies each number only once. This code accesses neither
 //! the Raft node nor the callers.
+//!
+//! The *patience* is the retry timeout in ticks. `is_write` distinguishes the writes of users from other requests, such as membership
+//! changes. `planted!` switches on a deliberate fault for tests, and runs no code in other builds.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -69,6 +72,7 @@ impl<T> Writes<T> {
         self.next < self.numbers().end
     }
 
+    /// Adds a write with the next number, without a limit. If no other write is unfinished, the retry timeout begins now.
     pub(crate) fn push(&mut self, write: T, now: Tick) {
         if self.commands.is_empty() {
             self.since = now;
@@ -76,7 +80,8 @@ impl<T> Writes<T> {
         grow_queue(&mut self.commands).push_back(Some(write));
     }
 
-    /// Records that a write has a result. Returns the write if it belongs to this host and had no result before.
+    /// Records that a write has a result. Returns the write if it belongs to this host and had no result before. If it was the oldest
+    /// one, the retry timeout begins again at `now` for the next.
     pub(crate) fn finish(&mut self, id: RequestId, now: Tick) -> Option<T> {
         let position = id
             .number

@@ -50,6 +50,7 @@ impl<T> JobSchedule<T> {
         (self.period, self.by_age) = (self.period + 1, [0, new, old + long]);
     }
 
+    /// Adds a job. It is ready at once if its queue is idle, and otherwise waits for the earlier jobs of that queue.
     pub(crate) fn add(&mut self, queue: u64, job: T) {
         match self.later.entry(queue) {
             Entry::Occupied(later) => later.into_mut().push_back(job),
@@ -76,6 +77,7 @@ impl<T> JobSchedule<T> {
         }
     }
 
+    /// Takes the oldest ready job for a thread. Pass the returned `RunningJob` to `end` afterwards.
     pub(crate) fn begin(&mut self) -> Option<(RunningJob, T)> {
         let ((queue, job), since) = (self.ready.pop_front()?, self.period);
         self.by_age[0] += 1;

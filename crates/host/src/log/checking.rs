@@ -2,6 +2,9 @@
 //!
 //! A check opens its file by name, as a start does. It needs no access to the log meanwhile, so the file can be removed, reused or
 //! written again. A difference counts as damage only if the log [still has](super::GroupLog::has_file) the file afterwards.
+//!
+//! A *frame* is one write to a log file, with a sequence number. A *kept file* has entries that were moved out of an old log file. The
+//! file `end` records the extent of the log.
 
 use std::io;
 
@@ -34,7 +37,8 @@ pub(crate) struct FileCheck {
 }
 
 impl FileCheck {
-    /// Reads about `max_bytes` further bytes, and adds their number to `read_bytes`. Returns whether the file has ended.
+    /// Reads about `max_bytes` further bytes, and adds their number to `read_bytes`. Returns whether the file has ended. A frame that is
+    /// invalid or out of sequence causes an error.
     pub(crate) fn step(
         &mut self,
         files: &impl Files,
@@ -47,6 +51,7 @@ impl FileCheck {
             None => self.begin(&file)?,
         };
         let mut frames = FrameReader::new(header, &file)?;
+        // The second argument limits the read-ahead, so that a step reads little more than `max_bytes`.
         frames.continue_at(start, max_bytes / 16);
         while self.end != Some(sequence) {
             let offset = frames.end;

@@ -4,6 +4,9 @@
 //!
 //! A damaged log file has to go even if the log is small, and so do all files before it. Each run of entries has its own checksum, so a
 //! copy succeeds unless needed entries are damaged. Then only the compaction of their group helps.
+//!
+//! A *stuck* group cannot be compacted now. So its entries move from an old log file into a *kept file*. A *draft* is a kept file that is
+//! planned, but not complete yet.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -33,6 +36,7 @@ pub(crate) struct Cleaning<F: Files> {
 }
 
 impl<F: Files> Cleaning<F> {
+    /// Begins a cleaning that starts no further kept file after it has moved `max_kept_bytes` of the `stuck` groups.
     pub(crate) const fn new(stuck: BTreeSet<GroupId>, max_kept_bytes: u64) -> Self {
         Self {
             stuck,
@@ -88,6 +92,7 @@ impl<F: Files> Log<F> {
         max_bytes: u64,
         cleaning: &mut Cleaning<F>,
     ) -> Result<Vec<Need>, LogError> {
+        // This completes the kept file of the interruption. Without one, it removes the unneeded kept files and rewrites outdated ones.
         match cleaning.draft.take() {
             Some(draft) => self.keep(draft)?,
             None => self.tidy_kept()?,
@@ -95,6 +100,7 @@ impl<F: Files> Log<F> {
         self.shared.drop_unused();
         let blocking = self.remove_oldest(max_bytes, cleaning)?;
         if cleaning.copies_damaged && !cleaning.is_interrupted() && self.size_bytes() <= max_bytes {
+            // A damaged kept file is replaced by a new copy of its needed entries.
             cleaning.draft = self.draft_again(&cleaning.damaged);
         }
         Ok(blocking)
@@ -180,7 +186,7 @@ impl<F: Files> Log<F> {
         users
     }
 
-    /// Continues the log in a new file.
+    /// Continues the log in a new file. After an error, the old file stays in use only if the new one has certainly not got its name.
     pub(super) fn roll(&mut self) -> Result<(), LogError> {
         let old = self.open.take();
         match self.begin_segment(&[]) {
@@ -205,11 +211,14 @@ impl<F: Files> Log<F> {
             // An attempt to keep entries has failed after the file had its name.
             self.remove_file(KEPT | number)?;
         }
+        // The file `end` must not name the removed file, or the next start would report it as missing. If it cannot be updated, it is
+        // removed.
         self.first_number = number + 1;
         if self.record_end().is_err() {
             self.end.remove(&self.files).map_err(io_error(number))?;
         }
-        // It may have a bad sector, or its name may belong to another file than the open one.
+        // `set_aside` keeps the file for reuse. A damaged one may have a bad sector, or its name may belong to another file than the open
+        // one.
         if !is_damaged {
             self.set_aside(number);
         }

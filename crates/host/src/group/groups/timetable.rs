@@ -2,6 +2,9 @@
 //!
 //! The engine does not look at a group whose Raft node sleeps, unless the group has callers, problems, a near timer or results to compare. An idle
 //! group that cannot sleep *rests*: it gets only some of the ticks.
+//!
+//! A group that has to wake up first waits *in line* for a *turn*, which limits how many groups wake at once. The parameter `turns` is
+//! that limit. The *timer* of a service is the time at which its leader has to propose a command by itself.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -50,6 +53,7 @@ pub(super) struct Conditions {
 }
 
 impl Timetable {
+    /// Returns the limit of turns together with the number of awake groups, which decide whether this host is crowded.
     pub(super) fn load(&self, turns: usize) -> TurnLoad {
         let awake = self.awake.len();
         TurnLoad { turns, awake }
@@ -61,13 +65,16 @@ impl Timetable {
         self.wake_for_work(group);
     }
 
+    /// Wakes a group without a turn. Unlike after `wake`, it may go idle again before its next tick.
     fn wake_for_work(&mut self, group: &mut RunningGroup) {
         if mem::replace(&mut group.activity, Activity::Awake) != Activity::Awake {
             self.awake.insert(group.id());
         }
     }
 
-    /// Plans the timer of a service. Timers up to the `horizon` are near. Many services postpone theirs with each command, which changes no plan.
+    /// Records whether the timer of a service is near, which means not after the time `horizon`. A later timer is stored for
+    /// `take_timer`, unless the group has an earlier entry there. Many services postpone their timer with each command, which then
+    /// changes nothing here.
     pub(super) fn set_timer(&mut self, group: &mut RunningGroup, horizon: u64) {
         let time = group.service().and_then(Checks::timer_time);
         group.has_near_timer = time.is_some_and(|it| it <= horizon);
@@ -92,6 +99,7 @@ impl Timetable {
         self.timers.pop_first().map(|it| it.1)
     }
 
+    /// Removes a group that has ended, and frees its turn. Its entries among the resting and the waiting groups are skipped later.
     pub(super) fn forget(&mut self, group: &RunningGroup) {
         let id = group.id();
         self.remove_timer(group);
@@ -100,8 +108,10 @@ impl Timetable {
         self.turns.end(id);
     }
 
-    /// Makes a group wait for its turn, unless it is awake.
+    /// Makes a group wait for its turn, unless it is awake. `line` selects the queue. A group that waits already only moves to a more
+    /// urgent one.
     pub(super) fn line_up(&mut self, group: &mut RunningGroup, line: WakeReason) {
+        // Only a tick notices a change of the host, so the group must not go idle before it has had one.
         group.needs_tick |= line == WakeReason::Host;
         match group.activity {
             Activity::Awake => {}
@@ -133,6 +143,8 @@ impl Timetable {
         };
     }
 
+    /// Returns whether the cluster and the members of a group permit its sleep. The first group, with the metadata of the cluster, never
+    /// sleeps.
     pub(super) fn may_sleep(&self, id: GroupId) -> bool {
         id != FIRST_GROUP && self.conditions.can_sleep && !self.irregular.contains(&id)
     }
@@ -146,11 +158,13 @@ impl Timetable {
     /// followers.
     pub(super) fn try_sleep(&self, group: &mut RunningGroup, hosts: &Liveness) -> Option<Lull> {
         let id = group.id();
+        // A retaining leader keeps entries for a follower that catches up from a snapshot, and paces them at each tick.
         (self.may_sleep(id) && !group.is_retaining()).then_some(())?;
         group.raft.sleep_as_leader(hosts, self.may_be_quiet(id))
     }
 
-    /// Runs after the output of a group was collected. Wakes the group if it has got work, and otherwise frees its turn for the next one.
+    /// Runs after the output of a group was collected. Wakes an idle group that has got work. Frees its turn for the next group, unless
+    /// its Raft node has unfinished work or it is irregular.
     pub(super) fn review(&mut self, group: &mut RunningGroup, hosts: &Liveness, turns: usize) {
         let stays = match group.activity {
             Activity::Awake => true,
@@ -179,6 +193,8 @@ impl Timetable {
             Some(Rest::Ticks(rest)) => {
                 self.resting.entry(now + rest).or_default().push(group.id());
                 if group.raft.is_asleep() && group.is_settling() {
+                    // The replicas still compare their results, so this frees only buffers. `fall_asleep` also drops the state of a
+                    // finished comparison.
                     group.doze();
                 }
                 match group.raft.is_asleep() {

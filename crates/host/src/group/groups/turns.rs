@@ -44,6 +44,7 @@ impl TurnLoad {
         self.awake > 2 * self.turns
     }
 
+    /// Returns how many turns of one queue may run at the same time.
     const fn open_turns(self) -> usize {
         match self.is_crowded() {
             true => self.turns.div_ceil(4),
@@ -89,6 +90,7 @@ impl Turns {
         }
     }
 
+    /// Frees the turn of a group, if it has one.
     pub(crate) fn end(&mut self, id: GroupId) {
         for queue in &mut self.0 {
             queue.running.remove(&id);

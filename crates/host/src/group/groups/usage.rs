@@ -62,6 +62,7 @@ impl Usage {
         if let Some(sample) = self.sample.take_if(has_ended).filter(|_| group.is_leader()) {
             histogram!("almadia_commit_seconds").record(now - sample.appended);
         }
+        // `written` is set if this output waits for a write to the log.
         if work.written.is_some()
             && self.sampled_tick != tick
             && self.sample.is_none()
@@ -126,6 +127,8 @@ impl Groups {
         counter!("almadia_replica_calls").increment(total);
         gauge!("almadia_busiest_group_calls_per_second")
             .set(top.first().map_or(0, |it| it.calls_per_second) as f64);
+        // A hot group gets at least two thirds of all calls, on a host with more than three groups. It is logged only when it becomes
+        // hot.
         let hot = top.first().filter(|it| {
             it.calls_per_second >= HOT_RATE.max(rate(total) * 2 / 3) && self.view.len() > 3
         });

@@ -34,10 +34,12 @@ impl GroupsView {
         self.now
     }
 
+    /// Returns the members that the cluster should have, with their roles.
     pub(crate) const fn wanted(&self) -> &Wanted {
         &self.wanted
     }
 
+    /// Returns whether this host is about to stop, so that its groups hand their leadership over.
     pub(crate) const fn is_leaving(&self) -> bool {
         self.is_leaving
     }
@@ -63,6 +65,7 @@ impl GroupsView {
         self.running.values().map(Box::as_ref)
     }
 
+    /// Returns the first group, which runs on all hosts and holds the metadata of the cluster.
     pub(crate) fn first(&self) -> Option<&RunningGroup> {
         self.get(FIRST_GROUP)
     }
@@ -89,11 +92,13 @@ impl GroupsView {
         lists.iter().any(|it| !it.is_empty()) && lists.into_iter().flatten().all(has)
     }
 
+    /// Returns the clocks of this host at the time of the current event or round.
     pub(crate) fn moment(&self) -> Moment {
         Moment::of(&self.settings, self.instant)
     }
 
-    /// Returns whether work for all groups is due.
+    /// Returns whether periodic work over all groups is due at this tick. The interval is `period` ticks, or a multiple of it with many
+    /// groups.
     pub(crate) fn is_time_for_all(&self, period: u64) -> bool {
         let limits = &self.settings.limits;
         limits.is_time_for(self.len(), period, self.now)

@@ -1,6 +1,10 @@
 //! The attempts to open groups.
 //!
 //! An attempt asks the first group for the first voters, unless the log has them, and then restores the state in a job.
+//!
+//! The *first voters* are the initial configuration of a group. A *start number* distinguishes the runs of a group on this host. Each job
+//! has a *weight*, and a limit on the sum bounds the openings that run at once. A `Beginning` names the source of the first state of a
+//! group.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -119,16 +123,19 @@ impl Attempts {
         progressed.map_or(0, |it| now - it)
     }
 
+    /// Returns the groups whose job has shown no progress for more than `HANGING_TICKS`.
     pub(super) fn hanging(&self, now: Tick) -> impl Iterator<Item = GroupId> {
         let ids = self.work.keys().copied();
         ids.filter(move |&it| self.stalled_ticks(it, now) > HANGING_TICKS)
     }
 
+    /// Records that the job of an attempt has made progress. The next `tick` fills in the time.
     pub(super) fn note_progress(&mut self, id: GroupId) {
         self.work.entry(id).and_modify(|it| it.progressed = None);
     }
 
-    /// Lets other attempts take the place of those that hang.
+    /// Lets other attempts take the place of those that hang. A hanging job keeps running, but its weight no longer counts. This applies
+    /// to at most `MAX_HANGING_CALLS` jobs at a time.
     pub(super) fn tick(&mut self, now: Tick) {
         let mut count = self.work.values().filter(|it| it.weight == 0).count();
         for work in self.work.values_mut() {
@@ -140,10 +147,12 @@ impl Attempts {
         }
     }
 
+    /// Returns whether an attempt, or a refused opening, still has a state machine of this group.
     pub(super) fn is_using(&self, id: GroupId) -> bool {
         self.contains(id) || self.refusing.contains_key(&id)
     }
 
+    /// Returns the state machines of all attempts and deferred requests.
     pub(super) fn replicas(&self) -> impl Iterator<Item = &Arc<dyn AnyReplica>> {
         let deferred = self.deferred.values().flatten().map(|it| &it.replica);
         self.all.values().map(|it| &it.replica).chain(deferred)
@@ -180,6 +189,7 @@ impl OpenAttempt {
 }
 
 impl OpenRequest {
+    /// Turns a deferred request into a refusal, for `LifeCycle::refuse`.
     fn cancel(self) -> RefusedOpening {
         let id = self.group;
         (id, self.replica, self.caller, OpenError::GroupClosed(id.0))
@@ -239,6 +249,7 @@ impl LifeCycle {
         }
     }
 
+    /// Prepares the opening of the first group. `plan` lists the founding members of the cluster, which are its first voters.
     fn first_opener(&self, plan: &Plan, storage: &Storage, random: &mut Random) -> Opener {
         let (group, start, members) = (FIRST_GROUP, storage.about.starts, Members::new(plan));
         let key = ReplicaKey { group, start };
@@ -261,6 +272,7 @@ impl LifeCycle {
         Ok(())
     }
 
+    /// Opens the first group in a job. Its result arrives in `first_opened`.
     pub(crate) fn open_first(
         &mut self,
         plan: &Plan,
@@ -300,6 +312,7 @@ impl LifeCycle {
         self.due.extend(self.attempts.deferred.keys());
     }
 
+    /// Queues one job that opens these groups one after another, and reports each result as soon as it has it.
     fn run_openers(&mut self, queue: Queue, openers: Vec<Opener>, now: Instant) {
         let settings = Arc::clone(&self.settings);
         let status = self.published.first.lock().of_new_group(now);
@@ -347,6 +360,7 @@ impl LifeCycle {
         self.refuse(vec![(id, request.replica, request.caller, error)]);
     }
 
+    /// Passes the deferred requests for a group to `open` again, which may defer them once more.
     pub(super) fn open_deferred(
         &mut self,
         id: GroupId,
@@ -379,6 +393,7 @@ impl LifeCycle {
     /// Drops the state machines whose callers have given up. Without a leader, their requests could wait for a long time.
     pub(super) fn drop_cancelled(&mut self, now: Tick) {
         let Attempts { all, deferred, .. } = &mut self.attempts;
+        // The search runs at each tick, or less often if there are very many attempts.
         if !self.settings.limits.is_time_for(all.len(), 1, now) {
             return;
         }
@@ -420,6 +435,7 @@ impl LifeCycle {
         // The new run counts its writes and reads from zero. Without a new start, they would get the results of the old ones.
         // This write also ends only after all writes of the old run.
         storage.about.starts += 1;
+        // When the new number is durable, the engine calls `find_voters` with it.
         storage.store_about(Written::Start(id, storage.about.starts));
     }
 
@@ -477,6 +493,7 @@ impl LifeCycle {
         self.end_attempt(id, error);
     }
 
+    /// Refuses an attempt with `error`, and marks the group as due so that waiting calls to close or open it continue.
     fn end_attempt(&mut self, id: GroupId, error: OpenError) {
         if let Some(attempt) = self.attempts.all.remove(&id) {
             self.refuse(vec![(id, attempt.replica, attempt.caller, error)]);
@@ -552,6 +569,7 @@ impl LifeCycle {
             }
             self.list(id);
         }
+        // A call of `close` has arrived during the job, so the replica must not keep a leadership.
         if self.closing.contains_key(&id) {
             group.raft.leave();
         }

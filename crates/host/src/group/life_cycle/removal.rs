@@ -34,10 +34,12 @@ pub(super) struct Removals {
 }
 
 impl Removals {
+    /// Returns whether the removal of the data of a deleted group is unfinished.
     pub(super) fn contains(&self, id: GroupId) -> bool {
         self.callers.contains_key(&id)
     }
 
+    /// Returns the groups whose `RemoveData` function has been running for more than `LOADING_TICKS`.
     pub(super) fn hanging(&self, now: Tick) -> impl Iterator<Item = GroupId> {
         let calls = self
             .calls
@@ -58,6 +60,7 @@ impl LifeCycle {
             self.earlier.remove(&id);
             self.removals.callers.entry(id).or_default();
             if self.listed().contains(&id) || self.attempts.contains(id) {
+                // `settle` closes the group and removes it from the log. Its files follow afterwards.
                 self.due.insert(id);
             } else {
                 // A crash may have left snapshots behind.
@@ -66,6 +69,7 @@ impl LifeCycle {
         }
     }
 
+    /// Answers a caller when the data of a deleted group is gone from this host, or at once if no removal is pending.
     pub(crate) fn answer_when_removed(&mut self, id: GroupId, caller: Waiter) {
         match self.removals.callers.get_mut(&id) {
             Some(callers) => callers.push(caller),
@@ -153,6 +157,7 @@ impl LifeCycle {
         }
     }
 
+    /// Reports the result of a `RemoveData` function as an event, and starts the next such function.
     pub(super) fn data_removed(&mut self, id: GroupId, result: Result<(), String>, now: Tick) {
         self.removals.calls.remove(&id);
         self.events.push_back(LifeEvent::FilesRemoved(id, result));

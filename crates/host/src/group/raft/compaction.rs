@@ -1,6 +1,9 @@
 //! The compaction of the log of a group.
 //!
 //! Decides which entries can be removed from the log, because a snapshot or the state machine itself has stored their effects.
+//!
+//! To *cut* the log means to remove all entries up to an index. `planted!` switches on a deliberate fault for tests, and is false in all
+//! other builds.
 
 use almadia::{LogId, LogIndex, NodeId, Purpose, Snapshot, Storage, StorageError};
 
@@ -66,8 +69,9 @@ impl<F: Files> Group<F> {
         Ok(true)
     }
 
-    /// Returns the last entry that can be removed from the log as soon as the state in `snapshot` is durable. Returns `None` if
-    /// there is a newer snapshot.
+    /// Returns the last entry that can be removed from the log as soon as the state in `snapshot` is durable. Returns `None` if there is
+    /// a newer snapshot. Otherwise it records the snapshot as the last saved state, and prepares the cut in `batch`. With `is_log_full`,
+    /// the older half goes even if followers still need it.
     fn unneeded(
         &mut self,
         batch: &mut Batch,
@@ -126,7 +130,8 @@ impl<F: Files> Group<F> {
         Ok(true)
     }
 
-    /// Sets whether new replicas get the last snapshot, although it is older than their addition.
+    /// Sets whether new replicas get the last snapshot, although it is older than their addition. This is needed while no later snapshot
+    /// can be written.
     pub(crate) fn set_final_snapshot(&mut self, is_final: bool) {
         if self.node.storage().has_final_snapshot != is_final {
             self.node.storage_mut().has_final_snapshot = is_final;
@@ -153,6 +158,7 @@ impl<F: Files> Group<F> {
         }
         let earlier = std::mem::replace(&mut self.node.storage_mut().ends, ends);
         for &(to, _) in &earlier {
+            // This makes the Raft node request the entries again that the old limit has withheld.
             self.node.on_entries_fetched(Purpose::Send(to));
         }
         !earlier.is_empty()

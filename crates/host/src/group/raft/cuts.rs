@@ -1,4 +1,6 @@
 //! A leader that cannot reach a running replica passes its leadership to a voter that can.
+//!
+//! A *cut* is a partial partition: two hosts run, but one cannot reach the other.
 
 use almadia::NodeId;
 
@@ -46,6 +48,7 @@ impl<F: Files> Group<F> {
 
     /// Transfers leadership to the healthy voter that reaches the most replicas, if it reaches more than this leader.
     pub(super) fn avoid_cuts(&mut self, hosts: &Liveness) {
+        // For a placed group, this postpones the transfer to the leader that the catalog wants, if that replica would be worse.
         self.review_wanted_leader(hosts);
         let best = self
             .better_leaders(hosts)

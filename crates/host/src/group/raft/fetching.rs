@@ -6,13 +6,15 @@ use super::Group;
 use crate::log::Files;
 
 impl<F: Files> Group<F> {
-    /// From now on, the Raft node does not read from the disk itself.
+    /// From now on, the Raft node does not read from the disk itself. The storage reads the uncommitted entries first, because a new
+    /// leader refuses writes until it knows their size.
     pub(crate) fn fetch_in_jobs(&mut self) {
         let committed = self.node.commit_index();
         self.node.storage_mut().fetch_in_jobs(committed);
     }
 
-    /// Passes on the result of a fetch. `None` stands for entries that the log no longer contains.
+    /// Passes on the result of a fetch. `None` stands for entries that the log no longer contains. Starts the election that has waited
+    /// for these entries, unless there is a leader by now.
     pub(crate) fn fetched(&mut self, request: EntriesRequest, entries: Option<Entries>) {
         let last = entries.as_ref().and_then(Entries::last_id);
         let needed = request.last.min(self.node.commit_index());

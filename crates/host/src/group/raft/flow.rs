@@ -1,4 +1,6 @@
 //! What [flow control](crate::flow) needs from the Raft node of a group.
+//!
+//! The *backlog* of a replica consists of the committed entries that its state machine has not applied yet.
 
 use std::ops::Range;
 
@@ -15,6 +17,7 @@ use crate::tuning::{ELECTION_TICKS, MOMENT};
 const RESTRAINT_TICKS: u64 = 2 * ELECTION_TICKS;
 
 impl<F: Files> Group<F> {
+    /// Sets how many bytes of entries this leader may still send to `peer`. A peer without a budget counts as having `u64::MAX`.
     pub(crate) fn set_budget(&mut self, peer: NodeId, bytes: u64) {
         if self
             .node
@@ -47,6 +50,7 @@ impl<F: Files> Group<F> {
             && !members.has_quorum(|id| id == self.node.id() || is_current(id))
     }
 
+    /// Returns whether writes of this host still have to be appended, or forwarded to the current leader.
     pub(crate) fn has_unsent_writes(&self) -> bool {
         self.writes.has_unsent()
     }
@@ -66,6 +70,7 @@ impl<F: Files> Group<F> {
         else {
             return;
         };
+        // This forgets the entries that are applied, and those that the new entries replace.
         self.unapplied.trim(self.applied, first.id.index);
         for entry in ready.entries.iter().flatten() {
             if let Payload::Data(data) = &entry.payload {
@@ -75,7 +80,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Records at a tick whether the state machine has a long backlog.
+    /// Records at a tick whether the state machine has a long backlog. While it has one, this counts the consecutive ticks without a
+    /// leader, for `lets_others_campaign`.
     pub(crate) fn set_backlog(&mut self, is_long: bool) {
         let earlier = self.backlog_ticks.filter(|_| self.node.leader().is_none());
         self.backlog_ticks = is_long.then(|| earlier.map_or(0, |it| it.saturating_add(1)));
@@ -95,7 +101,8 @@ impl<F: Files> Group<F> {
         self.peers.note_backlog(self.replica_on(host), self.now);
     }
 
-    /// Passes the leadership to a voter whose disk is clearly faster. The groups choose different ones.
+    /// Passes the leadership to a voter whose disk is clearly faster. The groups choose different ones. The successor must have no
+    /// backlog, and must reach all replicas. Nothing happens while the members change.
     pub(super) fn leave_slow_disk(&mut self, hosts: &Liveness) {
         if hosts.faster.is_empty() || !self.is_complete() {
             return;

@@ -1,6 +1,8 @@
 //! Elections and transfers of leadership in a group.
 //!
 //! Decides when this replica tries to become the leader, and when it transfers leadership to another replica.
+//!
+//! A *hand-over* is a transfer of leadership. A peer counts as running if the leader has heard it within the last `MOMENT` ticks.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -42,6 +44,7 @@ impl<F: Files> Group<F> {
         drop(self.node.transfer_leader(to));
     }
 
+    /// Logs the start of a transfer. Logs nothing if this node does not lead, is the successor itself, or is already transferring.
     pub(super) fn log_hand_over(&self, to: NodeId, reason: &'static str) {
         if self.node.role() == RoleKind::Leader
             && self.node.basic_status().transferee.is_none()
@@ -140,7 +143,8 @@ impl<F: Files> Group<F> {
         self.unfit_until.insert(replica, self.now + UNFIT_TICKS);
     }
 
-    /// Records the voters whose whole host cannot lead, until the next tick.
+    /// Records the voters whose whole host cannot lead, until the next tick. Also drops the expired records, including those of
+    /// `note_unfit`.
     pub(super) fn note_unfit_hosts(&mut self, hosts: &Liveness) {
         self.unfit_until
             .reduce(|all| all.retain(|_, until| *until > self.now));
@@ -150,6 +154,7 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Returns whether a replica is eligible as a successor, because neither it nor its host was recently reported as unable to lead.
     pub(crate) fn can_lead(&self, replica: NodeId) -> bool {
         !self.unfit_until.contains_key(&replica)
     }

@@ -1,6 +1,9 @@
 //! The members of a group on one host.
 //!
 //! Collects the information from which `membership` chooses the next change, and proposes this change.
+//!
+//! The *wanted* members are the names of the hosts that the cluster should have. A *placed* group (a shard) gets its voters from the
+//! catalog instead.
 
 use std::sync::Arc;
 
@@ -25,6 +28,7 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Like `set_members`, and also stores which members are meant to stay learners.
     pub(crate) fn set_wanted(&mut self, wanted: &Wanted) {
         self.set_members(&wanted.members);
         self.roles.clone_from(&wanted.roles);
@@ -40,6 +44,7 @@ impl<F: Files> Group<F> {
         members.is_voter(id) || members.contains(id) && self.is_learner_member(id)
     }
 
+    /// Returns whether the cluster has given the host of a replica the role of a permanent learner.
     fn is_learner_member(&self, id: NodeId) -> bool {
         let name = self.name(id);
         name.is_some_and(|it| self.roles().learners.contains(&it))
@@ -124,6 +129,8 @@ impl<F: Files> Group<F> {
         self.name_of(ReplicaId::of(of))
     }
 
+    /// Returns the name of the host of a replica. `known_host` strips the incarnation from the id, unless the whole id is that of a known
+    /// host.
     pub(crate) fn name_of(&self, replica: ReplicaId) -> Option<String> {
         let known = &self.members.known;
         let host = known_host(replica, |it| known.contains_key(it));
@@ -141,7 +148,8 @@ impl<F: Files> Group<F> {
             .is_complete_with(&replicas, &self.roles().learners)
     }
 
-    /// Starts the next step that is needed to reach the wanted members: a membership change, or a transfer of leadership.
+    /// Starts the next step that is needed to reach the wanted members: a membership change, or a transfer of leadership. The leader
+    /// calls this at each tick, so it also advances the records about the peers.
     pub(super) fn change_members(&mut self) {
         let replicas = self.node.membership().to_conf_state();
         self.peers
@@ -154,6 +162,7 @@ impl<F: Files> Group<F> {
         let (me, renamed) = (self.node.id(), self.renamed.as_deref());
         let step = match renamed.filter(|it| self.name(me).as_ref() != Some(&it.name)) {
             Some(new) if self.members.wanted.contains(&new.name) => {
+                // This leader is a voter already. The change only carries its new name and address.
                 naming(MemberChange::AddVoter, me, new)
             }
             Some(_) => None,

@@ -2,6 +2,10 @@
 //!
 //! The copy of the catalog on a host can be old. So the leader first appends a target to the log of the group, and changes the members
 //! only for the newest target in that log. Once the members equal this target, they stay so until the next one.
+//!
+//! A *target* is the set of voters that the group has to get. A *directive* is a command that the leader appends by itself, to assign a
+//! target or to begin or abort a split. During a split, the parent is *frozen* and applies no writes, until a *thaw* command completes
+//! the split.
 
 use std::sync::Arc;
 
@@ -54,18 +58,21 @@ impl<F: Files> Group<F> {
         is_new
     }
 
-    /// Takes over what the state machine has applied. Returns whether a split has reached another stage.
+    /// Takes over what the state machine has applied. Returns whether a split has reached another stage. `directed` has the newest target
+    /// and the last split in the log.
     pub(crate) fn set_directed(&mut self, directed: Arc<Directed>) -> bool {
         let has_changed = self.split() != directed.split;
         self.placed.get_or_insert_default().directed = directed;
         if has_changed {
             // A frozen group skips writes.
             self.send_again();
+            // The skipped write may have carried the initial state of a service, so the next one carries it again.
             self.stamping.begin_again();
         }
         has_changed
     }
 
+    /// Returns the last split in which this group has taken part, as the parent or as the child.
     pub(crate) fn split(&self) -> Option<Split> {
         self.placed.as_ref()?.directed.split
     }
@@ -80,7 +87,8 @@ impl<F: Files> Group<F> {
         self.split().map_or(GroupId::NONE, Split::last_child)
     }
 
-    /// Returns the id of the replica that this group has on a host.
+    /// Returns the id of the replica that this group has on a host. If a placed group has several there, this is the leader or else the
+    /// lowest id. If it has none, this is the id of the host itself.
     pub(crate) fn replica_on(&self, host: HostId) -> NodeId {
         let member = host.member_node().expect("no host has the id 0");
         if !self.is_placed() {
@@ -115,6 +123,7 @@ impl<F: Files> Group<F> {
         let placed = self.placed.as_ref();
         placed.is_some_and(|it| !it.directed.is_older_than(target))
             && (self.has_only(target) || planted!(PlacedEarlyConfirm))
+            // The members may come from a recovery or from a snapshot that is not durable yet.
             && self.unstored_reset.is_none()
             && !self.pipeline.has_snapshot()
     }
@@ -145,12 +154,14 @@ impl<F: Files> Group<F> {
         self.append_directive(&LogCommand::directive(directive));
     }
 
-    /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split.
+    /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split. The command is only stored here. The
+    /// leader appends it with its next writes, because a service has to give it a timestamp first.
     pub(crate) fn thaw(&mut self, child: GroupId, command: &[u8]) {
         self.wake();
         self.placed.get_or_insert_default().thaw = Some(Box::new(LogCommand::thaw(child, command)));
     }
 
+    /// Returns whether the command that completes a split waits to be appended.
     pub(super) fn has_thaw(&self) -> bool {
         self.placed.as_ref().is_some_and(|it| it.thaw.is_some())
     }
@@ -166,6 +177,7 @@ impl<F: Files> Group<F> {
     fn append_directive(&mut self, command: &Bytes) {
         if self.may_direct() && self.stamping.append(&mut self.node, command) {
             self.placed.get_or_insert_default().last_directive = self.node.last_log();
+            // The followers get the next commit indexes at once, and not only with later messages.
             self.requested();
         }
     }
@@ -214,7 +226,8 @@ impl<F: Files> Group<F> {
         })
     }
 
-    /// Returns the next step to the target, or else to the wanted leader.
+    /// Returns the next step to the target, or else to the wanted leader. If the log lacks the target from the catalog, this appends it
+    /// and returns no step. Transfers to the wanted leader are at least `TRANSFER_TICKS` apart.
     pub(super) fn next_placed_step(&mut self) -> Option<Step> {
         let placed = self.placed.as_deref().filter(|_| self.may_direct())?;
         if let Some(target) = placed.unassigned() {

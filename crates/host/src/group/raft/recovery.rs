@@ -2,6 +2,9 @@
 //!
 //! The recovery *holds* each remaining replica: it raises its term to that of the recovery. Such a replica ignores all earlier terms,
 //! and starts no election until it has the members from the [`Reset`]. The recovery then acts as the leader of this term.
+//!
+//! A recovery replaces the voters of a group that has lost its quorum. Its term is a multiple of a large constant, so each later term
+//! shows the last recovery. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
 
 use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, LogIndex, Message, Term};
 
@@ -42,7 +45,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Stores the entries of a recovery, and commits them as far as it says.
+    /// Passes the entries and the commit index of a recovery to the Raft node, as if a leader of the current term had sent them. The node
+    /// then forgets this pretended leader.
     pub(crate) fn append_recovered(&mut self, entries: AppendEntries) -> Result<(), Halted> {
         let (to, term) = (self.node.id(), self.node.current_term());
         // No replica has this id, and the transport drops the answer.
@@ -73,7 +77,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Advances the clock of the Raft node, but never to the end of its election timeout.
+    /// Advances the clock of the Raft node, but never to the end of its election timeout. Just before the timeout, the node steps down in
+    /// its own term instead, which forgets the leader and restarts the timer.
     pub(super) fn tick_without_campaign(&mut self) -> Result<(), Halted> {
         if self.node.ticks_until_action() <= 1 {
             self.node.step_down(self.node.current_term());

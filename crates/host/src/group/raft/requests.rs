@@ -1,6 +1,10 @@
 //! The writes and reads of callers in a group.
 //!
 //! Decides to which node a write is sent, and which commands the leader appends while its log has little room.
+//!
+//! A *stamp* is the time and the version that the leader of a service puts into an entry, so that all replicas apply it alike. A *routed*
+//! write comes from the router of a host, and not from a replica of the group. `requested` makes the leader send new commit indexes at
+//! once for some time, because a caller on another host waits.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -105,6 +109,8 @@ impl Stamping {
 
 impl<F: Files> Group<F> {
     /// Sets the stamp for the writes that the next call of [`work_within`](Self::work_within) appends. With `None`, they wait.
+    /// `first_state` is the initial state of the service, which only one stamp in a term carries. This also fills in the milliseconds
+    /// since the last appended stamp.
     pub(crate) fn set_stamp(
         &mut self,
         stamp: Option<Stamp>,
@@ -150,6 +156,7 @@ impl<F: Files> Group<F> {
     }
 
     /// Appends the record that ends an upgrade, if this is possible now. It is never forwarded, because a member can go back meanwhile.
+    /// `formats` are the stored formats that may be used from this record on. Returns whether it was appended.
     pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
         self.wake();
         self.requested();
@@ -182,7 +189,8 @@ impl<F: Files> Group<F> {
         self.write_in(None, data)
     }
 
-    /// Like [`write`](Self::write). With a guard, the write is fenced.
+    /// Like [`write`](Self::write). With a guard, the write is fenced: the replicas refuse it if the term or the split has changed since
+    /// the caller's read.
     pub(crate) fn write_in(&mut self, guard: Option<&Guard>, data: &[u8]) -> Option<u64> {
         self.wake_for_request();
         let chunk = &mut self.chunk;
@@ -232,6 +240,7 @@ impl<F: Files> Group<F> {
         self.writes.add(encode, self.now)
     }
 
+    /// Adds a request to change the metadata of the cluster, and returns its number. Returns `None` if too many requests are unfinished.
     pub(crate) fn change_cluster(&mut self, change: &ClusterChange) -> Option<u64> {
         let encode = |id, oldest| LogCommand::change_cluster(id, oldest, change);
         self.writes.add(encode, self.now)
@@ -250,7 +259,8 @@ impl<F: Files> Group<F> {
         self.append_forwarded(&mut if self.is_disk_full { 0 } else { u64::MAX });
     }
 
-    /// Like [`propose`](Self::propose), but the writes wait until [`work_within`](Self::work_within) has room for them.
+    /// Like [`propose`](Self::propose), but the writes wait until [`work_within`](Self::work_within) has room for them. Other commands
+    /// are appended at once. Writes are dropped if the disk or the queue is full, and their host sends them again.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.wake_for_request();
         // The leader itself sends the results of routed writes.
@@ -278,7 +288,8 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Like [`forward`](Self::forward), for the entry of a transaction. It holds latches, so it is dropped only with the leadership.
+    /// Like [`forward`](Self::forward), for the entry of a transaction. The transaction has locked its keys until the entry is applied.
+    /// So the entry ignores the limits of the queue, and is dropped only with the leadership.
     pub(crate) fn log_transaction(&mut self, id: RequestId, entry: Bytes) {
         self.wake_for_request();
         self.forwarded.get_or_insert_default().push(id, entry);
@@ -327,8 +338,9 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Appends the waiting writes to the log if this node leads, or adds them to `work` for the leader. `room` is the number of
-    /// bytes that the log or the connection to the leader still accepts. The last command can exceed it.
+    /// Appends the waiting writes to the log if this node leads, or adds them to `work` for the leader. `room` is the number of bytes
+    /// that the log or the connection to the leader still accepts. The last command can exceed it. After a change of the leader or the
+    /// term, all unfinished writes are sent again.
     pub(super) fn send_writes(&mut self, work: &mut Work, room: &mut u64) {
         let leadership = self.node.leader().map(|it| (it, self.node.current_term()));
         if self.node.role() != RoleKind::Leader {
@@ -343,6 +355,8 @@ impl<F: Files> Group<F> {
             self.writes.begin_again(self.now);
         }
         if leader == self.node.id() {
+            // The command that completes a split needs a stamp like a write. Unlike a write, it is appended while the split has frozen
+            // the group.
             if !self.stamping.waits {
                 self.append_thaw();
             }

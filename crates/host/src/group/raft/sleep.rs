@@ -3,6 +3,9 @@
 //! A leader falls asleep when a majority has its whole log and all other replicas are absent. It then tells this majority, its
 //! *supporters*, to sleep too. A follower never falls asleep by itself. So a replica that has missed something keeps its ticks, and
 //! asks for news. Every request and every message wakes a replica, except for late answers to heartbeats.
+//!
+//! A *lull* is the term and the last index at which a leader falls asleep. A host is *lost* after it has been silent for an election
+//! timeout. `ping` sends heartbeats if the node leads, and does nothing otherwise.
 
 #[cfg(test)]
 mod tests;
@@ -48,6 +51,7 @@ impl<F: Files> Group<F> {
     /// Lets the Raft node get ticks again. The followers that have slept with a leader have to answer again before they count as running.
     pub(super) fn end_sleep(&mut self) {
         if self.is_asleep() {
+            // A long sleep counts as the time that a new leader needs to learn which peers run.
             self.peers.slept(self.now - self.slept_at);
         }
         for supporter in self.supporters.take().into_iter().flatten() {
@@ -100,6 +104,7 @@ impl<F: Files> Group<F> {
             if hosts.is_replica_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
                 continue;
             }
+            // A follower with a full disk gets no entries, so it may sleep without them.
             let is_spared = self.spares_full_disks && hosts.is_full(peer);
             if !(has_all || is_spared) || self.peers.is_silent(peer, self.now, MOMENT) {
                 return None;
@@ -153,6 +158,7 @@ impl<F: Files> Group<F> {
         }
     }
 
+    /// Stops the ticks of the Raft node. `supporters` is empty on a follower.
     fn sleep(&mut self, supporters: Vec<NodeId>) {
         (self.supporters, self.news) = (Some(supporters), News::Known);
         (self.slept_at, self.is_brief) = (self.now, false);
@@ -178,6 +184,7 @@ impl<F: Files> Group<F> {
         self.forwarded.take_if(|it| it.is_empty());
     }
 
+    /// Returns whether this node and `supporters` form a quorum.
     fn has_quorum(&self, supporters: &[NodeId]) -> bool {
         let is_there = |id| id == self.node.id() || supporters.contains(&id);
         self.node.membership().has_quorum(is_there)
@@ -298,6 +305,7 @@ impl<F: Files> Group<F> {
             return false;
         }
         self.wake();
+        // The leader is new and its host runs, so the report of its end may be from before its election.
         if self.now < self.led_since + OVERTAKEN_TICKS && !hosts.is_replica_lost(gone) {
             // This replica asks again if the leader stays silent.
             return true;
@@ -321,6 +329,7 @@ impl<F: Files> Group<F> {
                     .because(reason),
             );
             self.campaign();
+            // See `outranks`.
             self.precedence = PRECEDENCE;
         }
         true

@@ -37,6 +37,7 @@ impl<F: Files> Group<F> {
                 .take_if(|it| is_led || now - it.since >= STALL_TICKS + ABSTENTION_TICKS);
             return;
         }
+        // `has_to_yield` means that this replica is unhealthy or stopping, or that its disk is full or hangs.
         let is_in_the_way = self.has_to_yield()
             && committed < self.node.last_log().index
             && self.can_others_work(hosts);
@@ -70,7 +71,7 @@ impl<F: Files> Group<F> {
 
     /// Returns whether a majority without this leader answers and is healthy. One of these replicas has all committed entries.
     fn can_others_work(&self, hosts: &Liveness) -> bool {
-        // A replica behind a cut runs, and answers the others.
+        // A replica that only a partial partition (a cut) separates from this leader runs, and answers the others.
         let me = HostId::of_node(self.node.id());
         let is_behind_cut = |id: NodeId| hosts.cuts().misses(me, [HostId::of_node(id)]) > 0;
         let works = |&&id: &&NodeId| self.can_take_over(id) || is_behind_cut(id);

@@ -1,4 +1,7 @@
 //! Which ticks a group needs.
+//!
+//! The *checks* compare the results and the states of the replicas. A *duty* is a command that the leader of a service has to propose by
+//! itself, for example for a timer.
 
 use std::collections::VecDeque;
 
@@ -55,6 +58,7 @@ impl RunningGroup {
     /// Returns the number of ticks until the consistency checks of a sleeping group have work.
     fn until_checks(&self, checks: &Checks) -> u64 {
         let now = self.raft.current_tick();
+        // A follower gathers results during a pause, and has to offer them for comparison at its end.
         match checks.pause_end(now).filter(|_| !self.is_leader()) {
             Some(end) => end.saturating_since(now).max(1),
             None => checks.until_due(now),
@@ -122,13 +126,14 @@ impl RunningGroup {
         self.ticked - self.rested <= WOKEN_TICKS
     }
 
+    /// Frees the unused capacity of the queues and buffers. No waiting call is lost.
     pub(crate) fn free_buffers(&mut self) {
         self.raft.shrink_to_fit();
         self.waiting.reduce(VecDeque::shrink_to_fit);
         self.applier.callers.shrink_to_fit();
     }
 
-    /// Frees the memory that a sleeping group does not need.
+    /// Frees the memory that a sleeping group does not need. This includes the state of the checks, if they have compared everything.
     pub(crate) fn fall_asleep(&mut self) {
         self.doze();
         if let Some(checks) = &mut self.checks {
@@ -139,6 +144,8 @@ impl RunningGroup {
     /// Like `fall_asleep`, but keeps the state of the consistency checks. A group that is used again and again also keeps its buffers
     /// until its results are compared.
     pub(crate) fn doze(&mut self) {
+        // The group is no longer steady, which is the mode in which a busy group skips ticks. Only later entries can make it steady
+        // again.
         (self.steady_until, self.ticked_with) = (Tick::START, self.last_entry().index);
         let (checks, now) = (self.checks.as_ref(), self.raft.current_tick());
         if !(self.is_checking && checks.is_some_and(|it| it.is_gathering(now))) {
@@ -152,7 +159,8 @@ impl RunningGroup {
         (self.ticked, self.rested) = (tick, tick);
     }
 
-    /// Counts the ticks for which the group has rested, up to this tick of the engine.
+    /// Counts the ticks for which the group has rested, up to this tick of the engine. The Raft node does not get these ticks. They also
+    /// do not count as time in which callers have waited or the state machine has hung.
     pub(crate) fn catch_up(&mut self, tick: Tick) {
         if tick > self.ticked {
             self.raft.skip(tick - self.ticked);

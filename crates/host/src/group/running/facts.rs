@@ -96,7 +96,8 @@ impl RunningGroup {
         self.raft.node().membership()
     }
 
-    /// Returns the last entry whose changes [`members`](Self::members) contains.
+    /// Returns the last entry whose changes [`members`](Self::members) contains. The Raft node applies a membership change when the entry
+    /// is handed to the state machine, or when a snapshot arrives.
     pub(crate) fn members_index(&self) -> LogIndex {
         self.handed.max(self.raft.restored())
     }
@@ -140,6 +141,7 @@ impl RunningGroup {
         self.raft.is_member()
     }
 
+    /// Returns whether this replica is or was a member, as far as it knows.
     pub(crate) fn was_member(&self) -> bool {
         self.raft.was_member()
     }
@@ -148,6 +150,7 @@ impl RunningGroup {
         self.raft.is_removed()
     }
 
+    /// Returns whether this replica of a group on all hosts has to ask for membership, because it is no member or knows no leader.
     pub(crate) fn asks_for_admission(&self) -> bool {
         self.raft.asks_for_admission()
     }
@@ -155,11 +158,13 @@ impl RunningGroup {
 
 /// Moves and splits.
 impl RunningGroup {
+    /// Returns whether this is a placed group (a shard), whose hosts the catalog chooses. Other groups run on all hosts.
     pub(crate) const fn is_placed(&self) -> bool {
         self.raft.is_placed()
     }
 
-    /// Returns whether this replica would know even after a crash that the group has reached a target.
+    /// Returns whether this replica would know even after a crash that the group has reached a target. A target is the set of voters that
+    /// the catalog wants.
     pub(crate) fn has_reached(&self, target: &Target) -> bool {
         self.raft.has_reached(target)
     }
@@ -173,6 +178,7 @@ impl RunningGroup {
         self.raft.is_disk_full()
     }
 
+    /// Returns whether the group accepts no writes because of an unfinished split.
     pub(crate) fn is_frozen(&self) -> bool {
         self.raft.frozen().is_some()
     }

@@ -1,4 +1,4 @@
-//! What other parts can ask of the Raft node of a group. The output follows only if the group is touched.
+//! What other parts can ask of the Raft node of a group. Get the group through `Groups::touch`, or its output is not collected.
 
 use almadia::Term;
 use bytes::Bytes;
@@ -23,7 +23,8 @@ pub(crate) enum OwnCommand<'a> {
 }
 
 impl RunningGroup {
-    /// Returns the number of the write, or `None` if too many earlier ones are unfinished.
+    /// Sends a command of the engine through the log, with retries like a caller's write. Returns the number of the write, or `None` if
+    /// too many earlier ones are unfinished.
     pub(crate) fn propose(&mut self, command: OwnCommand<'_>) -> Option<WriteNumber> {
         let number = match command {
             OwnCommand::Write(data) => self.raft.write(data),
@@ -66,6 +67,7 @@ impl RunningGroup {
                 None => self.forward(commands),
             }
         }
+        // A route id stands for the router of a host. Only hosts with the feature `BOUNDS` understand the request.
         let hosts = origins
             .iter()
             .filter(|&&it| self.is_leader() && it.is_route())
@@ -75,12 +77,14 @@ impl RunningGroup {
             .collect()
     }
 
-    /// Returns whether this leader has appended the record that ends an upgrade.
+    /// Appends the record that ends an upgrade, and permits these stored formats. Returns false if the Raft node refuses it, for example
+    /// as a follower.
     pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
         self.raft.begin_formats(formats)
     }
 
-    /// Appends a directive if this is possible now. Repeat the call until the state shows its effect.
+    /// Appends a directive if this is possible now. Repeat the call until the state shows its effect. A directive assigns new voters to a
+    /// placed group, or begins or aborts its split.
     pub(crate) fn direct(&mut self, directive: &Directive) {
         self.raft.direct(directive);
     }
@@ -104,11 +108,12 @@ impl RunningGroup {
         self.raft.candidate(host, member)
     }
 
+    /// Returns whether the group has removed the replica of this host, and does not want it back. Only the leader returns true.
     pub(crate) fn has_removed(&self, host: HostId, name: &str) -> bool {
         self.raft.has_removed(host, name)
     }
 
-    /// Records that the replica on a host would pass the leadership on.
+    /// Records that the replica on a host is unhealthy or stopping, so that this leader does not choose it as a successor for some ticks.
     pub(crate) fn note_unfit(&mut self, host: HostId) {
         self.raft.note_unfit(self.raft.replica_on(host));
     }
@@ -118,6 +123,7 @@ impl RunningGroup {
         self.raft.note_backlog(host);
     }
 
+    /// Asks the leader once to transfer its leadership to this replica. Repeat the call until it leads.
     pub(crate) fn ask_to_lead(&mut self) {
         self.raft.transfer_leader(self.replica());
     }
@@ -127,7 +133,8 @@ impl RunningGroup {
         self.raft.rename(member);
     }
 
-    /// Makes this replica wait for the recovery with this term.
+    /// Makes this replica wait for the recovery with this term. It enters that term, and starts no election until it has the voters that
+    /// the recovery has chosen.
     pub(crate) fn await_recovery(&mut self, term: Term) {
         self.raft.hold(term);
     }

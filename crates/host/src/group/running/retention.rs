@@ -2,6 +2,9 @@
 //!
 //! At full speed, these entries would occupy the engine, and the writers would get a fifth of their usual results. So while the group
 //! commits without such a replica, it gets only a little more than the new entries. It gains in each tick, however fast the writes are.
+//!
+//! `kept_bytes` is the size of the entries that were moved out of the shared log for this group. `max_log_bytes` is the size limit of
+//! that log.
 
 use almadia::{LogIndex, NodeId};
 
@@ -31,6 +34,7 @@ impl Retention {
         of_log.saturating_add(4 * self.size_bytes)
     }
 
+    /// Returns whether the kept entries take at most half of their limit. Only then is the replica paced.
     const fn is_cheap(&self, kept_bytes: u64, max_log_bytes: u64) -> bool {
         kept_bytes <= self.affordable_bytes(max_log_bytes) / 2
     }
@@ -76,7 +80,8 @@ impl RunningGroup {
         has_progressed
     }
 
-    /// Ends the retentions that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log.
+    /// Ends the retentions that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log. A
+    /// retention also ends after `RETENTION_TICKS` without progress. The others advance to the last entry that their replica has stored.
     pub(crate) fn review_retentions(&mut self, kept_bytes: u64, max_log_bytes: u64) {
         let (node, now) = (self.raft.node(), self.raft.current_tick());
         self.retentions.reduce(|all| {
@@ -117,6 +122,7 @@ impl RunningGroup {
                 let new = retention.committed.0 - earlier.0;
                 let first = node.progress(to)?.next_index().max(retention.after.next());
                 let is_paced = new > 0 && retention.is_cheap(kept_bytes, max_log_bytes);
+                // The replica gets as many entries as were committed since the last tick, plus `gain_bytes` by which it catches up.
                 let from = LogIndex(first.0 + new);
                 let end = node.storage().index_after(from, settings.gain_bytes())?;
                 is_paced.then_some((to, end))
@@ -131,6 +137,7 @@ impl RunningGroup {
         all.any(|it| !it.is_cheap(kept_bytes, max_log_bytes))
     }
 
+    /// Returns whether this leader keeps entries for a replica that catches up from a snapshot.
     pub(crate) fn is_retaining(&self) -> bool {
         !self.retentions.is_empty()
     }

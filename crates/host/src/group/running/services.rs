@@ -1,4 +1,8 @@
 //! The pause of a replica, the commands that its leader adds by itself, and its calls of `verify`.
+//!
+//! The *checks* compare the results and the states of the replicas, and keep the timer and the version of a service. A *stamp* is the
+//! time and the version that its leader puts into an entry. A program is *ahead* if it has a higher version of the service than the group
+//! uses. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -61,6 +65,7 @@ impl RunningGroup {
         self.encoding = Some(Box::new(Encoding { index, watchdog }));
     }
 
+    /// Stops watching the job that reads the state at `index`. The watch of a job for another index stays.
     pub(crate) fn end_encoding(&mut self, index: u64) {
         self.encoding.take_if(|it| it.index == index);
     }
@@ -100,6 +105,7 @@ impl RunningGroup {
     }
 
     /// Returns whether all replicas that this one has heard could give a complete copy of their state, which every allowed program reads.
+    /// This is false while a state lacks values after an upgrade, or while a program is on trial and can still be rolled back.
     pub(crate) fn can_be_copied(&self) -> bool {
         let now = self.raft.current_tick();
         self.service()
@@ -112,7 +118,7 @@ impl RunningGroup {
         !self.is_paused() && self.applied.0 >= opened_with.min(self.last_entry().index.0)
     }
 
-    /// Returns the names of the members for which the next version waits.
+    /// Returns the names of the members for which the next version waits. The list is empty unless the program of this host is ahead.
     pub(crate) fn awaited_by_version(&self) -> Box<[String]> {
         let awaited = |it: &Checks| {
             it.awaited(
@@ -133,6 +139,7 @@ impl RunningGroup {
         self.is_inert
     }
 
+    /// Sets whether the group runs no timers and no effects, as a restored copy can.
     pub(crate) fn set_inert(&mut self, is_inert: bool) {
         self.is_inert = is_inert;
         self.checks
@@ -180,6 +187,7 @@ impl RunningGroup {
                     .take_if(|it| it.number.is_none() && it.tick < tick),
             ),
         }
+        // The lineage identifies this leader and its term. A recovery or a restore can repeat an index and a time, but not this number.
         let reign = (settings.seed, self.id(), self.term());
         let lineage = BuildHasherDefault::<DefaultHasher>::default().hash_one(reign);
         let lineage = if planted!(ServiceLineage) { 0 } else { lineage };
@@ -232,7 +240,8 @@ impl RunningGroup {
         }
     }
 
-    /// Begins to compare the states of all replicas. `is_known` says whether all members know the command.
+    /// Begins to compare the states of all replicas. `is_known` says whether all members know the command. The caller gets an error at
+    /// once if the replica cannot compare now. A removed replica drops the caller.
     pub(crate) fn verify(
         &mut self,
         is_known: bool,
@@ -315,8 +324,9 @@ impl RunningGroup {
         Some(found)
     }
 
-    /// Stops sending the calls with a key whose callers have given up. They repeat them on another host. If this one sent them after
-    /// a long outage, the group would have forgotten their keys, and would apply them again.
+    /// Stops sending the calls with a key whose callers have given up. They repeat them on another host. If this one sent them after a
+    /// long outage, the group would have forgotten their keys, and would apply them again. The key is the idempotency key of a call to a
+    /// service.
     pub(super) fn drop_abandoned_calls(&mut self) {
         let Some(checks) = self.checks.as_ref().filter(|it| it.is_service()) else {
             return;
@@ -345,6 +355,7 @@ impl RunningGroup {
         self.applier.pause();
         self.raft.give_up();
         self.applier.callers.fail(WriteError::HasPaused);
+        // `write` now refuses these writes, because the replica is paused.
         self.retry_waiting();
         let readers = self.readers.take().into_values();
         readers.for_each(|(reader, _)| reply(reader, Err(ReadError::PAUSED)));
@@ -430,6 +441,8 @@ impl RunningGroup {
         }
     }
 
+    /// Returns the pause or the divergence of this replica, the members that differ from it, and a faulty timer. Other members are not
+    /// blamed if this replica has diverged itself.
     pub(super) fn problems_of_checks(&self) -> Vec<Problem> {
         let (group, mut problems) = (self.id().0, Vec::from_iter(self.worst_problem()));
         // A removed replica exchanges no notes, so its checks are outdated.

@@ -18,7 +18,8 @@ const FOLLOWER_PERIOD: u64 = 8;
 const FULL_JOB: u64 = 16;
 
 impl RunningGroup {
-    /// Decides at a tick whether the group is steady. It must have new entries, and must have committed those that it had at its last tick.
+    /// Decides at a tick whether the group is steady. It must have new entries, and must have committed those that it had at its last
+    /// tick. `is_allowed` is true if the host has many awake groups, and this group is permitted to sleep.
     pub(crate) fn review_steadiness(&mut self, is_allowed: bool) {
         let node = self.raft.node();
         let earlier = mem::replace(&mut self.ticked_with, node.last_log().index);
@@ -27,7 +28,7 @@ impl RunningGroup {
             && earlier <= node.commit_index()
             && self.raft.can_skip_ticks()
             && self.is_untroubled()
-            // Otherwise the reminders would be so rare that the leader forgets the backlog.
+            // A follower reports its unapplied backlog at ticks. With fewer ticks, its leader would forget the report.
             && !self.has_long_backlog();
         self.steady_until = match is_steady {
             true if self.is_leader() => self.ticked + LEADER_PERIOD,
@@ -36,6 +37,8 @@ impl RunningGroup {
         };
     }
 
+    /// Returns whether the last decision of `review_steadiness` still holds. It ends early if the group goes idle, or the host requests a
+    /// tick.
     pub(crate) fn is_steady(&self) -> bool {
         self.ticked < self.steady_until
             && self.activity == Activity::Awake
@@ -58,7 +61,8 @@ impl RunningGroup {
         self.is_steady() && self.handed.0 < self.applied.0 + FULL_JOB
     }
 
-    /// Returns whether this is a heartbeat for which no read waits, to a follower that keeps up with a steady leader.
+    /// Returns whether this is a heartbeat for which no read waits, to a follower that keeps up with a steady leader. Such a heartbeat is
+    /// not sent.
     pub(crate) fn omits(&self, message: &Message) -> bool {
         let committed = self.committed();
         matches!(&message.body, Body::Heartbeat(it) if it.token == Token::None && it.leader_commit == committed)

@@ -2,6 +2,9 @@
 //!
 //! It reads what a start or another host would need: the small files, the log, and each snapshot to which the log refers. A start ignores a
 //! damaged provisional snapshot, so these are not read.
+//!
+//! The small files are `end`, with the extent of the log, and `groups`, with a long list of groups. `step_bytes` is the usual work of one
+//! job. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -99,6 +102,8 @@ impl ScrubWalk {
             let mut read_bytes = 0;
             let result = self.read(max_bytes - report.cost_bytes, &mut read_bytes);
             report.read_bytes += read_bytes;
+            // Small files and groups without a snapshot have a minimum cost. So a usual job visits at most `SCRUB_FILES` or
+            // `SCRUB_GROUPS` of them.
             report.cost_bytes += match matches!(self.position, Position::After(_)) {
                 true => self.step_bytes.div_ceil(SCRUB_GROUPS),
                 false => read_bytes.max(self.step_bytes / SCRUB_FILES),
@@ -130,6 +135,7 @@ impl ScrubWalk {
             }
             Position::Log(check) => check.step(self.snapshots.files(), max_bytes, read_bytes),
             Position::Snapshot(group, last, reader) => {
+                // The group has got another snapshot meanwhile, so this one no longer matters.
                 if snapshot_id(&self.log.other(*group)) != Some(*last) {
                     return Ok(true);
                 }
@@ -170,7 +176,8 @@ impl ScrubWalk {
         (self.failures < SCRUB_ATTEMPTS).then_some(Stop::Error(None))
     }
 
-    /// Returns the current file and its damage, unless the host no longer needs the file, or has replaced it at once.
+    /// Returns the current file and its damage, unless the host no longer needs the file, or has replaced it at once. For the two small
+    /// files, this call itself writes the replacement from memory.
     fn confirm(&self, error: &io::Error) -> Option<(StoredFile, String)> {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let (subject, is_needed) = match self.position {
@@ -232,6 +239,7 @@ fn stays(subject: StoredFile, error: &io::Error, replaced: io::Result<()>) -> bo
     replaced.is_err()
 }
 
+/// Returns the text with which the status and the log describe the damage of a file.
 fn describe(subject: StoredFile, error: &io::Error) -> String {
     match (error.kind(), subject) {
         (io::ErrorKind::NotFound, _) => "it is missing".to_owned(),
