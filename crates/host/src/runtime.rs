@@ -44,6 +44,8 @@ pub(crate) fn is_host_thread() -> bool {
 }
 
 /// Drives the engine until it has ended, on this thread and on a second one.
+/// The thread that drives it may claim a job and run it itself, if the other one is ready. It leaves the driver in `standby` meanwhile,
+/// from where the other thread can take over. The two then swap their roles.
 fn run_engine<'a>(driver: Driver<'a>, runtime: &Runtime, workers: &Workers) {
     let standby = Standby::new();
     let take_turns = |mut own: Option<Driver<'a>>| {
@@ -53,6 +55,7 @@ fn run_engine<'a>(driver: Driver<'a>, runtime: &Runtime, workers: &Workers) {
             let drive = tokio::task::unconstrained(driver.drive(start, Some(&workers.appliers)));
             // After a panic, the engine tells its callers when it is dropped.
             let driven = catch_unwind(AssertUnwindSafe(|| runtime.block_on(drive)));
+            // Without a claimed job, the engine has finished or panicked. `end` lets the other thread return too.
             let Ok(Some(job)) = driven else {
                 standby.end();
                 return driver.close();
@@ -72,6 +75,7 @@ fn named_thread(name: &str) -> thread::Builder {
     thread.name(name.to_owned()).stack_size(STACK_BYTES)
 }
 
+/// Creates the Tokio runtime for the sockets and timers. Its threads for blocking work run jobs, and stay when they are idle.
 fn new_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread()
         .thread_name(JOB_THREAD)
@@ -83,6 +87,7 @@ fn new_runtime() -> io::Result<Runtime> {
 }
 
 /// Starts the threads of a host. The returned thread ends when the engine and all its jobs have ended.
+/// It holds `lock`, the lock of the directory, until then. This call returns when the workers and the listener are set up.
 pub(crate) fn start(
     (mut engine, mut mailbox): (Engine, Mailbox),
     listener: Option<TcpListener>,
@@ -126,6 +131,7 @@ impl Environment for Blocking {
         Instant::now()
     }
 
+    /// Drives `process` to its end on a temporary thread, with a runtime and sockets of its own. Any jobs of the process are dropped.
     fn run(&mut self, process: &mut dyn Process) -> Result<(), OpenError> {
         let tls = self.0.clone();
         let run = move || {

@@ -1,4 +1,7 @@
 //! The messages between the host of a caller and the replicas of a placed group, as MessagePack.
+//!
+//! A host that calls a group sends `Calls` to its leader, and gets `Results` for writes and an `Answer` for each read request (a
+//! *question*). A `Ticket` is the id of a request. A backup fetches a copy of the state in chunks (*pieces*).
 
 use std::collections::VecDeque;
 
@@ -12,6 +15,7 @@ use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
 use crate::transport::Frame;
 
+/// The last byte of a chunk that is not the final one. It asks for a checksum in the next request.
 pub(super) const CHECKS_PIECES: u8 = 2;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -85,6 +89,7 @@ impl ReadRequest {
         matches!(self, Self::Confirmed(_) | Self::Watch(..) | Self::Ready)
     }
 
+    /// Estimates the size of this request in a message, with a flat 32 bytes for everything but the query.
     pub(super) fn size_bytes(&self) -> u64 {
         32 + match self {
             Self::Query(it) | Self::Confirmed(it) | Self::Watch(it, _) => it.len() as u64,
@@ -93,6 +98,7 @@ impl ReadRequest {
     }
 
     /// Returns the number of the [piece](Self::Piece) after the one with this number and this answer.
+    /// The lower half counts the chunks. The upper half is the CRC-32 of `answer` if the leader has asked for it, and otherwise 0.
     pub(crate) fn next_piece(number: u64, answer: &[u8]) -> u64 {
         let checksum = match answer.last() {
             Some(&CHECKS_PIECES) => crc32fast::hash(answer),
@@ -102,6 +108,7 @@ impl ReadRequest {
     }
 
     /// Returns whether `next` asks for the piece after the one with this number and this answer.
+    /// A number without a checksum is accepted too, because a caller with an earlier release sends none.
     pub(super) fn continues(next: u64, number: u64, answer: &[u8]) -> bool {
         next == Self::next_piece(number, answer) || next == u64::from(number as u32 + 1)
     }

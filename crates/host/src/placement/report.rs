@@ -1,4 +1,7 @@
 //! The report that shows where the groups live, and what is moving.
+//!
+//! A *record* is the entry of a group in the catalog. Its *target* is the set of voters after its current move. A `Sighting` is what a
+//! running replica has reported about its group in a survey of the hosts.
 
 use std::fmt;
 
@@ -144,6 +147,8 @@ impl ClusterView {
         let describe = |&host| self.describe_host(host, leading(host));
         let mut hosts: Vec<_> = head.roster.names.keys().map(describe).collect();
         sort_by(&mut hosts, |first, second| first.name.cmp(&second.name));
+        // A group is calm if its record is at rest and it has a leader. That must be the planned leader, unless the planned one is
+        // unhealthy. While the planner is paused, a partial partition (`cuts`) of the planned leader is an excuse too.
         let is_calm = |(id, it): (GroupId, &Record)| {
             let is_led = leaders.get(&id).is_some_and(|leader| {
                 leader.replica.host() == it.leader
@@ -154,9 +159,10 @@ impl ClusterView {
         };
         let (is_paused, is_balancing) = (head.is_paused, head.is_balancing());
         let is_calm = self.has_profiles() && self.catalog.groups().all(is_calm);
-        // A planner that only pauses, or waits for the end of a cut, is not at rest.
+        // Recent failures and partial partitions only postpone moves. The trial run of the planner ignores them, and must find no change.
         let health = &mut self.health;
         (health.avoided, health.barred, health.suspect, health.cuts) = Default::default();
+        // `is_settled` means that each host either works or is already being replaced.
         let is_at_rest = is_calm
             && (is_paused
                 || self.health.is_settled() && plan(self, 1, BalanceScope::ALL).0.is_empty());
@@ -171,6 +177,7 @@ impl ClusterView {
         }
     }
 
+    /// Builds the report of one member from the catalog. `leaders` is the number of groups that it leads according to the survey.
     fn describe_host(&self, host: HostId, leaders: usize) -> HostReport {
         HostReport {
             name: self.name(host),
@@ -203,6 +210,7 @@ impl ClusterView {
         leader: Option<&Sighting>,
         stalled: &[ReplicaId],
     ) -> GroupReport {
+        // A learner has the progress that the leader reports, and a current voter is complete. Any other replica counts as 0.
         let percent = |replica: &ReplicaId| {
             let learner = leader?.learners.iter().find(|it| it.0 == *replica);
             let as_voter = leader?.voters[0].contains(replica).then_some(100);

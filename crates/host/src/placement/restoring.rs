@@ -1,4 +1,8 @@
 //! The decisions of a restore. They follow from the catalog, so any host can continue the restore of another one.
+//!
+//! A restore first reserves the names of its groups in the catalog, and each reservation ends when its group is complete. The *origin* of
+//! a group or a reservation identifies the backup and the group in it. A *profile* is what a host has reported about itself: its zone,
+//! its kinds of state machines, and its free space.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +35,7 @@ pub(crate) enum RestoreStep {
     Done,
 }
 
+/// Returns the error for a group of this restore that the catalog no longer has.
 fn vanished(about: &Description) -> PlacementError {
     PlacementError::Group(
         about.name.clone(),
@@ -73,6 +78,7 @@ impl ClusterView {
         let continues = self.awaits_any(groups);
         let occupant = |about: &Description| {
             let refuse = |reason| Err(PlacementError::Group(about.name.clone(), reason));
+            // `depends_on_founder` means that only the first host of a restored group may have its data yet.
             match (reserved(about), self.catalog.named(&about.name)) {
                 (Some(_), _) => Ok(Occupant::Own),
                 (None, Some((_, it)))
@@ -87,6 +93,7 @@ impl ClusterView {
                     Ok(Occupant::Own)
                 }
                 (None, _) => {
+                    // This fails if the name is invalid, or if another group has it.
                     self.check_name(&about.name)?;
                     self.needed_hosts(about).map(|_| Occupant::Nothing)
                 }
@@ -114,6 +121,7 @@ impl ClusterView {
             .members()
             .keys()
             .filter(|&&it| self.profile(it).is_none());
+        // A member without a profile may still turn out to be suitable.
         let may_suffice = !self.has_profiles() || usable + unknown.count() >= needed;
         match wanted > 0 && may_suffice {
             true => Ok(needed),
@@ -121,11 +129,13 @@ impl ClusterView {
         }
     }
 
+    /// Returns whether a host answers, and has no lasting fault such as a disk that stores nothing.
     fn can_store(&self, host: HostId) -> bool {
         self.is_running(host) && !self.health.sick.contains(&host)
     }
 
     /// Chooses working hosts for a restored group. The planner adds the other replicas later. Returns `None` while no majority works.
+    /// `first` is a host that has to be among them.
     pub(super) fn restoring_hosts(
         &self,
         about: &Description,
@@ -133,6 +143,7 @@ impl ClusterView {
     ) -> Result<Option<Vec<HostId>>, PlacementError> {
         let needed = self.needed_hosts(about)?;
         let mut working = Vec::from_iter(self.usable(&about.kind).filter(|&it| self.can_store(it)));
+        // Hosts on which a replica of this kind may well fail are used only if the others are no majority.
         let can_open = |&it: &HostId| !self.is_avoided(it, &about.kind);
         if working.iter().copied().filter(can_open).count() >= needed {
             working.retain(can_open);
@@ -153,6 +164,8 @@ impl ClusterView {
             !self.can_store(it.host()) || !record.voters.contains(it) && !self.has_room(it.host())
         };
         let mut awaited = record.voters.iter().chain(record.target());
+        // `is_restored` means that the group has its state and does not move. With enough voters, the reservation would have ended by
+        // then.
         record.is_restored() || !self.has_majority(record) || awaited.any(is_unable)
     }
 
@@ -165,6 +178,7 @@ impl ClusterView {
 
     /// Returns the groups from this backup that have lost their majority since they were complete. Fails if one of them is gone, or if a
     /// recovery has taken back its completion.
+    /// The groups in `skipped` were left alone by the restore, so they need not come from this backup.
     pub(crate) fn lost_since(
         &self,
         groups: &[Description],
@@ -195,6 +209,8 @@ impl ClusterView {
             .reserved
             .get(&about.name)
             .filter(|it| Some(it.origin) == about.origin);
+        // A recovery may have brought back a reservation that had ended (`is_kept`). Such a group can have new writes, so it is never
+        // discarded.
         match (reserved, self.own_group(about)) {
             (None, Some((_, record))) => {
                 Ok((!record.depends_on_founder()).then_some(RestoreStep::Done))
@@ -217,7 +233,8 @@ impl ClusterView {
                 ))
             }
             (Some(reservation), Some((id, record))) => {
-                // The epoch changes when the reservation ends.
+                // The epoch of the record changes when the reservation ends.
+                // So this deletion cannot hit a group that has completed meanwhile.
                 let discard = || {
                     RestoreStep::Discard(CatalogChange::Group(
                         id,
@@ -237,6 +254,8 @@ impl ClusterView {
             .any(|(&host, it)| it == name && self.can_store(host) && self.profile(host).is_some())
     }
 
+    /// Describes the unfinished restore for the status, with the members that cannot store a group. Returns `None` if no name is
+    /// reserved.
     pub(super) fn restore_problem(&self) -> Option<Problem> {
         let reserved = &self.catalog.reserved;
         let members = self.catalog.members().iter();

@@ -19,6 +19,8 @@ use crate::tuning::SURVEY_TICKS;
 
 #[derive(Default)]
 pub(crate) struct Retirements {
+    /// The requests of this host, each with the group and the index of the catalog. `RollCalls` tracks their answers, retries and
+    /// timeouts.
     calls: RollCalls<(GroupId, u64), (), Sender<()>>,
     /// The requests for this host, each with its group and the tick of its arrival.
     asked: SortedMap<Retirement, (GroupId, Tick)>,
@@ -42,12 +44,14 @@ impl Retirements {
         liveness: &Liveness,
         storage: &Storage,
     ) {
+        // A host that has long been silent is not asked, because it would only delay the caller until the timeout.
         let may_answer = |it| liveness.is_alive(it) || liveness.silence(it) <= 2 * SURVEY_TICKS;
         hosts.retain(|&it| it == storage.me() || it.non_zero().is_some_and(may_answer));
         planted!(DeletionUnawaited => hosts.clear());
         let questions = hosts
             .into_iter()
             .map(|it| (it, (id, catalog.catalog().index())));
+        // The number of this start of the host keeps the request ids apart from those of earlier processes.
         self.calls.begin(storage.about.starts, questions, caller);
     }
 
@@ -68,10 +72,12 @@ impl Retirements {
         );
     }
 
+    /// Records that a host has confirmed the request `ticket`. `advance` answers the caller when all hosts have.
     pub(crate) fn answered(&mut self, ticket: Ticket) {
         self.calls.receive(ticket, (), |_| true);
     }
 
+    /// Retries or ends the unanswered requests of this host, and drops the received ones whose senders have stopped waiting.
     pub(crate) fn tick(&mut self, now: Tick) {
         self.calls.tick();
         self.asked.retain(|_, it| now - it.1 <= SURVEY_TICKS);
@@ -86,7 +92,7 @@ impl Retirements {
         outbox: &mut RelayOutbox,
     ) {
         while let Some((host, ticket, (id, index))) = self.calls.next_question() {
-            // An earlier release gets the whole time instead.
+            // A host without this feature does not know the request. It is not asked, so the caller waits until the timeout.
             if transport.all_have(host.non_zero().as_slice(), Features::BOUNDS) {
                 outbox.push_back((host, id, Relay::Retire(ticket, index)));
             }
@@ -97,6 +103,7 @@ impl Retirements {
         let Some(&Retirement { index: first, .. }) = self.asked.keys().next() else {
             return;
         };
+        // `secure` starts to persist the index of the local catalog, and returns the durable one. No restart acts on an older catalog.
         let durable = local
             .catalog
             .secure(self.asked.keys().map(|it| it.index), local.storage);

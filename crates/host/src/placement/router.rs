@@ -1,4 +1,8 @@
 //! The router passes the calls of this host to the leaders of placed groups. `route` keeps the calls to one group.
+//!
+//! A *placed* group runs on some of the hosts, and the catalog has a *record* with its replicas. The *lane* to a host is the send queue
+//! of its connection. Its *budget* is the flow control: a sender that has used up its allowance waits in line for its *turn*. A leader
+//! *holds* a read request whose answer will take long, such as a watch.
 
 mod route;
 
@@ -39,6 +43,8 @@ pub(crate) struct Router {
 }
 
 impl Router {
+    /// Creates the router of the host `me`. Its writes name a reserved replica id (`ROUTE`) as their origin. `start` counts the starts of
+    /// this host, and separates these writes from those of earlier processes.
     pub(crate) const fn new(me: HostId, start: u32) -> Self {
         Self {
             origin: Origin::of(me.replica(ROUTE), start),
@@ -62,7 +68,8 @@ impl Router {
         })
     }
 
-    /// Returns the replica that has last got the calls of this host.
+    /// Returns the replica to which this host sends the calls of a group.
+    /// Returns `None` without a route, or during a search for the leader.
     pub(crate) fn leader(&self, id: GroupId) -> Option<ReplicaId> {
         self.routes.get(&id)?.leader
     }
@@ -84,6 +91,7 @@ impl Router {
             Box::new(Route::new(Writes::new(self.origin, first), leader, now))
         });
         if route.resume(now) {
+            // The route has just become active. Its timeout begins later if many other routes are active.
             route.queue_behind(self.active.len(), now);
             self.active.push_back(id);
         }
@@ -107,6 +115,7 @@ impl Router {
     /// Returns the host of the leader and the number of the oldest unfinished write, for flow control. Returns `None` if the writes to
     /// the group fail.
     pub(crate) fn state(&self, id: GroupId, catalog: &CatalogCopy) -> Option<GroupState> {
+        // Without a route, no write is unfinished. `is_lost` means that the catalog has stopped for good on this host.
         let (leader, oldest) = match self.routes.get(&id) {
             Some(route) if route.has_failed => return None,
             Some(route) => (
@@ -139,6 +148,7 @@ impl Router {
 
     /// Returns the message that lets a group drop the results that this host has received.
     pub(crate) fn release_results(&self, id: GroupId, leader: ReplicaId) -> Relay {
+        // Without a route, all writes have ended, and no later one gets a number below `calls + 1`.
         let oldest = self
             .routes
             .get(&id)
@@ -158,7 +168,7 @@ impl Router {
         }
     }
 
-    /// Call this when the record of a group has changed, or its route has a turn.
+    /// Makes the next `send` visit the route of a group, if it has one. Call this when its record has changed, or its turn has come.
     pub(crate) fn touch(&mut self, id: GroupId) {
         self.touched
             .extend(self.routes.contains_key(&id).then_some(id));
@@ -187,6 +197,8 @@ impl Router {
             };
             if let Some(route) = self.routes.get_mut(&id) {
                 let send = |to: ReplicaId, relay| outbox.push_back((to.host(), id, relay));
+                // Only a known leader on another host limits the messages. Each route gets the room that the earlier ones have left in
+                // the lane.
                 let other = route.leader.map(ReplicaId::host).filter(|&it| it != me);
                 let (other, sender) = (other.and_then(HostId::non_zero), Sender::Route(id));
                 let mut room = SendLimits {
@@ -204,11 +216,12 @@ impl Router {
                 if let Some(host) = other {
                     self.lane_bytes.insert(host, room.lane_bytes);
                     transport.budget(host).spend(room.spent);
+                    // The rest of the writes waits for a turn, which touches this route again.
                     if room.spent >= room.allowance && route.writes.has_unsent() {
                         transport.budget(host).wait(sender, Priority::Quorum);
                     }
                 }
-                // The route may have recalled its held questions.
+                // Without a leader, the route has queued its held requests again. They need ticks for their timeout.
                 let resumes = !route.is_empty() && route.resume(now);
                 self.active.extend(resumes.then_some(id));
             }
@@ -254,6 +267,7 @@ impl Router {
     }
 
     /// Passes the received results to their callers. Doing so for many groups at once wakes the thread of the callers less often.
+    /// Each caller also gets the host that was the leader when its result arrived.
     pub(crate) fn deliver(&mut self) {
         answer(std::mem::take(&mut self.finished), Caller::deliver_from);
     }
@@ -295,6 +309,7 @@ impl Router {
             {
                 route.fail_writes(WriteError::DiskHasFilled);
             }
+            // If the local catalog is outdated, the search may ask the wrong replicas forever. So the watches without a leader end.
             if route.waited(now) > CALL_WAITING_TICKS
                 && catalog.is_outdated
                 && !planted!(WatchWithOldCatalog)
@@ -305,6 +320,8 @@ impl Router {
             self.touched.extend(route.may_send().then_some(id));
             self.active.extend(route.is_active.then_some(id));
         }
+        // If the catalog has stopped for good on this host, all routes are dropped, which ends their calls. The same pass renews the held
+        // requests, because their routes get no ticks.
         if catalog.is_lost() || now % ROUTE_IDLE_TICKS == 0 {
             self.routes.retain(|&id, it| {
                 let is_used = it.is_active || it.may_send() || now - it.used < ROUTE_IDLE_TICKS;
@@ -337,6 +354,7 @@ impl Router {
                     group_name: None,
                 });
             }
+            // If all voters seem to work, the problem names them all.
             let awaited = if absent.is_empty() { working } else { absent };
             let names = awaited.into_iter().map(|it| view.name(it.host()));
             let (group, members) = (id.0, names.collect());

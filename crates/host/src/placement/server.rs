@@ -2,6 +2,10 @@
 //!
 //! Only the leader serves them. It keeps nothing that matters: whenever it drops calls, it informs their hosts, which send them again.
 //! It holds `watches` and `verifications` until they have an answer.
+//!
+//! A *question* is a read request, and a `Ticket` is its id. The *guests* of a replica are the hosts that have called it. Its *mark* is
+//! the stored identity of the local replica: its id, and the name and the kind of its group. `group.queries` counts the running jobs for
+//! queries. The group stays awake for them, and notices a state machine that hangs in one.
 
 mod verifications;
 mod watches;
@@ -137,12 +141,14 @@ fn take_transactions(commands: &mut Vec<Bytes>) -> Option<Vec<Bytes>> {
     Some(requests)
 }
 
+/// Returns the current term of a group if its replica on this host leads.
 fn leading_term(id: GroupId, groups: &GroupsView) -> Option<Term> {
     let leader = groups.get(id).filter(|it| it.is_leader())?;
     Some(leader.term())
 }
 
 /// Sends the results of routed writes to their hosts, if this replica leads.
+/// `writes` were just applied. Those that no router has sent are skipped, and a result that is too large is sent as lost.
 pub(crate) fn send_results(
     id: GroupId,
     writes: &[Applied],
@@ -169,6 +175,8 @@ pub(crate) fn send_results(
 
 impl Server {
     /// Serves [`Relay::Calls`] of the host `from` for a replica of a group. Returns the requests of transactions, if it leads.
+    /// A message without calls only asks for the leader. A replica that does not lead answers any other message with `Dropped`. The
+    /// leader proposes the commands, and starts one linearizable read for the questions, which `answer` continues.
     pub(crate) fn serve(
         &mut self,
         (from, id, replica): (HostId, GroupId, ReplicaId),
@@ -192,17 +200,20 @@ impl Server {
             return None;
         }
         if term.is_none() {
+            // The group may still wait to be woken for its first election. A caller makes that more urgent.
             groups.hurry(id);
             outbox.push_back((from, id, Relay::Dropped(replica)));
             return None;
         }
         let (guests, now) = (self.guests.get_mut(&id)?, groups.now());
         let mut held = |ticket| outbox.push_back((from, id, Relay::Held(replica, ticket)));
+        // A watch that is already held is only renewed, and confirmed again.
         if let Some(watches) = &mut guests.watches {
             let mut renew = |ticket| watches.renew((from, ticket), now).then(|| held(ticket));
             questions.retain(|it| renew(it.0).is_none());
         }
         (commands.len() + questions.len() > 0).then_some(())?;
+        // This schedules the group, so that the engine collects its output. A sleeping group is queued for waking.
         let group = groups.touch_target(Some(groups.get(id)?.key()))?;
         for (ticket, _) in questions
             .iter()
@@ -219,6 +230,7 @@ impl Server {
         if !questions.is_empty() {
             let ((reader, read), kind) = (oneshot::channel(), reconciler.kind_of(mark?)?);
             let needs_majority = questions.iter().any(|it| it.1.needs_majority());
+            // The engine needs granted reads at once, so the group must not deliver them through another thread.
             group.has_guests = true;
             group.read(needs_majority, reader);
             guests.waiting.push(WaitingQueries {
@@ -240,7 +252,7 @@ impl Server {
         }
     }
 
-    /// Reacts to a change of the state of a group.
+    /// Starts to check the held watches of a group, because it has applied commands that may change their answers.
     pub(crate) fn applied(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) {
         if let Some(watches) = self.watches(id) {
             watches.note_change();
@@ -253,6 +265,7 @@ impl Server {
     }
 
     /// Lets a job look for the watches whose answers have changed, if that is due.
+    /// It is due if the state has changed and no such job is running. The result only shows whether a job was started.
     fn review(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) -> Option<()> {
         let (kind, group) = (
             reconciler.kind_of(reconciler.mark_of(id)?)?,
@@ -270,6 +283,7 @@ impl Server {
     }
 
     /// Processes the result of a job. These results and those of the commands arrive in the order in which they have seen the state.
+    /// It sends an answer, holds a watch whose answer is unchanged, or answers the watches that have changed and starts the next check.
     pub(crate) fn done(
         &mut self,
         Answered(id, finding, is_last): Answered,
@@ -278,13 +292,14 @@ impl Server {
         outbox: &mut RelayOutbox,
     ) -> Option<()> {
         if let Some(group) = is_last.then(|| groups.get_mut(id)).flatten() {
+            // This decrements `queries`, and counts as progress of the state machine.
             group.note_answers();
         }
         match finding {
             ServerJobResult::Reply(to, relay) => outbox.push_back((to, id, relay)),
             ServerJobResult::Unchanged((replica, term), asked, watched) => {
                 let guests = self.guests.get_mut(&id);
-                // Otherwise the host was dismissed.
+                // If the replica or its term has changed since the job began, `dismiss` has already made the host retry.
                 let guests = guests.filter(|it| (it.replica, it.term) == (replica, Some(term)))?;
                 let watches = guests.watches.get_or_insert_default();
                 watches.hold(asked, watched, groups.now());
@@ -321,6 +336,7 @@ impl Server {
     }
 
     /// Makes the calling hosts send their calls again, because the leader or a split has changed, or the replica has ended.
+    /// Drops their waiting reads, watches and verifications. A replica that leads announces this, and keeps the copies for backups.
     pub(crate) fn dismiss(&mut self, id: GroupId, groups: &GroupsView, outbox: &mut RelayOutbox) {
         if let Some(guests) = self.guests.get_mut(&id) {
             guests.term = leading_term(id, groups);
@@ -336,12 +352,13 @@ impl Server {
         }
     }
 
-    /// Answers the questions whose reads were granted.
+    /// Starts a job that answers the questions of each granted read. Drops the questions of a failed read, which their host then retries.
     fn answer(&mut self, id: GroupId, groups: &mut Groups) {
         let Some((group, guests)) = groups.get(id).zip(self.guests.get_mut(&id)) else {
             return;
         };
-        // The parent may still abort the split, and the copy would then be outdated.
+        // The new group of an unfinished split answers nothing.
+        // Its parent may still abort the split, and its state would then be outdated.
         let is_unborn = group.is_unborn();
         let mut queries = 0;
         for mut waiting in mem::take(&mut guests.waiting) {
@@ -361,9 +378,11 @@ impl Server {
 
     /// Sends the results of verifications, and forgets the watches, calling hosts and backup copies that were not used for some time.
     pub(crate) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
+        // This frees the memory of a burst. It keeps room for one message from each of the groups that can wake at once (`turns`).
         outbox.shrink_to(groups.settings.limits.turns);
         self.verifications.tick(groups, outbox);
         let (now, limits) = (groups.now(), &groups.settings.limits);
+        // The cleanup runs once in an election timeout, and less often with very many groups.
         if limits.is_time_for(self.guests.len(), ELECTION_TICKS, now) {
             self.guests.retain(|&id, guests| {
                 guests.watches.take_if(|it| it.expire(now));
@@ -390,6 +409,7 @@ impl Guests {
         group: &RunningGroup,
         groups: &GroupsView,
     ) -> TypedJob<Answered> {
+        // Each requested backup copy gets a slot before the job begins, and its expiry is postponed.
         for (_, question) in &waiting.questions {
             if let ReadRequest::Piece(copy, _) = question {
                 self.copies.entry(CopyId(*copy)).or_default().1 = groups.now();
@@ -400,6 +420,7 @@ impl Guests {
         let (size, term) = (groups.settings.max_message_bytes(), group.term());
         // The state machine is dropped in the same queue, and so only afterwards.
         TypedJob::new(Queue::Apply(id.0), move |worker| {
+            // Only a job that was counted in `group.queries` flags its last result, which ends the count.
             let last = waiting
                 .has_only_queries()
                 .then_some(waiting.questions.len());

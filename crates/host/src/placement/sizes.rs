@@ -2,6 +2,8 @@
 //!
 //! One job at a time measures all leaders of this host, for all surveys that wait. If it stays at one group, these surveys get no sizes.
 //! Later jobs omit this group until that job has ended. So a group that hangs occupies one thread, however many reports are requested.
+//!
+//! A *survey* is a request of a host for a description of the local leaders. `T` is its answer, which only lacks the sizes.
 
 use std::mem;
 use std::sync::Arc;
@@ -67,6 +69,7 @@ impl<T> Sizes<T> {
     }
 
     /// Returns the job for the waiting surveys, if it can begin.
+    /// It measures those `subjects` that `can_measure` allows, and `wrap` converts its result into the type of the owner's jobs.
     pub(super) fn start<R>(
         &mut self,
         subjects: impl Iterator<Item = MeasuredGroup>,

@@ -1,4 +1,7 @@
 //! The lines of the journal for the steps of moves, splits, restores and recoveries. Each host derives them from the catalog.
+//!
+//! The *journal* is the host's log of events for operators. A *record* is the entry of a group in the catalog, and its *target* is the
+//! set of voters after its current move.
 
 use std::fmt;
 
@@ -74,6 +77,7 @@ pub(super) fn log_change(id: GroupId, new: Option<&Record>, view: &ClusterView, 
         ),
         Some(_) | None => {}
     }
+    // `child` is the new group of a running split. If it has changed, the old split has ended, or a new one begins, or both.
     for (text, child) in [
         ("a split has ended", old.child),
         ("a split begins", new.child),
@@ -82,6 +86,7 @@ pub(super) fn log_change(id: GroupId, new: Option<&Record>, view: &ClusterView, 
             log(LogLine::info(text), &format_args!("into group {child}"));
         }
     }
+    // The seed names the backup or the parent from which a new group still has to get its state.
     if old.seed.is_some() && new.seed.is_none() {
         log(
             LogLine::info("the group has its first state"),

@@ -1,4 +1,9 @@
 //! What only the replicas know: which of them lead, how far their learners are, and where their logs end. Asking wakes no group.
+//!
+//! A *survey* asks the hosts for this. `begin` and `receive` run on the asking host, and `describe` and `answer` on the asked ones. The
+//! answer has a `Sighting` for each described replica. `RollCalls` tracks the requests, their retries and their timeout. In place of a
+//! group, `CATALOG` means all placed groups. The *mark* of a local replica is its stored identity: its id, and the name and the kind of
+//! its group.
 
 use std::sync::Arc;
 
@@ -78,6 +83,7 @@ fn percent_of(done: u64, all: u64, estimate: u64) -> u8 {
 
 /// Describes a running replica for a survey: its term, its voters, and how far each learner has caught up.
 fn sighting(group: &RunningGroup, (hosts, transport, catalog): KnownReplicas<'_>) -> Sighting {
+    // During the transfer of a snapshot, its bytes count. Otherwise the learner's share of the log does.
     let percent = |&learner: &NodeId| {
         let name = (group.id().0, learner.get());
         let transfer = transport
@@ -91,6 +97,7 @@ fn sighting(group: &RunningGroup, (hosts, transport, catalog): KnownReplicas<'_>
         };
         (ReplicaId::of(learner), percent)
     };
+    // A leader on a lost host does not count.
     let is_there = |leader| group.is_leader() || !hosts.is_replica_lost(leader);
     Sighting {
         group: group.id(),
@@ -136,7 +143,7 @@ impl Surveys {
     /// Adds a part of the answer of a host to its survey, and answers the caller if the survey is complete.
     pub(crate) fn receive(&mut self, ticket: Ticket, part: Part, outbox: &mut RelayOutbox) {
         let is_last = matches!(part, Part::Sightings(_));
-        // Only the leader describes a single group.
+        // Only the leader describes a single group. After its answer, the survey waits only briefly for the other hosts.
         if matches!(&part, Part::Sightings(it) if !it.is_empty()) {
             self.calls.hurry(ticket, |&of| of != CATALOG);
         }
@@ -144,7 +151,7 @@ impl Surveys {
         self.follow_up(outbox);
     }
 
-    /// Sends the questions, and answers the callers.
+    /// Sends the requests that are due. Passes the merged answers of each complete or expired survey to its caller.
     fn follow_up(&mut self, outbox: &mut RelayOutbox) {
         while let Some((host, ticket, of)) = self.calls.next_question() {
             let question = match of {
@@ -169,6 +176,8 @@ impl Surveys {
         }
     }
 
+    /// Retries or ends the surveys of this host. If the job that measures sizes hangs, sends the answers that wait for it without sizes.
+    /// Then starts the next such job, if one is due.
     pub(crate) fn tick(
         &mut self,
         reconciler: &Reconciler,
@@ -261,6 +270,8 @@ impl Surveys {
         );
     }
 
+    /// Sends the answer that a job has completed, or all answers that have waited for its sizes. In the latter case, starts the next
+    /// measurement.
     pub(crate) fn done(
         &mut self,
         done: SurveyDone,
@@ -287,6 +298,7 @@ impl Surveys {
     }
 
     /// Builds the report from the results of a survey in a job, for the group `of`, or for all groups if that is the catalog.
+    /// `is_current` means that the leader of the catalog has confirmed the local copy.
     pub(crate) fn report(
         &mut self,
         (of, findings, is_current): (GroupId, SurveyResults, bool),
@@ -305,6 +317,7 @@ impl Surveys {
 }
 
 /// Returns the placed replicas that run on this host, and those that have failed.
+/// Each comes with its description, whether it leads, its state machine, and its status. A failed one has no state machine.
 pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &GroupsView) -> Vec<LocalParts> {
     let describe = |(mark, it): (&ReplicaMark, &RunningGroup)| {
         let (replica, status) = (Arc::clone(&it.applier.replica), Arc::clone(&it.status));

@@ -115,6 +115,7 @@ impl Keys {
         Self { hashes: None }
     }
 
+    /// Sorts the hashes, and removes duplicates. With more than `MAX_KEYS` of them, the result latches the whole group.
     fn hashed(mut hashes: Vec<u64>) -> Self {
         hashes.sort_unstable();
         hashes.dedup();
@@ -152,6 +153,7 @@ pub(crate) struct Evaluation {
 }
 
 impl Evaluation {
+    /// Returns an evaluation without a command, whose response carries the shortened reason to the caller.
     pub(super) fn failure(reason: &str) -> Self {
         let text = String::from_iter(reason.chars().take(MAX_FAILURE_CHARS));
         Self {
@@ -166,12 +168,14 @@ pub(crate) type Evaluate = fn(&dyn Any, &[u8], bool) -> io::Result<Option<Evalua
 
 /// Decodes a request, evaluates it on `machine`, and encodes the response. Returns `Ok(None)` if the request needs other latches than its
 /// caller has named, which can happen between two programs during an upgrade.
+/// With `has_all_latches`, the request has latched the whole group, so its keys do not matter.
 pub(crate) fn evaluate<M: Transactional + 'static>(
     machine: &dyn Any,
     mut request: &[u8],
     has_all_latches: bool,
 ) -> io::Result<Option<Evaluation>> {
     let named = Keys::take_from(&mut request);
+    // `reading::question` and `reading::reply` decode MessagePack values of the user.
     let request = reading::question(request).map_err(io::Error::other)?;
     if !has_all_latches && named != Some(M::keys(&request)) {
         return Ok(None);
@@ -192,6 +196,7 @@ pub(crate) fn evaluate<M: Transactional + 'static>(
     }
 }
 
+/// Encodes a request after the hashes of its keys, so that the leader can latch them without the code of the user.
 pub(crate) fn encode_request<M: Transactional>(request: &M::Request) -> Result<Bytes, String> {
     let mut bytes = M::keys(request).encode();
     format::encode(request, &mut bytes)?;

@@ -11,6 +11,10 @@
 //! fence excludes those of other periods. Within a period, a transaction keeps its latches until an entry with its id is applied.
 //!
 //! An evaluation needs no read index. Its entry is applied only in the same period, which proves that no other leader has written.
+//!
+//! A *period* is one term of a leader, and also ends with each step of a split. The *fence* of an entry names its period, and the
+//! replicas refuse the entry in any other one. A *latch* is a lock on a key in the leader's memory. `group.queries` counts the running
+//! jobs that read the state machine, so that the group notices if one hangs.
 
 mod latches;
 
@@ -103,7 +107,8 @@ fn leading_period(group: &RunningGroup) -> Option<Period> {
 }
 
 impl Transactions {
-    /// Returns the table of a group. Drops one of an earlier period: its entries are refused, and the server makes their hosts retry.
+    /// Returns the table of a group. Drops an empty one, and one of an earlier period.
+    /// The entries of the latter are refused, and the server makes their hosts retry.
     fn table(&mut self, id: GroupId, groups: &GroupsView) -> Option<&mut Table> {
         let Entry::Occupied(table) = self.tables.entry(id) else {
             return None;
@@ -125,6 +130,7 @@ impl Transactions {
         reconciler: &Reconciler,
         groups: &mut Groups,
     ) -> Option<()> {
+        // This only drops an outdated table, so that the requests get one of the current period.
         self.table(id, groups);
         let group = groups.get(id).filter(|it| !it.is_disk_full())?;
         let (period, kind) = (
@@ -159,6 +165,7 @@ impl Transactions {
     /// Begins the evaluations that are due. Call this after each change of the state or of the role of a replica.
     pub(crate) fn advance(&mut self, id: GroupId, groups: &mut Groups) -> Option<()> {
         let table = self.table(id, groups)?;
+        // The leader must have applied an entry of its term, and no split may be stopping its writes.
         let group = groups
             .get_mut(id)
             .filter(|it| it.is_current() && !it.is_frozen())?;
@@ -190,6 +197,7 @@ impl Transactions {
         groups: &mut Groups,
         outbox: &mut RelayOutbox,
     ) -> Option<()> {
+        // This decrements `queries`, and schedules the group, so that the engine collects the new entries.
         groups.touch(done.group)?.note_answers();
         let table = self
             .table(done.group, groups)
@@ -198,10 +206,13 @@ impl Transactions {
         let (group, mut unlogged, mut again) =
             (groups.get_mut(done.group)?, Vec::new(), Vec::new());
         for (id, attempt) in done.attempts {
+            // `tick` has already logged a failure for this request.
             if Some(id) == expired {
                 continue;
             }
             let transaction = table.open.get_mut(&id).expect("it has no entry yet");
+            // `planted!` marks deliberate faults for tests, and is false in normal builds. `unlogged` and `outbox` serve only one of
+            // them.
             match attempt {
                 EvaluationOutcome::Done(it)
                     if it.command.is_none() && planted!(RefusalUnlogged) =>
@@ -217,6 +228,7 @@ impl Transactions {
                     planted!(LatchReleasedEarly => table.latches.release(id));
                 }
                 EvaluationOutcome::NeedsAllLatches => {
+                    // The caller has named other keys than this program finds. So the request waits again, now for the whole group.
                     table.latches.release(id);
                     table.latches.request(id, Keys::all());
                 }
@@ -242,12 +254,14 @@ impl Table {
     fn add(&mut self, request: Bytes, after: LogIndex) -> Option<()> {
         let request = TransactionRequest::decode(request)?;
         let keys = Keys::take_from(&mut request.content())?;
+        // Each request names the oldest one for which its host still waits. `drop_abandoned` drops those before it.
         let oldest = self.oldest.entry(request.id.origin).or_default();
         *oldest = request.oldest.max(*oldest);
         if let (Entry::Vacant(new), true) = (
             self.open.entry(request.id),
             self.request_bytes < MAX_FORWARDED_BYTES,
         ) {
+            // `WRITE_BYTES` is a flat charge for each request, which also limits the number of empty ones.
             self.request_bytes += WRITE_BYTES + request.content().len();
             self.latches.request(request.id, keys);
             new.insert(Transaction {
@@ -273,7 +287,8 @@ impl Table {
         group.log_transaction(id, entry);
     }
 
-    /// Returns the request whose time has ended with this tick.
+    /// Counts a tick for the running job, once it has begun to evaluate. At the timeout, returns the request that it is evaluating.
+    /// This happens at most once for each job.
     fn expire(&mut self) -> Option<RequestId> {
         let job = self.job.as_mut().filter(|it| it.expired.is_none())?;
         let current = job.begun.load(Relaxed).checked_sub(1)?;
@@ -292,6 +307,7 @@ impl Table {
         }
     }
 
+    /// Ends a transaction that has its latches, without logging an entry for it.
     fn remove(&mut self, id: RequestId) {
         let transaction = self.open.remove(&id).expect("it has its latches");
         self.release(id, &transaction);
@@ -354,6 +370,7 @@ impl Table {
         let (group, period) = (group.id(), self.period);
         Some(TypedJob::new(Queue::Apply(group.0), move |worker| {
             let (end, mut bytes) = ((worker.now)() + EVALUATION_TIME, 0);
+            // The job stops at its limit of time or bytes. The remaining requests stay `Skipped`, and are queued again.
             let mut attempts =
                 Vec::from_iter(due.iter().map(|it| (it.id, EvaluationOutcome::Skipped)));
             for (request, (_, attempt)) in due.iter().zip(&mut attempts) {
@@ -394,6 +411,8 @@ impl Evaluator {
         let Some(evaluate) = self.evaluate else {
             return EvaluationOutcome::Done(Evaluation::failure(UNREGISTERED));
         };
+        // `inspect_in` calls the closure only if the state is readable and in this period. Otherwise the request waits for the next
+        // entry.
         let mut attempt = EvaluationOutcome::Unreadable(self.applied.next());
         self.applier
             .replica

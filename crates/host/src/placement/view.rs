@@ -1,4 +1,8 @@
 //! What one host knows when it makes a decision: its copy of the catalog, and the condition of the other hosts.
+//!
+//! The catalog has a *record* for each placed group, and a *profile* for each host: its zone, its kinds of state machines, and its space.
+//! The *target* of a record is the set of voters after its current move. A *sick* host answers, but has had a fault for an election
+//! timeout.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +37,7 @@ impl ClusterView {
         }
     }
 
+    /// Returns a view with all hosts, but with only the record of this group and no planned changes.
     pub(super) fn with_only(&self, group: GroupId) -> Self {
         Self {
             catalog: self.catalog.with_only(group),
@@ -41,6 +46,7 @@ impl ClusterView {
         }
     }
 
+    /// Returns whether a host is a member, and has not been silent for an election timeout.
     pub(crate) fn is_running(&self, host: HostId) -> bool {
         self.is_member(host) && !self.health.silent.contains(&host)
     }
@@ -82,6 +88,7 @@ impl ClusterView {
     }
 
     /// Returns whether a new replica of a kind may well fail on a host.
+    /// This is so if a replica has failed there recently, or if the host itself reports the kind as failing.
     pub(super) fn is_avoided(&self, host: HostId, kind: &str) -> bool {
         self.health.avoided.contains(&host)
             || self
@@ -93,6 +100,7 @@ impl ClusterView {
         self.profile(host).map_or("", |it| &it.zone)
     }
 
+    /// Returns whether a host is in this zone. The case of letters and surrounding spaces make no difference.
     pub(super) fn is_in_zone(&self, host: HostId, zone: &str) -> bool {
         let own = self.zone(host);
         own == zone || zone_key(own).eq(zone_key(zone))
@@ -103,34 +111,41 @@ impl ClusterView {
         hosts.any(|&it| self.is_in_zone(it, zone))
     }
 
+    /// Returns the number of replicas that a host will have after the running and the planned moves.
     pub(super) fn replicas(&self, host: HostId) -> isize {
         self.catalog.loads.of(host).replicas + self.planned.of(host).replicas
     }
 
+    /// Returns the number of groups that a host should lead, including the planned changes.
     pub(super) fn leaders(&self, host: HostId) -> isize {
         self.catalog.loads.of(host).leaders + self.planned.of(host).leaders
     }
 
+    /// Returns the total size of the replicas that a host will have after the running and the planned moves.
     pub(super) fn bytes(&self, host: HostId) -> i64 {
         self.catalog.loads.of(host).bytes + self.planned.of(host).bytes
     }
 
+    /// Returns the writes and reads per second of the groups that a host should lead, including the planned changes.
     pub(super) fn calls(&self, host: HostId) -> i64 {
         self.catalog.loads.of(host).calls + self.planned.of(host).calls
     }
 
+    /// Returns whether balancing may add this many bytes to a host. A host that reports no limit has room.
     pub(super) fn has_room_for(&self, host: HostId, bytes: u64) -> bool {
         let room = self.profile(host).and_then(|it| it.room_bytes);
         room.is_none_or(|it| it > bytes)
     }
 
-    /// Returns whether a host gives replicas away. It reports its room only when all members know such moves.
+    /// Returns whether a host should give replicas away, because its disk is nearly full.
+    /// It reports `room_bytes` only when all members support such moves.
     pub(super) fn needs_space(&self, host: HostId) -> bool {
         self.profile(host)
             .is_some_and(|it| it.is_nearly_full && it.room_bytes.is_some())
     }
 
     /// Orders the hosts for a replica of this size. The best one has the lowest value.
+    /// A host with room wins, then the one that stores fewer bytes (unless `bytes` is 0), and then the one with fewer replicas.
     pub(super) fn burden(&self, host: HostId, bytes: u64) -> (bool, Option<i64>, isize) {
         let stored = (bytes > 0).then(|| self.bytes(host));
         (!self.has_room_for(host, bytes), stored, self.replicas(host))
@@ -141,7 +156,7 @@ impl ClusterView {
         name.unwrap_or_else(|| format!("former host {host}"))
     }
 
-    /// Returns whether all running members have reported their zones and their kinds.
+    /// Returns whether the catalog has members, and all healthy ones have reported their zones and their kinds.
     pub(crate) fn has_profiles(&self) -> bool {
         let names = &self.catalog.head.roster.names;
         let is_known = |&host: &HostId| !self.is_well(host) || self.profile(host).is_some();
@@ -172,12 +187,14 @@ impl ClusterView {
         needed.saturating_sub(record.voters.iter().filter(works).count())
     }
 
+    /// Returns whether most voters of a group are on running hosts, and are not reported as broken.
     pub(super) fn has_majority(&self, record: &Record) -> bool {
         let voters = record.voters.iter();
         voters.filter(|&&it| self.can_vote(record, it)).count() > record.voters.len() / 2
     }
 
     /// Returns whether a group needs an operator, because no majority is left that could repair it.
+    /// `group` is the local replica, if there is one. During a move, it knows the voters better than the record.
     pub(super) fn is_stranded(&self, record: &Record, group: Option<&RunningGroup>) -> bool {
         let remains = |replica| !self.is_gone(record, replica);
         record.voters.iter().filter(|&&it| remains(it)).count() <= record.voters.len() / 2
@@ -208,6 +225,7 @@ impl ClusterView {
     }
 
     /// Returns whether a group would lack hosts of its kind among the `remaining` members, and has or needs a replica on the member `name`.
+    /// If so, that member cannot be removed. `remaining` has the names of the members that would stay.
     pub(crate) fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
         let names = &self.catalog.head.roster.names;
         self.catalog.groups().any(|(_, record)| {
@@ -215,6 +233,7 @@ impl ClusterView {
                 remaining.contains(name) && self.lacks_kind(host, &record.about.kind)
             };
             let is_here = |&it: &ReplicaId| names.get(&it.host()).is_some_and(|it| it == name);
+            // Each remaining member that lacks the kind raises the number of members that the policy needs.
             let needed = || record.about.policy.replicas + names.iter().filter(is_unable).count();
             let is_leaving = |&it: &ReplicaId| {
                 names
@@ -229,6 +248,7 @@ impl ClusterView {
             };
             let target = record.target();
             let is_short = || needed() > remaining.len();
+            // `situation` returns its condition, and only records for tests that the case has occurred.
             match target.iter().any(is_here) {
                 true => is_short(),
                 false => situation(
@@ -245,6 +265,7 @@ impl ClusterView {
     }
 
     /// Like [`usable`](Self::usable), but includes lost members.
+    /// These hosts have the kind in its current version, are not nearly full, and are not being removed.
     pub(super) fn suitable(&self, kind: &str) -> impl Iterator<Item = HostId> {
         let head = &self.catalog.head;
         let is_able = move |it: &Profile| !it.is_nearly_full && self.has_kind(it, kind);

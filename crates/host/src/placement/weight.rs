@@ -1,6 +1,8 @@
 //! The size and the load of a group, and the room on a host, as the catalog stores them.
 //!
 //! These values are coarse. They change only when the measurements clearly differ, so noise causes neither commands nor moves.
+//!
+//! The leader measures its group once in each *period*. The *load* is the number of writes and reads per second.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +25,7 @@ pub(crate) struct Weight {
 }
 
 impl Weight {
+    /// Returns the weight with a new size and load. `was_busy` stays set, and any load sets it.
     pub(super) const fn with(self, bytes: u64, calls: u32) -> Self {
         Self {
             bytes,
@@ -32,7 +35,8 @@ impl Weight {
     }
 }
 
-/// Returns `old`, unless `new` differs by more than one part in `precision`. A value counts from `least` on, and until half of it.
+/// Returns `old`, unless `new` differs from it by more than `old / precision` and by more than half of `least`.
+/// Small values become 0, with hysteresis: a value must reach `least` to count, and then counts until it falls below half of that.
 fn coarse(old: u64, new: f64, least: u64, precision: u64) -> u64 {
     let new = new.round() as u64;
     if new < if old == 0 { least } else { least / 2 } {
@@ -45,6 +49,8 @@ fn coarse(old: u64, new: f64, least: u64, precision: u64) -> u64 {
 }
 
 /// Returns the bytes that balancing may add to a disk. Twice `min_free` stay free, so the replicas that a full host gives away do not return.
+/// The reported value `old` stays while it is not too high, and at least about half of the exact room. A new value is three quarters of
+/// the exact room, rounded down to a step, so that small changes need no new report.
 pub(super) fn room(old: Option<u64>, free: u64, min_free: u64) -> u64 {
     let exact = free.saturating_sub(min_free.saturating_mul(2));
     let step = (min_free / 16).max(MIN_SIZE_BYTES);
@@ -61,11 +67,13 @@ struct Mean {
 
 impl Mean {
     /// Continues the measurements of an earlier leader.
+    /// Its stored mean gets the weight of half of `MEAN_PERIODS`. A stored 0 gets none.
     fn continuing(value: f64) -> Self {
         let count = if value > 0.0 { MEAN_PERIODS / 2 } else { 0 };
         Self { value, count }
     }
 
+    /// Adds a measurement. The first `MEAN_PERIODS` ones form a plain mean, and later ones an exponential moving average.
     fn add(&mut self, value: f64) {
         self.count = MEAN_PERIODS.min(self.count + 1);
         self.value += (value - self.value) / f64::from(self.count);
@@ -81,6 +89,7 @@ pub(super) struct Trend {
 }
 
 impl Trend {
+    /// Starts the measurements of a new leader from the weight in the catalog. A group without a stored load begins as idle.
     pub(super) fn new(stored: Weight) -> Self {
         Self {
             size: Mean::continuing(stored.bytes as f64),

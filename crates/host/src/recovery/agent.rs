@@ -2,6 +2,9 @@
 //!
 //! Jobs read the files. A change of an open replica goes through its Raft node. That of a closed one waits until its earlier writes are
 //! durable, and no group is opened meanwhile.
+//!
+//! A *fence* makes a host refuse the hosts that a recovery has declared lost. A *step* changes one replica. A *survey* asks for the
+//! inventory of a host, which lists its stored replicas. A *link* is the connection of one request between two hosts.
 
 mod changing;
 mod knowing;
@@ -98,6 +101,7 @@ pub(crate) struct Agent {
 }
 
 impl LocalReplicas<'_> {
+    /// Returns a handle with which a job reads the files of this host. The log of the first group gives access to those of all others.
     fn disk(&self) -> Disk {
         Disk {
             me: self.storage.me(),
@@ -135,6 +139,8 @@ impl Agent {
         while let Some((to, ticket, (member, request))) = self.calls.next_question() {
             match to.non_zero().filter(|_| to != storage.me()) {
                 Some(to) => {
+                    // The requests of a backup change no stored data, so `ask_again` may reuse a link. The others need a new handshake,
+                    // which checks the fences. `member` has the address of a host that this one may not know.
                     let is_of_backup = member.is_none()
                         && matches!(
                             request,
@@ -283,6 +289,7 @@ impl Agent {
     }
 
     /// Answers a backup's request for the running members and the log positions, and begins or ends the pause that it demands.
+    /// `nonce` is a random number for the reply.
     pub(crate) fn positions(
         &mut self,
         number: RequestNumber,
@@ -329,6 +336,7 @@ impl Agent {
     /// Returns the slot for the state that a session downloads in chunks. Creates the slot if necessary, and postpones its expiry.
     fn fetch(&mut self, session: SessionId, groups: &GroupsView) -> SharedFetch {
         let (fetch, until) = self.fetches.entry(session).or_default();
+        // `tick` drops a download that its caller has not continued for this long.
         *until = groups.now() + 10 * REQUEST_TICKS;
         Arc::clone(fetch)
     }
@@ -371,6 +379,7 @@ impl Agent {
         match (finding, self.changes.get_mut(&number)) {
             (AgentJobResult::Read(outcome), _) => self.answer(number, outcome),
             (AgentJobResult::Prepared(batches), Some(changing)) => {
+                // The engine reads this field to learn that the local copy of the catalog was emptied.
                 self.emptied_catalog = changing.prepared(number, batches, host)
             }
             (AgentJobResult::Prepared(_), None) => {}

@@ -1,4 +1,8 @@
 //! The steps of a recovery for a replica that is closed. They return the changes of its log, which the caller has to write.
+//!
+//! A recovery first *holds* (freezes) a replica in a new term, and all later steps must have that term. The terms of recoveries are
+//! multiples of a large constant, and `era_of` rounds a term down to the last one. To *set aside* a damaged replica means to keep its
+//! data in renamed files, and to empty it.
 
 use almadia::{AppendEntries, Entry, LogId, LogIndex, Payload, Term};
 use bytes::{Bytes, BytesMut};
@@ -79,19 +83,23 @@ impl Disk {
         let (log, mut batch) = (self.log.other(step.id()), Batch::default());
         let hold = step.check(hold, log.hard_state().current_term)?;
         if let Some(entries) = step.entries(last_entry(&log)?)? {
+            // `take_over` replaces the entries from the first difference on. It fails if the log lacks the entry before the new ones.
             batch = take_over(&log, &entries).ok_or_else(|| failed("its log has changed"))?;
         }
         match step.action {
             Action::SetAside { usable_from, .. } => {
                 self.set_aside(&log, step.term)?;
+                // This removes the entries and the snapshot, and keeps the identity of the replica.
                 write_blank(&mut batch, &log, Term(step.term));
                 if step.id() == CATALOG {
+                    // The host must not act on its emptied catalog before that has reached this index again.
                     write_acted(&mut batch, usable_from);
                 }
             }
+            // A group is only forgotten while it has no entries.
             Action::Forget if log.last_index() == LogIndex::ZERO => batch.remove(step.id()),
             Action::Forget => return Err(Failure::Superseded),
-            // No majority is left from which this replica could differ.
+            // This clears the flag that the state has diverged, because no majority is left from which it could differ.
             Action::Continue(_) => write_diverged(&mut batch, step.id(), None),
             Action::Hold | Action::Append(_) | Action::Follow(_) => {}
         }

@@ -1,4 +1,7 @@
 //! Reads the data that a host sends for a recovery or a backup: entries, states, the catalog, and files that were set aside.
+//!
+//! States and files travel in chunks (*pieces*). `self.log.other(id)` is the log of the group `id`. A recovery *sets aside* a damaged
+//! replica by keeping its data in renamed files.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use crate::storage::{EntryId, entries_from};
 /// The size of the pieces of states and files.
 pub(super) const PIECE_BYTES: u64 = 4 << 20;
 
+/// Returns whether a chunk ends its data. Only the last one is shorter than `PIECE_BYTES`, and it can be empty.
 pub(crate) const fn is_last_piece(piece: &[u8]) -> bool {
     (piece.len() as u64) < PIECE_BYTES
 }
@@ -33,6 +37,7 @@ pub(super) struct ServedCopy {
 
 type CopiedState = (Snapshot, Box<dyn Read + Send>);
 
+/// Returns a reply with these bytes and an empty header.
 fn data(bytes: impl Into<Bytes>) -> Reply {
     Reply::Data(Bytes::new(), bytes.into())
 }
@@ -116,7 +121,8 @@ impl Disk {
                 Some(EntryRange { after, until }) => {
                     self.committed(group, after.log_id(), LogIndex(until))
                 }
-                // The entries follow.
+                // The state lacks values that another version of the program has stored. So the backup gets an empty state, and
+                // then fetches the whole log.
                 None if !open.is_complete() && self.has_only_entries(group) => {
                     Some(Copied::State(EntryId::ZERO, Bytes::new()))
                 }
@@ -143,7 +149,7 @@ impl Disk {
     /// Returns `Gone` if the log was compacted or does not continue `after`, and `None` if the entries cannot be read yet.
     fn committed(&self, id: GroupId, after: LogId, until: LogIndex) -> Option<Copied> {
         let log = self.log.other(id);
-        // An entry that is not durable yet can still replace the one in the files.
+        // An entry that is not durable yet can still replace the one in the files. One of the current term is not replaced.
         let is_stored =
             log.term(until).is_ok() && log.hard_state().current_term == log.term(until).ok()?;
         let request = EntriesRequest::new(after.index.next(), until, PIECE_BYTES, Purpose::Scan);
@@ -195,7 +201,7 @@ impl Disk {
 
     /// Returns the snapshot that the catalog would have after its whole log.
     pub(super) fn catalog(&self, open: Option<&Arc<dyn AnyReplica>>) -> Outcome {
-        // A working catalog can remove entries after its state was copied.
+        // A working catalog can remove entries after its state was copied, so this tries three times.
         let read = || self.read_catalog(open.cloned());
         read().or_else(|_| read()).or_else(|_| read())
     }

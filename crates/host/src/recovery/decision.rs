@@ -1,4 +1,9 @@
 //! Which groups need a recovery, and with which copy each of them continues. These are pure functions of the inventories.
+//!
+//! An *inventory* lists the replicas (*copies*) that a host stores. A `Reach` describes a log: its last index, its commit index and its
+//! terms. A *lineup* is a Raft membership. Each recovery continues a group in a much higher term, its *era*, and `era_of` rounds a term
+//! down to it. A *placed* group runs on some hosts only: the catalog has a *record* of it, and its replicas have a *mark* with its name.
+//! A *doubtful* state has diverged, or may depend on a damaged snapshot.
 
 use std::collections::BTreeSet;
 
@@ -50,6 +55,7 @@ impl StoredReplica {
     }
 
     /// Returns whether this log can be completed with the entries of another one.
+    /// The donor's log may be compacted. This one must reach its start, with committed entries or with the same entry at that index.
     pub(super) fn can_follow(&self, donor: &Self) -> bool {
         let (reach, start) = (&self.reach, donor.start());
         reach.committed >= start.index.0
@@ -57,6 +63,8 @@ impl StoredReplica {
     }
 
     /// Returns whether this replica may have acknowledged writes that the other log lacks.
+    /// This is so if its log is more up to date. It is also so if the other log lacks its last committed entry, and has committed nothing
+    /// in a term after the end of this log.
     pub(super) fn is_later_than(&self, other: &Reach) -> bool {
         self.reach.last() > other.last()
             || self.reach.last().term >= other.last_committed().term
@@ -65,6 +73,7 @@ impl StoredReplica {
 }
 
 impl<'a> GroupCase<'a> {
+    /// Returns the copies whose entries are undamaged. Their states can still be damaged.
     pub(super) fn with_logs(&self) -> Vec<&'a StoredReplica> {
         self.copies
             .iter()
@@ -94,7 +103,7 @@ impl<'a> GroupCase<'a> {
                 })
                 .collect();
         };
-        // A learner cannot tell the voters what it knows.
+        // The latest log can be that of a learner, which cannot pass it on. The voters then still use the memberships in their own logs.
         let mut lineups = best.lineups.clone();
         known.retain(|copy| {
             best.lineups
@@ -192,6 +201,8 @@ impl<'a> GroupCase<'a> {
                 .iter()
                 .filter(|it| it.has_state && it.can_follow(donor));
             if let Some(&survivor) = able.max_by_key(|it| self.rank(it, donor, gatherer)) {
+                // A survivor whose log ends with the same entry is its own donor. The donor gets the highest commit index that any copy
+                // knows.
                 let is_same = survivor.reach.last() == donor.reach.last();
                 let mut donor = (if is_same { survivor } else { donor }).clone();
                 let committed = logs.iter().map(|it| it.reach.committed).max().unwrap_or(0);
@@ -218,6 +229,8 @@ impl<'a> GroupCase<'a> {
             .is_some_and(|it| it.voters.contains(&copy.replica));
         // Without a preference, the groups spread over the hosts.
         let spread = crc32fast::hash(&(copy.group().0 ^ copy.host.0).to_le_bytes());
+        // The host of a closed replica that the catalog has dropped may have begun to destroy it. `can_send` means that another host can
+        // fetch the state. The planned leader wins a tie.
         (
             (
                 !copy.is_doubtful,
@@ -234,6 +247,7 @@ impl<'a> GroupCase<'a> {
 }
 
 /// Returns the copies of one group on all hosts.
+/// The result has nothing from the catalog, so it treats the group as one that runs on all hosts.
 pub(super) fn case_of(group: GroupId, hosts: &Inventories) -> GroupCase<'_> {
     let all = hosts.values().flat_map(|it| &it.replicas);
     GroupCase {
@@ -261,12 +275,14 @@ pub(super) fn cases<'a>(
         let case = cases.entry(id).or_default();
         case.copies.push(copy);
         case.is_placed |= is_marked;
-        // Only a host that has followed the catalog further can know a group that it lacks.
+        // A placed replica without a record belongs to a deleted group. The exception is a host that has acted on a later catalog than
+        // this one, which may have created the group.
         let is_known =
             catalog.records.contains_key(&id) || is_marked && inventory.acted <= catalog.index();
         deleted.extend((case.record.is_none() && is_known).then_some(id));
     }
     cases.retain(|id, _| !deleted.contains(id));
+    // Only the new group of an unfinished split has a parent.
     for (id, parent) in catalog
         .groups()
         .filter_map(|(id, it)| Some((id, it.parent()?)))
@@ -291,6 +307,7 @@ pub(super) fn decide(
     let judge = |id: GroupId, case: &GroupCase<'_>, is_forced: bool| {
         let is_affected = case.is_affected(hosts);
         // With a majority, a group without entries has never committed any.
+        // This excludes a group with a seed, whose first state comes from a backup or a split.
         let is_new = case.record.is_some_and(|it| it.seed.is_none()) && case.has_majority(hosts);
         match is_affected || is_forced || gatherer.is_some() {
             true => case.choose(id == FIRST_GROUP || id == CATALOG || is_new, gatherer),
@@ -301,7 +318,8 @@ pub(super) fn decide(
         .iter()
         .map(|(&id, case)| (id, judge(id, case, false)))
         .collect();
-    // The first group has to forget groups without data, and the catalog contains its index.
+    // The first group lists the groups, so it is also recovered if one of them is forgotten. That in turn forces the recovery of the
+    // catalog, which contains an index of the first group.
     let mut is_forced = cases
         .iter()
         .any(|(id, case)| is_forgotten(*id, case, &fates[id]));
@@ -329,6 +347,7 @@ pub(super) fn is_forgotten(id: GroupId, case: &GroupCase<'_>, fate: &GroupFate) 
 }
 
 /// If all copies of the catalog are damaged, it begins again with the groups that the hosts have.
+/// Returns one of its replicas with an empty log as the survivor, preferably that on the `gatherer`.
 fn empty_catalog(case: &GroupCase<'_>, gatherer: Option<HostId>) -> GroupFate {
     let Some(&copy) = case
         .copies

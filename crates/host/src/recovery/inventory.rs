@@ -1,4 +1,8 @@
 //! Reads what a host has stored. This changes nothing, and needs no state machine.
+//!
+//! The result is the *inventory* of the host, from which a recovery chooses the best copy of each group. A *lineup* is a Raft membership,
+//! and a `Reach` describes the extent of a log. The *mark* of a placed replica stores its id, name and kind. A *hold* stores the term in
+//! which a recovery has frozen a replica, and `era_of` rounds a term down to that of the last recovery.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,6 +67,7 @@ fn lineup(members: &Membership) -> Lineup {
     }
 }
 
+/// Returns the position and the members of the last snapshot that the log has recorded, without reading its file.
 pub(super) fn last_snapshot(log: &GroupLog<AnyFiles>) -> Result<Option<Snapshot>, Failure> {
     let storage = GroupStorage::new(log.clone(), ConfState::default());
     storage.last_snapshot().map_err(failed)
@@ -86,6 +91,7 @@ fn scan(
 ) -> Result<Scan, StorageError> {
     let after = base.as_ref().map_or(LogIndex::ZERO, |it| it.0);
     let mut members = base.and_then(|it| Membership::try_from(&it.1).ok());
+    // The membership is unknown if it is empty, or if changes between `base` and `first` could be missing.
     members.take_if(|it| it.is_empty() || after.next() < first);
     let mut scan = Scan {
         lineups: Vec::from_iter(members.as_ref().map(lineup)),
@@ -107,6 +113,7 @@ fn scan(
         });
         scan.splits.extend(splits);
         for entry in entries.iter().filter(|it| it.id.index > after) {
+            // A reset is the entry with which a recovery replaces the whole membership.
             members = match &entry.payload {
                 Payload::Change(change) => {
                     scan.names.changed(change);
@@ -152,6 +159,7 @@ impl Disk {
         knowledge: &Knowledge,
     ) -> Result<(StoredReplica, Members), Failure> {
         let (log, open) = (self.log.other(id), knowledge.open.get(&id));
+        // `on_disk` is the recorded position of a state machine that keeps its own data on a disk.
         let (snapshot, on_disk, start) =
             (last_snapshot(&log)?, read_on_disk(&log), log.begins_after());
         let first = read_first_voters(&log).or_else(|| knowledge.listed.get(&id).cloned());
@@ -177,6 +185,7 @@ impl Disk {
         let known = open.map_or(base.0, |it| it.commit).0;
         reach.committed = reach.committed.max(known.min(reach.index));
         let applied = open.map_or(base.0, |it| it.applied);
+        // An open replica needs only its unapplied entries, and a closed one may need all.
         let from = open
             .map_or(start.index, |_| applied.max(start.index))
             .next();
@@ -186,8 +195,10 @@ impl Disk {
             .as_ref()
             .map(|it| self.check_snapshot(id, it, open.is_some()))
             .transpose()?;
+        // A log that was compacted without a snapshot belongs to a state machine on a disk.
         let lacks_file = snapshot.is_none() && start.index > LogIndex::ZERO;
         let has_disk = open.map_or(on_disk.is_some() || lacks_file, |it| it.has_disk);
+        // If that disk has reached the snapshot, damage to the file does not affect the state.
         let is_restored = snapshot
             .zip(on_disk)
             .is_some_and(|(file, it)| it.last_included >= file.last_included);
@@ -228,7 +239,7 @@ impl Disk {
         let mut groups = BTreeSet::from_iter(self.log.groups());
         groups.extend(knowledge.listed.keys().chain(knowledge.open.keys()));
         groups.retain(|it| *it >= FIRST_GROUP && only.is_none_or(|only| only == *it));
-        // An earlier release has left the latter to be recovered when they are opened.
+        // This omits the groups that are being removed, and those that an earlier release has marked for a recovery at their next opening.
         groups
             .retain(|&it| !knowledge.leaving.contains(&it) && !is_to_recover(&self.log.other(it)));
         for id in groups {
@@ -242,6 +253,7 @@ impl Disk {
             let names = names.known.into_iter().filter(|_| id == FIRST_GROUP);
             inventory.names.extend(names);
         }
+        // This is the highest index of the catalog on which this host has acted.
         inventory.acted = read_acted(&self.log).unwrap_or(0);
         inventory.set_aside = self.snapshots.files_set_aside().map_err(failed)?;
         Ok(inventory)

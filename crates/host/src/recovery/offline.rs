@@ -1,6 +1,10 @@
 //! The recovery on a stopped host. It first brings the best copy of every group to this host, so that the others can be emptied.
 //!
 //! Then it excludes the other hosts too. If they got their votes back, emptying them would cost the cluster its majority again.
+//!
+//! A *survey* collects the inventories, which list the replicas on each host. A *fence* makes the hosts refuse the lost ones. A *hold*
+//! freezes a replica in the term of the recovery. The *survivor* of a group is its best copy, and the *donor* has its latest log.
+//! `survey.hosts` is this stopped host, through which all requests go.
 
 mod stopped;
 
@@ -104,6 +108,7 @@ pub fn recover<M: Machine>(
 fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredGroup>, OpenError> {
     let me = host.me();
     let survey = complete(Survey::of_cluster(host, Lost::Named(lost)))?;
+    // A call repeats an earlier one if all hosts that the operator lists are fenced already.
     let is_repeated = !survey.listed.is_empty() && survey.listed.is_subset(&survey.fenced());
     let is_affected = case_of(FIRST_GROUP, &survey.inventories).is_affected(&survey.inventories);
     if !is_affected && !is_repeated && !planted!(RecoveryOfMajority) {
@@ -114,6 +119,7 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
     }
     let mut recovery = complete(Recovery::of_cluster(survey, Some(me)))?;
     recovery.check_sources()?;
+    // A trial read fails before any change. After the fence, `prepare` freezes the groups and completes the logs of their survivors.
     complete(recovery.try_donors())?;
     complete(recovery.fence())?;
     complete(recovery.prepare())?;
@@ -132,6 +138,7 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
             }
         }
     }
+    // A new survey must find all best copies on this host.
     complete(recovery.refresh())?;
     complete(recovery.prepare())?;
     if let Some(source) = recovery.sources().first() {
@@ -169,6 +176,8 @@ impl Offline<'_, '_> {
     }
 
     /// Refuses before anything has changed, if this host cannot get all data.
+    /// That is so if a source cannot send its state, or has a split whose child has no copy yet. It also refuses if the free space is too
+    /// small for the sources and the files that other hosts have set aside.
     fn check_sources(&self) -> Result<(), OpenError> {
         let (sources, host) = (self.sources(), &self.survey.hosts);
         // Only the host of a parent can still copy the child of its split.
@@ -219,6 +228,8 @@ impl Offline<'_, '_> {
             .as_ref()
             .zip(record)
             .is_some_and(|(own, it)| it.has_dropped(own.replica));
+        // A local replica that is damaged, or that the catalog has dropped, is moved out of the way. A dropped or missing one is then
+        // created, frozen like the others.
         if is_dropped || own.as_ref().is_some_and(|it| !it.is_readable()) {
             complete(self.change([(me, vec![self.step(id, set_aside(false))])].into()))?;
         }
@@ -234,6 +245,7 @@ impl Offline<'_, '_> {
                 },
             );
         }
+        // A group on all hosts has no mark, and stores its first voters instead.
         if source.mark.is_none() && !source.first_voters.is_empty() && id != FIRST_GROUP {
             let voters = source.first_voters.iter().flat_map(|it| it.0.to_le_bytes());
             write_first_voters(&mut batch, id, &Vec::from_iter(voters));
@@ -249,6 +261,7 @@ impl Offline<'_, '_> {
             write(&mut batch, id, Some(&snapshot), &[], Some(hard_state));
             after = snapshot.last_included.index;
         }
+        // This clears any flag that the replaced state had diverged. The hold is recorded so that it is not requested again.
         write_diverged(&mut batch, id, None);
         self.survey.hosts.write(&batch)?;
         self.holds.entry(id).or_default().hosts.insert(me);
@@ -268,9 +281,11 @@ impl Offline<'_, '_> {
         if let Some((name, kind)) = known.or_else(|| source.mark.clone()) {
             let me = self.survey.hosts.me();
             if record.is_none() {
-                // Otherwise the group would count as deleted as soon as the other hosts are excluded.
+                // This makes the host count as ahead of the catalog. Otherwise a group without a record would count as deleted as soon as
+                // the other hosts are excluded.
                 write_acted(batch, u64::MAX);
             }
+            // The replica gets the id that the record has for this host, or else the next unused one.
             let replica = record.map_or(me.replica(1), |it| it.next_replica_on(me));
             write_mark(
                 batch,
@@ -299,6 +314,7 @@ impl Offline<'_, '_> {
         let snapshot = Snapshot::decode(position)
             .map_err(|_| RecoveryError::NeedsUpgrade(self.survey.name(host)))?;
         let (snapshots, mut number) = (self.survey.hosts.disk.snapshots.clone(), 0);
+        // `Joined` reads the chunks as one stream, which only has I/O errors. `failure` keeps the original error of a request.
         let mut failure = None;
         let mut pieces = Joined::new(successors(Some(Ok(first)), |last| {
             last.as_ref().ok().filter(|it| !is_last_piece(it))?;
@@ -326,6 +342,8 @@ impl Offline<'_, '_> {
         complete(self.refresh())?;
         complete(self.fence())?;
         complete(self.prepare())?;
+        // This is the last index of the catalog after the recovery: its chosen log, the reset entry, and the commands for the placed
+        // groups.
         let acted = match self.fates.get(&CATALOG) {
             Some(GroupFate::Continues(choice)) => {
                 choice.donor.reach.index + 1 + self.amendments().len() as u64
@@ -337,6 +355,7 @@ impl Offline<'_, '_> {
         // After its start, the host must not act on the catalog before that contains the recovery.
         self.store_acted(acted.max(self.survey.inventories[&me].acted))?;
         complete(self.finish())?;
+        // The earlier value can be higher, and belongs to a history that has now ended.
         self.store_acted(acted)
     }
 
@@ -369,7 +388,7 @@ impl Offline<'_, '_> {
             .inventories
             .iter()
             .flat_map(|(&host, it)| it.set_aside.iter().map(move |file| (host, file.clone())));
-        // The names come from other hosts.
+        // The names come from other hosts, and must not lead out of the directory.
         let is_plain = |name: &str| {
             name.bytes()
                 .all(|it| it.is_ascii_alphanumeric() || b"-.".contains(&it))

@@ -99,6 +99,7 @@ impl RecoveryPlan {
         };
         let group = |(&id, fate): (&GroupId, &GroupFate)| {
             let case = &cases[&id];
+            // The survivor is the replica that becomes the only voter. It gets the log of the donor, whose extent is `reach`.
             let (outcome, damaged) = match fate {
                 GroupFate::Unaffected => (RecoveryOutcome::Unaffected, Vec::new()),
                 GroupFate::NoCopy(damaged) => (RecoveryOutcome::NoCopy, damaged.clone()),
@@ -117,6 +118,7 @@ impl RecoveryPlan {
                     (outcome, later.map(|it| it.host).collect())
                 }
             };
+            // Without a record in the catalog, the name comes from the identity (mark) that a replica has stored.
             let marked = || case.copies.iter().find_map(|it| Some(it.mark.clone()?.0));
             GroupRecovery {
                 id: id.0,
@@ -126,6 +128,8 @@ impl RecoveryPlan {
             }
         };
         let remaining = names(&mut survey.inventories.keys().copied());
+        // `listed` has the hosts that the operator has declared lost. One whose name a remaining host has is shown only if that host has
+        // come back with an empty directory (`emptied`).
         let gone = survey
             .listed
             .iter()

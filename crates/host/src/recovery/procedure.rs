@@ -1,4 +1,11 @@
 //! The order of the steps of a recovery.
+//!
+//! A *survey* collects the inventories, which list the replicas (*copies*) on each remaining host. They decide the *fate* of each group.
+//! A *fence* makes the remaining hosts refuse the lost ones. A *hold* freezes a replica in the new term of the recovery (its *era*). The
+//! *survivor* of a group gets the latest log from the *donor*, and then a *reset* entry, which makes it the only voter.
+//!
+//! A *placed* group runs on some hosts only, and has a *record* in the catalog. An *amendment* is a command that updates such records. A
+//! `Reach` describes the extent of a log, and a *lineup* is a Raft membership.
 
 use std::collections::BTreeSet;
 
@@ -79,6 +86,7 @@ pub(crate) async fn apply(
     let survey = Survey::of_cluster(hosts, Lost::Known(plan.lost_ids())).await?;
     let mut recovery = Recovery::of_cluster(survey, None).await?;
     if recovery.has_work() {
+        // This fails if the remaining hosts have changed, or if a group would lose more data than the operator has approved.
         plan.check(&recovery.plan())?;
         recovery.try_donors().await?;
         recovery.fence().await?;
@@ -123,6 +131,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         Ok(recovery)
     }
 
+    /// Returns the copies and the record of each group that is not deleted.
     pub(super) fn cases(&self) -> SortedMap<GroupId, GroupCase<'_>> {
         cases(&self.survey.inventories, &self.catalog)
     }
@@ -165,6 +174,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             choice.survivor.host
         };
         let (_, snapshot) = self.survey.read(host, RecoveryRequest::Catalog).await?;
+        // A catalog that this host cannot decode counts as that of a newer release.
         restore_catalog(&snapshot)
             .ok_or_else(|| RecoveryError::NeedsUpgrade(self.survey.name(self.survey.hosts.me())))
     }
@@ -194,6 +204,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     }
 
     /// Makes all remaining hosts refuse the others.
+    /// The fence lists the ids of all earlier fences that it replaces. Its own id is the random number in this host's inventory.
     pub(super) async fn fence(&mut self) -> RecoveryResult<()> {
         let inventories = &self.survey.inventories;
         let earlier = inventories.values().filter_map(|it| it.fence.as_ref());
@@ -238,6 +249,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 .iter()
                 .filter(|it| self.survey.takes_part(it.host))
             {
+                // A replica whose inventory shows another term gets the step again.
                 if hosts.insert(copy.host) || copy.era != *term {
                     let (term, action) = (*term, Action::Hold);
                     steps.entry(copy.host).or_default().push(RecoveryStep {
@@ -332,6 +344,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         self.holds.get(&group).map_or(0, |it| it.term)
     }
 
+    /// Returns a step with the term of this attempt, which a replica accepts only while it is frozen in that term.
     pub(super) fn step(&self, group: GroupId, action: Action) -> RecoveryStep {
         let term = self.term_of(group);
         RecoveryStep {
@@ -350,6 +363,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         let amendments = self.amendments();
         if matches!(self.fates.get(&CATALOG), Some(GroupFate::Continues(_))) {
             let term = self.term_of(CATALOG);
+            // Each such write needs a higher number than those of earlier recoveries, so the numbers begin at the new term.
             let commands = (term..).zip(amendments).map(|(number, it)| {
                 LogCommand::write_of_recovery(number, &encode(&CatalogChange::Amend(it)))
             });
@@ -381,6 +395,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 .iter()
                 .filter(|it| self.survey.takes_part(it.host))
             {
+                // A damaged state on a disk is kept if it may have later writes. `usable_from` is the last index after the recovery. A
+                // closed replica learns the chosen log, and a group without any data is removed.
                 let action = match fate {
                     GroupFate::Continues(choice) if !copy.is_readable() => Action::SetAside {
                         keeps_data: copy.has_disk && copy.is_later_than(&choice.donor.reach),
@@ -422,6 +438,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         cases: &SortedMap<GroupId, GroupCase<'_>>,
     ) -> Reset {
         let (case, voter) = (&cases[&id], choice.survivor.replica);
+        // The target lists the voters that a placed group should have again. Any other group keeps its last members on the remaining
+        // hosts.
         let target = case.is_placed.then(|| Target {
             epoch: self.term_of(id),
             voters: case.target(choice),
@@ -449,6 +467,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     }
 
     /// Lists the remaining hosts and the groups for the reset entry of the first group, whose own state may be older than they are.
+    /// The groups on all hosts are listed by their first voters. `adopted` has those that began on all hosts and are placed now. Their
+    /// ids lie outside of `RESERVED`, the range from which the catalog creates groups.
     fn census(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> Census {
         let mut groups: SortedMap<Vec<ReplicaId>, Vec<GroupId>> = SortedMap::new();
         let kept = cases.iter().filter(|(id, it)| {
@@ -537,6 +557,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
 
 impl ChosenCopy {
     /// Returns the index after which the survivor needs the entries of the donor.
+    /// Its uncommitted entries may differ from the donor's, and the donor has no entries before the start of its log.
     fn first_missing(&self) -> LogIndex {
         LogIndex(self.survivor.reach.committed).max(self.donor.start().index)
     }
@@ -568,6 +589,8 @@ impl GroupCase<'_> {
         // The policy is lost with the record.
         let voters = self.lineups().into_iter().map(|it| it.voters.len());
         let policy = Policy::replicas(voters.fold(self.copies.len(), usize::max));
+        // The backup of a restored group is no longer known. The origin only preserves that it is inert: it runs no timers and no
+        // effects.
         let origin = self
             .copies
             .iter()
@@ -597,6 +620,7 @@ impl GroupCase<'_> {
                 .iter()
                 .filter(|it| !it.is_readable() && (takes_part(it.host) || planted!(GivenUpKept)))
         };
+        // `about` is set only if the catalog has to create the record. `barred` has the hosts whose damaged disks may have later writes.
         Continuation {
             id: choice.survivor.group(),
             term,

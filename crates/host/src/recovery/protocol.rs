@@ -252,10 +252,12 @@ impl Lineup {
 }
 
 impl StoredReplica {
+    /// Returns the id of the group, which the description of the log (`reach`) contains.
     pub(super) const fn group(&self) -> GroupId {
         self.reach.group_id()
     }
 
+    /// Returns whether both the entries and the state are undamaged.
     pub(super) const fn is_readable(&self) -> bool {
         self.has_log && self.has_state
     }

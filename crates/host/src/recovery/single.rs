@@ -1,4 +1,7 @@
 //! The recovery of one placed group. The catalog must work. Only the old replicas of the group are excluded, and not their hosts.
+//!
+//! A *survey* asks the hosts for their inventories, which describe their replicas of the group. A host is *listed* if the operator has
+//! declared it lost.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +19,8 @@ const STILL_ANSWERS: &str = "still answers. Remove it from the list of lost host
 const SILENT: &str = "does not answer for the group. Start it, or list it as lost";
 
 /// Recovers the only group in `catalog` without the members in `lost`.
+/// Surveys its hosts, checks the list against their answers, freezes the remaining replicas, and lets the best one continue. Does nothing
+/// if an earlier recovery has ended and the group needs no further one.
 pub(crate) async fn recover_group(
     hosts: &mut impl HostClient,
     catalog: Catalog,
@@ -37,12 +42,13 @@ pub(crate) async fn recover_group(
     }
     let mut survey = Survey::new(hosts, Some(id));
     survey.require(vec![survey.hosts.me()]).await?;
+    // A member that is not lost and whose release lacks the recovery protocol has to be upgraded first.
     let is_old = survey
         .inventories
         .values()
         .flat_map(|it| &it.outdated)
         .any(|it| !is_listed(it));
-    // Other hosts can keep replicas from before the last recovery.
+    // While the group has lacked voters since its last recovery, other hosts can keep older replicas. They need not answer.
     let others = members.keys().filter(|_| record.is_short());
     let all = BTreeSet::from_iter(asked.iter().chain(others).copied());
     let mut failures = survey.collect(all.into_iter()).await;

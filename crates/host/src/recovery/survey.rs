@@ -1,4 +1,7 @@
 //! Finds the remaining hosts, and checks the list of lost ones.
+//!
+//! Each host answers with its *inventory*: the hosts that it knows or has just heard, and its replicas with their memberships
+//! (*lineups*). A host is *fenced* if an earlier recovery has declared it lost. The first group stores the members of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,6 +119,8 @@ impl<'h, H: HostClient> Survey<'h, H> {
     }
 
     /// Asks hosts for their inventories. Returns the failures.
+    /// Stores the inventories that arrive, and the names of the hosts that they mention. Any other reply counts as that of an old
+    /// release.
     pub(super) async fn collect(
         &mut self,
         hosts: impl Iterator<Item = HostId>,
@@ -188,6 +193,7 @@ impl<'h, H: HostClient> Survey<'h, H> {
             for inventory in self.inventories.values() {
                 let lineups = inventory.replicas.iter().flat_map(|it| &it.lineups);
                 let replicas = lineups.flat_map(|it| it.members());
+                // In a group on all hosts, the id of a replica is that of its host. In a placed group, only its lower bits are.
                 new.extend(replicas.map(|it| {
                     if self.names.contains_key(&it.member_host()) {
                         it.member_host()
@@ -210,12 +216,12 @@ impl<'h, H: HostClient> Survey<'h, H> {
         }
     }
 
-    /// Surveys the whole cluster.
+    /// Surveys the whole cluster, and checks the list of lost hosts against the answers.
     pub(super) async fn of_cluster(hosts: &'h mut H, lost: Lost<'_>) -> RecoveryResult<Self> {
         let mut survey = Self::new(hosts, None);
         let mut failures = survey.explore().await?;
         if survey.heard(&failures).is_some() {
-            // The host may have failed a moment ago.
+            // A silent host was just heard by another one. It may have failed a moment ago, so the survey waits and begins again.
             survey.hosts.pause(2 * ELECTION_TICKS).await;
             failures = survey.explore().await?;
         }

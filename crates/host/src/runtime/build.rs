@@ -13,6 +13,7 @@ static IDENTITY: LazyLock<u64> = LazyLock::new(|| {
     file.and_then(checksum).unwrap_or_else(|_| rand::random())
 });
 
+/// Returns the size of a file in the upper 32 bits, and its CRC-32 in the lower ones.
 fn checksum(file: impl io::Read) -> io::Result<u64> {
     let mut file = BufReader::with_capacity(64 << 10, file);
     let (mut hasher, mut size) = (crc32fast::Hasher::new(), 0_u64);
@@ -25,7 +26,8 @@ fn checksum(file: impl io::Read) -> io::Result<u64> {
     Ok(size << 32 | u64::from(hasher.finalize()))
 }
 
-/// Returns a function for the identity. Only upgrades need it, so its first call reads the file, unless that could be another one by then.
+/// Returns a function that returns the identity. Only upgrades need it, so the file is read at its first call.
+/// Without `/proc/self/exe`, the file is read at once, because it could be replaced later.
 pub(crate) fn identity() -> fn() -> u64 {
     if !Path::new(RUNNING).exists() {
         LazyLock::force(&IDENTITY);

@@ -1,4 +1,7 @@
 //! The loop that passes events to a process, and carries out its effects.
+//!
+//! The tasks of the connections share the thread with this loop, so they run only while it awaits. An *omission* is a return from `drive`
+//! for a job. It can leave the connections without a turn.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -57,6 +60,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Drives the process until it is finished. `start` gets its jobs, and interrupts this call by returning a value.
+    /// `appliers` is the pool of threads that apply commands, if the process has one. Returns `None` when the process is finished.
     pub(super) async fn drive<T>(
         &mut self,
         start: impl Fn(Job) -> Option<T>,
@@ -72,6 +76,7 @@ impl<'a> Driver<'a> {
             let now = Instant::now();
             if now >= self.next_relief {
                 self.next_relief = now + RELIEF_PERIOD;
+                // The pool adds threads in place of those whose jobs take long.
                 appliers.inspect(|it| it.relieve());
             }
             while let Some(effect) = self.process.poll(now) {
@@ -85,6 +90,7 @@ impl<'a> Driver<'a> {
                     }
                 }
             }
+            // `start` has only queued their jobs, so that the threads are woken once for all of them.
             appliers.inspect(|it| it.wake());
             if self.process.is_finished() {
                 return None;
@@ -93,13 +99,16 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Refuses further events. A call that is being sent now would otherwise stay in the channel, and never end.
+    /// Refuses further events, and drops the queued ones.
+    /// A call that is being sent now would otherwise stay in the channel, and never end.
     pub(super) fn close(self) {
         self.events.close();
         while self.events.blocking_recv().is_some() {}
     }
 
     /// Passes this event and the waiting ones to the process.
+    /// The process can ask for a short pause, to batch further events. This then sleeps, or spins until `awake_until`, and continues if
+    /// one has arrived.
     fn handle(&mut self, mut next: Option<Event>) {
         while let Some(first) = next {
             let now = Instant::now();
@@ -130,6 +139,8 @@ impl<'a> Driver<'a> {
     }
 
     /// Returns the next event, or `None` at the deadline of the process or at the end of its polling.
+    /// While the process asks to stay awake (`awake_until`), this polls instead of sleeping. The connections get a turn even if events
+    /// are waiting.
     async fn wait(&mut self) -> Option<Event> {
         self.omissions = 0;
         if !self.events.is_empty() {

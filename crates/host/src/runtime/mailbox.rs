@@ -53,6 +53,7 @@ impl Address {
     /// Waits until the host has ended completely.
     pub(crate) async fn ended(&self) {
         let mut running = self.running.clone();
+        // No value is ever sent. The wait ends with an error when the mailbox drops the sender.
         while running.changed().await.is_ok() {}
     }
 }

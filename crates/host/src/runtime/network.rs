@@ -45,6 +45,7 @@ struct SocketTask {
     events: UnboundedSender<Event>,
     /// `None` until the connection is open.
     stream: Option<PeerStream>,
+    /// The bytes to write. If they have a receipt, it is reported to the engine when they are written.
     unwritten: VecDeque<(Bytes, Option<u64>)>,
     buffer: BytesMut,
     is_reading: bool,
@@ -82,11 +83,12 @@ impl SocketTask {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads and writes until the connection fails.
+    /// Reads and writes until the connection fails, or the other host closes it. Reads nothing while the engine has paused that.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.task.clone_from(context.waker());
         // Reading comes first, because the other host may have sent the reason for an error.
         while let Some(stream) = self.stream.as_mut().filter(|_| self.is_reading) {
+            // The received bytes are split off without a copy, so the block shrinks until a new one is needed.
             if self.buffer.capacity() < READ_BYTES / 8 {
                 self.buffer = BytesMut::with_capacity(READ_BYTES);
             }
@@ -116,6 +118,7 @@ impl Sockets {
         }
     }
 
+    /// Spawns the task that accepts the connections of other hosts, and numbers them.
     pub(super) fn listen(&self, listener: std::net::TcpListener) -> io::Result<()> {
         listener.set_nonblocking(true)?;
         let _entered = self.runtime.enter();
@@ -136,6 +139,7 @@ impl Sockets {
         Ok(())
     }
 
+    /// Reports an incoming connection to the engine, and starts its task, which first does the TLS handshake if TLS is on.
     fn accept(&self, id: ConnectionId, stream: TcpStream, caller: SocketAddr) {
         report(&self.events, NetEvent::Accepted(id));
         let tls = self.tls.clone();
@@ -148,6 +152,7 @@ impl Sockets {
         });
     }
 
+    /// Starts the task of an outgoing connection, which tries the resolved `sockets` in order. TLS needs the original `address`.
     fn connect(&self, id: ConnectionId, address: String, sockets: Vec<SocketAddr>) {
         let tls = self.tls.clone();
         self.serve(id, None, async move {
@@ -198,12 +203,14 @@ impl Sockets {
         self.connections.lock().insert(id, served);
     }
 
+    /// Runs `change` on the locked state of a connection. Does nothing if the engine has closed it.
     fn with(&self, id: ConnectionId, change: impl FnOnce(&mut SocketTask)) {
         if let Some((connection, _)) = self.connections.lock().get(&id) {
             change(&mut connection.lock());
         }
     }
 
+    /// Carries out a network request of the engine without blocking. Its results, including the errors of writes, arrive as events.
     pub(super) fn carry_out(&self, effect: NetEffect) {
         match effect {
             NetEffect::Resolve(address) => self.resolve(address),
@@ -227,6 +234,7 @@ impl Sockets {
             NetEffect::ReloadCertificates => {
                 let (tls, events) = (self.tls.clone(), self.events.clone());
                 self.runtime.spawn_blocking(move || {
+                    // `check` also reloads the files.
                     let checked = tls.as_ref().map_or(Ok(()), Tls::check);
                     report(&events, NetEvent::Certificates(checked));
                 });

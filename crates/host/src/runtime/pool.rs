@@ -1,4 +1,6 @@
 //! The threads that carry out a [`JobSchedule`].
+//!
+//! The schedule runs the jobs of each *queue* one at a time and in order, and decides how many threads the pool wants.
 
 #[cfg(test)]
 mod tests;
@@ -52,6 +54,8 @@ impl<T> SharedPool<T> {
 }
 
 impl<T: Send + 'static> ThreadPool<T> {
+    /// Starts a pool whose threads pass each job to `run`. `sizes` has the number of threads that work at the same time, and the limit
+    /// that includes those with long jobs.
     pub(super) fn start(
         name: &'static str,
         sizes: (usize, usize),
@@ -89,6 +93,7 @@ impl<T: Send + 'static> ThreadPool<T> {
     /// next call tries again.
     pub(super) fn relieve(&self) {
         let mut state = self.0.state.lock();
+        // A job counts as long if it has been running since before the previous call.
         state.schedule.age();
         if state.schedule.ready_jobs() > 0 {
             drop(self.fill(&mut state));
@@ -100,12 +105,14 @@ impl<T: Send + 'static> ThreadPool<T> {
         self.0.state.lock().schedule.add(queue, job);
     }
 
+    /// Wakes one idle thread for each job that can begin.
     pub(super) fn wake(&self) {
         let count = self.0.state.lock().schedule.ready_jobs();
         (0..count).for_each(|_| _ = self.0.is_changed.notify_one());
     }
 
-    /// Returns a function that runs a job on the calling thread, or the job if others come first.
+    /// Reserves a queue, and returns a function that runs the job on the calling thread and then releases the queue.
+    /// Gives the job back if the queue is in use, or if other jobs wait for a thread.
     pub(super) fn claim(&self, queue: u64, job: T) -> Result<impl FnOnce(), T> {
         if !self.0.state.lock().schedule.claim(queue) {
             return Err(job);

@@ -5,6 +5,8 @@
 //!
 //! The leader *holds* a question whose answer will take long, such as that of a watch. Then the route needs no ticks. It renews such
 //! questions rarely, so that the leader can drop those of a host that has stopped.
+//!
+//! A *question* is a read request. `Writes` numbers the unfinished writes, tracks which of them were sent, and keeps their retry timeout.
 
 use std::collections::BTreeMap;
 
@@ -44,6 +46,7 @@ pub(super) struct SendLimits {
 pub(super) struct Route {
     /// The replica that receives the calls. `None` during a search.
     pub(super) leader: Option<ReplicaId>,
+    /// The earliest tick for the next search for the leader, and the backoff between searches. An answer resets the backoff.
     next_search: Tick,
     pause: u64,
     pub(super) writes: Writes<(Bytes, Caller)>,
@@ -100,7 +103,8 @@ impl Route {
         }
     }
 
-    /// Call this before a new call. Returns whether the route has had no ticks, and needs some now.
+    /// Marks the route as active, and restarts its waiting time if it has no calls. Call this before a new call.
+    /// Returns true if it was inactive, so that the router has to schedule it for ticks.
     pub(super) fn resume(&mut self, now: Tick) -> bool {
         if self.is_empty() {
             self.fronts = [(None, now); 2];
@@ -108,11 +112,12 @@ impl Route {
         !std::mem::replace(&mut self.is_active, true)
     }
 
-    /// Gives the leader more time, because this number of other groups may get their turns first. Repeated calls would only delay it.
+    /// Postpones the timeout, because the leader may first serve the groups of the other active `routes`. Retries would only delay it.
     pub(super) fn queue_behind(&mut self, routes: usize, now: Tick) {
         self.sent_at = now + (routes as u64 / SLOWEST_RATE).min(MAX_ROUTE_PATIENCE);
     }
 
+    /// Queues a read request for the next `send`.
     pub(super) fn ask(&mut self, number: ReadNumber, question: ReadRequest, caller: AnswerSender) {
         self.questions.insert(number, (question, caller));
     }
@@ -126,6 +131,7 @@ impl Route {
         self.questions.len()
     }
 
+    /// Returns whether `send` can have work: unfinished calls, held requests that may need a new leader, or cancellations.
     pub(super) fn may_send(&self) -> bool {
         !self.is_empty() || self.has_held() || !self.quit.is_empty()
     }
@@ -154,7 +160,8 @@ impl Route {
         self.pause = 0;
     }
 
-    /// Lets the route send its held questions again.
+    /// Moves the held requests back among the ordinary ones, and marks all read requests as unsent.
+    /// An idle route restarts its waiting time.
     fn recall_held(&mut self, now: Tick) {
         if self.has_held() {
             if self.is_empty() {
@@ -184,6 +191,7 @@ impl Route {
         if self.leader.replace(leader) != Some(leader) {
             self.recall_held(now);
             self.writes.rewind();
+            // If this leader fails too, the next search waits at most for the current backoff.
             self.next_search = self.next_search.min(now + self.pause);
             (self.unasked, self.sent_at) = (ReadNumber(0), self.sent_at.max(now));
         }
@@ -209,6 +217,7 @@ impl Route {
         finished.extend(taken);
     }
 
+    /// Passes an answer to the caller of a held or waiting read request, and resets the backoff of the search. Ignores duplicates.
     pub(super) fn answer(&mut self, number: ReadNumber, answer: Result<Bytes, String>) {
         let held = self.held.remove(&number);
         if let Some((_, caller)) = held.or_else(|| self.questions.remove(&number)) {
@@ -217,6 +226,7 @@ impl Route {
         }
     }
 
+    /// Ends all unfinished writes with this error. The route counts as failed until the next results arrive.
     pub(super) fn fail_writes(&mut self, error: WriteError) {
         self.has_failed = true;
         for caller in self.writes.numbers().filter_map(|it| self.take(it)) {
@@ -224,7 +234,8 @@ impl Route {
         }
     }
 
-    /// Ends the watches during a search. Unlike other callers, a watcher cannot use a time limit, because it expects silence.
+    /// Drops the watches while no leader is known, which closes the channels of their callers.
+    /// Unlike other callers, a watcher cannot use a timeout, because it expects silence.
     pub(super) fn end_lost_watches(&mut self) {
         if self.leader.is_none() {
             self.questions
@@ -259,13 +270,15 @@ impl Route {
                 let write = self.writes.get(number);
                 if write.is_some_and(|(_, caller)| caller.result.is_closed()) {
                     self.take(number);
-                    // This is no answer. Otherwise, callers with short timeouts would keep the long timer from ever firing.
+                    // The next write inherits the waiting time.
+                    // Otherwise, callers with short timeouts would keep the long timer from firing.
                     if is_reliable && self.fronts[0].0 == Some(number) {
                         self.fronts[0].0 = self.writes.numbers().next();
                     }
                 }
             }
         }
+        // The waiting time of the writes, and that of the reads, restarts whenever another call becomes the oldest.
         let oldest_question = self.questions.keys().next().map(|number| number.0);
         let fronts = [self.writes.numbers().next(), oldest_question];
         for (known, front) in self.fronts.iter_mut().zip(fronts) {
@@ -282,11 +295,14 @@ impl Route {
             .waited(now)
             .min(now.saturating_since(self.sent_at))
             .saturating_sub(delay);
+        // Each expiry also doubles the timeout, up to `MAX_ROUTE_PATIENCE`.
         self.leader
             .take_if(|_| self.writes.is_overdue(waited, MAX_ROUTE_PATIENCE));
     }
 
     /// Passes the messages that are due to `send`, each with the replica that receives it.
+    /// With a leader among `replicas`, these are the cancellations and the unsent calls that fit into `room`. Otherwise, after a backoff,
+    /// each replica gets an empty `Calls` message, which only the leader answers.
     pub(super) fn send(
         &mut self,
         replicas: &[ReplicaId],
@@ -314,6 +330,7 @@ impl Route {
             }
         } else if now >= self.next_search {
             self.pause = (2 * self.pause).clamp(1, MAX_SEARCH_PAUSE);
+            // `sent_at` is in the future if many other routes are active. The next search then waits longer too.
             self.next_search = now + self.pause + self.sent_at.saturating_since(now) / 4;
             for &replica in replicas {
                 send(replica, Relay::Calls(replica, Vec::new(), Vec::new()));
@@ -321,6 +338,7 @@ impl Route {
         }
     }
 
+    /// Returns the id of a read request in messages: its number, and the start of this host that the ids of the writes contain too.
     fn ticket(&self, ReadNumber(number): ReadNumber) -> Ticket {
         Ticket {
             start: self.writes.id(number).origin.start,
@@ -334,6 +352,8 @@ impl Route {
         let max_bytes = room.message_bytes.min(room.lane_bytes);
         let (mut commands, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let (oldest, mut chunk) = (self.writes.numbers().start, BytesMut::new());
+        // Each command carries `oldest`, so that the replicas can drop the earlier results. A guard makes it a fenced write or a
+        // transaction. Returning false leaves the write unsent.
         self.writes.send(|id, (command, caller)| {
             let has_room = bytes < max_bytes && room.spent < room.allowance;
             if has_room {
@@ -349,7 +369,7 @@ impl Route {
                 .first()
                 .map(|it: &(_, ReadRequest)| it.1.needs_watches());
             let needs_watches = first.or((!commands.is_empty()).then_some(false));
-            // An earlier release must still receive the calls that it knows.
+            // An earlier release drops a whole message with a request that it does not know. So such requests get messages of their own.
             let fits = needs_watches.is_none_or(|it| it == question.needs_watches());
             if bytes >= max_bytes || !fits {
                 break;

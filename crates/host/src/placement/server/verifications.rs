@@ -1,4 +1,6 @@
 //! The calls of `verify` that the leaders on this host carry out for any host.
+//!
+//! A verification compares the states of all replicas of a group. It is kept under `Asked`, the calling host with the id of its request.
 
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
@@ -19,7 +21,7 @@ type HeldVerification = Receiver<Result<Verification, WriteError>>;
 #[derive(Default)]
 pub(super) struct Verifications(SortedMap<(GroupId, Asked), HeldVerification>);
 
-/// The checksums and the failures follow as a value of their own, which earlier releases ignore.
+/// Encodes a result as MessagePack. The checksums and the failures follow as a value of their own, which earlier releases ignore.
 fn encode_verification(it: &Verification) -> Vec<u8> {
     let mut answer = encode(&(it.index, &it.same, &it.different, &it.unknown));
     if !it.checksums.is_empty() || !it.failures.is_empty() {
@@ -28,6 +30,7 @@ fn encode_verification(it: &Verification) -> Vec<u8> {
     answer
 }
 
+/// Reverses `encode_verification`. It finds the start of the optional second value by encoding the first one again.
 pub(crate) fn decode_verification(answer: &[u8]) -> Option<Verification> {
     let mut it = Verification::at(0);
     (it.index, it.same, it.different, it.unknown) = decode(answer)?;
@@ -43,12 +46,13 @@ impl Verifications {
     pub(super) fn begin(&mut self, asked: Asked, group: &mut RunningGroup) {
         self.0.entry((group.id(), asked)).or_insert_with(|| {
             let (caller, verified) = oneshot::channel();
-            // Each release with placement knows the command.
+            // `true` means that all members know the command, as each release with placement does.
             group.verify(true, caller);
             verified
         });
     }
 
+    /// Forgets a verification whose caller has given up. Its result is then not sent.
     pub(super) fn release(&mut self, id: GroupId, asked: Asked) {
         self.0.remove(&(id, asked));
     }
@@ -57,12 +61,14 @@ impl Verifications {
         self.0.retain(|it, _| it.0 != id);
     }
 
+    /// Returns whether a host waits for a verification of this group.
     pub(super) fn has_host(&self, id: GroupId, host: HostId) -> bool {
         let next = self.0.iter_from(&(id, (host, Ticket::default()))).next();
         next.is_some_and(|((group, asked), _)| (*group, asked.0) == (id, host))
     }
 
     /// Sends the results of the comparisons that have ended.
+    /// If the replica has dropped one or is paused, `Dropped` makes the calling host retry.
     pub(super) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
         self.0.retain(|&(id, (host, ticket)), verified| {
             let Some(group) = groups.get(id) else {
@@ -76,6 +82,8 @@ impl Verifications {
                 }
                 Ok(Err(error)) => Relay::Answer(ticket, Err(error.to_string())),
                 Ok(Ok(mut it)) => {
+                    // The result lists only the other replicas. The leader comes first in `same`, or in `unknown` if its own checksum has
+                    // failed.
                     let own = group.name(group.replica());
                     let names = match own.iter().any(|own| it.failures.contains_key(own)) {
                         true => &mut it.unknown,

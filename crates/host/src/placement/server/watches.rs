@@ -38,6 +38,7 @@ pub(super) struct Watches {
     is_outdated: bool,
 }
 
+/// Returns whether a query has succeeded with the answer that the watcher already has, whose digest is `seen`.
 pub(super) fn is_unchanged(answer: &Option<Result<Bytes, String>>, seen: u64) -> bool {
     matches!(answer, Some(Ok(answer)) if digest_of(answer) == seen)
 }
@@ -62,6 +63,7 @@ pub(super) fn review(
 }
 
 impl Watches {
+    /// Keeps a watch until its answer changes, its caller gives up, or its host stops renewing it.
     pub(super) fn hold(&mut self, asked: Asked, watched: WatchedQuery, now: Tick) {
         self.held.insert(asked, (watched, now));
     }
@@ -79,17 +81,20 @@ impl Watches {
         self.held.clear();
     }
 
+    /// Returns whether any held watch belongs to this host.
     pub(super) fn has_host(&self, host: HostId) -> bool {
         let next = self.held.iter_from(&(host, Ticket::default())).next();
         next.is_some_and(|it| it.0.0 == host)
     }
 
-    /// Drops the watches of hosts that have stopped. Returns whether nothing remains.
+    /// Drops the watches that were not renewed for two periods, because their hosts have stopped.
+    /// Returns whether no watch remains and no review is running.
     pub(super) fn expire(&mut self, now: Tick) -> bool {
         self.held.retain(|_, it| now - it.1 < 2 * RENEWAL_TICKS);
         self.held.is_empty() && !self.is_reviewing
     }
 
+    /// Records that the state has changed, so that a review is due.
     pub(super) fn note_change(&mut self) {
         self.is_outdated = true;
     }

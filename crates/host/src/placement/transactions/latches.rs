@@ -2,6 +2,8 @@
 //!
 //! An owner joins the queues of all its keys in one step, so it waits only for earlier owners, and no cycle can form. An owner of the whole
 //! group waits for all earlier ones, and holds back all later ones.
+//!
+//! A *latch* is a lock on the hash of a key, and its *owner* is a transaction. `Keys` without hashes stands for the whole group.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -40,6 +42,7 @@ impl<O: Copy + Ord> Latches<O> {
         self.is_exclusive
     }
 
+    /// Queues an owner for these keys. It appears in `granted` as soon as it has all of them, which can be at once.
     pub(super) fn request(&mut self, owner: O, keys: Keys) {
         self.held_back.push_back((owner, keys));
         self.admit();

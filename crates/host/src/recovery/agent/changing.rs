@@ -1,4 +1,8 @@
 //! One request that changes replicas, from its arrival until all its steps are durable.
+//!
+//! A *fence* makes this host refuse the hosts that the recovery has declared lost. A *hold* is the stored freeze of a replica: it enters
+//! the term of the recovery, and ignores earlier ones. `storage.report` has the current batch of the log written, and reports it when it
+//! is durable.
 
 use std::mem;
 
@@ -56,7 +60,9 @@ impl LocalReplicas<'_> {
     }
 
     /// Returns whether a replica is gone, so that a step would only leave garbage.
+    /// It is gone if its data is being removed. So is a placed group without a stored identity (mark) on this host.
     fn lacks(&self, id: GroupId) -> bool {
+        // `RESERVED` contains the ids of the catalog and of the groups that it creates.
         let is_placed = id != CATALOG && self.life_cycle.has_placement() && RESERVED.contains(&id);
         self.is_leaving(id) || is_placed && self.reconciler.mark_of(id).is_none()
     }
@@ -108,6 +114,7 @@ impl Changing {
         if self.is_waiting {
             return None;
         }
+        // A Raft node can ignore entries silently. So the log must now contain them, unless it was compacted or the replica is gone.
         for (id, last) in mem::take(&mut self.expected) {
             let log = host.storage.log(id);
             if log.term(last.index) != Ok(last.term) && log.begins_after() < last && !host.lacks(id)
@@ -160,6 +167,7 @@ impl Changing {
     fn take(&mut self, step: RecoveryStep, host: &mut LocalReplicas<'_>) -> Result<(), Failure> {
         let id = step.id();
         let open = host.groups.get(id).map(|it| (it.term(), it.last_entry()));
+        // `Forget` removes a group without data. An open replica with an empty log is closed for this.
         if matches!(step.action, Action::Forget) && open.is_none_or(|it| it.1 == LogId::ZERO) {
             host.life_cycle.close_at_once(id, host.groups);
         }
@@ -175,6 +183,7 @@ impl Changing {
         let (term, last) =
             open.unwrap_or((host.storage.log(id).hard_state().current_term, LogId::ZERO));
         let hold = step.check(host.storage.hold(id), term)?;
+        // These two actions need a closed replica.
         if matches!(step.action, Action::SetAside { .. } | Action::Forget) {
             return Err(failed(format_args!("group {id} has opened meanwhile")));
         }
@@ -182,6 +191,7 @@ impl Changing {
         hold.into_iter()
             .for_each(|it| host.storage.store_hold(id, it));
         if let Some(group) = host.groups.touch(id) {
+            // The node steps down into the term of the recovery, unless it has reached that already.
             group.await_recovery(Term(step.term));
         }
         if let Some(entries) = step.entries(last)? {
@@ -189,6 +199,7 @@ impl Changing {
                 .extend(entries.entries.last_id().map(|it| (id, it)));
             host.groups.append_recovered(id, entries);
         }
+        // The group continues with this state, so the stored flag that it differs from the other replicas is cleared.
         if matches!(step.action, Action::Continue(_))
             && host.groups.get(id).is_some_and(|it| it.diverged.is_some())
         {
@@ -218,6 +229,7 @@ impl Changing {
             };
             host.storage.batch.append_batch(&batch);
             if matches!(step.action, Action::Forget) {
+                // The group also leaves this host's list of the groups that run on all hosts.
                 host.life_cycle.listed().remove(&step.group);
             } else if let (Action::SetAside { usable_from, .. }, CATALOG) =
                 (&step.action, step.id())

@@ -1,4 +1,6 @@
 //! The part of an inventory that a running host has in its memory.
+//!
+//! An *inventory* is a host's answer to the survey of a recovery: the other hosts that it knows, and the replicas that it stores.
 
 use super::LocalReplicas;
 use crate::group::{GroupsView, RunningGroup};
@@ -22,6 +24,8 @@ fn open(group: &RunningGroup) -> OpenReplica {
 }
 
 /// Returns what this host knows about the other hosts, as an inventory without replicas. `Agent::survey` adds these.
+/// `nonce` is a random number, from which a recovery takes the id of its fence. `outdated` lists the members whose release cannot
+/// recover.
 pub(crate) fn describe_cluster(
     nonce: u64,
     groups: &GroupsView,
@@ -72,6 +76,8 @@ impl LocalReplicas<'_> {
             without_state: self.reconciler.without_state().collect(),
             ..Knowledge::default()
         };
+        // A full survey lists each group that runs on all hosts with its first voters, even if it has no data here. For the first group,
+        // these are the founders of the cluster, encoded as 8 bytes each.
         if only.is_none() {
             let voters = |id| {
                 (

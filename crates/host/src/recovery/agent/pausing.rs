@@ -1,4 +1,5 @@
-//! The positions of the groups for a backup, the pause of all writes while it chooses its cut, and that of new splits before.
+//! The log positions of the groups for a backup, and its pauses. A backup first delays new splits. Then it pauses all writes while it
+//! collects the commit indexes, so that these show one point in time.
 
 use std::time::Instant;
 
@@ -12,7 +13,7 @@ use crate::recovery::protocol::{LeaderPosition, Pausing, ReplicaPosition, Sessio
 use crate::small::SortedMap;
 use crate::tuning::{BACKUP_SPLIT_TICKS, MAX_WRITE_PAUSE, SPLIT_DELAY_TICKS};
 
-/// The pauses by their tickets.
+/// The pauses, by the sessions of their backups.
 #[derive(Default)]
 pub(crate) struct Pauses {
     /// Each has the time at which it ends by itself, and the terms of the groups that this host has led since.
@@ -72,6 +73,7 @@ impl Pauses {
                 let led = groups.all().filter(|it| it.is_leader());
                 let terms = led.map(|it| (it.id(), it.term())).collect();
                 // Backups that follow each other must not add up their pauses.
+                // So a new pause ends with the earliest running one. `slowness` scales the limit with the configured timeouts.
                 let until = self.writes.values().map(|it| it.0).min().unwrap_or(
                     groups.instant + MAX_WRITE_PAUSE.mul_f64(groups.settings.slowness()),
                 );

@@ -1,4 +1,6 @@
 //! A host without an engine. It serves its own requests from its directory, and sends the others in conversations.
+//!
+//! A *conversation* runs the network on the calling thread until the awaited replies have arrived. Each request has its own `Link`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -64,8 +66,11 @@ impl Conversation for PendingReplies<'_> {
         self.transport.handle(event);
     }
 
+    /// Advances the clock of the transport, collects the replies, and returns the next network effect. Also notes if another host reports
+    /// this directory as outdated.
     fn poll(&mut self, now: Instant) -> Option<NetEffect> {
         if self.clock.ticks(now) > 0 {
+            // The two closures return false, because a stopped host runs no group and accepts no snapshot.
             self.transport.tick(self.clock.tick, &|_| false);
         }
         self.until.take_if(|it| *it <= now);
@@ -110,6 +115,7 @@ impl<'n> Stopped<'n> {
         let mut replica = first_replica(machine, plan.cluster, &about.former_clusters);
         let mut storage = GroupStorage::new(log.clone(), plan.conf_state());
         let mut open = || replica.open(&mut storage, &directory.snapshots, Members::new(&plan));
+        // A panic of the state machine becomes an error.
         while_opening(|| open().map_err(OpenError::State))?;
         let listed = replica.group_ids();
         let first = FirstState {
@@ -121,6 +127,7 @@ impl<'n> Stopped<'n> {
             deleted: replica.deleted_groups().iter().copied().collect(),
             has_disk: M::HAS_DISK,
         };
+        // The transport only sends the requests of the recovery to the other hosts.
         let mut transport = Transport::new(&settings, &directory);
         transport.cluster = Some(plan.cluster);
         let disk = Disk {
@@ -211,6 +218,8 @@ impl<'n> Stopped<'n> {
             }
             RecoveryRequest::Change(fence, steps) => (fence, steps),
         };
+        // The fence, which excludes the lost hosts, is written together with all steps. Each step is checked against the stored freeze
+        // (hold) of its replica.
         let mut batch = Batch::default();
         if let Some(fence) = fence {
             write_fence(&mut batch, Some(&fence));
@@ -262,7 +271,10 @@ impl HostClient for Stopped<'_> {
         self.disk.me
     }
 
+    /// Serves the requests to this host directly, sends the others, and blocks until all have ended. After an error of this host, each
+    /// further request fails with `Silence`.
     async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome> {
+        // `Ok` has the link on which a reply will arrive, and `Err` an outcome that is already known.
         let mut asked = Vec::new();
         for AddressedRequest {
             to,
@@ -293,12 +305,13 @@ impl HostClient for Stopped<'_> {
             .collect()
     }
 
+    /// Blocks for this number of ticks, and serves the network meanwhile.
     async fn pause(&mut self, ticks: u64) {
         let until = self.network.time() + ticks as u32 * self.settings.tick();
         self.converse([].into_iter(), Some(until));
     }
 
-    /// This recovery always includes the catalog.
+    /// Is never needed, because an offline recovery always recovers the catalog too, and appends the changes directly to its log.
     async fn amend(&mut self, _: Amendment) -> Result<(), RecoveryError> {
         Err(RecoveryError::Stopped)
     }
