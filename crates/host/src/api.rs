@@ -9,6 +9,9 @@
 //! [`Admin`] has the work of an operator. `health`, `readiness`, `checkup` and `checksums` judge a running host, and `inspection` a stopped one.
 //! `members`, `recovery`, `cluster_backup`, `restore` and `cluster_restore` run the procedures, with the files in `backup` and `backup_file`.
 //! `shortcuts` offers some of these calls on the handle of a group. `counters` registers the metrics.
+//!
+//! A *placed* group is a shard with replicas on a few hosts. Every other group, including the first one, has a replica on each host.
+//! The *catalog* is the internal group that lists the placed groups. The *engine* runs the Raft nodes, and handles send requests to it.
 
 mod admin;
 mod backup;
@@ -131,6 +134,7 @@ impl Host {
         *self.thread.lock() = Some(thread);
     }
 
+    /// Queues a request in the mailbox of the engine, without waiting for it.
     fn send(&self, request: CallerRequest) {
         self.engine.send(Event::Call(Call(request)));
     }
@@ -151,7 +155,8 @@ impl Host {
         async { answer.await.unwrap_or(Err(WriteError::Stopped)) }
     }
 
-    /// Returns whether callers have no other groups than the placed ones.
+    /// Returns whether the application has data only in placed groups. The first group then has no state machine of the user, and the
+    /// published list of the other groups on all hosts contains at most the catalog.
     fn has_only_placed_groups(&self) -> bool {
         !self.has_first_state && self.published.groups.lock().iter().all(|&it| it == CATALOG)
     }
@@ -169,6 +174,7 @@ impl fmt::Debug for Host {
 /// Stops the host when it is dropped. Waits until all threads of the host have ended, so that its directory can be opened again.
 impl Drop for Host {
     fn drop(&mut self) {
+        // `false` stops the engine without a transfer of leadership.
         self.send(CallerRequest::Stop(false));
         // A state machine can own the last handle. A thread of the host must not wait for its own end.
         let other = self

@@ -90,6 +90,7 @@ pub(crate) fn announce_blocked(peer: HostId, members: Vec<HostId>, transport: &m
     }
 }
 
+/// Encodes each message, and sends it to its host in a `Checkup` frame.
 pub(crate) fn send(messages: CheckupOutbox, transport: &mut Transport) {
     for (to, message) in messages {
         transport.send(to, Frame::Checkup(encode(&message).into()));

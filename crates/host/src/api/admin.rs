@@ -38,12 +38,14 @@ impl Admin {
     pub fn status(&self) -> Status {
         let published = &self.0.host.published;
         let first = published.first.lock().clone();
+        // `complete` adds the facts about the hosts to the status of the group.
         published.complete(first)
     }
 
     /// Returns the setting [`keep_keys`](crate::HostBuilder::keep_keys) of this host.
     #[must_use]
     pub fn key_lifetime(&self) -> Duration {
+        // The limits of idempotency keys are their lifetime and their memory.
         self.0.host.published.key_limits.0
     }
 
@@ -59,6 +61,7 @@ impl Admin {
         &self,
         change: impl FnOnce(&mut About) -> T + Send + 'static,
     ) -> Option<T> {
+        // The engine runs `change`, whose value waits in this channel. It answers the request itself only after persisting the change.
         let (sender, result) = oneshot::channel();
         let change = Box::new(|it: &mut About| drop(sender.send(change(it))));
         self.0

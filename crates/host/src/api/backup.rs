@@ -109,6 +109,7 @@ impl BackupSummary {
         if !path.is_file() {
             return Ok(());
         }
+        // `protection_of` describes the old content if it is protected.
         match self.protection_of(File::open(path).map_err(|it| named(path, &it))?)? {
             Some(content) => Err(BackupError::Protected(format!(
                 "{} has {content}",
@@ -124,14 +125,15 @@ pub(super) fn named(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Writes the backup of one group.
+/// Writes the backup of one group: `content`, followed by its checksum. The file replaces `path` only when it is complete.
 pub(super) fn write(content: &mut dyn Read, path: &Path) -> io::Result<()> {
     let mut new = NewBackup::create(path)?;
     write_checked(content, |piece| new.file().write_all(piece))?;
     new.complete()
 }
 
-/// Returns a function that opens the backup in the file `path`.
+/// Returns a function that opens the backup of one group in the file `path`. It refuses the backup of a cluster, which begins with
+/// `MAGIC`. Its reader returns the content, and verifies the checksum at the end of the file.
 pub(super) fn reader(path: &Path) -> Backup {
     let path = path.to_path_buf();
     Box::new(move || {

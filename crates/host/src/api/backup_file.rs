@@ -161,6 +161,7 @@ impl BackupFile {
             );
             return Err(backup::named(path, &error).into());
         }
+        // An inert group runs no timers and no effects. The summary has this flag, so `marked` writes it into the extracted content.
         let is_inert = self
             .summary()
             .groups
@@ -179,6 +180,7 @@ impl BackupFile {
     ///
     /// If the backup has no such group, if the file cannot be read, or if the state machine refuses the data.
     pub fn load<M: Machine>(&self, id: u64, machine: M) -> Result<M, BackupError> {
+        // `Replica` wraps the state machine, and decodes the backup for it. `while_opening` turns a panic into an error.
         let (content, mut replica) = (self.archive.content(GroupId(id))?, Replica::new(machine));
         while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
         Ok(replica.into_machine())
@@ -213,6 +215,7 @@ pub fn check_backup<S: Service>(
 
 /// Restores the backup of one group into a temporary service, and returns the stored values that this program would drop or change.
 fn check<S: Service>(backup: Backup, first_state: S) -> Result<Vec<LostValue>, BackupError> {
+    // `Served` adapts a service to a state machine. `while_opening` and `guarded` turn its panics into errors.
     let mut replica = Replica::new(Served::new(first_state));
     while_opening(|| replica.restore_backup(backup()?).map_err(OpenError::State))?;
     Ok(guarded(|| replica.machine().lost_values())?)

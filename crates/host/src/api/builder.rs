@@ -419,6 +419,7 @@ impl HostBuilder {
             return Err(OpenError::Insecure(address));
         }
         let release = self.settings.compatible_with.clone();
+        // `formats_of` knows only the releases that `compatible_with` supports.
         if let Some(name) = release.filter(|it| Features::formats_of(it).is_none()) {
             return Err(OpenError::UnknownRelease(name));
         }
@@ -451,6 +452,7 @@ impl HostBuilder {
             listening: socket.and_then(|it| it.local_addr().ok()),
             ..self.settings.clone()
         };
+        // The possible addresses are those at which other hosts may reach this one. They depend on the address of the socket.
         let open = |files| Tls::open(files, &settings.possible_addresses());
         Ok(Blocking(self.tls.as_ref().map(open).transpose()?))
     }
@@ -458,7 +460,9 @@ impl HostBuilder {
     /// Checks all settings, and only then creates and locks the directory.
     pub(super) fn prepare(&self) -> Result<(Settings, AnyFiles, Blocking, Lock), OpenError> {
         let (mut settings, environment) = (self.settings()?, self.environment()?);
+        // Polling is a busy wait for the next event, so it needs a second processor.
         settings.may_poll &= std::thread::available_parallelism().is_ok_and(|it| it.get() > 1);
+        // This function returns a number that identifies the running executable. Only upgrades need it.
         settings.build = runtime::build::identity();
         let path = &settings.directory;
         let failed = |error| OpenError::Directory {
@@ -471,11 +475,13 @@ impl HostBuilder {
         Ok((settings, AnyFiles::new(directory), environment, lock))
     }
 
-    /// Runs a host in the directory that `begin` prepares.
+    /// Starts a host, and returns the handle of its first group. `begin` is the step in which the ways to start differ: it opens, founds
+    /// or restores the locked directory. It returns this directory and the state machine of the first group.
     pub(super) fn start<M: Machine, E: From<OpenError>>(
         self,
         begin: impl FnOnce(&Settings, AnyFiles, &mut Blocking) -> Result<(HostDirectory, M), E>,
     ) -> Result<Replicated<M>, E> {
+        // The metrics are registered first, because Prometheus misses the first event of an unregistered counter.
         super::register_counters();
         let (settings, files, mut environment, lock) = self.prepare()?;
         let (directory, machine) = begin(&settings, files, &mut environment)?;
@@ -496,6 +502,7 @@ impl HostBuilder {
         (first, first_type): (Arc<dyn AnyReplica>, TypeId),
     ) -> Result<Host, OpenError> {
         let mut engine = launch::engine(settings, directory, first, Instant::now())?;
+        // The kinds are the registered state machines, with which the engine opens the replicas of placed groups.
         engine.set_kinds(self.kinds);
         let (host, mailbox) = Host::of_engine(&engine, first_type);
         let listener = self.listener.transpose().map_err(OpenError::Listen)?;

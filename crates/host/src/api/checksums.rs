@@ -1,4 +1,7 @@
 //! The comparison of one group by the checksums of its replicas.
+//!
+//! A *placed* group has replicas on a few hosts, and the *catalog* lists it by its id and its name. Other groups run on each host.
+//! `check_up` sends a request to the engine, and `self.0.watch` runs a closure there. `sleep` counts ticks of the engine.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -66,6 +69,7 @@ impl Admin {
     /// Compares the replicas of a group. Returns a reason instead if checksums cannot be compared now, if the group stops answering
     /// reads, or if its state machine supplies no data.
     async fn compare_if_possible(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
+        // The engine refuses if it knows no leader, or if a member runs a release without checksums.
         let obstacle = self.check_up(CheckupRequest::MayCompareChecksums).await;
         obstacle.map_err(|_| "this host has stopped")??;
         let found = race(self.compare(group), async {
@@ -114,6 +118,7 @@ impl Admin {
                     self.sleep(VERIFY_PATIENCE).await;
                     Err("this host reaches no leader with a majority".to_owned())
                 };
+                // The leader answers `Ready` after a majority has confirmed it. `ask_patiently` cancels the request if the timer wins.
                 let read = self.0.ask_patiently(id, name, ReadRequest::Ready);
                 race(
                     async { read.await.map(drop).map_err(|it| it.to_string()) },
@@ -122,6 +127,7 @@ impl Admin {
                 .await
             }
             ComparedGroup::Local(id) => {
+                // After an error, this queue has the group with the reason why it is not ready.
                 let mut waiting = [].into();
                 let ready = self
                     .wait_for_groups(
@@ -142,6 +148,7 @@ impl Admin {
 
 /// Returns for each member its checksum, or the reason why it has none.
 fn by_member(found: Verification) -> BTreeMap<String, Result<u32, String>> {
+    // Each member is in one of these lists, by the result of its comparison.
     let names = [found.same, found.different, found.unknown]
         .into_iter()
         .flatten();

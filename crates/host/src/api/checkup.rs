@@ -1,4 +1,7 @@
 //! The calls that answer the questions of an operator about a whole host.
+//!
+//! A group is *ready* on this host if its replica completes a linearizable read (a *probe read*), or sleeps without a known fault.
+//! The *catalog* is the group that lists the placed groups. `Further` stands for all groups except the first one and the catalog.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::pending;
@@ -49,6 +52,7 @@ impl Admin {
     }
 
     /// Asks the engine for the groups in `scope`. A result can carry a running probe read, whose success shows that its group is ready.
+    /// Only the scope `List` includes the groups that are known to be ready.
     async fn inspect(&self, scope: InspectionScope) -> Result<Vec<Inspected>, WriteError> {
         let found = self.check_up(|it| CheckupRequest::Inspect(scope, it)).await;
         found.map_err(|_| WriteError::Stopped)
@@ -69,6 +73,7 @@ impl Admin {
         members: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<StopCheck, WriteError> {
         let members: BTreeSet<String> = members.into_iter().map(Into::into).collect();
+        // In a roll call, each host reports its working replicas. `judge` then counts the majorities without `members`.
         let roll = self
             .0
             .host
@@ -90,6 +95,7 @@ impl Admin {
         let mut waiting = VecDeque::new();
         let wait = self.wait_for_all(&mut waiting, u64::MAX);
         let result = within(self.0.timeout, pin!(wait), WriteError::TimedOut).await;
+        // The engine has named no group, so the first group carries the reason.
         if let (Err(error), true) = (result, waiting.is_empty()) {
             waiting.push_back(Inspected {
                 id: FIRST_GROUP,
@@ -139,6 +145,7 @@ impl Admin {
             }
             // The groups take turns, so that each tick costs the engine little.
             let count = waiting.len().min(MAX_INSPECTED);
+            // Returns whether the read has succeeded. A failed read is cleared, so that its group counts as stuck below.
             let is_read = |it: &mut Inspected| {
                 let result = it.read.as_mut().map(Receiver::try_recv);
                 it.read.take_if(|_| !is_pending(result.as_ref()));
@@ -151,6 +158,8 @@ impl Admin {
             let kept = turn.len();
             waiting.extend(turn);
             ticked = published.ticked.notified();
+            // This inspection renews the reasons and the reads of the stuck groups. Their old entries stay in `waiting` until it returns,
+            // because a timeout can drop this future.
             let again = self.inspect(InspectionScope::Only(stuck)).await?;
             let turn = waiting.split_off(waiting.len() - kept).into_iter();
             waiting.extend(turn.filter(|it| it.read.is_some()).chain(again));
@@ -186,6 +195,7 @@ impl Admin {
         found.unready = unready.into_iter().map(Inspected::unready).collect();
         let mut groups = self.inspect(InspectionScope::List).await?;
         groups.retain(|it| !failed.contains(&it.id));
+        // These two show which other groups exist. Without them, no group is compared.
         if failed.contains(&FIRST_GROUP) || failed.contains(&CATALOG) {
             groups.clear();
         }
@@ -220,6 +230,7 @@ impl Admin {
     ) -> Result<(), WriteError> {
         let id = group.id;
         let verified = async { verified.await.unwrap_or(Err(WriteError::Stopped)) };
+        // `failure_of` returns only if the group stops answering reads. The comparison would then never end.
         let call = race(verified, async {
             self.failure_of(ComparedGroup::Local(id)).await;
             Err(WriteError::TimedOut)
@@ -232,6 +243,7 @@ impl Admin {
             }),
             Err(WriteError::NotCompared) => {}
             Err(WriteError::NeedsUpgrade) => return Err(WriteError::NeedsUpgrade),
+            // A new inspection finds the cause. A result without a read has a known fault, which its reason describes.
             Err(error) => match self.inspect(InspectionScope::Only(vec![id])).await?.pop() {
                 Some(now) if now.read.is_none() => found.unready.push(now.unready()),
                 // The group was deleted, or has moved.
@@ -246,6 +258,7 @@ impl Admin {
     }
 }
 
+/// Returns whether a read exists and has no result yet. `result` is from `try_recv` on its channel.
 fn is_pending<T>(result: Option<&Result<T, TryRecvError>>) -> bool {
     matches!(result, Some(Err(TryRecvError::Empty)))
 }

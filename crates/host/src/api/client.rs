@@ -1,4 +1,7 @@
 //! The steps of the calls that use the catalog: reading it, sending an order, waiting for its effect, and asking the leader of a group.
+//!
+//! A *placed* group is a shard with replicas on a few hosts. The *catalog* is the Raft group that has a record for each of them, and each
+//! host keeps a copy of it. An *order* is a request to change the catalog. The *router* passes requests to the leaders of placed groups.
 
 use std::mem;
 use std::pin::pin;
@@ -23,6 +26,7 @@ use crate::tuning::{ELECTION_TICKS, RISE_TICKS};
 pub(super) type PlacementResult<T> = Result<T, PlacementError>;
 
 #[derive(Clone, Debug)]
+/// A host and the timeout of a handle. `Admin`, `Placement` and `Placed` make their calls through it.
 pub(super) struct Client {
     pub(super) host: Arc<Host>,
     pub(super) timeout: Option<Duration>,
@@ -48,6 +52,7 @@ impl Client {
         }
     }
 
+    /// Runs `call`, and fails with `TimedOut` after the timeout of this handle, if it has one.
     pub(super) async fn in_time<T>(
         &self,
         call: impl Future<Output = PlacementResult<T>>,
@@ -74,6 +79,7 @@ impl Client {
     ) -> PlacementResult<Bytes> {
         let request = |caller| PlacementRequest::Ask(id, question, caller);
         let answer = self.in_time(self.ask(request)).await?;
+        // `None` means that the group does not exist. The inner error is the message of a leader that could not answer.
         let answer = answer.ok_or_else(|| PlacementError::NoSuchGroup(name.to_owned()))?;
         answer.map_err(PlacementError::Machine)
     }
@@ -88,6 +94,7 @@ impl Client {
     ) -> PlacementResult<Bytes> {
         let quit = Quit(&self.host, id);
         let answer = self.ask_leader(id, name, question).await?;
+        // The request has its answer, so the guard must not cancel it.
         mem::forget(quit);
         Ok(answer)
     }
@@ -100,6 +107,7 @@ impl Client {
     }
 
     /// Waits until `condition` returns a value. It runs in the engine, at once and then at each tick.
+    /// The `Outlook` has the local copy of the catalog, and in `waited` the number of ticks since the first run.
     pub(super) async fn watch<T: Send + 'static>(
         &self,
         condition: impl Fn(&Outlook<'_>) -> Option<T> + Send + 'static,
@@ -111,6 +119,7 @@ impl Client {
                 if let Some((found, caller)) = found.and_then(|it| Some((it, caller.take()?))) {
                     drop(caller.send(found));
                 }
+                // True ends the watcher: the value is sent, or the caller has given up.
                 caller.as_ref().is_none_or(Sender::is_closed)
             }))
         })
@@ -130,12 +139,14 @@ impl Client {
         .await
     }
 
+    /// Returns whether placement is enabled, as far as this host knows. The answer can be stale before `read_first_group`.
     pub(super) async fn is_enabled(&self) -> PlacementResult<bool> {
         self.watch(|it| Some(it.is_enabled)).await
     }
 
     /// Waits until this host has applied all changes of the first group that have returned.
     pub(super) async fn read_first_group(&self) -> PlacementResult<()> {
+        // `None` selects the first group, and `true` demands the confirmation of a majority instead of a lease.
         let read = self
             .host
             .ask(|reader| CallerRequest::Read(None, true, reader));
@@ -145,6 +156,7 @@ impl Client {
 
     /// Waits until the copy of the catalog contains all changes that have returned.
     pub(super) async fn read(&self) -> PlacementResult<()> {
+        // The first group records whether placement is enabled, and this host may not have applied that entry yet.
         if !self.is_enabled().await? {
             self.read_first_group().await?;
             if !self.is_enabled().await? {
@@ -184,6 +196,7 @@ impl Client {
         self.read().await?;
         let id = self.ask(request).await??;
         if id.is_none() {
+            // The backoff lasts two ticks.
             self.watch(|it| (it.waited > 1).then_some(())).await?;
         }
         Ok(id)
@@ -204,7 +217,8 @@ impl Client {
         }
     }
 
-    /// Enables placement unless it is enabled already. Then waits until the catalog has the profiles of the hosts.
+    /// Enables placement unless it is enabled already. After enabling it, waits until all running members have reported their zones and
+    /// their kinds of state machines (their profiles) to the catalog.
     pub(super) async fn enable(&self) -> PlacementResult<()> {
         if self.is_enabled().await? {
             return Ok(());
@@ -237,8 +251,10 @@ impl Client {
         backup: impl Fn() -> Backup,
     ) -> PlacementResult<GroupId> {
         loop {
+            // Each attempt needs a new reader of the backup. If the engine cannot restore it, it sends the reason through `failure`.
             let ((failure, mut reason), backup, about_group) =
                 (oneshot::channel(), backup(), about.clone());
+            // The engine passes the id of this host, and the ticket under which it keeps the backup.
             let order = Box::new(move |host, ticket| Order::Restore(about_group, host, ticket));
             let Some(id) = self
                 .attempt(|it| PlacementRequest::Restore(order, backup, failure, it))

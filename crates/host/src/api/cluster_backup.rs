@@ -131,6 +131,8 @@ impl<'a> ClusterBackup<'a> {
 }
 
 impl Lister for Client {
+    /// Lists all groups for a backup: the placed ones from the catalog, and those on all hosts. Returns `None` if the host has stopped.
+    /// First tries to read the first group and the catalog. If one does not answer soon, the list is marked as not current.
     async fn list(&mut self) -> Option<Listing> {
         let mut timer = self.clone();
         let late = async {
@@ -141,6 +143,7 @@ impl Lister for Client {
         let has_placement = self.is_enabled().await.ok()?;
         is_current &= !has_placement || self.try_read().await.ok()?;
         let listed = self.host.published.groups.lock().clone();
+        // `listing` returns the placed groups, and those in a split. `unrestored` names the groups that a restore has yet to complete.
         let mut listing = self
             .watch(|it| Some((it.view.catalog.listing(), it.view.catalog.unrestored())))
             .await
@@ -153,6 +156,7 @@ impl Lister for Client {
                 unix_millis: self.host.published.unix_millis(),
             })
             .ok()?;
+        // The groups on all hosts have no description. The catalog is not saved, because the summary describes the placed groups.
         for id in listed
             .into_iter()
             .filter(|&it| !has_placement || it != CATALOG)

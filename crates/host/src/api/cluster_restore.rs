@@ -1,4 +1,10 @@
 //! The call that starts a new cluster with the backup of a whole one.
+//!
+//! The first group and the other groups on all hosts are written into the directory before the host starts. The *placed* groups (shards)
+//! follow when the members have joined. The *catalog* is the group that lists them, and reserves their names until they are complete.
+//!
+//! The directory records the stage: `Begun`, `Reserved` once the catalog has the names, and `Shared` once other hosts can need this one.
+//! Before `Shared`, the host refuses an ordinary start with an unfinished restore.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -146,6 +152,7 @@ impl Admin {
             self.wait_for_members(&members, summary.has_placement),
         )
         .await?;
+        // The job has only the placed groups. The others are restored already, so the progress counts them as done.
         let on_all_hosts = summary.groups.len() - job.groups().len();
         let report = |it: BackupProgress| {
             progress(BackupProgress {
@@ -167,6 +174,7 @@ impl Admin {
                 summary.missing.join(", ")
             );
         }
+        // The directory names the backup until its restore is complete.
         self.store(|it| it.restoring = None)
             .await
             .ok_or(BackupError::Stopped)
@@ -184,6 +192,7 @@ impl Admin {
         job: &RestoreJob<'_>,
         mut progress: OnProgress<'_>,
     ) -> Result<(), BackupError> {
+        // The empty sets mean that no group is skipped. `lost_groups` waits before it reports a group, so the loop does not spin.
         job.fill(&self.0, &BTreeSet::new(), &mut progress).await?;
         // An error would stop this host, which the other groups may need.
         while let [first, ..] = &job.lost_groups(&self.0, BTreeSet::new()).await?[..] {
@@ -215,7 +224,7 @@ impl Admin {
     }
 
     /// Waits until all `members` have joined; the flag marks a learner. Once a majority has joined, waits only `RESTORE_PATIENCE_TICKS`
-    /// for the others. With placement, also persists when the cluster gets its second host.
+    /// for the others. With placement, also persists the stage `Shared` when the cluster has a second host, or expects none.
     async fn wait_for_members(
         &self,
         members: &Mutex<Vec<(String, bool)>>,
@@ -230,6 +239,8 @@ impl Admin {
                 self.reach(RestoreStage::Shared).await?;
             }
             let (count, voters) = (all.len(), all.iter().filter(|it| !it.1).count());
+            // The closure runs in the engine, and answers at the next tick, so each iteration takes a tick. With placement, a member must
+            // also work, and must have reported its kinds of state machines.
             let absent = self.0.watch(move |outlook| {
                 let is_absent = |(name, is_learner): &&(String, bool)| {
                     let mut replicas = status.replicas.values();
@@ -239,6 +250,7 @@ impl Admin {
                 (outlook.waited > 0).then(|| Vec::from_iter(all.iter().filter(is_absent).cloned()))
             });
             let absent = absent.await.map_err(failed)?;
+            // This host is not in `count` and `voters`, so half of the others are enough.
             let has_majority =
                 2 * absent.len() <= count && 2 * absent.iter().filter(|it| !it.1).count() <= voters;
             patience -= u64::from(has_majority);

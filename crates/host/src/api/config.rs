@@ -179,6 +179,7 @@ impl HostBuilder {
         }
     }
 
+    /// Calls a method of the builder if the flag is set.
     fn with_flag(self, is_set: bool, set: impl FnOnce(Self) -> Self) -> Self {
         if is_set { set(self) } else { self }
     }

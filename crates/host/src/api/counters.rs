@@ -34,6 +34,7 @@ const BY_OUTCOME: [(&str, &[&str]); 5] = [
 pub fn register_counters() {
     use MoveReason::{Balance, Drain, Load, Operator, Policy, Repair, Size, Space, Zones};
     for [name, kind, help] in table() {
+        // The table names a label as ", by `label`". A metric with labels must not be registered without them.
         let has_labels = name.starts_with("almadia_peer_") || help.contains(", by `");
         match kind {
             "counter" => describe_counter!(name, help),
@@ -46,6 +47,7 @@ pub fn register_counters() {
             _ => {}
         }
     }
+    // Adding zero registers a series with its labels, and leaves its value unchanged.
     gauge!("almadia_problems_by_kind", "kind" => "unreachable").increment(0);
     for (name, outcomes) in BY_OUTCOME {
         for &outcome in outcomes {

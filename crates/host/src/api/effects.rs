@@ -1,4 +1,8 @@
 //! The runner of effects. It reads the states that have changed, and calls the handler when the `EffectSchedule` says so.
+//!
+//! An *effect* is work outside the cluster that the state of a group lists as pending. The leader runs a handler for it, and writes the
+//! command that the handler returns. A *source* is the local replica of a group, and the *inbox* collects the sources that have changed.
+//! The *window* is the number of pending effects that one list reads. It grows with the retried effects, so that they block no later ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
@@ -84,6 +88,7 @@ where
         first.find(|it| *it.0 == id).map(|it| it.1.clone())
     }
 
+    /// Calls the user's handler, and encodes its command as a call without an idempotency key.
     fn handle(&self, work: Work<S::Effect>) -> impl Future<Output = Result<Bytes, String>> {
         self.0(work).map(|command| {
             let command = command.map_err(|it| it.to_string())?;
@@ -91,6 +96,7 @@ where
         })
     }
 
+    /// Returns the error in the reply only if the command was certainly not applied.
     fn refusal(&self, result: &Bytes) -> Option<String> {
         let error = decode_reply::<S>(result).err();
         let refusal = error.filter(|it: &CallError| !it.may_be_applied());
@@ -189,6 +195,7 @@ async fn read_if_leading<M: Machine, R>(
 }
 
 impl<M: Machine> EffectRunner<M> {
+    /// Creates a runner with the default limits. It drops the timeout of the handle, because `time_limit` limits each attempt.
     fn new(client: &Client, groups: EffectSources) -> Self {
         Self {
             client: Client {
@@ -239,6 +246,7 @@ impl<M: Machine> EffectRunner<M> {
         let (host, inbox) = (&self.client.host, Arc::<Inbox>::default());
         if let EffectSources::OfKind(kind) = &self.groups {
             host.kinds.check::<M>(kind)?;
+            // From now on, the engine puts the changed groups of this kind into the inbox.
             let request = PlacementRequest::Announce((kind.clone(), Arc::downgrade(&inbox)));
             host.send(CallerRequest::Place(Box::new(request)));
         }
@@ -275,6 +283,7 @@ impl<M: Machine> EffectRunner<M> {
             while let Some((source, id, number)) = schedule.begin(now) {
                 attempts.push(self.attempt(source.clone(), (id, number), errands));
             }
+            // A tick matters only while an effect waits for the end of its backoff.
             let has_pauses = schedule.has_pauses();
             let ticked = async {
                 match has_pauses {
@@ -287,10 +296,13 @@ impl<M: Machine> EffectRunner<M> {
             match race(ended, race(inbox.take().map(RunnerEvent::Changed), ticked)).await {
                 RunnerEvent::Changed(sources) => changed.extend(sources.into_values()),
                 RunnerEvent::Listed(source, pending, window) => {
+                    // A group that has changed during its list needs another one. `found` queues new effects, and drops removed ones.
                     changed.extend(listing.remove(&source.id).flatten());
                     schedule.found(source.id, source, &pending, window);
                 }
                 RunnerEvent::Ended(group, id, doubted) => {
+                    // The effect gets a backoff, and stays until a list lacks it. The group is listed again if the attempt has not found
+                    // its effect (`doubted`), or if its last list was full and its window has grown since (`outgrown`).
                     schedule.end(group, id, self.now());
                     let doubted = doubted.or_else(|| schedule.outgrown(group).cloned());
                     changed.extend(doubted.filter(|it| !listing.contains_key(&it.id)));
@@ -317,6 +329,7 @@ impl<M: Machine> EffectRunner<M> {
 
     /// Makes one attempt at an effect, within the timeout, and records its outcome. A panic of the handler counts as a failure.
     /// Logs only the attempts 1, 2, 4, 8 and so on.
+    /// The event carries `source` only if the effect is gone or this host no longer leads, so that the group is listed again.
     async fn attempt(
         &self,
         source: EffectSource,
@@ -341,6 +354,7 @@ impl<M: Machine> EffectRunner<M> {
                 // The error can quote a command, so a caller could fill the log of the program.
                 let error = String::from_iter(error.chars().take(MAX_LOGGED_CHARS));
                 let name = source.name.as_deref();
+                // `admits` is the rate limit of the log. It counts suppressed lines for a summary with the given text.
                 if attempt.is_power_of_two()
                     && self
                         .client
@@ -377,6 +391,7 @@ impl<M: Machine> EffectRunner<M> {
         };
         let applied = async {
             let command = errands.handle(work).await?;
+            // The write has no timeout of its own and no fence, and waits under overload.
             let result = writes.write((&self.client.host, None), (command, None), true, |_| ());
             let result = result.await.map_err(|it| it.to_string())?;
             errands.refusal(&result).map_or(Ok(()), Err)

@@ -1,4 +1,7 @@
 //! Reads on the leader, and the writes that depend on them. `machine/fence.rs` has the rule that the replicas apply.
+//!
+//! A *period* is the term of the last applied entry, together with a number that rises when a split of the group begins or ends.
+//! It is *frozen* while a split is in progress. The *catalog* has a record for each placed group.
 
 use std::pin::pin;
 
@@ -85,6 +88,7 @@ impl<M: Machine> Replicated<M> {
         events
     }
 
+    /// Returns the id of the group of this handle. Only the handle of the first group has no `target`.
     fn group_id(&self) -> GroupId {
         self.target.map_or(FIRST_GROUP, |it| it.group)
     }
@@ -105,6 +109,8 @@ impl<M: Machine> Replicated<M> {
         let attempts = async {
             loop {
                 let (ticked, term) = (self.host.published.ticked.notified(), self.leading_term()?);
+                // After this wait, the state has all acknowledged writes. `try_read` returns `None` unless the state is complete and
+                // from `term`. The loop then retries at the next tick.
                 self.confirm(false).await?;
                 let result = self
                     .replica
@@ -125,6 +131,7 @@ impl<M: Machine> Replicated<M> {
             true => Ok(status.term),
             false if status.state.has_ended() => Err(ReadError::STOPPED),
             false => {
+                // In a group on all hosts, the id of a replica is that of its host.
                 let leader = status.leader.id();
                 drop(status);
                 Err(ReadError::not_leader(leader.and_then(|it| {
@@ -161,6 +168,7 @@ impl<M: Machine> Replicated<M> {
             command,
             Some(Guard::Fence(fence.period_in(&self.host, self.group_id())?)),
         );
+        // `true` lets the write wait under overload. The closure could inspect the raw result, which is not needed here.
         self.writes
             .write((&self.host, self.timeout), write, true, |_| ())
             .await
@@ -177,6 +185,7 @@ impl<M: Machine + Placeable> Placed<M> {
         &self,
         read: impl FnOnce(&M) -> R,
     ) -> Result<(R, Fence), ReadError> {
+        // `true` allows the read only on the leader.
         let (result, period) = self
             .read_replica(true, |it| (read(it.machine()), it.period()))
             .await?;
@@ -231,6 +240,7 @@ impl<M: Machine + Placeable> Placed<M> {
         let (client, commands) = (&self.client, [own.into(), new.into()]);
         let split = async {
             loop {
+                // The catalog accepts the split only at this epoch. `attempt` returns `None` if the order must be built again.
                 let order = self.split_order(
                     name,
                     commands.clone(),
@@ -248,7 +258,7 @@ impl<M: Machine + Placeable> Placed<M> {
     }
 
     /// Checks that `fence` is still valid, and returns the epoch (the version) of the group's catalog record, on which a split can
-    /// depend. It first waits until the record is at rest: the log then has all splits, so a new read sees them.
+    /// depend. It first waits until no move, split or restore is in progress: the log then has all splits, so a new read sees them.
     /// Each later split raises the epoch.
     async fn epoch_behind(&self, fence: Fence) -> Result<u64, PlacementError> {
         let id = self.id;

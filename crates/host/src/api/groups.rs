@@ -20,6 +20,7 @@ struct Awaited<'a>(&'a Host, Receiver<Result<Opened, OpenError>>);
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
+        // After this, no answer can arrive unnoticed. `Abandon` closes only this run of the group, and its result is not awaited.
         self.1.close();
         if let Ok(Ok((key, ..))) = self.1.try_recv() {
             self.0.ask(|caller| CallerRequest::Abandon(key, caller));
@@ -75,6 +76,7 @@ impl<M: Machine> Replicated<M> {
     #[must_use]
     pub fn groups(&self) -> Vec<u64> {
         let published = &self.host.published;
+        // With placement, the list also contains the catalog, which is internal.
         let is_catalog = |id| id == CATALOG && published.has_placement();
         let groups = published.groups.lock();
         let listed = groups.iter().filter(|&&id| !is_catalog(id));
@@ -129,6 +131,7 @@ impl<M: Machine> Replicated<M> {
             }))
         };
         let mut awaited = Awaited(&self.host, self.host.ask(open));
+        // `key` identifies this run of the group. `room` is the semaphore that limits the memory of its unfinished writes.
         let (key, status, room) = (&mut awaited.1).await.unwrap_or(Err(OpenError::Stopped))?;
         let host = Arc::clone(&self.host);
         Ok(Replicated::new(host, Some(key), status, room, replica))

@@ -66,6 +66,7 @@ pub fn inspect_directory(path: impl AsRef<Path>) -> Result<DirectorySummary, Ope
     let snapshots = Snapshots::open(files.clone()).map_err(failed)?;
     let log = Log::open(files, Options::default())?;
     let empty = || io::Error::other("it contains no log. Pass the `directory` of a host");
+    // `about` is the record that the host stores about itself. The log keeps it under the id 0, which is not a Raft group.
     let about = read_about(&log).map_err(failed)?;
     let (about, is_outdated) = about.ok_or_else(|| failed(empty()))?;
     let groups = log.groups().into_iter().filter(|it| it.0 > 0);
@@ -81,9 +82,11 @@ pub fn inspect_directory(path: impl AsRef<Path>) -> Result<DirectorySummary, Ope
 
 /// Summarizes the stored replica of one group. Reads its snapshot to detect damage.
 fn describe(log: &GroupLog<AnyFiles>, snapshots: &Snapshots<AnyFiles>) -> StoredGroup {
+    // Only a placed replica has a mark: a record in the log with the name and the kind of its group.
     let (mark, snapshot) = (read_mark(log), snapshot_id(log));
     let damage = snapshot.and_then(|it| snapshots.check(log.id(), it).and_then(|it| it).err());
     let damage = damage.map(|error| format!("its snapshot cannot be read: {error}"));
+    // The log records it if the results of this replica have differed from those of the others.
     let diverged = read_diverged(log).map(|it| format!("it has diverged at entry {}", it.0));
     StoredGroup {
         id: log.id().0,

@@ -1,4 +1,7 @@
 //! The steps of a call with a key, for both sorts of groups. `service/bounds.rs` makes their decisions.
+//!
+//! A group keeps idempotency keys only for some time. A *bound* is a reading of the group's clock that is not later than the first attempt
+//! of a call. A host learns this clock only from refusals, so a first call can be refused for an outdated bound.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,6 +22,7 @@ impl Host {
     /// Returns whether calls with idempotency keys carry a bound: a time by which replicas detect that they may have dropped the key.
     /// A host that has not joined yet first waits for a read of the first group, to learn whether the cluster uses bounds.
     async fn has_bounds(&self) -> bool {
+        // A host has joined once it finds its own name among the members.
         let is_new = || {
             let hosts = self.published.hosts.lock();
             hosts.name(hosts.replica).is_none()
@@ -49,6 +53,7 @@ impl Host {
             if !self.has_bounds().await {
                 let result = write(call).await?;
                 // The replicas have not looked for the key, so this refusal says nothing about the earlier attempt.
+                // `REFUSED` means that the command needs a later version of the service.
                 let is_open = earlier.is_some() && result.first() == Some(&REFUSED);
                 return if is_open {
                     Err(WriteError::ResultLost)
@@ -58,6 +63,7 @@ impl Host {
             }
             // Each repetition follows a result, and is admitted like a new write. They end when the keys of the time `first` are gone.
             loop {
+                // `add_to` computes the bound from the last known reading. `needs_repetition` stores the new one from a refusal.
                 let bounded = self.bounds.lock().add_to(&call, group.0, first);
                 let result = write(bounded).await?;
                 if !self

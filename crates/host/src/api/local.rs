@@ -21,8 +21,10 @@ pub(super) fn try_read<M: Machine, R>(
     read: &mut Option<impl FnOnce(&Replica<M>) -> R>,
 ) -> Option<R> {
     // A split can return before its new group has applied its command.
+    // Until then, the state is still that of the parent. `planted!` injects a fault for tests, and is false in normal builds.
     let is_unborn =
         replica.split().is_some_and(|it| it.is_frozen_for(group)) && !planted!(LocalReadUnborn);
+    // A replica is not settled while a failure of its disk keeps applied commands from the state machine.
     let is_due =
         !is_unborn && replica.is_settled() && term.is_none_or(|it| it == replica.period().term);
     read.take_if(|_| is_due).map(|read| read(replica))
@@ -58,6 +60,8 @@ impl<M: Machine + Placeable> Placed<M> {
                 let (ticked, (reader, confirmed)) =
                     (host.published.ticked.notified(), oneshot::channel());
                 let group = self.id;
+                // The engine answers twice. `finder` gets the replica and, with `must_lead`, its term, or `None` for a retry.
+                // `reader` is answered when the replica is recent enough. `accept` then also wakes other waiting readers.
                 let request = |finder| {
                     Box::new(LocalRead {
                         group,

@@ -180,6 +180,7 @@ impl Admin {
     /// All waiting and all later calls end with an error. When this call returns, the host has dropped all state machines and has
     /// released its address and its directory. The host also stops if you drop the future after its first poll.
     pub async fn shutdown(&self) {
+        // `true` transfers the leadership of all groups first.
         self.0.host.send(CallerRequest::Stop(true));
         self.0.host.engine.ended().await;
     }

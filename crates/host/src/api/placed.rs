@@ -1,4 +1,7 @@
 //! The handle of a placed group.
+//!
+//! A placed group is a shard with replicas on a few hosts. The *catalog* has a record for each one, and `client.watch` runs a closure on
+//! the local copy of it until it returns a value. An *inert* group runs no timers and no effects, and `marked` records this in a backup.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -142,6 +145,7 @@ impl<M: Machine + Placeable> Placed<M> {
         block_on(self.write(command))
     }
 
+    /// Writes an encoded command within the timeout of this handle. Ordinary writes have no `guard`.
     pub(super) async fn write_bytes(
         &self,
         command: Bytes,
@@ -158,6 +162,7 @@ impl<M: Machine + Placeable> Placed<M> {
         command: Bytes,
         guard: Option<Guard>,
     ) -> impl Future<Output = Result<O, WriteError>> {
+        // `true` lets the write wait under overload. The closure sees the raw result, which names the host of the leader, or 0.
         self.writes
             .write((&self.client.host, timeout), (command, guard), true, |it| {
                 self.last_leader.store(it.leader.0, Relaxed)
@@ -202,12 +207,14 @@ impl<M: Machine + Placeable> Placed<M> {
         kind: fn(Bytes) -> ReadRequest,
         question: M::Question,
     ) -> PlacementResult<M::Answer> {
+        // Only the encoding, whose size is limited, stays in memory while the call waits. `measure_read` records the read metrics.
         let encoded = encode_limited(&question).map_err(PlacementError::Machine)?;
         drop(question);
         let answer = measure_read(pin!(self.ask(kind(encoded)))).await;
         decode_answer::<M>(&answer?).map_err(PlacementError::Machine)
     }
 
+    /// Sends a read request to the leader of this group, and returns the encoded answer within the timeout of this handle.
     pub(super) async fn ask(&self, question: ReadRequest) -> PlacementResult<Bytes> {
         self.client.ask_leader(self.id, &self.name, question).await
     }
@@ -223,6 +230,7 @@ impl<M: Machine + Placeable> Placed<M> {
     /// If the group is deleted, or this host stops.
     pub async fn status(&self) -> Result<GroupReport, PlacementError> {
         let report = async {
+            // False means that the catalog has not answered soon, so the report uses a copy that may be stale.
             let is_current = self.client.try_read().await?;
             self.client.report(self.id, is_current).await
         };
@@ -306,12 +314,15 @@ impl<M: Machine + Placeable> Placed<M> {
             commands,
             epoch,
         };
+        // With the id, the order cannot affect a later group that has the same name.
         Order::Group(self.name().to_owned(), Some(self.id), order)
     }
 
     /// Waits until the catalog shows the split as complete, and returns the handle of the new group `id`.
     /// Fails if the split was aborted or lost, or if the new group was deleted.
     pub(super) async fn await_split(&self, id: GroupId, name: &str) -> PlacementResult<Self> {
+        // The record of the new group names its parent until the split is complete. A lost split means that the new group may have
+        // continued without its command, after a recovery.
         let ended = self.client.watch(move |it| match it.view.catalog.get(id) {
             Some(child) if child.has_lost_split() => Some(Err(PlacementError::Superseded)),
             Some(child) => child.parent().is_none().then_some(Ok(())),
@@ -338,6 +349,7 @@ impl<M: Machine + Placeable> Placed<M> {
             let is_inert = fetch.is_inert;
             let written = marked(&mut fetch, is_inert)
                 .and_then(|mut it| backup::write(&mut it, path.as_ref()));
+            // An error of the download takes precedence. False means that the leader has lost its copy, so the loop starts again.
             if fetch.outcome? {
                 return written.map_err(|error| {
                     PlacementError::Backup(format!("{}: {error}", path.as_ref().display()))
@@ -417,6 +429,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         command: S::Command,
         first: Instant,
     ) -> Result<S::Reply, CallError> {
+        // The leader answers for how many milliseconds the group has all idempotency keys. The retry must be within half of that time.
         let span = self
             .ask(ReadRequest::KeySpan(self.client.host.key_limits()))
             .await;
@@ -452,6 +465,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         self.call_with_key(command, key, None).await
     }
 
+    /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of the first attempt.
     async fn call_with_key(
         &self,
         command: S::Command,
@@ -479,6 +493,7 @@ impl<S: Service + Placeable> Placed<Served<S>> {
         own: S::Command,
         new: S::Command,
     ) -> Result<Self, PlacementError> {
+        // `None` encodes the commands without idempotency keys.
         let [own, new] = [own, new].map(|it| {
             encode_call::<S>(&it, None).map_err(|it| PlacementError::Machine(it.to_string()))
         });
@@ -526,6 +541,7 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
     async fn advance(&mut self) -> PlacementResult<bool> {
         let question = ReadRequest::Piece(self.copy, self.next);
         self.piece = self.group.ask(question).await?;
+        // The next number can include the checksum of this chunk, so that the leader can detect a chunk of another copy.
         self.next = ReadRequest::next_piece(self.next, &self.piece);
         let flag = self.piece.split_off(self.piece.len().saturating_sub(1));
         self.is_last = *flag == [1];
@@ -534,6 +550,7 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
 }
 
 impl<M: Machine + Placeable> Read for StateDownload<'_, M> {
+    /// Blocks to fetch the next chunk when the current one is used up. After a failure, `outcome` has the real cause.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.piece.is_empty() && !self.is_last {
             self.outcome = block_on(self.advance());

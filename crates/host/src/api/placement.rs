@@ -1,4 +1,7 @@
 //! The calls that create, find and manage placed groups.
+//!
+//! An *order* is a request to change the catalog. `self.0.watch` runs a closure on the local copy of the catalog until it returns a value.
+//! `self.0.read` brings that copy up to date. `try_read` does the same, but returns false if the catalog does not answer soon.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -276,6 +279,7 @@ impl Placement {
     async fn find(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let name = name.to_owned();
         let found = self.0.watch(move |it| {
+            // `find_serving` fails for an unknown name, and for a group that is being restored.
             let found = it.view.find_serving(&name);
             Some(found.map(|(id, record)| (id, record.about.kind.clone())))
         });
@@ -316,6 +320,7 @@ impl Placement {
         self.0.in_time(self.0.order(order)).await.map(drop)
     }
 
+    /// Submits a change of the group that has this name now. `None` means that the order is not tied to one group id.
     async fn change(&self, name: &str, order: GroupOrder) -> PlacementResult<()> {
         self.order(Order::Group(name.to_owned(), None, order)).await
     }
@@ -334,6 +339,7 @@ impl Placement {
             let own = name.to_owned();
             let found = self.0.watch(move |it| {
                 let catalog = &it.view.catalog;
+                // A group that is being adopted can still have a replica on any host, so it counts as having no known hosts.
                 let placed = catalog.named(&own).filter(|it| !it.1.is_adopting);
                 let placed = placed.map(|(id, it)| {
                     (
@@ -348,6 +354,7 @@ impl Placement {
                 .0
                 .order(Order::Group(name.to_owned(), None, GroupOrder::Delete))
                 .await?;
+            // `Retire` waits until these hosts no longer serve the group. If its hosts are unknown, it waits for all members.
             let hosts = placed.filter(|it| it.0 == id).map_or(all, |it| it.1);
             self.0
                 .ask(|it| PlacementRequest::Retire(id, hosts, it))
@@ -387,6 +394,7 @@ impl Placement {
                     |replica: ReplicaId, name: &String| outlook.view.name(replica.host()) == *name;
                 let has = |replicas: &[ReplicaId], name| replicas.iter().any(|&it| is_on(it, name));
                 let is_moved = |replicas: &[ReplicaId]| !has(replicas, &from) && has(replicas, &to);
+                // The call waits while the running move leads to the wanted hosts. Otherwise, the current voters decide the result.
                 match outlook.view.catalog.get(id) {
                     Some(record) if record.moving.is_some() && is_moved(record.target()) => None,
                     record => Some(record.is_some_and(|it| is_moved(&it.voters))),
@@ -485,6 +493,8 @@ impl Placement {
                 .ask(|it| PlacementRequest::IsInert(content, it))
                 .await?
             {
+                // The copy of an inert group must run no timers and no effects either. Only releases that know reservations of names
+                // can record this, so all members need one.
                 let is_known = self.0.ask(PlacementRequest::CanReserve).await?;
                 about.origin = Some(
                     is_known
@@ -562,6 +572,7 @@ impl Placement {
         let recover = async {
             self.0.read().await?;
             let name = name.to_owned();
+            // The recovery gets a copy of the catalog with only this group. For an unknown name, `find` supplies the error.
             let found = self.0.watch(move |it| {
                 Some(
                     it.view
@@ -586,6 +597,7 @@ impl Placement {
     pub async fn report(&self) -> Result<PlacementReport, PlacementError> {
         let report = async {
             let is_current = self.0.try_read().await?;
+            // The id of the catalog selects all groups. The reserved names are those of the groups that are being restored.
             let report = self.0.report(CATALOG, is_current).await?;
             let restoring = self
                 .0

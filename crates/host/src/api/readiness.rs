@@ -1,4 +1,8 @@
 //! The probe for load balancers. `checkup/serving.rs` has its rules.
+//!
+//! In each step, a probe asks the engine for a *look*: a check of this host, which also starts test reads (`trials`) on some groups.
+//! The *witness* is a group that has answered. The engine remembers it, and the next probe tries it first.
+//! The *catalog* is the group that lists the placed groups. A host needs a current copy of it to route calls.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -28,6 +32,7 @@ impl ProbeCalls {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let count = self.running.len();
         self.running.retain_mut(|(id, trial)| {
+            // `Passed` stands for a recent write. For a routed read, even an error from the leader counts as an answer.
             let is_answered = match trial {
                 ProbeCall::Passed => Poll::Ready(true),
                 ProbeCall::Local(it) => {
@@ -80,6 +85,7 @@ async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
         if waited >= SERVING_TICKS {
             return Err(obstacle);
         }
+        // Between two samples, a look starts no reads. `Further` tries the next groups, because none has answered yet.
         sample = match trials.witness {
             _ if waited < samples * SAMPLE_TICKS => ProbedGroups::None,
             Some(_) => ProbedGroups::Witness,

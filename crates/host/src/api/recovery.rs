@@ -140,6 +140,8 @@ impl HostClient for Client {
         self.host.published.hosts.lock().replica
     }
 
+    /// Sends the requests of a recovery or a backup through the engine, and returns their outcomes in the same order.
+    /// If this host stops, all receivers count as silent.
     async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome> {
         let silence = (0..questions.len()).map(|_| Err(Failure::Silence));
         let request =
@@ -148,6 +150,7 @@ impl HostClient for Client {
         outcomes.unwrap_or_else(|_| silence.collect())
     }
 
+    /// Sleeps for this number of ticks of the engine, or until the host stops. It pauses only the caller.
     async fn pause(&mut self, ticks: u64) {
         drop(
             self.host
@@ -156,11 +159,14 @@ impl HostClient for Client {
         );
     }
 
+    /// Commits the new replicas of recovered groups to the catalog, which lists the placed groups.
+    /// Fails with `Superseded` if a concurrent recovery has come first for one of them.
     async fn amend(&mut self, amendment: Amendment) -> Result<(), RecoveryError> {
         let groups = amendment.groups.clone();
         self.order(Order::Amend(amendment))
             .await
             .map_err(|_| RecoveryError::Stopped)?;
+        // `follows` checks that a record has the term and the voter that this recovery has chosen. A deleted group does not count.
         let has_won = self.watch(move |it| {
             let catalog = &it.view.catalog;
             Some(
@@ -170,6 +176,7 @@ impl HostClient for Client {
             )
         });
         let has_won = has_won.await.map_err(|_| RecoveryError::Stopped)?;
+        // `planted!` injects a fault for tests, and is false in normal builds.
         (has_won || planted!(RivalsSucceed))
             .then_some(())
             .ok_or(RecoveryError::Superseded)

@@ -65,6 +65,8 @@ impl<M> fmt::Debug for Replicated<M> {
 }
 
 impl<M: Machine> Replicated<M> {
+    /// Creates the handle of a group that has a replica on this host. `target` identifies the current run of the group, and is `None`
+    /// for the first group. `room` limits the memory of unfinished writes, in bytes.
     pub(super) fn new(
         host: Arc<Host>,
         target: CallTarget,
@@ -128,6 +130,7 @@ impl<M: Machine> Replicated<M> {
         command: Bytes,
         may_wait: bool,
     ) -> impl Future<Output = Result<M::Output, WriteError>> {
+        // `None` means that the write has no fence. The closure could inspect the raw result, which is not needed here.
         self.writes.write(
             (&self.host, self.timeout),
             (command, None),
@@ -185,6 +188,7 @@ impl<M: Machine> Replicated<M> {
         self.read_when_ready(true, read).await
     }
 
+    /// Returns this host and the timeout of this handle, for the calls of `Admin` and `Placement`.
     pub(super) fn client(&self) -> Client {
         Client {
             host: Arc::clone(&self.host),
@@ -197,6 +201,7 @@ impl<M: Machine> Replicated<M> {
     pub(super) async fn confirm(&self, needs_majority: bool) -> Result<(), ReadError> {
         let read = |reader| CallerRequest::Read(self.target, needs_majority, reader);
         let answer = self.host.ask(read).await.unwrap_or(Err(ReadError::STOPPED));
+        // A read needs no payload, but `accept` also passes on the results of other waiting callers.
         answer.map(Delivery::accept).map(drop)
     }
 
@@ -220,6 +225,7 @@ impl<M: Machine> Replicated<M> {
     ) -> Result<R, ReadError> {
         let read = async {
             self.confirm(needs_majority).await?;
+            // `None` means that the state is unreadable. `measure_read` records the outcome and the duration as metrics.
             let result = self.replica.read_async(read).await;
             result.ok_or_else(|| self.unreadable())
         };
@@ -265,6 +271,7 @@ impl<M: Machine> Replicated<M> {
     /// If this host stops, or the state machine cannot create a snapshot.
     #[doc(hidden)]
     pub async fn backup_content(&self) -> io::Result<Box<dyn Read + Send>> {
+        // The empty read waits until the local state has all acknowledged writes.
         self.read(|_| ()).await.map_err(io::Error::other)?;
         self.replica.backup()
     }

@@ -2,6 +2,10 @@
 //!
 //! It first reserves all names in the catalog, and then creates the groups. `placement/restoring.rs` chooses each step. The call keeps
 //! no state of its own, so a repetition on any host continues it.
+//!
+//! A *placed* group is a shard, and its *kind* names its state machine. The *catalog* is the group that lists the placed groups.
+//! `client.read` brings the local copy of the catalog up to date. `client.watch` runs a closure on this copy at once and at each tick,
+//! until it returns a value; `waited` counts these ticks. `client.attempt` submits one change, and returns `None` if it needs a retry.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -232,6 +236,7 @@ async fn check_members(client: &Client) -> PlacementResult<()> {
     // A host that has just started can still count members that were removed.
     client.read_first_group().await?;
     let members = client.watch(|it| {
+        // `wanted` has the configured members that are not being removed. `joined` has those that the catalog lists.
         let wanted = BTreeSet::from_iter(it.wanted.staying().cloned());
         let joined = BTreeSet::from_iter(it.view.catalog.members().values().cloned());
         Some((wanted, joined))
@@ -290,6 +295,7 @@ impl<'a> RestoreJob<'a> {
         let name = self.name_of(saved)?;
         let mut policy = saved.policy.clone().unwrap_or(Policy::replicas(1));
         policy.replicas = self.replicas.unwrap_or(policy.replicas);
+        // By the origin, a repeated restore recognizes its own groups. An inert group runs no timers and no effects.
         let origin = RestoreOrigin {
             backup: self.backup.summary().id,
             group: GroupId(saved.id),
@@ -338,6 +344,7 @@ impl<'a> RestoreJob<'a> {
                     false => refused(error),
                 })?;
         }
+        // All members must run a release that can reserve names in the catalog.
         if !client
             .ask(PlacementRequest::CanReserve)
             .await
@@ -372,6 +379,8 @@ impl<'a> RestoreJob<'a> {
     }
 
     /// Returns the completed groups that stay without a majority for some time. Hosts can be lost during a restore.
+    /// Checks once in each election timeout, and returns as soon as all have a majority, or after `RESTORE_PATIENCE_TICKS`.
+    /// Fails if a group is unfinished again, or if it is gone and is not in `skipped`.
     pub(super) async fn lost_groups(
         &self,
         client: &Client,
@@ -407,6 +416,8 @@ impl<'a> RestoreJob<'a> {
         self.check_kinds(&client.host.kinds)?;
         client.enable().await?;
         client.read().await?;
+        // This waits until all running members have reported their zones and kinds. An unused catalog has never had a group.
+        // A rebuilding one belongs to a new cluster that still lacks groups of its backup.
         let found = client.watch(|it| {
             it.view
                 .has_profiles()
@@ -416,6 +427,7 @@ impl<'a> RestoreJob<'a> {
         if is_rebuilding {
             check_members(client).await?;
         }
+        // Each kind is checked once. `members_with` counts the members that could have a replica of it, even if they are down.
         let mut kinds = BTreeSet::new();
         for about in groups {
             if !kinds.insert(&about.kind) {
@@ -454,6 +466,8 @@ impl<'a> RestoreJob<'a> {
         loop {
             client.read().await.map_err(explain)?;
             let wanted = Arc::clone(&groups);
+            // With `only_continues`, the cluster must have an unfinished restore of these groups. `occupants` returns for each name
+            // whether it is free, belongs to this restore, or is skipped. It fails if another group is in the way.
             let found = client
                 .watch(move |it| {
                     it.view.has_profiles().then(|| {
@@ -490,6 +504,7 @@ impl<'a> RestoreJob<'a> {
             let reserve =
                 |it| PlacementRequest::Order(Order::Decided(CatalogChange::Reserve(free)), it);
             if count == 0 || client.attempt(reserve).await.map_err(failed)?.is_some() {
+                // The limit was not exceeded, so this batch had all remaining names.
                 if bytes <= RESERVED_BYTES {
                     return Ok(with(Occupant::Skipped).map(|it| it.name.clone()).collect());
                 }
@@ -499,6 +514,7 @@ impl<'a> RestoreJob<'a> {
     }
 
     /// Creates the groups whose names are reserved. The error of one group does not stop the others.
+    /// Limits the number and the size of the groups that run at once, and returns the first error.
     pub(super) async fn fill(
         &self,
         client: &Client,
@@ -548,6 +564,7 @@ impl<'a> RestoreJob<'a> {
         about: Description,
     ) -> Result<(), BackupError> {
         let me = client.me();
+        // The engine sends the reason of a failed creation here. This first receiver is a placeholder that stays empty.
         let (_, mut reason) = oneshot::channel();
         loop {
             let (own, about) = (about.clone(), about.clone());
@@ -571,6 +588,7 @@ impl<'a> RestoreJob<'a> {
                     let (backup, failure);
                     (backup, (failure, reason)) =
                         (self.backup.archive.backup(saved.0)?, oneshot::channel());
+                    // The engine passes the id of this host, and the ticket under which it keeps the backup.
                     let order = Box::new(|host, ticket| Order::RestoreSaved(about, host, ticket));
                     client
                         .attempt(|it| PlacementRequest::Restore(order, backup, failure, it))

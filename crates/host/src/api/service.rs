@@ -106,6 +106,7 @@ impl<S: Service> ServiceHandle<S> {
         command: S::Command,
         first: Instant,
     ) -> Result<S::Reply, CallError> {
+        // The span is the number of milliseconds for which the group still has all keys.
         let span = self.read(|it| it.key_span(self.host.key_limits())).await;
         let span = span.map_err(|error| match error.is_timed_out() {
             true => WriteError::TimedOut,
@@ -148,9 +149,12 @@ impl<S: Service> ServiceHandle<S> {
         &self,
         command: S::Command,
     ) -> Result<impl Future<Output = Result<Bytes, WriteError>>, CallError> {
+        // `None` stands for no idempotency key, and `true` lets the write wait under overload.
         Ok(self.write_bytes(encode_call::<S>(&command, None)?, true))
     }
 
+    /// Sends a call with an idempotency key to this group. For a retry, `earlier` is the time of the first attempt.
+    /// The write waits under overload. Only the handle of the first group has no `target`.
     async fn call_with_key(
         &self,
         command: S::Command,

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use metrics::{Counter, Histogram, IntoF64};
 
-/// It runs only if the program has a recorder, because reading the clock twice takes 3% of the time of a small write.
+/// Times one write or read. It runs only with a metrics recorder, because reading the clock twice takes 3% of the time of a small write.
 pub(super) struct Stopwatch<const IS_WRITE: bool>(Option<(Instant, Histogram)>);
 
 /// A value that notices whether a recorder reads it.
@@ -18,7 +18,7 @@ impl IntoF64 for RecorderProbe<'_> {
     }
 }
 
-/// A caller with its own timer drops the call.
+/// Records a call that was dropped before `stop`, for example by a timer of its caller. Such a write may still be applied.
 impl<const IS_WRITE: bool> Drop for Stopwatch<IS_WRITE> {
     fn drop(&mut self) {
         if self.0.is_some() {

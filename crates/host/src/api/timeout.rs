@@ -14,7 +14,7 @@ pub(super) fn within<T, E: Clone + Unpin, F: Future<Output = Result<T, E>> + Unp
     mut call: F,
     late: E,
 ) -> impl Future<Output = Result<T, E>> + Unpin {
-    // The timer adds this to the current time.
+    // The timer adds the duration to the current time, so the cap prevents an overflow.
     let mut limit = timeout.map(|it| Delay::new(it.min(Duration::from_secs(u32::MAX.into()))));
     poll_fn(move |context| {
         let polled = Pin::new(&mut call).poll(context);

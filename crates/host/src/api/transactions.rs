@@ -32,6 +32,7 @@ impl<M: Machine + Transactional> Placed<M> {
         let mut has_asked = false;
         loop {
             let timeout = limit.map(|(start, it)| it.saturating_sub(start.elapsed()));
+            // `Latches` marks the write as a transaction: the leader locks its keys, evaluates it, and fences the resulting command.
             match self
                 .write_within::<Bytes>(timeout, encoded.clone(), Some(Guard::Latches))
                 .await

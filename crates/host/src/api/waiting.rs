@@ -59,6 +59,7 @@ impl<M: Machine> Replicated<M> {
         let wait = async {
             self.confirm(false).await?;
             loop {
+                // The subscription comes before the read, so that no change between the two is missed.
                 let changed = self.replica.changed.notified();
                 let found = self.replica.read_async(&mut condition).await;
                 if let Some(found) = found.ok_or_else(|| self.unreadable())? {

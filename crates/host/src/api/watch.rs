@@ -55,6 +55,7 @@ impl<M> fmt::Debug for Watch<M> {
 }
 
 impl<M: Machine + Placeable> Watch<M> {
+    /// Encodes the query once. If it is too large or cannot be encoded, each call of `next` returns that error.
     fn new(group: WatchedGroup<M>, question: &M::Question) -> Self {
         Self {
             group,
@@ -136,6 +137,7 @@ impl<M: Machine + Placeable> Replicated<M> {
     /// Without `seen`, returns the first answer.
     async fn next_answer(&self, question: &[u8], seen: Option<u64>) -> PlacementResult<Bytes> {
         let changed = self.wait_until(|machine| {
+            // `answer_of` decodes the query, and encodes the answer. `guarded` catches a panic. Any error ends the wait.
             let answer = guarded(|| Ok(answer_of(machine, question)));
             let answer = answer.unwrap_or_else(|panic| Err(panic.to_string()));
             let is_known = answer.as_ref().is_ok_and(|it| Some(digest_of(it)) == seen);

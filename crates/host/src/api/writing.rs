@@ -1,6 +1,10 @@
 //! A write waits until there is memory for it, and then for its result.
 //!
 //! Thousands of writes can be unfinished. So their future is written by hand, and is much smaller than an `async` block.
+//!
+//! Under overload, the engine *sheds* a write whose result would come too late: it refuses it with `Busy` before it reaches the log.
+//! `Patience` gives the engine the timeout of the caller, the part of it that has passed, and whether the caller prefers an error to a
+//! queue. A `Guard` is the condition of a fenced write or of a transaction.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -82,6 +86,7 @@ pub(super) struct WritePath {
 }
 
 impl WritePath {
+    /// Returns a path to the leader of a placed group, which can be on another host. It gets a new memory limit of `QUEUE_BYTES`.
     pub(super) fn placed(id: GroupId) -> Self {
         Self {
             to: Destination::Placed(id),
@@ -103,10 +108,12 @@ impl WritePath {
         if size > MAX_WRITE_BYTES {
             return WriteStage::Refused(WriteError::TooLarge(size));
         }
+        // `WRITE_BYTES` is a fixed charge for each write, so the limit also applies to empty commands.
         let bytes = (WRITE_BYTES + size) as u32;
         match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
             Ok(permit) => WriteStage::send(host, self.to, write, permit, patience),
             Err(_) if !patience.is_hasty => WriteStage::WaitsForMemory(Box::pin(async move {
+                // `updated` is the time of the last tick of the engine. The wait for memory counts against the timeout.
                 let start = host.published.hosts.lock().updated;
                 let permit = Arc::clone(&self.room).acquire_many_owned(bytes).await;
                 patience.waited_millis = millis(host.published.hosts.lock().updated - start);
@@ -128,6 +135,7 @@ impl WritePath {
         note: impl Fn(&Delivery),
     ) -> impl Future<Output = Result<O, WriteError>> {
         let is_fenced = write.1.is_some();
+        // The engine gets the shorter of the two limits. 0 stands for none, so a real limit is at least 1 ms.
         let timeout_millis = timeout
             .into_iter()
             .chain(self.shedding)
@@ -152,6 +160,8 @@ impl WritePath {
         poll_fn(move |context| {
             let written = ready!(Pin::new(&mut write).poll(context));
 
+            // `accept` takes the result, and passes on those of other callers. The result of a guarded write has a prefix byte, which
+            // `fenced_output` removes. It is empty if the replicas have refused the write.
             let result = written
                 .map_err(|it| match it == WriteError::NoSuchGroup {
                     true => self.if_unsent,
@@ -177,6 +187,7 @@ impl WritePath {
     }
 }
 
+/// Converts a duration to milliseconds, and saturates at `u32::MAX`.
 fn millis(time: Duration) -> u32 {
     time.as_millis().try_into().unwrap_or(u32::MAX)
 }

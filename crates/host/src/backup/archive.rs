@@ -1,4 +1,7 @@
 //! A backup that was checked, and from which single groups can be read in any order.
+//!
+//! The file is a sequence of frames. Each group has a `Begin` frame, the chunks of a snapshot (`State`), and then later log entries.
+//! `Parts` has the offsets of these frames. The final `End` frame has the summary.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::sync::Arc;
@@ -78,11 +81,13 @@ impl Archive {
         })
     }
 
+    /// Returns a reader of the snapshot of a group, which joins its chunks and reads them on demand.
     pub(super) fn state(&self, parts: &Parts) -> impl Read + Send + use<> {
         Joined::new(self.pieces(parts.state.clone()))
     }
 
     /// Returns the content of a backup of one group.
+    /// It has a header with the size of the snapshot, the snapshot, and then each batch of entries with its length in front.
     pub(crate) fn content(&self, id: GroupId) -> Result<impl Read + Send + use<>, BackupError> {
         let parts = self.parts(id)?;
         let entries = self
@@ -100,6 +105,7 @@ impl Archive {
     ) -> Result<(), BackupError> {
         let (mut source, mut summary) = ((self.open)()?, self.summary.clone());
         if let Some(id) = only {
+            // This only checks that the group exists. The entry in `missing` marks the copy as a partial backup.
             self.parts(id)?;
             summary.groups.retain(|it| it.id == id.0);
             summary.missing = vec!["all other groups".to_owned()];

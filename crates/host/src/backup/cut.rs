@@ -32,6 +32,8 @@ pub(super) fn sources(
     let terms: SortedMap<_, _> = all()
         .map(|(_, it)| ((it.group, it.replica), it.term))
         .collect();
+    // Only a leader that has committed an entry has `lead`. `voters` has two sets, of which the second is empty outside a joint change.
+    // `is_steady` means that it has led, and has appended no write, since the pause began. `planted!` is false except in fault tests.
     let valid = all().filter_map(|(host, replica)| {
         let LeaderPosition {
             commit,
@@ -56,6 +58,7 @@ pub(super) fn sources(
             },
         ))
     });
+    // If several replicas qualify as the leader of a group, the latest committed entry wins.
     let mut sources = SortedMap::new();
     for (group, source) in valid {
         let known: &mut GroupLeader = sources.entry(group).or_insert(source);

@@ -88,6 +88,7 @@ pub(super) struct BackupWriter<W> {
 }
 
 impl<W: Write> BackupWriter<W> {
+    /// Starts a stream by writing `MAGIC`.
     pub(super) fn begin(mut out: W) -> io::Result<Self> {
         out.write_all(MAGIC)?;
         let size_bytes = MAGIC.len() as u64;
@@ -98,6 +99,7 @@ impl<W: Write> BackupWriter<W> {
         })
     }
 
+    /// Appends an item as the next numbered frame. `write_frame` adds the length and the checksum. The last item flushes the output.
     pub(super) fn write(&mut self, item: &Item) -> io::Result<()> {
         let content = rmp_serde::to_vec_named(&(self.frames, item)).map_err(io::Error::other)?;
         let mut frame = BytesMut::new();
@@ -129,7 +131,7 @@ pub(super) struct BackupFrame {
     size_bytes: u64,
 }
 
-/// Reads the frame at an offset.
+/// Reads the next frame, verifies its checksum, and decodes it. It does not seek: `offset` is the position of `from`, for error messages.
 pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<BackupFrame, BackupError> {
     let mut frame = Vec::new();
     let mut read = |frame: &mut Vec<u8>, length: u64| match from.take(length).read_to_end(frame)?
@@ -141,6 +143,7 @@ pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<BackupFrame,
             "it is incomplete after byte {offset}"
         ))),
     };
+    // The header has the length and the CRC-32, in 4 bytes each.
     read(&mut frame, 8)?;
     let length = u32::from_le_bytes([frame[0], frame[1], frame[2], frame[3]]);
     if length as usize > MAX_FRAME_BYTES {
@@ -254,6 +257,7 @@ impl BackupSummary {
             return Ok(None);
         }
         let is_restoring = self.missing.iter().any(|it| it.ends_with(UNRESTORED));
+        // `read_name` has consumed the name, so it is put in front again.
         Ok(match Self::check(NAME.chain(old)) {
             Ok(old) if old.cluster != self.cluster => {
                 Some(format!("the backup of another cluster ({old})"))

@@ -37,12 +37,14 @@ pub(crate) fn prepare<M: Machine>(
         let reason = "this directory has begun its cluster with another backup. Use that one, or give all hosts new directories";
         return Err(BackupError::Refused(reason.to_owned()));
     }
+    // The plan has a new cluster id, and only this host. It fails if this host or a listed one already belongs to a cluster.
     let plan = start::plan_new_cluster(settings, &mut directory, network)?;
     let mut replica = start::first_replica(machine, plan.cluster, &[]);
     // A partial backup can lack the first group.
     if let Ok(content) = archive.content(FIRST_GROUP) {
         while_opening(|| replica.restore_backup(content).map_err(OpenError::State))?;
     }
+    // `roles` records the stored formats that the old cluster has begun. The setting `compatible_with` can forbid them here.
     if replica
         .roles()
         .is_some_and(|it| !settings.allowed_formats().has(it.formats))
@@ -50,6 +52,7 @@ pub(crate) fn prepare<M: Machine>(
         let reason = "the backup is from after the end of an upgrade. Remove `compatible_with`, or use an earlier backup";
         return Err(BackupError::Refused(reason.to_owned()));
     }
+    // This drops the old members and the old list of groups. The loop lists the groups on all hosts again, which have no names.
     replica.forget_cluster();
     for group in archive
         .summary
@@ -60,6 +63,7 @@ pub(crate) fn prepare<M: Machine>(
         write_group(archive, GroupId(group.id), &plan, &mut directory)?;
         replica.list_group(GroupId(group.id));
     }
+    // `begin_cluster` persists this note together with the first group. It stays until the placed groups are restored too.
     directory.about.restoring = Some(archive.summary.id);
     start::begin_cluster(&mut directory, &mut replica, plan)?;
     Ok((directory, replica.into_machine()))
@@ -100,10 +104,13 @@ fn write_group(
     // An interrupted attempt may have left data.
     batch.remove(id);
     write_first_voters(&mut batch, id, &me.0.to_le_bytes());
+    // A snapshot begins with the metadata of the host, which `state` reads. The data of the state machine stays in `content`.
     let (mut content, mut state) = (archive.state(parts), ReplicatedState::default());
     if parts.state_bytes > 0 {
         state.read(&mut content).map_err(OpenError::State)?;
     }
+    // A group without an applied entry needs no snapshot. Otherwise, the metadata gets the new cluster and its only member, and loses
+    // the moves and splits of the old cluster (`directed`).
     if state.last_applied != LogId::ZERO {
         state.owner = Some(Owner {
             cluster: plan.cluster.0,
@@ -116,6 +123,7 @@ fn write_group(
             last,
             &mut io::Cursor::new(state.to_bytes()).chain(content),
         )?;
+        // The data is in the file, so the log stores only the position and the voters.
         let snapshot = Snapshot {
             last_included: last,
             conf_state: voters,

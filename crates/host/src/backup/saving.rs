@@ -1,5 +1,8 @@
 //! The procedure that writes the backup of a cluster.
 //!
+//! The backup copies a snapshot of each group, and keeps adding later log entries. It ends with a *cut*: all hosts briefly pause their
+//! writes, and report their commit indexes, up to which the entries are saved. `Sources` has the leader and this index for each group.
+//!
 //! A cut needs a moment without splits. If a split is in the way, the backup lets new ones wait, and waits for the running ones.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -83,6 +86,7 @@ struct BackupRun<'a, H, W> {
     delays_splits: bool,
 }
 
+/// Returns how messages name a group: by its quoted name if it is placed, and otherwise by its id.
 fn title(id: GroupId, about: Option<&Description>) -> String {
     about.map_or_else(|| format!("group {id}"), |it| format!("{:?}", it.name))
 }
@@ -106,6 +110,7 @@ pub(crate) async fn save(
         next_catch_up: BACKUP_CATCH_UP_BYTES,
         delays_splits: false,
     };
+    // Also after an error, the hosts must continue with the splits that the backup has delayed.
     let saved = saving.run(is_partial).await;
     if saving.delays_splits {
         saving.delay_splits(false).await;
@@ -149,6 +154,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     /// Copies the states, and then tries to bring all groups to one point in time. Retries while groups are unavailable or splitting.
     /// After a timeout, leaves such groups out if `is_partial`, and fails otherwise.
     async fn run(&mut self, is_partial: bool) -> BackupResult<BackupSummary> {
+        // The first two count ticks. Time in which only a split is in the way counts only for the second. `cuts` counts failed cuts.
         let (mut waited, mut waited_for_splits, mut cuts) = (0, 0, 0);
         loop {
             let listing = self.list().await?;
@@ -276,6 +282,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     /// Also renews the delay of splits, which would expire. The first call chooses the id of the backup.
     async fn survey(&mut self) -> BackupResult<Sources> {
         let me = self.hosts.me();
+        // This host first supplies the other running members and a random number. Neither request pauses any writes.
         self.collect(vec![me], Pausing::OnlyMembers).await?;
         let own = &self.positions[&me];
         self.id = if self.id == 0 { own.nonce } else { self.id };
@@ -372,11 +379,13 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             // Its command is about to drop a part of the state.
             .filter(|it| !listing.splitting.contains_key(it.0))
         {
+            // The attempt counts as a failure in advance. `copy_pieces` clears the count when the state is complete.
             let failures = self.failures.entry(group).or_default();
             let host = holders
                 .get(&group)
                 .map_or(source.host, |it| it[*failures % it.len()]);
             *failures += 1;
+            // A request without a range of entries asks for the state.
             queues.entry(host).or_default().push_back(CopyRequest {
                 group,
                 entries: None,
@@ -405,6 +414,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         mut piece: Bytes,
     ) -> BackupResult<()> {
         for number in 1.. {
+            // A chunk below the full size is the last one.
             let is_last = is_last_piece(&piece);
             self.write(&Item::State(group, piece))?;
             if is_last {
@@ -477,6 +487,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                 }
             }
         }
+        // `keep_up` calls this function again when the stream has reached this size.
         self.next_catch_up = self.out.size_bytes + BACKUP_CATCH_UP_BYTES;
         Ok(())
     }
@@ -489,6 +500,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         self.catch_up(&sources).await?;
         let before = self.list().await?;
         // A silent host would use up the time for which writes may wait.
+        // Each cut pauses under a new random session. `Begin` pauses the writes, and `End` reports the positions and resumes them.
         let (hosts, session) = (
             Vec::from_iter(self.positions.keys().copied()),
             SessionId(self.positions[&self.hosts.me()].nonce),
@@ -499,6 +511,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             Pausing::End(session),
         )
         .await?;
+        // `cut` has the groups whose leader has led throughout the pause. `leaders` also has those whose leader has not.
         let (mut cut, leaders) = (
             super::cut::sources(&self.positions, true),
             super::cut::sources(&self.positions, false),
@@ -525,12 +538,14 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         let is_barred = |id: &GroupId| after.splitting.contains_key(id) || self.is_unreadable(*id);
         cut.retain(|id, _| after.groups.contains_key(id) && !is_barred(id));
         let missing = after.lacking(&cut);
+        // A group that is outside the cut, but has a leader and is not barred, needs a retry. Even a partial backup does not skip it.
         let is_stuck =
             |id: &GroupId| cut.contains_key(id) || !leaders.contains_key(id) || is_barred(id);
         let is_enough = missing.is_empty() || skips && after.groups.keys().all(is_stuck);
         if !is_enough {
             return Ok(None);
         }
+        // A group without a copied state begins empty, and `catch_up` then fetches its whole log.
         for &group in Vec::from_iter(cut.keys().filter(|it| !self.saved.contains_key(it))) {
             self.write(&Item::Begin(group, EntryId::ZERO))?;
         }
@@ -546,6 +561,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             }
             self.hosts.pause(1).await;
         }
+        // The next attempt copies a group again if it has no data, or if its saved entries go beyond the cut.
         self.saved.retain(|id, it| {
             it.size_bytes > 0 && cut.get(id).is_none_or(|cut| it.last <= cut.commit)
         });

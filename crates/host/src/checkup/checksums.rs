@@ -130,6 +130,7 @@ impl ChecksumReport {
 }
 
 /// Returns whether a fault proves that a replica is wrong.
+/// A difference or damaged data is such a proof, and its group is not compared again. Other faults may be temporary.
 fn has_proof(faults: &[ChecksumFault], source: &impl ChecksumSource) -> bool {
     faults.iter().any(|fault| match fault {
         ChecksumFault::Differs(_) => true,

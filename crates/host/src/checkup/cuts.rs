@@ -2,6 +2,9 @@
 //!
 //! A host sends probes to each silent member through a third host, and gets answers the same way. If probes keep arriving, both ends know
 //! the cut. They announce it to all members.
+//!
+//! A host is *lost*, or silent, if it has not been heard directly for an election timeout. A *detour* is a third host that still reaches
+//! it.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +45,7 @@ impl CutDetector {
         hosts: &Liveness,
         now: Tick,
     ) -> Option<(HostId, Message)> {
+        // The id 0 names no host, so such a probe is dropped.
         let (from, to) = (probe.from.non_zero()?, probe.to.non_zero()?);
         if probe.to != me {
             return (via == from && !hosts.is_lost(to)).then_some((to, Message::Probe(probe)));
@@ -57,6 +61,7 @@ impl CutDetector {
         (!probe.is_answer).then_some((via, Message::Probe(answer)))
     }
 
+    /// Records that the host `from` cannot reach the running hosts `others`. `tick` forgets this after `CUT_TICKS` without a renewal.
     pub(crate) fn note_announcement(&mut self, from: HostId, others: Vec<HostId>, now: Tick) {
         self.announced.insert(from, (others, now));
     }
@@ -75,6 +80,7 @@ impl CutDetector {
         let running = Vec::from_iter(others.iter().copied().filter(|&it| !hosts.is_lost(it)));
         // Some of the running hosts may be cut off from the silent one too.
         let next = (now.since_start() / PROBE_TICKS).checked_rem(running.len() as u64);
+        // A probe takes the path of a recent one from its target. Otherwise, the running hosts take turns as the relay.
         let probe = |&to: &HostId| {
             let known = self.proofs.get(&to);
             let known = known.filter(|it| now - it.last <= PROBE_TICKS);

@@ -2,6 +2,8 @@
 //!
 //! Its own replica cannot know this: a catalog without a majority looks like one whose leader does not reach this host. So while the
 //! replica is awake, the host sends its index to the others. Only those with a higher index answer.
+//!
+//! The *catalog* is the Raft group that lists the placed groups. A *lead* records that another host has a higher index of it.
 
 use almadia::LogIndex;
 
@@ -52,6 +54,8 @@ impl CatalogLag {
     }
 
     /// Asks the others, and records in the copy whether it is outdated.
+    /// The copy is outdated if another host has been ahead for an election timeout. Hosts of older releases cannot be asked.
+    /// While one of them runs, the copy is also outdated if the local replica makes no progress in applying its entries.
     pub(crate) fn tick(
         &mut self,
         copy: &mut CatalogCopy,
@@ -62,6 +66,7 @@ impl CatalogLag {
         let (index, now) = (copy.catalog().index(), groups.now());
         self.leads
             .retain(|_, it| it.index > index && now - it.renewed <= SURVEY_TICKS);
+        // A replica at rest sleeps, and has applied its whole log.
         let awake = groups.get(CATALOG).filter(|it| !it.is_at_rest());
         self.asks_since = awake.map(|_| self.asks_since.unwrap_or(now));
         copy.is_outdated = self
@@ -72,6 +77,7 @@ impl CatalogLag {
             self.unapplied = None;
             return;
         };
+        // This keeps the remembered commit index and its tick until that entry is applied, and then takes the current one.
         let mut entries = self
             .unapplied
             .into_iter()

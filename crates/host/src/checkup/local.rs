@@ -1,6 +1,9 @@
 //! The groups that this host should run, and why some of them are not ready.
 //!
 //! A replica falls asleep only with the whole log of its leader, so it is ready without any message. Each other one has to complete a read.
+//!
+//! A *placed* group has replicas on a few hosts, and a record in the *catalog*. All other groups run on each host, and `life_cycle` lists
+//! them. `planted!` injects a fault for tests, and is false in normal builds.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -140,6 +143,7 @@ pub(crate) struct Inspected {
 }
 
 impl Inspected {
+    /// Converts this into the public description of a group that is not ready, and drops its read.
     pub(crate) fn unready(self) -> UnreadyGroup {
         UnreadyGroup {
             group: self.id.0,
@@ -205,6 +209,8 @@ impl Inspector<'_> {
         self.catalog.catalog().is_rebuilding() && !planted!(ReadyDuringRestore)
     }
 
+    /// Returns whether the readiness of this host depends on a group. That holds for a placed group with a lasting voter here, for the
+    /// catalog if placement is enabled, and for each group on all hosts.
     fn should_run(&self, id: GroupId) -> bool {
         match self.catalog.record(id) {
             Some(record) => self.has_voter(record),
@@ -223,6 +229,7 @@ impl Inspector<'_> {
     /// Returns why the local replica of a group cannot serve, or `None` if no reason is known without a read.
     pub(super) fn obstacle(&self, id: GroupId, groups: &GroupsView) -> Option<Cow<'static, str>> {
         let Some(group) = groups.get(id) else {
+            // The replica does not run. The reason is the state in which it has ended, or the error of opening or running a placed one.
             let state = self.life_cycle.end_of(id).map(|it| it.to_string());
             return Some(match state.or(self.reconciler.error_of(id).cloned()) {
                 Some(reason) => reason.into(),
@@ -255,6 +262,8 @@ impl Inspector<'_> {
         let inspect = |id| {
             let (obstacle, mut read) = (self.obstacle(id, groups), None);
             if obstacle.is_none() && !is_list {
+                // A replica at rest sleeps with its whole log applied, so `?` leaves it out. `touch_target` schedules an awake one, so
+                // that the engine processes its read.
                 let awake = groups.get(id).filter(|it| !it.is_at_rest())?;
                 let (reader, result) = oneshot::channel();
                 // A read with a lease would keep its leader awake.

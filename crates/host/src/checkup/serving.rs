@@ -2,6 +2,9 @@
 //!
 //! A probe *looks* at the host in each tick, and now and then calls some groups. One answer is enough, so it begins with the *witness*: the
 //! group that has answered the last probe. A probe of a working host so wakes one group, however many there are.
+//!
+//! A *placed* group has replicas on a few hosts, and a record in the *catalog*. All other groups, including the first one, run on each
+//! host. `planted!` injects a fault for tests, and does nothing in normal builds.
 
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, Receiver};
@@ -66,6 +69,7 @@ pub(crate) struct Prober<'a> {
     pub(crate) has_watches: bool,
 }
 
+/// Builds the reason for a failed probe. Callers pass `FIRST_GROUP` for a fault of the whole host.
 pub(crate) fn unready(id: GroupId, reason: impl Into<String>) -> UnreadyGroup {
     UnreadyGroup {
         group: id.0,
@@ -74,7 +78,7 @@ pub(crate) fn unready(id: GroupId, reason: impl Into<String>) -> UnreadyGroup {
     }
 }
 
-/// Returns the next ids after the cursor, in a circle.
+/// Returns up to `MAX_SAMPLED` ids after the cursor, in a circle, and moves the cursor to the last one. `ids` must be ascending.
 fn next_after<I: Iterator<Item = GroupId>>(
     cursor: &mut Option<GroupId>,
     ids: impl Fn() -> I,
@@ -115,6 +119,7 @@ impl Prober<'_> {
             .catalog
             .roster()
             .any(|it| it == self.parts.storage.me());
+        // The copy is current if its replica sleeps with its whole log applied, or if no other host reports a higher index.
         let has_catalog = !self.parts.catalog.is_enabled()
             || self
                 .groups
@@ -161,6 +166,7 @@ impl Prober<'_> {
             return self.explain(FIRST_GROUP);
         }
         let copy = self.parts.catalog;
+        // Without placement, there is no further obstacle. A copy is followed if it is usable, and is not behind that of another host.
         copy.is_enabled().then_some(())?;
         if !copy.is_followed() && !planted!(ReadyWithOldCatalog) {
             return Some(unready(CATALOG, "this host cannot follow it"));
@@ -191,6 +197,7 @@ impl Prober<'_> {
     }
 
     /// Returns the placed groups that have their first state.
+    /// That excludes a group that still waits for a split or a backup (its `seed`), and one whose restore is unfinished.
     fn placed(&self) -> impl Iterator<Item = (GroupId, &Record)> {
         self.parts
             .catalog
@@ -199,6 +206,7 @@ impl Prober<'_> {
             .filter(|it| it.1.seed.is_none() && !self.parts.catalog.catalog().is_unfinished(it.1))
     }
 
+    /// Returns whether more than half of `hosts` are this host or are heard, directly or through a relay. The id 0 names no host.
     fn hears_majority(&self, hosts: impl ExactSizeIterator<Item = HostId>) -> bool {
         let (count, me) = (hosts.len(), self.parts.storage.me());
         let is_heard =
@@ -262,6 +270,7 @@ impl Prober<'_> {
     fn call(&mut self, id: GroupId) -> Option<ProbeCall> {
         if self.parts.catalog.record(id).is_none() {
             let (key, (reader, read)) = (self.groups.get(id)?.key(), oneshot::channel());
+            // `touch_target` schedules the group, even if it sleeps. `true` demands the confirmation of a majority instead of a lease.
             self.groups.touch_target(Some(key))?.read(true, reader);
             return Some(ProbeCall::Local(read));
         }
