@@ -103,6 +103,7 @@ pub(crate) struct Roll {
     /// The name of each host.
     members: SortedMap<HostId, String>,
     catalog: Catalog,
+    /// The partial partitions: pairs of running hosts that cannot reach each other.
     cuts: Cuts,
 }
 
@@ -111,6 +112,8 @@ type RollSender = Sender<Result<Roll, WriteError>>;
 #[derive(Default)]
 pub(crate) struct StopChecks(RollCalls<(), Vec<ReplicaReport>, (Roll, RollSender)>);
 
+/// Describes whether a replica works, which it never does without `is_fit`, the health of this host. A leader adds its voters, and those
+/// of them that answer and lack at most the latest commits.
 fn replica_report(group: &RunningGroup, hosts: &Liveness, is_fit: bool) -> ReplicaReport {
     let members = group.members();
     let has_caught_up = |&id: &NodeId| {
@@ -153,6 +156,8 @@ pub(crate) fn answer(
         replica_reports(groups, hosts),
         groups.settings.max_message_bytes(),
     );
+    // Each part fits into a frame, by an estimate of 32 bytes for each report and each voter. A host without replicas sends one empty
+    // part.
     let mut parts = Vec::from_iter(in_parts(all, max_bytes, |it| 32 * (1 + voters(it))));
     parts.resize_with(parts.len().max(1), Vec::new);
     let count = parts.len();
@@ -198,6 +203,8 @@ impl StopChecks {
         self.follow_up()
     }
 
+    /// Retries the unanswered requests when that is due, and answers the callers whose roll calls have timed out. Returns the requests to
+    /// send.
     pub(crate) fn tick(&mut self) -> CheckupOutbox {
         self.0.tick();
         self.follow_up()
@@ -276,11 +283,14 @@ impl Roll {
             let remains = |id: &&ReplicaId| {
                 it.working.contains(id) && it.lead.is_some_and(|it| it.caught_up.contains(id))
             };
+            // `half` is one voter set of a joint configuration. It fails if no remaining voter reaches a majority across the partial
+            // partitions.
             let lacks_majority = |half: &Vec<ReplicaId>| {
                 let remaining = || half.iter().filter(remains).map(|it| it.host());
                 let reached = |it| remaining().count() - self.cuts.misses(it, remaining());
                 !half.is_empty() && remaining().all(|it| reached(it) <= half.len() / 2)
             };
+            // Only a placed group has a record in the catalog. Any other group is on all hosts.
             let is_at_risk = match (it.lead, record) {
                 (Some(lead), _) => {
                     voters().any(|&it| stops(it)) && lead.voters.iter().any(lacks_majority)

@@ -41,6 +41,7 @@ fn next_exchange(seats: &[Seat], wanted: usize, is_calm: bool) -> Option<Exchang
     let sound = || voters().filter(|it| !it.is_lost);
     let in_zone = |seat: &Seat| sound().filter(|it| it.zone == seat.zone).count();
     let learners = seats.iter().filter(|it| !it.is_voter && it.works);
+    // Promote in the zone with the fewest voters, and demote in the one with the most. In a tie, another host is demoted before this one.
     let best = learners.min_by_key(|it| in_zone(it));
     let worst = sound().max_by_key(|it| (in_zone(it), !it.is_me));
     let (lost, count) = (voters().find(|it| it.is_lost), voters().count());
@@ -64,6 +65,7 @@ fn shortage(seats: &[Seat], wanted: Option<usize>) -> Option<Problem> {
     let (count, working) = (voters().count(), voters().filter(|it| !it.is_lost).count());
     let learners = seats.iter().filter(|it| !it.is_voter && it.works);
     let learners = Vec::from_iter(learners.map(|it| it.name.clone()));
+    // The goal is an odd number of at least 3. It helps if it tolerates more failures than the `working - (count / 2 + 1)` of now.
     let possible = (count | 1).max(3).min(working + learners.len());
     let helps = possible > working && possible.div_ceil(2) + count / 2 > working;
     let wanted = wanted.or(helps.then_some(possible))?;
@@ -75,6 +77,7 @@ fn shortage(seats: &[Seat], wanted: Option<usize>) -> Option<Problem> {
 }
 
 impl VoterKeeper {
+    /// Records the failure zone that another member has reported to this host, as the leader of the first group.
     pub(crate) fn note_zone(&mut self, host: HostId, zone: String) {
         self.zones.insert(host, zone);
     }
@@ -125,6 +128,8 @@ impl VoterKeeper {
     ) -> Option<ClusterChange> {
         let (roles, now) = (groups.wanted().roles(), groups.now());
         self.problem = None;
+        // A current replica has applied an entry of its present leader. Without learners and without `keep_voters`, there is nothing to
+        // do.
         let first = groups.get(FIRST_GROUP).filter(|it| it.is_current());
         let Some(first) = first.filter(|_| roles.voters.is_some() || !roles.learners.is_empty())
         else {
@@ -132,6 +137,7 @@ impl VoterKeeper {
             (self.changed_at, self.followed_at) = (now, now);
             return None;
         };
+        // The members count as changing while the first group has a change left to do, or another group may have other members.
         let is_complete = first.is_complete();
         if !is_complete || groups.irregular().next().is_some() {
             self.changed_at = now;

@@ -25,6 +25,7 @@ pub(crate) fn asked(
     }
     let on_all_hosts = || groups.all().filter(|it| !it.is_placed());
     let (wanted, lacks) = (groups.wanted(), |it| !transport.all_have(&[host], it));
+    // `roles` records cluster features such as learners and placed groups. Its `voters` is set by `keep_voters`.
     if wanted.roles.is_some() && lacks(Features::PLACEMENT)
         || wanted.roles().voters.is_some() && lacks(Features::CHECKUP)
         || !storage.about.formats.is_empty() && lacks(storage.about.formats)
@@ -39,6 +40,7 @@ pub(crate) fn asked(
     // A voter only lacks a heartbeat. It asks for one in the group itself.
     let leader_of = |it: &RunningGroup| (it.id(), it.other_leader());
     let first = groups.get(FIRST_GROUP);
+    // Once the host takes part in the first group, only the `irregular` groups can have other members. `None` is this host, or no leader.
     let leaders: SortedMap<_, _> = match first.filter(|it| it.takes_part(node)) {
         Some(first) => groups.irregular().chain([first]).map(leader_of).collect(),
         None => on_all_hosts().map(leader_of).collect(),

@@ -16,6 +16,8 @@ pub(crate) struct Bootstrap {
 }
 
 impl Bootstrap {
+    /// Begins the bootstrap, and greets the listed addresses. `cluster` becomes the id of a cluster that this host plans. With
+    /// `only_joins`, the host never forms one.
     pub(crate) fn new(cluster: ClusterId, only_joins: bool, transport: &mut Transport) -> Self {
         let mut agreement = Formation::new(transport.greeting.clone(), cluster);
         if only_joins {
@@ -54,6 +56,7 @@ impl Bootstrap {
         storage: &mut Storage,
         transport: &Transport,
     ) -> Result<bool, String> {
+        // Strangers are hosts that have recently called this one, and belong to a cluster that it has not planned.
         let callers = Vec::from_iter(transport.strangers().map(|it| it.0.as_str()));
         self.agreement.is_expected = !callers.is_empty();
         match (!self.is_storing).then(|| self.agreement.decide()) {
@@ -72,6 +75,7 @@ impl Bootstrap {
             }
             Some(Next::Store) => {
                 storage.about.identity = self.agreement.identity().clone();
+                // When this write is durable, the engine calls `stored`. No decision is made until then.
                 storage.store_about(Written::Identity);
                 self.is_storing = true;
             }

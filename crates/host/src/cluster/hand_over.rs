@@ -24,6 +24,7 @@ impl HandOver {
 
     /// Answers the callers that need not wait any longer. Returns whether the host has to stop now.
     pub(crate) fn tick(&mut self, groups: &GroupsView) -> bool {
+        // A group has handed over when this host can stop without an election. A caller waits for that at most `HAND_OVER_TICKS`.
         let is_done = self.callers.is_empty() || groups.all().all(RunningGroup::has_handed_over);
         let mut stops = false;
         for (caller, since) in mem::take(&mut self.callers) {

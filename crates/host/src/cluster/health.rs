@@ -59,6 +59,7 @@ impl Neighbors {
         self.unvouched.remove(&from);
         self.hosts.set_host_full(from, life.is_disk_full);
         self.hosts.set_unfit(from, life.is_unfit);
+        // A host is behind while many of its replicas still have to catch up, as after a restart.
         let has_caught_up = self.hosts.set_behind(from, life.is_behind);
         (was_unable || has_caught_up) && !life.is_disk_full && !life.is_unfit
     }
@@ -128,6 +129,8 @@ impl Neighbors {
             }
         }
         // To store the numbers is a write too. With a difference of one, the hosts would never stop storing those of each other.
+        // `starts` has the number of the last log write of each peer. It later reveals a peer that runs with an old copy of its
+        // directory.
         let starts = &mut transport.starts;
         let mut is_due =
             || starts.is_to_store() || now % STARTS_TICKS == 0 && starts.is_behind_by(2);
@@ -214,6 +217,7 @@ impl Neighbors {
         groups: &GroupsView,
         transport: &Transport,
     ) -> impl Iterator<Item = Problem> {
+        // A host of another cluster has either answered at a listed address, or has called this host.
         let listed = self.strangers.iter().map(|(at, it)| (at.clone(), it.0));
         let callers = transport
             .strangers()
@@ -222,11 +226,13 @@ impl Neighbors {
             SortedMap::from_iter(listed.chain(callers.map(|(at, it)| (at.clone(), it.0))));
         let other = |(address, cluster)| Problem::OtherCluster { address, cluster };
         let strangers = strangers.into_iter().map(other);
+        // A replica that was opened only recently has had no time to hear the others.
         let first = groups
             .first()
             .filter(|it| it.is_member() && it.age() >= REACHABLE_TICKS);
         let members = groups.member_ids().into_iter();
         let silent = members.filter(|&id| !self.is_reachable(id));
+        // A host is also alive if it is heard only through another one.
         let is_heard = |id| self.is_reachable(id) || self.hosts.is_alive(id);
         let isolated = first.filter(|it| {
             !it.members()

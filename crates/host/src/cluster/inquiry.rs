@@ -37,6 +37,7 @@ pub trait Network {
     fn converse(&mut self, conversation: &mut dyn Conversation) -> Result<(), OpenError>;
 }
 
+/// The conversation of `ask`: `Discovery` requests and collects the greetings, and the clock gives it its ticks.
 struct Asking(Discovery, Clock);
 
 impl Conversation for Asking {

@@ -113,6 +113,7 @@ fn withdrawal(
         change.remove.as_ref().filter(|_| change.add.is_none())?,
         wanted.roles(),
     );
+    // `draining` has the log index of each removal that still waits for placed replicas to move. Later removals do not count here.
     let own = roles.draining.get(name)?;
     let remains = |it: &&String| roles.draining.get(*it).is_none_or(|it| it > own);
     let remaining = wanted.members.wanted.iter().filter(remains).collect();
@@ -259,6 +260,7 @@ impl MemberChanges {
         for request in self.requests.give_up() {
             if let OwnRequest::Create(id) = request {
                 // A group may still need a removed host, to remove it too.
+                // The group opens with its initial voters if this host knows them. Otherwise its opening fails with `Stopped`.
                 life_cycle.created(
                     id,
                     life_cycle.known_first_voters(id).filter(|_| is_current),
@@ -281,6 +283,7 @@ impl MemberChanges {
             let Some(request) = self.requests.finish(number) else {
                 continue;
             };
+            // The first group answers `false` to a command that it has applied without effect, because the change was impossible.
             let is_refused = result.as_ref().and_then(bool::from_bytes) == Some(false);
             match request {
                 // An earlier call may have requested the same change, which is possibly still in progress.
@@ -288,6 +291,7 @@ impl MemberChanges {
                     if is_refused && !roles.remaining(&wanted.members).includes(&change) =>
                 {
                     // If the change is possible by now, a later entry has brought the member back.
+                    // This tries the change on copies. `remaining` omits the removed members whose placed replicas still have to move.
                     let mut members = roles.remaining(&wanted.members);
                     let error = match roles.clone().change_names(&mut members, change, 0) {
                         true => WriteError::Cancelled,
@@ -332,6 +336,7 @@ impl MemberChanges {
                     None if caller.is_closed() => {}
                     None => self.request(OwnRequest::Change(change, Some(caller))),
                 },
+                // The result contains the initial voters, with which the group can now be opened.
                 OwnRequest::Create(id) => life_cycle.created(id, result, groups),
                 OwnRequest::Delete(_, caller) if is_refused => {
                     reply(caller, Err(WriteError::NoSuchGroup))

@@ -12,6 +12,8 @@ use crate::storage::{Storage, Written};
 pub(crate) struct OldPromise(Option<Instant>);
 
 impl OldPromise {
+    /// Compares the lease time that the last process has stored with the configured one. Only a longer stored time blocks elections,
+    /// counted from `now`.
     pub(crate) fn new(settings: &Settings, storage: &Storage, now: Instant) -> Self {
         let longer = storage
             .about

@@ -115,6 +115,8 @@ impl Reporter {
                 problem,
                 Problem::DiskFull | Problem::NeedsUpgrade { .. } | Problem::Diverged { .. }
             );
+            // The journal limits the rate of lines with the same remedy. It counts the excess for this summary line, and the details go
+            // to `debug`.
             let summary = if is_severe {
                 LogLine::error
             } else {

@@ -161,6 +161,7 @@ impl<Q: Clone, P, C> RollCalls<Q, P, C> {
     pub(crate) fn tick(&mut self) {
         for (number, mut call) in std::mem::take(&mut self.running) {
             call.ticks += 1;
+            // There is only one retry. The roll call ends after `SURVEY_TICKS`.
             if call.ticks == ELECTION_TICKS {
                 self.ask(number, &mut call);
             }

@@ -19,6 +19,7 @@ use crate::storage::{HostDirectory, RestoreStage, entries_from};
 /// Opens the directory. A host without a list of other hosts forms a cluster with only itself.
 pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
+    // An unfinished restore must be repeated, unless it is `Shared`: further hosts or groups exist then, and can need this host.
     if directory.about.restoring.is_some() && directory.about.restore_stage < RestoreStage::Shared {
         return Err(OpenError::IncompleteRestore(settings.directory.clone()));
     }
@@ -44,6 +45,7 @@ pub(crate) fn restore<M: Machine>(
     replica
         .restore_backup(backup()?)
         .map_err(OpenError::State)?;
+    // This drops the members and the list of groups of the old cluster, and keeps the user's state.
     replica.forget_cluster();
     begin_cluster(&mut directory, &mut replica, plan)?;
     Ok((directory, replica.into_machine()))
@@ -73,6 +75,7 @@ pub(crate) fn begin_cluster<M: Machine>(
     plan: Plan,
 ) -> Result<(), OpenError> {
     replica.continue_in(&plan);
+    // This writes the state into a snapshot file. The batch makes the log begin with that snapshot.
     let batch = replace_log(
         replica,
         &directory.log.group(FIRST_GROUP),
@@ -97,6 +100,7 @@ pub(crate) fn found<M: Machine>(
     let mut replica = first_replica(machine, plan.cluster, &[]);
     replica.continue_in(&plan);
     let log = directory.log.group(FIRST_GROUP);
+    // The batch makes the empty log begin directly after the state that the machine already contains.
     let batch = begin_with_state(&mut replica, &log, &directory.snapshots);
     directory.about.identity.replica = me;
     join(&mut directory, plan, batch.map_err(OpenError::State)?)?;

@@ -65,6 +65,7 @@ pub(crate) fn follow(
     transport: &mut Transport,
     published: &Published,
 ) {
+    // The set only grows. It is persisted in the directory whenever it changes.
     let formats = storage.about.formats.with(groups.wanted().roles().formats);
     if formats != std::mem::replace(&mut storage.about.formats, formats) {
         tracing::info!("the cluster uses the formats of this release, and admits no earlier one");
@@ -72,6 +73,7 @@ pub(crate) fn follow(
     }
     let (known, members) = (groups.wanted().members.known.keys(), groups.member_ids());
     let removed = known.filter(|id| !members.contains(id));
+    // Hosts that lack these formats are refused from now on, except for removed members.
     transport.require(formats, removed.copied().collect());
     published
         .has_bounds

@@ -40,6 +40,7 @@ pub(crate) trait QueuedWrite {
     /// Includes a constant part, because even an empty command takes time.
     fn cost_bytes(&self) -> u64;
     fn patience(&self) -> Patience;
+    /// Returns whether the caller no longer waits for the result.
     fn is_abandoned(&self) -> bool;
     fn refuse(self, error: WriteError);
 }
@@ -108,6 +109,7 @@ struct SentBatch {
     end: u64,
     sent: Instant,
     bytes: u64,
+    /// The bytes that were in flight in the flow and in the pool, including this batch.
     in_flow: u64,
     in_pool: u64,
     timeout: Option<Duration>,
@@ -131,6 +133,7 @@ struct Flow<W> {
     is_unordered: bool,
     /// The number of the writes that were shed since the last report.
     shed_writes: u32,
+    /// Whether the flow waits in the `line` of its pool.
     is_in_line: bool,
 }
 
@@ -138,6 +141,7 @@ struct LeaderPool<K> {
     gate: Gate,
     /// The number of flows with bytes in this pool.
     flows: usize,
+    /// The flows that wait for room in this pool, in order. In its turn, a flow sends one write.
     line: VecDeque<K>,
     /// The lowest latency since the last write that had no queue in front of it.
     fastest: Duration,
@@ -173,6 +177,7 @@ impl<K> LeaderPool<K> {
 
 #[derive(Clone, Copy)]
 struct AdmissionRules {
+    /// The size from which the initial and the smallest windows are derived. It is the smallest window of a link.
     unit_bytes: u64,
     election_timeout: Duration,
     /// The latency of a write that waits in no queue, but needs the most distant host and the slowest disk.
@@ -185,6 +190,7 @@ impl AdmissionRules {
         self.usual_target().max(self.base_latency * 3 / 2)
     }
 
+    /// Returns the target latency if no distant host or slow disk raises it: three quarters of the election timeout, but at least 750 ms.
     fn usual_target(&self) -> Duration {
         self.election_timeout.max(Duration::from_secs(1)) * 3 / 4
     }
@@ -197,6 +203,7 @@ impl AdmissionRules {
         })
     }
 
+    /// Returns the pool of a leading host, and creates it if necessary. The groups without a known leader share the pool of `None`.
     fn pool<'a, K>(
         &self,
         pools: &'a mut Pools<K>,
@@ -234,6 +241,7 @@ impl AdmissionRules {
 type Pools<K> = SortedMap<Option<HostId>, LeaderPool<K>>;
 
 impl<W: QueuedWrite> Flow<W> {
+    /// Replaces the share of this flow in the bytes in flight of the pool, and updates the number of flows that have a share.
     fn set_pooled<K>(&mut self, bytes: u64, pool: &mut LeaderPool<K>) {
         pool.gate.in_flight = pool.gate.in_flight + bytes - self.pooled;
         pool.flows = pool.flows + usize::from(bytes > 0) - usize::from(self.pooled > 0);
@@ -319,6 +327,7 @@ impl<W: QueuedWrite> Flow<W> {
             );
             self.gate.in_flight -= bytes;
             self.overdue = self.overdue.saturating_sub(bytes);
+            // A batch without results is a sample only if it was late. It says nothing about the pool.
             if has_results || took > target {
                 self.gate.observe(
                     LatencySample {
@@ -348,6 +357,7 @@ impl<W: QueuedWrite> Flow<W> {
             .filter(|_| now > self.gate.progressed + 3 * target)
         {
             self.is_stalled |= pool.has_overtaken(oldest, target);
+            // The next `update` removes these bytes from the pool.
             (self.overdue, self.gate.progressed) = (self.gate.in_flight, now);
         }
     }
@@ -369,6 +379,7 @@ impl<W: QueuedWrite> Flow<W> {
         let waited = now.saturating_duration_since(arrival)
             + Duration::from_millis(write.patience().waited_millis.into());
         match write.patience().timeout() {
+            // The rest of the timeout is shorter than the expected latency, which counts as at most three quarters of the timeout.
             Some(timeout)
                 if self.leader.is_some()
                     && waited + shared.max(self.gate.needed_time()).min(timeout * 3 / 4)
@@ -497,6 +508,7 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         }
         let pool = rules.pool(&mut self.pools, flow.leader, now);
         match flow.waiting.front() {
+            // A write that has already waited goes through the queue, where it can be shed.
             None if flow.may_send(pool) && patience.waited_millis == 0 => {
                 flow.send((key, write), pool, outlet, now)
             }
@@ -515,6 +527,7 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
     }
 
     /// Call this when writes of a group have got their results.
+    /// Frees their bytes and adapts the windows. Then sends the waiting writes of this group, and of the others in its pool.
     pub(crate) fn finished(&mut self, key: K, outlet: &mut impl Outlet<K, W>, now: Instant) {
         if let Some((flow, state)) = self.flows.get_mut(&key).zip(outlet.state(key)) {
             let (leader, pool) = (
@@ -562,12 +575,14 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
             |gate: &Gate| now < gate.progressed + IDLE_TIMEOUTS * rules.election_timeout;
         self.flows.retain(|&key, flow| {
             if flow.batches.is_empty() && flow.waiting.is_empty() {
+                // An idle flow is kept only for a while, and only if it differs from a new one.
                 return is_recent(&flow.gate)
                     && (flow.is_stalled
                         || flow.shed_writes > 0
                         || flow.is_in_line
                         || flow.gate.window.bytes != 2 * rules.unit_bytes);
             }
+            // The group ends all writes with an error, so the waiting ones are passed on at once.
             let Some(state) = outlet.state(key) else {
                 flow.set_pooled(0, rules.pool(&mut self.pools, flow.leader, now));
                 flow.waiting
@@ -619,6 +634,7 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         self.flows.values().map(|it| it.waiting.len()).sum()
     }
 
+    /// Asserts that each pool counts exactly the bytes of its flows, and that a result or a turn will follow for each waiting write.
     pub(crate) fn check_invariants(&self) {
         for (leader, pool) in &self.pools {
             let pooled = self

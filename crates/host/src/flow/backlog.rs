@@ -33,6 +33,7 @@ impl Backlog {
         }
     }
 
+    /// Returns the number of entries that were applied in the current period, which lasts one election timeout.
     const fn count(&self, applied: LogIndex) -> u64 {
         applied.0.saturating_sub(self.period_start.0)
     }
@@ -66,6 +67,7 @@ impl Backlog {
         self.awaited_ticks == LATE_TICKS
     }
 
+    /// Returns whether the watched entry has waited for `LATE_TICKS`, or the previous one has and further entries were waiting behind it.
     pub(crate) const fn is_late(&self) -> bool {
         self.awaited_ticks >= LATE_TICKS || self.was_late
     }

@@ -30,6 +30,7 @@ impl Bottlenecks {
     /// Raises the scores of the resources for which work waits in this tick, and lowers all others.
     pub(crate) fn tick(&mut self, full: impl Iterator<Item = Resource>) {
         for resource in full {
+            // The net gain is 1, because all scores lose 1 below.
             self.0.entry(resource).or_default().ticks += 2;
         }
         self.0.retain(|_, score| {
@@ -54,6 +55,7 @@ impl Bottlenecks {
         all.filter(move |it| !has_cause || it.bottleneck != Bottleneck::Leader)
     }
 
+    /// Returns a problem for each lasting bottleneck. `name` returns the member name of a host.
     pub(crate) fn problems(
         &self,
         name: impl Fn(HostId) -> String,

@@ -71,10 +71,12 @@ struct SentMark {
 pub(crate) struct Budget {
     /// False if no receipts can be expected.
     pub(crate) is_limited: bool,
+    /// The smallest window.
     unit_bytes: u64,
     window: Window,
     marks: VecDeque<SentMark>,
     in_flight: u64,
+    /// The part of `in_flight` that was sent after the last mark.
     unmarked: u64,
     /// The size of the entries that are being read for this peer.
     reserved: u64,
@@ -84,6 +86,7 @@ pub(crate) struct Budget {
     is_draining: bool,
     lines: [SenderQueue; 3],
     waiting: BTreeSet<(Priority, Sender)>,
+    /// The sender between `begin_turn` and `end_turn`. It may send although others wait, and its bytes are charged to its priority.
     turn: Option<(Priority, Sender)>,
     /// The bytes since the last tick.
     spent: u64,
@@ -123,6 +126,7 @@ impl Budget {
     /// Forgets the bytes on the last connection. The path of the new one can be slower.
     pub(crate) fn reconnect(&mut self) {
         self.marks.clear();
+        // The bytes after the last mark still count, unless no receipts can be expected.
         self.unmarked *= u64::from(self.is_limited);
         self.window = Window::new(4 * self.unit_bytes, self.unit_bytes);
         (self.in_flight, self.next_probe, self.is_draining) = (self.unmarked, None, false);
@@ -146,6 +150,7 @@ impl Budget {
         }
     }
 
+    /// Counts sent bytes against the window until their receipt arrives.
     pub(crate) fn spend(&mut self, bytes: u64) {
         if self.is_limited {
             self.in_flight += bytes;
@@ -168,6 +173,7 @@ impl Budget {
         self.charge_turn(bytes);
     }
 
+    /// Returns the room that `reserve` has kept, after the read has ended.
     pub(crate) const fn release(&mut self, bytes: u64) {
         self.reserved = self.reserved.saturating_sub(bytes);
     }
@@ -258,6 +264,7 @@ impl Budget {
                 .round_trip
                 .insert(self.round_trip.map_or(took, |it| it.min(took)));
             let queue_time = round_trip / 2 + QUEUE_TIME;
+            // The latency shows a queue. `is_full` uses this for the next few ticks.
             if took > round_trip + round_trip / 8 + QUEUE_TIME {
                 self.queue_ticks = CONTENTION_TICKS;
             }
@@ -290,6 +297,7 @@ impl Budget {
             .map(|it| now.saturating_duration_since(it.sent))
     }
 
+    /// Returns the bytes for which a receipt was requested, and has not arrived.
     pub(crate) const fn unconfirmed_bytes(&self) -> u64 {
         self.in_flight - self.unmarked
     }
@@ -319,6 +327,7 @@ impl Budget {
         {
             self.contention_ticks = CONTENTION_TICKS;
         }
+        // Snapshots get the share of a catch-up: an eighth of the bytes that were sent since the last tick.
         let share =
             std::mem::take(&mut self.spent) * Priority::Quorum.cost() / Priority::CatchUp.cost();
         (self.contention_ticks > 0).then_some(share)
@@ -329,6 +338,7 @@ impl Budget {
         self.has_senders() && self.working_ticks > 0 || do_callers_wait && self.queue_ticks > 0
     }
 
+    /// Returns whether the peer has recently delayed a receipt for its disk. A full link is then reported as a slow disk.
     pub(crate) const fn waits_for_disk(&self) -> bool {
         self.peer_disk_ticks > 0
     }

@@ -30,6 +30,7 @@ pub(crate) struct DiskPace {
 }
 
 impl DiskPace {
+    /// Creates the state of a disk without measurements. `unit_bytes` is the smallest window of a link, and `tick` the length of a tick.
     pub(crate) const fn new(unit_bytes: u64, tick: Duration) -> Self {
         Self {
             tick,
@@ -48,6 +49,7 @@ impl DiskPace {
     }
 
     /// Records a durable write.
+    /// Its duration can become a sample of the sync time, and it adapts the window.
     pub(crate) fn written(&mut self, bytes: u64, took: Duration) {
         // The batches of a slow disk grow. Up to a limit, the time that their size cannot explain counts too.
         let unexplained = took.saturating_sub(Duration::from_secs_f64(bytes as f64 / SLOWEST_RATE));
@@ -92,6 +94,7 @@ pub(crate) struct PeerDisks {
 }
 
 impl PeerDisks {
+    /// Records the sync time that a peer has announced. `faster` forgets it after `REACHABLE_TICKS`.
     pub(crate) fn note(&mut self, host: HostId, sync_time: Duration, now: Tick) {
         self.times.insert(host, (sync_time, now));
     }

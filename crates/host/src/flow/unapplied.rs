@@ -34,6 +34,7 @@ impl WriteRun {
         }
     }
 
+    /// Returns whether the run reaches the entry `index`, or a later one.
     const fn ends_after(&self, index: u64) -> bool {
         self.index + self.count > index
     }
@@ -46,6 +47,7 @@ impl WriteRun {
         continues || write.number < end
     }
 
+    /// Returns whether the write with this number belongs to the run, and its entry comes after `applied`.
     const fn contains(&self, number: u64, applied: LogIndex) -> bool {
         self.number <= number
             && number < self.number + self.count
@@ -66,6 +68,7 @@ pub(crate) enum Unapplied<O> {
 impl<O: Copy + PartialEq> Unapplied<O> {
     /// Keeps only the entries after `applied` and before `replaced`.
     pub(crate) fn trim(&mut self, applied: LogIndex, replaced: LogIndex) {
+        // A partly replaced run is dropped completely, which the invariant allows. A partly applied one stays.
         let is_replaced = |it: &WriteRun| it.ends_after(replaced.0);
         let is_applied = |it: &WriteRun| !it.ends_after(applied.0 + 1);
         let is_empty = match self {

@@ -38,6 +38,7 @@ impl Window {
         // The constant part lets the windows of several hosts converge to equal shares of one bottleneck.
         let goal = in_flight * target.div_duration_f64(sample.took).min(MAX_GROWTH)
             + (self.min_bytes / 8) as f64;
+        // A sample has more weight if it is a larger part of the bytes that were in flight.
         let share = 2.0 * sample.bytes as f64 / in_flight;
         let change = match sample.took <= target {
             true => (goal - now).max(0.0) * share.min(1.0),

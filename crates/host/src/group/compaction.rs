@@ -74,6 +74,7 @@ struct Demand {
 }
 
 impl Demand {
+    /// Returns whether the log no longer waits for the group to remove these entries itself.
     fn is_stuck(&self, now: Tick) -> bool {
         self.is_urgent || now - self.since >= STUCK_TICKS
     }
@@ -143,6 +144,7 @@ impl Compaction {
         };
         if output.wants_snapshot {
             let keeps_entries = self.keeps_entries(group);
+            // If no new snapshot may replace the entries, new replicas get the last one, although it is older than their addition.
             group.raft.set_final_snapshot(keeps_entries);
             if !keeps_entries {
                 self.want(group, SaveReason::Host);
@@ -179,6 +181,7 @@ impl Compaction {
         let replica = Arc::clone(&group.applier.replica);
         let capture = Box::new(move || {
             let (snapshot, content) = replica.copy()?;
+            // The receiver learns up to which child group the splits may have removed data from this state.
             let last_child = replica.split().map_or(GroupId::NONE, Split::last_child);
             Ok((
                 StreamHead {
@@ -190,27 +193,33 @@ impl Compaction {
         });
         let leads = group.is_leader() && group.term() == message.term;
         if leads && transport.stream_snapshot(group.key(), message, capture) {
+            // The stream reads the state machine, which must stay even if the group ends.
             groups.pin(id);
         }
     }
 
+    /// Runs the periodic work of compaction: checks the snapshot files, and advances the waiting writers, the saves and the trial
+    /// encodings. Throttles the writers if the kept entries grow too large.
     pub(crate) fn tick(
         &mut self,
         groups: &mut Groups,
         storage: &mut Storage,
         transport: &mut Transport,
     ) {
+        // These checks visit all groups, so their period grows with the number of groups.
         if groups.is_time_for_all(SNAPSHOT_CHECK_TICKS) && !storage.is_hanging() {
             self.review_sizes(groups, storage);
             self.check_snapshots(groups, storage);
             self.release_snapshots(groups, transport);
         }
+        // If the disk can fill soon, its free space limits the incoming snapshots.
         transport.set_scarce_bytes(storage.scarce_bytes());
         self.room.tick(groups);
         self.tick_saves(groups.now(), storage);
         self.tick_large(groups, storage, transport);
         self.tick_histories(groups);
         self.tick_trials(groups);
+        // With `brakes`, a log with kept files is cleaned less often, which slows down the writers.
         storage.brakes = !self.retaining.is_empty()
             && self.tick_retentions(groups, storage.max_bytes(), transport)
             || self.is_over_limit();
@@ -294,6 +303,7 @@ impl Compaction {
     ) {
         let (earlier, now) = (mem::take(&mut self.demands), groups.now());
         // Votes and changes of the members never wait for room, and each restart of the host begins the waiting time again.
+        // So a log above 1.75 times its limit does not wait for a group that does not run.
         let is_overfull = self.may_keep && storage.used_bytes() / 7 > storage.max_bytes() / 4;
         let mut goals = SortedMap::new();
         let all = kept.iter().map(|it| (it, it.bytes));
@@ -318,6 +328,7 @@ impl Compaction {
             *goal = last.max(*goal);
         }
         let is_stuck = |need: &Need| self.demands[&need.group].is_stuck(now);
+        // Writes stop waiting for room if they would wait forever: a stuck group blocks the log, and its entries cannot be moved.
         storage.is_limited = self.may_keep || !blocking.iter().any(is_stuck);
         self.review_histories(groups);
         goals.retain(|id, _| !self.histories.keeping.contains_key(id));
@@ -334,6 +345,8 @@ impl Compaction {
         };
         let goal = goal.min(group.applied);
         if goal.0 > group.raft.log_start() {
+            // `false` means that the state has to be saved first. After `true`, `compacted` runs when the batch is durable. An error ends
+            // the group.
             match group.raft.cut(&mut storage.batch, goal) {
                 Ok(true) => drop(storage.report(Written::Compaction(id, None))),
                 Ok(false) => self.want_in_turn(group, now),
@@ -342,6 +355,7 @@ impl Compaction {
         }
     }
 
+    /// Processes the result of a job of this module. For a missing snapshot file, it wakes the group, whose tick then requests a new one.
     pub(crate) fn done(
         &mut self,
         done: CompactionDone,
@@ -421,6 +435,8 @@ impl Compaction {
         }));
     }
 
+    /// Returns the problems of compaction: a full log, too many kept entries, faulty encodings, and saves that hang. A full log names at
+    /// most 16 of the groups that have to remove entries.
     pub(crate) fn problems(&self, now: Tick) -> impl Iterator<Item = Problem> {
         let groups = || self.demands.keys().take(16).map(|it| it.0).collect();
         let is_full = self.room.is_lacking(now);

@@ -194,10 +194,12 @@ impl Groups {
 
     /// Returns the group of a caller. If it sleeps, its output is collected in its turn.
     pub(crate) fn touch_target(&mut self, target: CallTarget) -> Option<&mut RunningGroup> {
+        // `None` means the first group. A key matches only the run of the group for which it was issued.
         let id = target.map_or(FIRST_GROUP, |it| it.group);
         let group = current(&mut self.view.running, id, self.view.now)
             .filter(|it| target.is_none_or(|key| it.key() == key))?;
         match group.activity {
+            // A resting group only skips ticks. The others sleep, and the timetable wakes only a limited number of them at a time.
             Activity::Awake | Activity::Resting => drop(self.touched.insert(id)),
             // After the restart of a host, nearly all groups doze.
             Activity::Dozing | Activity::Asleep | Activity::InLine(_) => {
@@ -218,6 +220,8 @@ impl Groups {
     }
 
     /// Adds a group that was just opened.
+    /// It gets the current state of the host, and what its state machine has reported in `summary`. The first group wakes at once, and
+    /// any other one is queued to be woken.
     pub(super) fn insert(
         &mut self,
         mut group: Box<RunningGroup>,
@@ -245,12 +249,14 @@ impl Groups {
             .for_each(|it| it.held_version = self.view.held_version);
         group.raft.set_wanted(&self.view.wanted);
         self.prepare_recovery(&mut group, summary.last_applied, storage);
+        // Only a placed replica has this: the directives that its state machine has applied, such as a split.
         if let Some(directed) = summary.directed.take() {
             group.raft.set_directed(directed);
         }
         if self.view.is_leaving {
             group.raft.leave();
         }
+        // This records whether the members of the group permit it to sleep.
         self.timetable.check_members(&group);
         match id {
             FIRST_GROUP => self.timetable.wake(&mut group),
@@ -258,6 +264,7 @@ impl Groups {
         }
         self.note_disk(&mut group, storage);
         self.view.running.insert(id, group);
+        // This passes the version and the timers of a service to its consistency checks, and can pause the replica.
         self.take_findings(key, summary, storage);
         match id {
             FIRST_GROUP => self.touched.insert(id),
@@ -273,6 +280,8 @@ impl Groups {
         applied: LogId,
         storage: &mut Storage,
     ) {
+        // A hold is the decision of the last unsafe recovery: its term, and the log that it has chosen. `era` is the term of the last
+        // recovery that the Raft node knows.
         let (id, hold) = (group.id(), storage.hold(group.id()).unwrap_or_default());
         if group.is_leader() && group.raft.era() < hold.term {
             self.fail(
@@ -282,7 +291,9 @@ impl Groups {
         } else if applied.term.0 < hold.term && hold.chosen.is_some_and(|it| it.lacks(applied)) {
             self.fail(id, &OTHER_HISTORY);
         }
+        // A node with a lower term steps down, and waits for that recovery.
         group.raft.hold(Term(hold.term));
+        // The log records once that the state machine has its own disk, with its position and its members.
         let is_unknown = || read_on_disk(&storage.log(id)).is_none() && !storage.is_disk_full();
         if group.applier.replica.has_disk() && is_unknown() {
             let members = group.raft.node().membership().to_conf_state();
@@ -297,6 +308,7 @@ impl Groups {
         }
     }
 
+    /// Takes a group out of the running ones and out of the timetable, and invalidates the cached metrics of the leaders.
     pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<RunningGroup>> {
         let group = self.view.running.remove(&id)?;
         self.timetable.forget(&group);
@@ -309,6 +321,7 @@ impl Groups {
         result.map_err(|error| self.fail(id, &error)).ok()
     }
 
+    /// Marks a group for the engine to end it. Only its first error is kept.
     pub(super) fn fail(&mut self, id: GroupId, error: &impl ToString) {
         self.failed.entry(id).or_insert_with(|| error.to_string());
     }
@@ -330,6 +343,7 @@ impl Groups {
         self.pins.contains(&id)
     }
 
+    /// Changes each group, after its clock has counted the ticks that it has skipped.
     fn for_each(&mut self, mut change: impl FnMut(&mut RunningGroup)) {
         for group in self.view.running.values_mut() {
             group.catch_up(self.view.now);
@@ -337,6 +351,7 @@ impl Groups {
         }
     }
 
+    /// Passes the wanted members and their roles from the first group to all groups. The changed counter wakes them at the next tick.
     pub(crate) fn set_wanted(&mut self, wanted: Wanted) {
         self.for_each(|it| it.raft.set_wanted(&wanted));
         self.view.wanted = wanted;

@@ -180,6 +180,7 @@ impl Formation {
             hosts.filter_map(|it| it.plan.as_ref())
         };
 
+        // If a cluster has started already, this host adopts its plan, even if it is not one of the planned members.
         if let Some(plan) = plans(true).min() {
             let is_other = plans(true).any(|other| other.cluster != plan.cluster);
             if is_other {

@@ -52,6 +52,7 @@ impl MemberCall {
         groups: &GroupsView,
         placed: &dyn PlacedGroups,
     ) -> Option<RoleChange> {
+        // The check runs once in an election timeout, and must succeed `NEEDED_PERIODS` times in a row on an up-to-date first group.
         (groups.now() % ELECTION_TICKS == 0).then_some(())?;
         let is_current = groups
             .get(FIRST_GROUP)
@@ -84,6 +85,7 @@ impl MemberCall {
         let mut known = groups.wanted().members.known.values();
         let concerns_groups = self.change.add.is_some()
             || known.any(|it| Some(&it.name) == self.change.remove.as_ref());
+        // These are the groups on all hosts, including those that are closed here, but without the first one.
         let listed = life_cycle.listed().clone();
         let others = listed.into_iter().filter(|_| concerns_groups);
         let (mut closed, mut incomplete, mut has_no_news) = (Vec::new(), Vec::new(), false);
@@ -96,6 +98,7 @@ impl MemberCall {
             if !self.is_served_by(group) {
                 has_no_news |=
                     group.leader().is_none() || group.members().members() == [group.replica()];
+                // The group may sleep, so it is queued to be woken.
                 groups.line_up(id);
                 incomplete.push(id.0);
             }
@@ -110,6 +113,7 @@ impl MemberCall {
             (true, true) if placed.is_ready_for(&self.change, &groups.wanted().members) => {
                 return Some(Ok(()));
             }
+            // Only placed groups remain. The catalog is the group that records where their replicas are.
             (true, true) => Obstacle::Groups(vec![CATALOG.0]),
             (false, _) => Obstacle::ClosedGroups(closed),
             (true, false) => Obstacle::Groups(incomplete),
@@ -164,6 +168,7 @@ impl MemberCall {
         if group.id() != FIRST_GROUP {
             return (group.is_removed() || self.has_read(group)) && is_complete;
         }
+        // `handed` is the last entry that the state machine has received.
         self.completed_at = is_complete.then(|| self.completed_at.unwrap_or(group.handed));
         self.completed_at
             .is_some_and(|index| group.applied >= index)
@@ -177,6 +182,7 @@ impl MemberCall {
             Some(Some(Err(TryRecvError::Empty))) => {}
             Some(Some(Ok(Err(_)) | Err(TryRecvError::Closed))) | None => {
                 let (reader, read) = oneshot::channel();
+                // `true` makes a majority confirm the leader, even if it has a lease.
                 group.read(true, reader);
                 self.reads.insert(id, Some(read));
             }

@@ -38,6 +38,7 @@ impl MemberChanges {
             .unwrap_or(if old.is_empty() { &address } else { &old })
             .clone();
         let is_taken = first.voters().any(|(voter, _)| voter == name);
+        // The wanted members already contain the new name in place of the old one.
         let has_begun = wanted.stays(&name) && !wanted.stays(&old);
         let is_alone = first.members().members().len() == 1;
         let first = groups.get_mut(FIRST_GROUP)?;
@@ -49,6 +50,7 @@ impl MemberChanges {
         } else if !is_taken && (old.is_empty() || is_alone || has_begun) {
             self.naming = Naming::Changing;
             let (add, remove) = (Some(name.clone()), Some(old));
+            // The replica records the new name as soon as it leads. The request changes the list of wanted members.
             first.rename(Member { name, address });
             self.request(OwnRequest::Change(NamesChange { add, remove }, None));
         } else {

@@ -69,6 +69,7 @@ fn of_other_groups(
     storage: &Storage,
 ) -> Vec<PendingChange> {
     let (me, voters) = (first.replica(), first.members().incoming());
+    // The key says whether a replica has to be added or removed. The value lists the groups in which that is still to do.
     let mut differences: SortedMap<(bool, NodeId), Vec<u64>> = SortedMap::new();
     for group in groups.irregular().filter(|it| !it.is_removed()) {
         let own = group.members().incoming();
@@ -83,6 +84,8 @@ fn of_other_groups(
             differences.entry(key).or_default().push(group.id().0);
         }
     }
+    // Closed groups can delay this host too. A removed host waits for those in which it has entries. Any other host waits for the groups
+    // from before its joining in which it has none. `listed` lacks the first group, which `groups` includes.
     let are_all_open = !life_cycle.has_placement() && life_cycle.listed().len() < groups.len();
     let mut closed: Vec<GroupId> = match first.is_removed() {
         _ if are_all_open => Vec::new(),
@@ -113,6 +116,7 @@ fn of_first_group(
     let (roles, mut all) = (wanted.roles(), Vec::new());
     let members = first.members().members().into_iter();
     let joined: BTreeSet<String> = members.filter_map(|id| first.name(id)).collect();
+    // A draining member was removed, but placed groups may still have replicas on it.
     for name in roles.draining.keys() {
         let replicas = placed.replicas_of(name, &wanted.members);
         all.push(pending(name, false, Obstacle::Replicas(replicas)));

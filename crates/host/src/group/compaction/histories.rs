@@ -86,6 +86,7 @@ impl Compaction {
             self.histories.keeping.insert(id, saved_at);
             self.demands
                 .entry(id)
+                // Retained bytes do not count against the room of the group for writes.
                 .and_modify(|it| it.retained_bytes = kept_bytes);
             bytes += kept_bytes;
         }
@@ -104,6 +105,7 @@ impl Compaction {
             }
             self.histories.waiting.insert(id);
         }
+        // The period grows with the number of the waiting groups.
         let limits = &self.settings.limits;
         if !limits.is_time_for(
             self.histories.waiting.len(),
@@ -124,12 +126,14 @@ impl Compaction {
         }
     }
 
+    /// Returns the notices for the status: the fields that services have ignored or dropped, and the size of the kept entries, if any.
     pub(crate) fn notices(&self) -> impl Iterator<Item = Notice> {
         let (groups, bytes) = (self.histories.keeping.len(), self.histories.bytes);
         let keeps = (bytes > 0).then_some(Notice::KeepsEntries { groups, bytes });
         self.histories.notices.values().cloned().chain(keeps)
     }
 
+    /// Returns a problem if the kept entries exceed their limit. It names at most 16 of the groups.
     pub(super) fn problem_of_histories(&self) -> Option<Problem> {
         let groups = || {
             self.histories

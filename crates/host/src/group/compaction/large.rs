@@ -75,6 +75,7 @@ impl Large {
     pub(super) fn allowance_left(&self, id: GroupId, storage: &Storage) -> u64 {
         let of_group = self.group_allowances.get(&id).copied();
         match of_group.into_iter().chain(self.allowance).min() {
+            // The catalog is never throttled, because its commands delete and move the other groups.
             Some(allowance) if !storage.is_catalog(id) && !planted!(WritersUnbraked) => {
                 allowance.saturating_sub(storage.appended_bytes() - self.appended_bytes)
             }
@@ -82,10 +83,12 @@ impl Large {
         }
     }
 
+    /// Returns whether the save of this group is postponed, so that its replicas save one after another.
     pub(super) fn is_waiting(&self, id: GroupId) -> bool {
         self.waiting.contains_key(&id)
     }
 
+    /// Records the disk space that the job of `wanted_limit` has measured, and plans the next measurement.
     pub(super) fn measured(&mut self, space: Option<DiskSpace>, now: Tick) {
         (self.space, self.next_measurement) = (space, now + SPACE_TICKS);
     }
@@ -128,6 +131,7 @@ impl Compaction {
         (size.bytes, size.appended_bytes) = (bytes, storage.appended_bytes());
         if let Some((start, end)) = ticks {
             size.ticks = end - start;
+            // A trial is a save that only tests whether the state can be encoded. Its pause grows with the duration of this save.
             size.next_trial = end + LARGE_TRIAL_FACTOR * size.ticks;
         }
     }
@@ -145,12 +149,14 @@ impl Compaction {
     /// Forgets the groups that have left, and those that no longer write.
     pub(super) fn review_sizes(&mut self, groups: &GroupsView, storage: &Storage) {
         let sizes = &mut self.large.sizes;
+        // A size is outdated after the host has appended three times the limit of the log without measuring it again.
         let oldest =
             (storage.appended_bytes()).saturating_sub(storage.max_bytes().saturating_mul(3));
         sizes.retain(|&id, it| groups.contains(id) && it.appended_bytes >= oldest);
         let all = || sizes.values().map(|it| it.bytes);
         self.large.total_bytes = all().sum();
         self.large.has_large = all().any(|it| it > self.settings.limits.large_state_bytes);
+        // This also retries the trial saves that `try_large` has postponed.
         let untried = Vec::from_iter(sizes.iter().filter(|it| it.1.is_untried).map(|it| *it.0));
         for group in untried.into_iter().filter_map(|id| groups.get(id)) {
             self.try_large(group, groups.now());
@@ -194,6 +200,7 @@ impl Compaction {
             self.note_size(id, bytes, None, storage);
         }
         let limit = self.wanted_limit(now, storage);
+        // The flag makes the cleaning of the log begin early.
         storage.grow(limit, self.large.has_large);
         self.large.others.retain(|_, saving| {
             saving.retain(|_, it| now - it.heard_at <= SAVING_TICKS);
@@ -277,6 +284,7 @@ impl Compaction {
         let used = storage.appended_bytes() - large.appended_bytes;
         large.appended_bytes = storage.appended_bytes();
         large.braked_ticks += u64::from(large.allowance.is_some_and(|it| used >= it));
+        // A running save is expected to take as long as the last one of its group.
         let expected = |(id, ticks): (GroupId, u64)| {
             let last = large.sizes.get(&id).map_or(0, |it| it.ticks);
             last.saturating_sub(ticks)

@@ -32,6 +32,7 @@ pub(super) struct RoomWaiters {
 impl RoomWaiters {
     /// Queues a leader that has used up its room in the log and still has writes.
     pub(super) fn wait(&mut self, group: &mut RunningGroup) {
+        // This also ends its permission to append one write without room.
         self.probes.remove(&group.id());
         if group.is_leader() && group.raft.has_writes() && !mem::replace(&mut group.is_queued, true)
         {
@@ -43,6 +44,7 @@ impl RoomWaiters {
         }
     }
 
+    /// Begins or extends the period in which writes lack room, which `is_lacking` measures.
     fn note_wait(&mut self, now: Tick) {
         self.waits = Some((self.waits.map_or(now, |(first, _)| first), now));
     }
@@ -70,6 +72,8 @@ impl RoomWaiters {
 impl Compaction {
     /// Returns the number of bytes that the log still accepts for the writes of this group.
     fn room_of(&self, id: GroupId, groups: &GroupsView, storage: &Storage) -> u64 {
+        // A group is stuck if it has not removed its old entries in time. The log has moved them into kept files, but they still count
+        // against the room of this group.
         let stuck = self.demands.get(&id).filter(|it| it.is_stuck(groups.now()));
         let room = storage.room_of(id);
         let charged = stuck.map_or(0, |it| {
@@ -95,6 +99,7 @@ impl Compaction {
             .min(window)
     }
 
+    /// Stops or resumes the writes of all leaders on this host. A backup pauses them while it chooses a common moment of all groups.
     pub(crate) const fn pause_writes(&mut self, is_paused: bool) {
         self.room.is_paused = is_paused;
     }
@@ -110,6 +115,8 @@ impl Compaction {
         if self.room.is_paused {
             return 0;
         }
+        // `GROUP_BYTES` leaves room for the votes and the stored values of each group. `backlog_room` is limited only on a nearly full
+        // disk.
         let needed =
             || storage.used_bytes() + self.charged_bytes(id) + groups.len() as u64 * GROUP_BYTES;
         let may_probe = self.room.probes.contains(&id)
@@ -136,6 +143,8 @@ impl Compaction {
             true => self.room_of(id, groups, storage),
             false => storage.room_of(id),
         };
+        // A follower that keeps refusing entries counts as making no progress. On a full disk, a part of the reserve must remain for
+        // votes and cleaning. Accepted bytes are counted at once, because they reach the batch only at the end of the round.
         if room == 0 {
             self.room.note_wait(groups.now());
             groups
@@ -162,6 +171,7 @@ impl Compaction {
     ) -> Option<GroupId> {
         self.room.queued.front().filter(|_| !self.room.is_paused)?;
         let has_room = |&id| self.paced_room_of(id, groups, storage) > 0;
+        // The catalog has extra room and ignores the window of the disk, because its commands delete and move the other groups.
         let is_catalog_next =
             || groups.get(CATALOG).is_some_and(|it| it.is_queued) && has_room(&CATALOG);
         if storage.window_room() == 0 && storage.room() > 0 && !is_catalog_next() {

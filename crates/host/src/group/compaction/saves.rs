@@ -153,6 +153,7 @@ impl Compaction {
     /// Updates for each running save whether it must pause for the writes of the log, and checks its progress.
     pub(super) fn tick_saves(&mut self, now: Tick, storage: &Storage) {
         for (&id, save) in &self.saves.running {
+            // The job reads this flag through the shared `inspection`.
             let yields = self.yields(id, storage);
             save.watchdog
                 .inspection
@@ -180,6 +181,8 @@ impl Compaction {
 
     /// Returns whether the snapshot of a group has to pause for the writes of the log.
     fn yields(&self, id: GroupId, storage: &Storage) -> bool {
+        // It pauses only while the log is being written and has room to spare. Otherwise nothing competes with it, or the log needs it
+        // soon.
         storage.is_in_use()
             && storage.is_limited
             && !storage.is_disk_full()
@@ -195,6 +198,7 @@ impl Compaction {
         match self.is_large(id) {
             true => !save.watchdog.is_hanging(now),
             false => {
+                // The size is not known yet. An fsync, or an encoding over several ticks, shows that the state is large.
                 (save.syncs > 0 || save.watchdog.encoding_ticks > 1)
                     && now - save.watchdog.progressed < STUCK_TICKS
             }
@@ -207,6 +211,8 @@ impl Compaction {
     }
 
     /// Requests that a group saves its state, unless it pauses after a failure.
+    /// A running or queued request with the same or a stronger purpose absorbs it. `Host` is stronger than `Log`, because it needs a
+    /// file.
     pub(crate) fn want(&mut self, group: &RunningGroup, purpose: SaveReason) {
         let (id, saves) = (group.id(), &mut self.saves);
         let is_running = saves
@@ -222,12 +228,17 @@ impl Compaction {
         }
     }
 
+    /// Starts a job for each queued save that may begin now. The pin keeps the state machine until `saved`, even if the group ends.
     pub(crate) fn start_saves(&mut self, groups: &mut Groups) {
         let now = groups.now();
         while let Some(id) = self.saves.next(now) {
             if let Some((purpose, group)) = self.saves.wanted.remove(&id).zip(groups.get_mut(id)) {
+                // `leave` has the circumstances that permit a snapshot to replace the entries during an upgrade.
                 let (applier, leave) = (Arc::clone(&group.applier), self.leave_of(group));
+                // The job reports its progress through the inspection. A state above this size is streamed instead of being encoded in
+                // memory.
                 let inspection = Inspection::streaming(self.settings.limits.large_state_bytes);
+                // The save also tests the encoding, so the state needs no separate trial.
                 group.is_untried = false;
                 let queue = match group.service() {
                     Some(_) => self.queue_for_copy(),
@@ -267,6 +278,7 @@ impl Compaction {
         };
         (save.watchdog.progressed, save.work) = (now, save.work + took);
         let (tick, mut queue) = (self.settings.tick(), save.queue);
+        // The file gets an fsync after each `step_bytes`. The pause after it is proportional to the work since the previous one.
         let syncs = save.watchdog.inspection.written_bytes() / self.settings.limits.step_bytes;
         if mem::replace(&mut save.syncs, syncs) < syncs {
             let pause = pause_after(mem::take(&mut save.work), tick);
@@ -310,6 +322,7 @@ impl Compaction {
         });
         let is_unsavable = matches!(flaw, Some(Flaw::Unsavable));
         if saved.is_ok() {
+            // This reports a state that its encoding has changed, or ends that report.
             self.trials.note(key, flaw, groups);
         }
         groups.unpin(id);
@@ -319,7 +332,10 @@ impl Compaction {
         };
         group.is_unsavable = is_unsavable;
         let batch = &mut storage.batch;
+        // The snapshot files that end before `before` become obsolete. With `holds_saves`, the next save waits for their removal, because
+        // its file could get the same name.
         let (compacted, before, holds_saves) = match saved {
+            // A provisional file replaces no entries, because the replica keeps them during an upgrade.
             Ok(Saved::Provisional) => {
                 self.room.probes.remove(&id);
                 return group.save_postponed();

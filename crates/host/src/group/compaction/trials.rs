@@ -53,6 +53,7 @@ impl Trials {
     pub(super) fn note(&mut self, key: ReplicaKey, flaw: Option<Flaw>, groups: &mut Groups) {
         let earlier = self.mismatches.remove(&key.group);
         if let Some(Flaw::Changes(mismatch)) = flaw {
+            // The engine publishes a new problem at once.
             groups.has_new_problem |= earlier.is_none();
             self.mismatches.insert(key.group, (key, mismatch.text));
         }
@@ -62,6 +63,7 @@ impl Trials {
 impl Compaction {
     /// Starts a job that test-encodes the services that have applied commands, unless the pause after the last job still lasts.
     pub(super) fn tick_trials(&mut self, groups: &mut Groups) {
+        // A tick is busy if all groups together have applied many entries since the last one.
         let is_busy = std::mem::take(&mut groups.applied_entries) > BUSY_ENTRIES;
         if is_busy && self.trials.busy_ticks_left > 0 {
             self.trials.busy_ticks_left -= 1;

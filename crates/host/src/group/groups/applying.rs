@@ -68,6 +68,7 @@ impl Collected {
             group.applier.add(tasks);
         }
         // No further task follows those of a group that has fallen asleep.
+        // A busy follower that skips ticks starts the job at its next tick (`has_late_tasks`). Any other one waits for `start_collected`.
         if group.has_time() && !restores && !group.raft.is_asleep() {
             if has_new {
                 group.has_late_tasks = group.can_apply_late();
@@ -75,6 +76,7 @@ impl Collected {
             }
         } else if mem::take(&mut group.has_late_tasks) | self.groups.remove(&id) || has_new {
             let mut job = apply_job(&group.applier, false);
+            // The thread of the engine may run an inline job itself, which saves waking two threads.
             job.is_inline = !restores && group.applier.is_fast();
             jobs.push(job);
         }
@@ -121,6 +123,7 @@ impl Groups {
         match done {
             GroupDone::Machine(key, MachineReport::Applied(writes, summary, is_restored)) => {
                 let mut finished = self.applied(key, writes, summary, is_restored)?;
+                // The results go to the consistency checks, and a sleeping follower sends their digest to its leader.
                 self.take_findings(key, &mut finished.summary, storage);
                 self.offer_results(key.group, transport);
                 return Some(finished);
@@ -132,6 +135,7 @@ impl Groups {
                 self.touch_run(key)?;
                 self.fail(key.group, &error);
             }
+            // A job has compared results with those of a peer. `conclude` sends the messages of the checks, and acts on a divergence.
             GroupDone::Checked(key, result) => {
                 let group = self.touch_run(key)?;
                 group
@@ -143,6 +147,7 @@ impl Groups {
             GroupDone::Fetched(key, request, result) => {
                 self.fetched((key, request), result, storage, transport)
             }
+            // The jobs of `Checksum` and `State` have read the state for `verify`. Their pin has kept the state machine meanwhile.
             GroupDone::Checksum(key, index, checksum) => {
                 self.unpin(key.group);
                 self.touch_run(key)?.end_checksum(index, checksum);
@@ -183,7 +188,9 @@ impl Groups {
             counter!("almadia_snapshots_restored").increment(1);
             group.has_bad_snapshot = false;
         }
+        // Some results belong to the leader's own commands, or to calls of `verify`.
         group.services_finished(&results);
+        // Only a placed replica has this: the directives that its state machine has applied, such as a split.
         let directed = summary.directed.take();
         let has_split_changed = directed.is_some_and(|it| group.raft.set_directed(it));
         self.applied_entries += count;
@@ -197,6 +204,7 @@ impl Groups {
                 .journal
                 .record_with(line, &format_args!("it replaces {count} entries"));
         } else {
+            // Applied entries count as calls, by which the groups are ranked.
             self.usage.count(group, count);
         }
         Some(FinishedTask {

@@ -48,6 +48,7 @@ fn priority(group: &RunningGroup, to: NodeId) -> Priority {
 }
 
 impl Budgets {
+    /// Advances the clock, and regularly forgets the followers that have not rejected entries for a long time.
     pub(super) fn tick(&mut self, now: Tick) {
         self.now = now;
         if now % ELECTION_TICKS == 0 {
@@ -83,6 +84,7 @@ impl Budgets {
         }
     }
 
+    /// Records entries that were read from the disk for a peer. The next `grant` permits at least their size, even if the link is full.
     pub(super) fn note_fetched(&mut self, id: GroupId, to: NodeId, bytes: u64) {
         self.fetched.entry(id).or_default().push((to, bytes));
     }
@@ -101,6 +103,7 @@ impl Budgets {
             .get(&(group.id(), to))
             .filter(|it| it.stored == progress.match_index())?;
         let excess = (rejections.last - rejections.since).checked_sub(ELECTION_TICKS)?;
+        // A follower that can lead counts as healthy, and needs no backoff.
         let pause = match group.raft.can_lead(to) {
             _ if is_futile => FUTILE_REPEAT_TICKS,
             true => 0,
@@ -166,6 +169,7 @@ impl Budgets {
             group.raft.set_budget(to, bytes);
             special.is_none()
         });
+        // True if all lagging followers with full disks are in their backoff. They can then sleep without the missing entries.
         group.raft.spares_full_disks = spares_all == Some(true);
         self.peers = peers;
     }
@@ -185,6 +189,7 @@ impl Budgets {
     }
 }
 
+/// Queues a group for a turn on the link to a peer. In its turn, the engine collects its output again with a new allowance.
 pub(super) fn wait(group: &RunningGroup, to: NodeId, transport: &mut Transport) {
     transport
         .replica_budget(to)

@@ -52,6 +52,8 @@ impl Groups {
         if self.is_time_for_all(ELECTION_TICKS) {
             self.find_times_ahead();
         }
+        // The horizon is the time up to which timers can be due. A timer may have been postponed since it was planned, so it is planned
+        // again.
         while let Some(id) = self.timetable.take_timer(self.clocks.horizon()) {
             if let Some(group) = self.view.running.get_mut(&id) {
                 group.planned_timer = None;
@@ -87,6 +89,7 @@ impl Groups {
             .extend(times().filter_map(problem).take(MAX_NAMED));
     }
 
+    /// Returns the problems with time: a wrong own clock, which matters only to services, and the services whose time is ahead.
     pub(crate) fn clock_problems(&self) -> impl Iterator<Item = Problem> {
         let own = (self.has_services && self.clocks.is_own_wrong()).then_some(Problem::Clock);
         own.into_iter().chain(self.ahead.iter().cloned())
@@ -148,6 +151,7 @@ impl Groups {
         storage: &mut Storage,
         transport: &mut Transport,
     ) {
+        // The host is busy if it wakes many groups for single requests.
         let is_busy = self.is_busy();
         let Some(group) = current(&mut self.view.running, id, self.view.now) else {
             return;
@@ -156,6 +160,7 @@ impl Groups {
         let mut needs_plan = group.activity == Activity::Asleep;
         if let Some(checks) = &mut group.checks {
             let (members, due) = (group.raft.node().membership(), checks.until_due(tick));
+            // A peer has answered, so the backoff of the own reports is reset. The note can also carry the clock of its sender.
             checks.ask_soon();
             let note_clock = |clock| self.clocks.note(host, clock, self.view.instant);
             if let Some(check) = checks.receive((from, note), members, (tick, is_busy), note_clock)
@@ -167,10 +172,12 @@ impl Groups {
             }
             let (is_calm, is_earlier) = (checks.is_calm(), checks.until_due(tick) < due);
             group.is_checking = true;
+            // Nothing is left to compare or to answer. A tick of the checks can then clear `is_checking` at once.
             if is_calm {
                 let clock = Moment::of(&self.view.settings, self.view.instant).clock;
                 group.tick_checks(clock, self.timetable.may_be_quiet(id), hosts);
             }
+            // A dozing group gets a tick only when its checks are due, and that time may have changed.
             needs_plan |= (is_earlier || !group.is_checking) && group.activity == Activity::Dozing;
         }
         if !group.is_checking && group.is_done() {
@@ -205,6 +212,8 @@ impl Groups {
             self.view.running.get_mut(&id)?,
             summary.last_applied.index.0,
         );
+        // Losses are fields that the service has ignored or dropped during an upgrade. Compaction reports those of `with_losses`, and
+        // test-encodes the states in `untried`.
         if let Some(losses) = group.service().and_then(Checks::losses) {
             let has_news = losses.take_news();
             self.with_losses.extend(has_news.then_some(id));
@@ -213,6 +222,7 @@ impl Groups {
             self.untried
                 .extend((!mem::replace(&mut group.is_untried, true)).then_some(id));
         }
+        // Settling delays the regular reports, so that one digest from each follower can do the comparison when the group falls asleep.
         if self.timetable.may_be_quiet(id) && self.timetable.may_sleep(id) {
             let tick = group.raft.current_tick();
             group
@@ -220,6 +230,7 @@ impl Groups {
                 .iter_mut()
                 .for_each(|it| it.begin_settling(tick));
         }
+        // The results are not compared, or the task has restored a snapshot.
         if findings.results.is_none() {
             group.add_to_checks(CheckKind::States, None, last);
         }
@@ -258,6 +269,7 @@ impl Groups {
     ) -> Option<()> {
         let id = key.group;
         let group = self.view.running.get_mut(&id)?;
+        // The state of a service is compared as its encoded bytes, and any other state by its hashes.
         let is_decoded = group.is_service;
         if is_chosen {
             group
@@ -265,6 +277,8 @@ impl Groups {
                 .as_mut()?
                 .begin_checksum(last, Arc::clone(&inspection));
         }
+        // A watchdog follows the steps of the job through `inspection`, to notice if it hangs. The pin keeps the state machine for the
+        // job.
         group.begin_encoding(last, Arc::clone(&inspection));
         let applier = Arc::clone(&group.applier);
         let journal = self.settings.journal.clone();
@@ -311,6 +325,7 @@ impl Groups {
         transport: &mut Transport,
     ) -> Option<()> {
         let group = self.view.running.get_mut(&id)?;
+        // A leader with a duty may have to add a command by itself, for example for a timer.
         self.touched.extend(group.has_duty().then_some(id));
         send_notes(id, group.checks.as_mut()?, transport);
         group.answer_verifications();
@@ -319,6 +334,7 @@ impl Groups {
             group.raft.node().membership(),
             checks.divergence == Divergence::Stop,
         );
+        // With `true`, only peers with the same version of the program count. A difference from other versions only needs an upgrade.
         if let Some(span) = checks.diverged(members, true) {
             group.diverged = Some(Box::new((span.after + 1, span.last)));
             if stops {
@@ -347,6 +363,7 @@ impl Groups {
     }
 }
 
+/// Sends the messages that the consistency checks of a group have queued for other replicas.
 fn send_notes(id: GroupId, checks: &mut Checks, transport: &mut Transport) {
     for (to, note) in mem::take(&mut checks.outbox) {
         transport.send_to_replica(to, Frame::Note(id, note));

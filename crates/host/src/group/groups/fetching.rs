@@ -43,11 +43,13 @@ impl Fetching {
             }
             self.waiting.push((group.key(), log, request));
         };
+        // This also drops the fetched entries that the node no longer needs.
         group.raft.node().storage().take_fetches(group.applied, add);
 
         self.start(storage, jobs);
     }
 
+    /// Starts one job for all waiting reads, unless a job is running. `storage` records since when it reads.
     fn start(&mut self, storage: &mut Storage, jobs: &mut Jobs<GroupDone>) {
         if self.running > 0 || self.waiting.is_empty() {
             return;

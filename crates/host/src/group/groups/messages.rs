@@ -40,6 +40,7 @@ fn send(
 ) -> Vec<Message> {
     let mut snapshots = Vec::new();
     for message in messages {
+        // A sleeping follower withholds answers that its leader would ignore. A steady leader omits heartbeats that carry no news.
         if group.raft.withholds(&message) || group.omits(&message) {
             continue;
         }
@@ -50,6 +51,7 @@ fn send(
                     .spend(append.entries.size_bytes());
             }
         }
+        // A snapshot is refused if its file is damaged, or if the replica is sealed: it has diverged, so its state must not spread.
         if !matches!(message.body, Body::InstallSnapshot(_)) {
             transport.send_to_replica(message.to, Frame::Message(id, message));
         } else if group.has_bad_snapshot || group.is_sealed() {
@@ -91,6 +93,7 @@ fn receiver_of_writes(group: &RunningGroup) -> Option<NodeId> {
 fn prepare(group: &mut RunningGroup, hosts: &Liveness, transport: &mut Transport) {
     let id = group.id();
     if id != FIRST_GROUP {
+        // `Awake` asks for a heartbeat. It goes to the leader, or to the possible leaders if none is known.
         for to in group.raft.take_askees(hosts) {
             transport.send_to_replica(to, Frame::Sign(id, Sign::Awake));
         }
@@ -115,6 +118,7 @@ impl Groups {
         let Some(group) = self.view.running.get_mut(&id) else {
             return false;
         };
+        // A placed group can have had another replica on this host. A sleeping leader also ignores late answers, which would wake it.
         let is_for_other_incarnation = group.raft.is_placed() && message.to != group.replica();
         if is_for_other_incarnation || group.raft.ignores(&message) {
             return false;
@@ -143,6 +147,7 @@ impl Groups {
         }
     }
 
+    /// Reports to the Raft nodes of all groups that the transport cannot reach a host.
     pub(crate) fn unreachable(&mut self, host: HostId) {
         for group in self.view.running.values_mut() {
             group.raft.unreachable(group.raft.replica_on(host));
@@ -162,6 +167,7 @@ impl Groups {
 
     /// Records that this host could not store an incoming snapshot. The replica then counts as making no progress, as with a full log.
     pub(crate) fn snapshot_refused(&mut self, id: GroupId, storage: &mut Storage) {
+        // On a nearly full disk, this requests a new measurement of the free space.
         storage.review_space();
         if let Some(group) = self.touch(id) {
             group.note_refusal();
@@ -215,15 +221,20 @@ impl Groups {
             group.raft.replace_lost_leader(hosts);
         }
         prepare(group, hosts, transport);
+        // A follower forwards its writes, so the budget of the link to its leader replaces the room of the log.
         let leader = receiver_of_writes(group);
         if let Some(leader) = leader {
             room = transport.allowance(transport.host_of(leader), Sender::Replica(id));
         }
         self.budgets.grant(group, hosts, transport);
+        // The leader of a service sets the timestamp of its next writes, and proposes its own due commands, such as timers.
         group.stamp(&self.view.settings, &self.clocks, self.view.instant);
+        // A leader that a single request has woken may sleep again at once. The lull is the term and the last index that it then
+        // announces.
         let is_brief = group.raft.has_woken_briefly();
         let lull = is_brief.then(|| self.timetable.try_sleep(group, hosts));
         let lull = lull.flatten();
+        // On a full disk, the catalog writes only within its reserve. `charge` below subtracts what it has used.
         let reserved = self
             .catalog_room
             .filter(|_| id == CATALOG && group.is_leader());
@@ -247,6 +258,7 @@ impl Groups {
         self.collected.hand_out(group, work.tasks, &mut self.jobs);
         self.fetching
             .collect(group, storage, transport, &mut self.jobs);
+        // A leader or a follower that has used up the budget of a link, and has more to send, waits for a turn on it.
         self.budgets.line_up(group, transport);
         if let Some(leader) = leader.filter(|_| room == 0 && group.raft.has_unsent_writes()) {
             budgets::wait(group, leader, transport);
@@ -254,6 +266,7 @@ impl Groups {
         if let Some(number) = work.written {
             storage.report(Written::Ready(group.key(), number));
         }
+        // This wakes the group if it has got work. Otherwise it frees its place among the limited number of groups that wake at a time.
         self.timetable
             .review(group, hosts, self.view.settings.limits.turns);
         let snapshots = send((id, group), work.messages, transport);
@@ -270,6 +283,7 @@ impl Groups {
         // After a single read, the group can sleep again.
         self.touched
             .extend((is_brief && !work.reads.is_empty()).then_some(id));
+        // The cached metrics of the leaders may be outdated now.
         self.forget_leaders(id);
         self.charge(id, (storage.batch.size_bytes() - before) as u64);
         Some(GroupOutput {

@@ -30,6 +30,7 @@ impl Groups {
         let (may_sleep, from) = (self.timetable.may_sleep(id), raft.replica_on(from));
         let has_work = match sign {
             Sign::Sleep(_, lull) => {
+                // The lull has the term and the last index of the leader. It replaces the heartbeat that commits the last entries.
                 let stepped = raft.heartbeat_in(from, lull).map(|it| raft.step(it));
                 if may_sleep {
                     raft.sleep_as_follower(from, lull);
@@ -42,6 +43,8 @@ impl Groups {
                     || raft.replace_leader(from, hosts)
                     || may_sleep && raft.replace_lost_leader(hosts)
             }
+            // If the sender was the leader, this replica looks for a new one. A sleeping leader wakes if it has no quorum without the
+            // sender.
             Sign::NotLeading => raft.replace_leader(from, hosts) || raft.doubt(from),
         };
         self.touched.extend(has_work.then_some(id));
@@ -57,6 +60,7 @@ impl Groups {
             group.catch_up(self.view.now);
             let replica = group.raft.replica_on(host);
             let checks = group.checks.as_mut();
+            // `is_open` means that a comparison with this replica is unfinished. `ask_once` plans one report, unless one is due soon.
             let open = checks.filter(|it| !is_lost && it.is_open(replica));
             let compares = open.is_some_and(|it| it.ask_once(group.is_checking));
             group.is_checking |= compares;
@@ -88,6 +92,7 @@ impl Groups {
     }
 
     /// Informs the supporters of a leader that it sleeps. This must follow its last heartbeats.
+    /// The supporters are the followers that sleep together with it, and `lull` has its term and its last index.
     pub(crate) fn announce_sleep(&self, id: GroupId, lull: Lull, transport: &mut Transport) {
         for &to in self.get(id).map_or(&[][..], |it| it.raft.supporters()) {
             transport.send_to_replica(

@@ -27,6 +27,7 @@ pub(super) struct Leaders {
 }
 
 impl Leaders {
+    /// Counts a group. If this host leads it, also adds the number of entries that each member lacks.
     fn add(&mut self, group: &RunningGroup) {
         self.leaderless += u32::from(group.leader().is_none());
         if group.is_leader() {
@@ -48,6 +49,7 @@ fn members_of(membership: &Membership) -> Cow<'_, [NodeId]> {
     }
 }
 
+/// Returns the state that the status shows for a replica. `advice` is a hint from the cluster for a host that waits to be added.
 fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
     let (members, me) = (group.raft.node().membership(), group.replica());
     let describe = |it: Problem| format!("{it}. {}", it.remedy());
@@ -60,6 +62,7 @@ fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
             let advice = advice.map(|it| format!(". {it}")).unwrap_or_default();
             State::Waiting(format!("the host has asked its cluster to add it{advice}"))
         }
+        // A replica takes part if it votes, or is meant to stay a learner. Any other learner is still catching up.
         (false, true) if group.raft.takes_part(me) => State::Running,
         (false, true) => State::Waiting("the host is receiving the data of its cluster".to_owned()),
     }
@@ -139,6 +142,7 @@ impl Groups {
             has_new_voters,
             &self.settings.journal,
         );
+        // `shows_leader` compares with this pair, to detect an outdated status.
         group.shown.set((node.current_term(), node.leader()));
         let has_new_state = mem::replace(&mut status.state, state) != status.state;
         status.leader = match node.why_no_leader() {
@@ -146,6 +150,7 @@ impl Groups {
             None => Leader::Known(node.leader().map_or(ReplicaId::NONE, ReplicaId::of)),
         };
         status.version = group.service().map(|it| it.agenda().version);
+        // These are the members for which the next version of a service waits.
         status.awaited = group.awaited_by_version();
         status.is_leader = group.is_leader();
         status.term = node.current_term().0;
@@ -166,6 +171,7 @@ impl Groups {
             }));
         drop(status);
         if has_new_state {
+            // Tasks that wait for changes of the replica also have to notice that it has ended.
             group.applier.replica.changes().notify_waiters();
         }
     }

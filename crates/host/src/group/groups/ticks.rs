@@ -24,6 +24,7 @@ pub(crate) struct Ticked {
     /// The state of a leader that has fallen asleep. Its output has to be collected before [`Groups::announce_sleep`].
     pub(crate) lull: Option<Lull>,
     has_work: bool,
+    /// Whether the status of the group has to be published again.
     shows: bool,
 }
 
@@ -73,12 +74,15 @@ impl Groups {
     /// Queues all groups to be woken, after a change that concerns the whole host.
     pub(super) fn wake_all(&mut self) {
         for group in self.view.running.values_mut() {
+            // This recomputes whether the members of the group permit it to sleep.
             self.timetable.check_members(group);
             self.timetable.line_up(group, WakeReason::Host);
+            // The consistency checks of a service need ticks, unless all members support omitting the regular digest reports.
             group.is_checking |= group.is_service && !self.timetable.conditions.can_be_quiet;
         }
     }
 
+    /// Returns the current load of the timetable, relative to `limits.turns`: the number of groups that may wake at a time.
     fn load(&self) -> TurnLoad {
         self.timetable.load(self.view.settings.limits.turns)
     }
@@ -93,6 +97,7 @@ impl Groups {
         self.timetable.turns.waiting(WakeReason::Host) > 4 * self.view.settings.limits.turns
     }
 
+    /// Returns whether `begin_turns` can wake a queued group now.
     pub(crate) fn has_due_turns(&self) -> bool {
         self.timetable.turns.is_due(self.load())
     }
@@ -125,7 +130,9 @@ impl Groups {
         self.view.now += 1;
         self.budgets.tick(self.view.now);
         self.has_late_machine = false;
+        // `served` counts the groups that have gone idle right after their work. Halving keeps it a measure of the recent load.
         self.timetable.served /= 2;
+        // The members are complete if the first group has no change left to do. The last result holds while nothing has changed.
         let own = self.first().filter(|it| it.is_member());
         let last = &self.timetable.conditions;
         let still_complete = last
@@ -133,6 +140,7 @@ impl Groups {
             .as_ref()
             .filter(|_| last.member_changes == self.member_changes);
         let complete = own.filter(|it| still_complete == Some(it.members()) || it.is_complete());
+        // Sleeping groups rely on the keepalives of the watched hosts. Without placement, no group sleeps while the members change.
         let watched = if has_placement { own } else { complete };
         let hosts = watched.map(|_| self.member_ids());
         let can_sleep = |it: &Vec<HostId>| transport.all_have(it, Features::SLEEP);
@@ -174,6 +182,7 @@ impl Groups {
     ) -> Option<Ticked> {
         let load = self.load();
         let mut group = self.view.running.get_mut(&id)?;
+        // A steady group has a constant flow of committed writes on a busy host. It needs only some of the ticks.
         if group.skips_tick(self.view.now) {
             return None;
         }
@@ -183,6 +192,7 @@ impl Groups {
             // A group that has never added this replica would not report its removal.
             group.removed();
         }
+        // This ends the calls that cannot succeed, and decides whether the replica can lead. Cuts are partial partitions between hosts.
         group.supervise(may_lead, hosts.cuts());
         self.has_late_machine |= tick_flow(group, storage, transport);
         self.timetable.check_members(group);
@@ -194,17 +204,21 @@ impl Groups {
             Err(error) => return self.check(id, Err(error)),
         };
         group.review_steadiness(load.is_many(load.awake) && self.timetable.may_sleep(id));
+        // A steady follower has postponed its tasks to this tick. A failed task is retried after its backoff.
         if mem::take(&mut group.has_late_tasks) {
             self.jobs.push(apply_job(&group.applier, false));
         }
         if group.takes_retry() {
             self.jobs.push(apply_job(&group.applier, true));
         }
+        // A replica that cannot lead, or is leaving, regularly reminds its leader of this.
         let declines = self.view.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
         if let Some(leader) = group.other_leader().filter(|_| declines) {
             transport.send_to_replica(leader, Frame::Unfit(id));
         }
         let shows = has_work || group.activity == Activity::Awake;
+        // The consistency checks need this tick. During a pause between its digests, a follower gathers results, and offers them
+        // afterwards.
         if group.is_checking {
             let clock = Moment::of(&self.view.settings, self.view.instant).clock;
             group.tick_checks(clock, self.timetable.may_be_quiet(id), hosts);
@@ -218,6 +232,7 @@ impl Groups {
             self.conclude(id, storage, transport);
             group = self.view.running.get_mut(&id)?;
         } else if group.has_near_timer && group.has_duty() {
+            // The leader of a service may have to propose the command of a timer.
             self.touched.insert(id);
         }
         let lull = (has_work && !group.is_steady()).then(|| self.timetable.try_sleep(group, hosts));
@@ -259,16 +274,19 @@ impl Groups {
 /// Updates what a group knows about its disk, its leader and its backlog. Returns whether its state machine works, but is late.
 fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transport) -> bool {
     group.backlog.tick(group.applied, group.handed);
+    // `backlog_ticks` is set during a long backlog of unapplied entries. The leader learns of it at once, and is reminded regularly.
     let is_news = group.raft.backlog_ticks.is_none() || group.backlog.is_due();
     group.raft.set_backlog(group.has_long_backlog());
     group.raft.is_disk_working = storage.makes_progress() && !planted!(BusyDiskHangs);
     if let Some(leader) = group.other_leader() {
+        // On a reliable connection, each loss is reported, so forwarded writes need no early retry.
         group.raft.has_reliable_leader =
             group.raft.has_writes() && transport.is_reliable(transport.host_of(leader));
         if group.raft.backlog_ticks.is_some() && is_news {
             transport.send_to_replica(leader, Frame::Backlog(group.id()));
         }
     }
+    // A state machine that waits for the new group of a split is not at fault.
     if group.backlog.has_become_late() && !group.applier.awaits_child() {
         let waiting = group.committed().0.saturating_sub(group.applied.0);
         storage.journal.record_with(
