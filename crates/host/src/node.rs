@@ -99,12 +99,14 @@ pub struct Engine {
 }
 
 impl Engine {
+    /// Creates all parts from the settings and the opened directory. No group runs before `begin`.
     fn new(
         mut settings: Settings,
         directory: HostDirectory,
         first_replica: Arc<dyn AnyReplica>,
         now: Instant,
     ) -> Self {
+        // Clones of a journal share their log lines, so this engine gets its own.
         settings.journal = Journal::default();
         let (transport, tick) = (Transport::new(&settings, &directory), settings.tick());
         let (log, snapshots, about) = (directory.log, directory.snapshots, directory.about);
@@ -161,6 +163,7 @@ impl Engine {
         }
         if self.placement.catalog.is_enabled() {
             let reconciler = &mut self.placement.reconciler;
+            // This finds the replicas of placed groups that the log already contains.
             reconciler.resume(&mut self.life_cycle, &self.storage);
         }
         let plan = self.join().ok_or(OpenError::Identity)?;
@@ -216,11 +219,13 @@ impl Engine {
         // The waiting jobs can own state machines or their readers, which they then drop.
         let mut jobs = Vec::new();
         self.take_jobs(&mut jobs);
+        // The last known writes of the peers detect their old directories, and are otherwise stored only now and then.
         if self.transport.starts.is_behind_by(1) {
             self.storage.store_last_starts(&self.transport.starts);
         }
         jobs.push(Job::of(self.storage.job(LogJob::Close), JobOutcome::Log));
         self.effects.extend(jobs.into_iter().map(Effect::Run));
+        // Replacing these parts drops their waiting calls, whose callers so learn that the host has stopped.
         self.placement = PlacementParts::new(&self.storage, self.published());
         self.checkup = Checkup::default();
         self.flow = FlowParts::new(&self.settings);
@@ -257,6 +262,7 @@ impl Engine {
 
 impl Process for Engine {
     fn handle(&mut self, now: Instant, event: Event) {
+        // Polling means that the thread spins for the next event instead of sleeping. It adapts to the length of the waits.
         self.polling.event_arrived(now);
         self.advance(now);
         if self.is_stopped {
@@ -282,15 +288,18 @@ impl Process for Engine {
         if !is_data {
             self.follow_up();
         }
+        // The next round waits for further writes, so the thread spins for them.
         if self.pause().is_some() {
             self.polling.expects(now, LINGER_GAP);
         }
     }
 
     fn poll(&mut self, now: Instant) -> Option<Effect> {
+        // The thread runs again, so any spinning for events is over.
         self.polling.end(now);
         if self.effects.is_empty() {
             self.advance(now);
+            // Groups can postpone the application of entries, and only a round starts those jobs.
             self.needs_round |= self.groups.has_due_tasks();
             while self.effects.is_empty() && mem::take(&mut self.needs_round) && !self.is_stopped {
                 self.round();
@@ -330,7 +339,9 @@ impl Drop for Engine {
             let state = State::Failed("the engine of the host has ended unexpectedly".to_owned());
             self.life_cycle.end_all(&state, &mut self.groups);
         }
+        // Callers that wait for a status would get no further tick.
         self.reporter.published.ticked.notify_waiters();
+        // This drops the state machines even if handles still exist, so that the user can open their data again.
         self.life_cycle.release_all();
     }
 }

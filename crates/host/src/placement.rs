@@ -206,6 +206,7 @@ pub enum MoveReason {
 }
 
 impl MoveReason {
+    /// Returns whether the move only evens out the hosts, so that it is refused while balancing is off.
     const fn is_balancing(self) -> bool {
         matches!(self, Self::Balance | Self::Size | Self::Load)
     }

@@ -1,4 +1,7 @@
 //! The ids of placed groups, and the data that such a group replicates about its moves and splits.
+//!
+//! A placed group (a shard) has replicas on only some hosts, which the catalog group chooses. In a split, a parent group freezes, so that
+//! a new child group can begin with a copy of its state.
 
 use std::ops::Range;
 
@@ -43,7 +46,8 @@ pub(crate) struct Split {
 }
 
 impl Split {
-    /// Returns the highest id that a child can have whose data the group has dropped.
+    /// Returns the highest id that a child can have whose data the group has dropped. Later children have higher ids, so the id before an
+    /// incomplete split covers all earlier ones.
     pub(crate) const fn last_child(self) -> GroupId {
         match self.stage {
             SplitStage::Done => self.child,

@@ -47,6 +47,7 @@ pub(crate) struct Census {
 }
 
 impl Reset {
+    /// Returns the Raft membership after the reset. An id of 0 names no replica, and is skipped.
     pub(crate) fn conf_state(&self) -> ConfState {
         let learners = self.learners.iter().copied().filter_map(ReplicaId::node);
         let mut state = ConfState::of_voters(self.voter.node());
@@ -55,7 +56,8 @@ impl Reset {
         state
     }
 
-    /// Returns the ordinary changes that have the same effect on these members.
+    /// Returns the ordinary changes that have the same effect on these members. They leave any current joint configuration, enter a new
+    /// one with all differences, and leave that too.
     pub(crate) fn changes(&self, old: &Membership) -> Vec<MembershipChange> {
         let new = self.conf_state();
         let voters = new.voters.iter().copied().map(MemberChange::AddVoter);

@@ -1,4 +1,7 @@
 //! The data of the first group about learners and placement. [`Members`] is released, and cannot get further fields.
+//!
+//! The first group is the Raft group that records the members of the cluster. A removed member is drained: it stays until its placed
+//! replicas (those of shards) have moved to other hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -84,7 +87,9 @@ impl Roles {
         }
     }
 
-    /// Like [`Members::change_names`]. One voter has to remain, and a replacement takes over the role.
+    /// Adds, removes or replaces a member by its name. A replacement takes over the role, and a removed member that may have placed
+    /// replicas begins to drain. `index` is the entry of this command. Returns false and changes nothing if `Members::change_names`
+    /// refuses, or if no voter would remain.
     pub(crate) fn change_names(
         &mut self,
         members: &mut Members,
@@ -110,6 +115,7 @@ impl Roles {
         if let Some(old) = change.remove.filter(may_have_replicas) {
             self.draining.insert(old, index);
         }
+        // A member that is added again no longer drains. The other draining ones stay wanted until their release.
         self.draining.retain(|name, _| !after.wanted.contains(name));
         after.wanted.extend(self.draining.keys().cloned());
         learners.retain(|it| after.wanted.contains(it));
@@ -118,7 +124,7 @@ impl Roles {
     }
 
     /// Adds a member with a role, or changes its role. Returns false and changes nothing if a new member already votes, if another one
-    /// does not exist, or if no voter would remain.
+    /// does not exist, or if no voter would remain. A new member can also be a draining one, whose removal is then taken back.
     pub(crate) fn change_role(&mut self, members: &mut Members, change: RoleChange) -> bool {
         let (
             RoleChange {

@@ -105,7 +105,8 @@ impl Starts {
         self.is_behind_by(WRITES)
     }
 
-    /// Like [`is_to_store`](Self::is_to_store), with another number of writes.
+    /// Like [`is_to_store`](Self::is_to_store), with another number of writes. If it returns true, it also counts all numbers as stored,
+    /// so the caller must store them.
     pub(crate) fn is_behind_by(&mut self, writes: u64) -> bool {
         let is_to_store = self
             .0

@@ -80,6 +80,8 @@ impl Mover<'_> {
     }
 
     /// Returns the voter that leaves next. One that does not work comes first, because the others could otherwise lose their majority.
+    /// `new` is the learner that is about to be promoted. A voter with a successor leaves only for that successor, and then before all
+    /// others. Among equal voters, the leader leaves last.
     fn leaving(&self, goal: &Goal, new: Option<NodeId>) -> Option<NodeId> {
         let voters = self.members.incoming().iter().copied();
         let successor = |id| goal.successors.get(&id).copied();
@@ -101,7 +103,8 @@ impl Mover<'_> {
         }
     }
 
-    /// Takes the vote from a replica without a successor. Waits if the smaller group would tolerate fewer further failures.
+    /// Takes the vote from a replica without a successor. Waits if the smaller group would tolerate fewer further failures. If that
+    /// replica is the leader, it returns a leadership transfer instead.
     fn dismiss(&self, goal: &Goal) -> Option<Step> {
         let (old, voters) = (self.leaving(goal, None)?, self.members.incoming());
         // With an even number of voters, one voter fewer also makes the majority smaller.
@@ -137,7 +140,7 @@ impl Mover<'_> {
     }
 }
 
-/// Returns the change that takes the vote from a replica.
+/// Returns the change that takes the vote from a replica. The replica stays as a learner if the goal wants that, and is removed otherwise.
 fn retirement(id: NodeId, goal: &Goal) -> MemberChange {
     match goal.learners.contains(&id) {
         true => MemberChange::AddLearner(id),
@@ -145,7 +148,8 @@ fn retirement(id: NodeId, goal: &Goal) -> MemberChange {
     }
 }
 
-/// Returns the step that changes a replica, and that records the name and the address of its host.
+/// Returns the step that changes a replica, and that records the name and the address of its host. They travel as JSON in the context of
+/// the membership change.
 pub(crate) fn naming(
     kind: fn(NodeId) -> MemberChange,
     id: NodeId,

@@ -1,4 +1,6 @@
 //! The calls of the handles.
+//!
+//! A call of a group that does not run is dropped. Its caller notices this from the closed channel.
 
 use bytes::Bytes;
 use tokio::sync::oneshot::Sender;
@@ -48,6 +50,7 @@ impl Engine {
                 }
             }
             CallerRequest::Verify(target, caller) => {
+                // Verification compares the states of the replicas, for which all members must know the messages.
                 let is_known = groups.all_members_have(Features::NOTES, transport);
                 if let Some(group) = groups.touch_target(target) {
                     group.verify(is_known, caller);
@@ -65,6 +68,7 @@ impl Engine {
             CallerRequest::CheckUp(request) => self.check_up(*request),
             CallerRequest::CallHost(address) => transport.call(address),
             CallerRequest::Open(request) => life_cycle.open(*request, groups, &mut self.storage),
+            // These calls cannot end the first group, or a group that the catalog manages.
             CallerRequest::Close(id, caller) | CallerRequest::Delete(id, caller)
                 if id <= FIRST_GROUP || life_cycle.belongs_to_catalog(id) =>
             {
@@ -91,14 +95,17 @@ impl Engine {
     fn write(&mut self, to: Destination, command: Bytes, caller: Caller) {
         let is_known = match caller.guard.as_deref() {
             None => true,
+            // If all members know fenced writes, this also lets the first group record that.
             Some(Guard::Fence(_)) => self
                 .members
                 .enable_fenced_writes(&self.groups, &self.transport),
+            // This guard marks a transaction.
             Some(Guard::Latches) => self.storage.about.formats.has(Features::TRANSACTIONS),
         };
         if !is_known {
             return reply(caller.result, Err(WriteError::NeedsUpgrade));
         }
+        // A round can wait briefly for the writes that it expects, so each one is counted.
         self.linger.write_arrived();
         self.admit(to, command, caller);
     }
@@ -107,6 +114,7 @@ impl Engine {
     fn store(&mut self, change: impl FnOnce(&mut About), caller: Sender<()>) {
         change(&mut self.storage.about);
         self.storage.store_about(Written::About);
+        // The change may have pinned or released the version of the services.
         self.groups.hold_version(&self.storage);
         self.storers.push(caller);
     }
@@ -114,6 +122,7 @@ impl Engine {
     /// Passes the leadership of all groups to other hosts. Without a caller, the host stops afterwards.
     fn leave(&mut self, caller: Option<Sender<()>>) {
         self.hand_over.begin(caller, &mut self.groups);
+        // The keepalives now mark this host as unfit to lead, and the peers should learn that at once.
         self.neighbors
             .send_keepalives(&self.groups, &self.storage, &mut self.transport);
     }

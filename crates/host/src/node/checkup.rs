@@ -1,4 +1,7 @@
 //! The connections of the checkup to the other parts.
+//!
+//! The checkup diagnoses the cluster. A stop check (roll call) asks all hosts about their replicas, to find out whether a host can stop
+//! safely. A cut is a partial partition between two hosts.
 
 use super::Engine;
 use super::event::CallerRequest;
@@ -24,6 +27,7 @@ impl Engine {
             reconciler: &parts.reconciler,
         };
         match request {
+            // This host is no member. Dropping the request ends the call.
             CheckupRequest::RollCall(_) if groups.first().is_none_or(|it| it.is_removed()) => {}
             CheckupRequest::RollCall(caller)
                 if !groups.all_members_have(Features::CHECKUP, &self.transport) =>
@@ -76,11 +80,13 @@ impl Engine {
         match decode(content) {
             Some(Message::Probe(it)) => outbox.extend(part.cuts.probed((from, it), me, hosts, now)),
             Some(Message::Cuts(others)) => part.cuts.note_announcement(from, others, now),
+            // Large packets get lost between the sender and `other`, so this host tests its own paths to both.
             Some(Message::Blocked(other)) => {
                 let ends = other.non_zero().into_iter().chain([from]);
                 ends.for_each(|it| self.transport.test_path(it));
             }
             Some(Message::Zone(zone)) => part.voters.note_zone(from, zone),
+            // The stop check of another host asks about the replicas on this one.
             Some(Message::Call(ticket)) => {
                 let is_fit = groups.is_host_fit(&self.storage);
                 outbox = stopping::answer((from, ticket), groups, (hosts, is_fit));
@@ -88,9 +94,11 @@ impl Engine {
             Some(Message::Answer(ticket, replicas, parts)) => {
                 outbox = part.stop_checks.receive(ticket, replicas, parts)
             }
+            // The cluster does not want this new host under its name. See `advise`.
             Some(Message::Vacancies(name, silent)) => {
                 self.groups.advice = Some((joining::explain(&name, &silent), now))
             }
+            // The sender checks whether its copy of the catalog lags. Only a host that is ahead answers.
             Some(Message::CatalogAt(index)) => {
                 let own = self.placement.catalog.catalog().index();
                 outbox.extend((own > index).then_some((from, Message::CatalogAhead(own))));
@@ -124,12 +132,14 @@ impl Engine {
         let (mut others, earlier) = (groups.member_ids(), hosts.cuts().clone());
         others.retain(|&it| it != me);
         let mut outbox = part.cuts.tick(me, &others, hosts, now);
+        // With other cuts, another replica may be the better leader, and a sleeping leader would not notice.
         if *hosts.cuts() != earlier {
             groups.wake_leaders(|_| true);
         }
         let (copy, peers) = (&mut self.placement.catalog, (&*hosts, &self.transport));
         part.lag.tick(copy, groups, peers, &mut outbox);
         let hosts = (&*hosts, groups.is_host_fit(&self.storage));
+        // The change promotes or demotes members, and the first group has to commit it.
         if let Some(change) = part.voters.tick(groups, hosts, &mut outbox) {
             self.members.request_once(change);
         }

@@ -77,7 +77,8 @@ impl Job {
     /// The engine continues after this time, even if an inline job has not ended.
     pub const MAX_DELAY: Duration = Duration::from_millis(10);
 
-    /// Lets the results of the job of a part return as events.
+    /// Lets the results of the job of a part return as events. `wrap` is the variant of `JobOutcome` that leads each result back to that
+    /// part.
     pub(super) fn of<R: 'static>(job: TypedJob<R>, wrap: fn(Box<R>) -> JobOutcome) -> Self {
         let run = move |context: &dyn JobContext| {
             let report = |it| context.send(Event::Done(Done(wrap(Box::new(it)))));
@@ -138,6 +139,7 @@ pub(crate) enum Destination {
 }
 
 impl Destination {
+    /// Returns the id of the group. A local destination without a target means the first group.
     pub(super) fn group(self) -> GroupId {
         match self {
             Self::Placed(id) => id,

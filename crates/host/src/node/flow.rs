@@ -1,4 +1,7 @@
 //! The connections of [flow control](crate::flow) to the other parts.
+//!
+//! Admission control limits the unfinished writes of each group, and queues or sheds further ones. The router passes the writes of placed
+//! groups (shards) to their leaders, with one route for each group.
 
 use bytes::Bytes;
 
@@ -45,6 +48,7 @@ pub(super) struct CallerWrite {
 }
 
 impl QueuedWrite for CallerWrite {
+    /// Returns the size of the command, plus a fixed overhead for each write.
     fn cost_bytes(&self) -> u64 {
         (WRITE_BYTES + self.command.len()) as u64
     }
@@ -66,6 +70,7 @@ impl QueuedWrite for CallerWrite {
 struct Destinations<'a>(&'a mut Groups, &'a mut PlacementParts);
 
 impl Outlet<Destination, CallerWrite> for Destinations<'_> {
+    /// Gives priority to the first group, which records the members of the cluster.
     fn goes_first(&self, to: Destination) -> bool {
         to.group() == FIRST_GROUP
     }
@@ -80,6 +85,7 @@ impl Outlet<Destination, CallerWrite> for Destinations<'_> {
                 let group = groups
                     .get(to.group())
                     .filter(|it| target.is_none_or(|key| it.key() == key))?;
+                // The id of a placed replica contains that of its host. In other groups, both ids are equal.
                 let leader = group.leader().map(|it| {
                     if group.is_placed() {
                         HostId::of_node(it)
@@ -126,6 +132,7 @@ impl Engine {
 
     /// Reports to admission control that writes to this group have completed, so that queued ones can follow.
     pub(super) fn writes_finished(&mut self, to: Destination) {
+        // The health probes use this as evidence that the host serves writes.
         self.checkup.sampler.last_write = Some((to.group(), self.groups.now()));
         let (now, outlet) = (
             self.groups.instant,
@@ -141,6 +148,7 @@ impl Engine {
             return false;
         };
         match sender {
+            // The turn lets this sender pass the queue of the link until `end_turn`. Processing its output sends the data.
             Sender::Replica(id) => self.work_of(id),
             Sender::Route(id) => {
                 let parts = &mut self.placement;
@@ -151,6 +159,7 @@ impl Engine {
                     &mut self.transport,
                     &mut parts.outbox,
                 );
+                // This sends the messages that the router has put into the outbox.
                 self.follow_up_placement();
             }
         }
@@ -159,7 +168,7 @@ impl Engine {
     }
 
     /// Estimates the latency of a write without load, from which admission control sizes its windows. Records which resources limit the
-    /// writes.
+    /// writes. Also compares the disks of the hosts, and logs delayed writes once in each election timeout.
     pub(super) fn tick_flow(&mut self) {
         self.compare_disks();
         if self.groups.now() % ELECTION_TICKS == 0 {
@@ -170,11 +179,12 @@ impl Engine {
             &self.storage,
             self.settings.election_timeout,
         );
-        // A write on a follower needs two round trips. Each disk can have to finish an earlier write first.
+        // A peer with an earlier release has no measured round trip, and counts with a quarter of the timeout.
         let round_trip = self
             .transport
             .longest_round_trip(timeout / 4)
             .min(timeout / 3);
+        // A write on a follower needs two round trips. Each disk can have to finish an earlier write first.
         let base_latency = 2 * round_trip
             + 2 * storage
                 .pace
@@ -185,12 +195,14 @@ impl Engine {
             self.groups.instant,
             &mut Destinations(&mut self.groups, &mut self.placement),
         );
+        // These are the hosts of the working leaders for which writes wait.
         let leaders = flow.admission.tick(base_latency, outlet, now).into_iter();
         let links = self.transport.full_resources(leaders.len() > 0);
         let leaders = leaders.map(|it| Resource {
             bottleneck: Bottleneck::Leader,
             host: Some(it).filter(|&it| it != storage.me()),
         });
+        // The own disk is a bottleneck if its queue is full although it works.
         let disk =
             (storage.window_room() == 0 && storage.makes_progress()).then_some(Bottleneck::Disk);
         let own = disk.into_iter().chain(
@@ -232,6 +244,7 @@ impl Engine {
             &mut self.neighbors.hosts,
             self.storage.pace.sync_time(),
         );
+        // Only peers with this feature announce a slow disk, so only their silence means a fast one.
         let announcing = || {
             hosts
                 .running()

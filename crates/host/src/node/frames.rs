@@ -34,14 +34,16 @@ impl Engine {
                     }
                     self.advance_bootstrap();
                 }
+                // A new host asks to join the cluster.
                 TransportEvent::Candidate(replica, member) => {
                     admission::asked(replica, &member, groups, storage, transport);
                     self.advise(replica, &member);
                 }
+                // A peer has reported a new start or other features, which this host must remember after a restart.
                 TransportEvent::OthersChanged => {
                     storage.store_others(&transport.starts, &transport.features)
                 }
-                // Several connections can report the same problem.
+                // A peer has found that the directory of this host is an old copy. Several connections can report this.
                 TransportEvent::Outdated if self.life_cycle.failure() != Some(&State::Outdated) => {
                     planted!(OldCopy => continue);
                     if !planted!(OutdatedForgotten) {
@@ -51,18 +53,23 @@ impl Engine {
                 }
                 TransportEvent::Unreachable(host) => groups.unreachable(host),
                 TransportEvent::Reachable(host) => {
+                    // Frames may have been lost meanwhile, so the router looks again for the leaders on that host.
                     self.placement.router.doubt(host);
                     groups.reachable(host);
                 }
+                // Large packets do not reach this peer. The other members then test their paths too.
                 TransportEvent::Blocked(host) => {
                     announce_blocked(host, groups.member_ids(), transport)
                 }
                 TransportEvent::SnapshotSent(outcome) => groups.snapshot_sent(outcome),
+                // The stream of a snapshot has kept the state machine of the group from being closed.
                 TransportEvent::StreamDropped(id) => groups.unpin(id),
                 TransportEvent::SnapshotRefused(id) => groups.snapshot_refused(id, storage),
+                // This host has learned the fence of an unsafe recovery from a peer, and must persist it.
                 TransportEvent::Fenced => {
                     write_fence(storage.report(Written::Nothing), transport.fence())
                 }
+                // The agent serves the requests of unsafe recoveries and backups.
                 TransportEvent::Asked(link, request) => {
                     self.with_agent(|agent, _, _| agent.asked(link, &request))
                 }
@@ -75,6 +82,7 @@ impl Engine {
     /// Passes a frame of another host to the part that handles it. Any frame shows that its sender is alive.
     fn receive(&mut self, from: HostId, frame: Frame) {
         self.neighbors.hosts.note_heard(from);
+        // A peer has a new epoch when it has restarted, or has lost frames for this host.
         if let Frame::Epoch(epoch) | Frame::Sign(_, Sign::Sleep(epoch, _)) = frame {
             if self.neighbors.note_epoch(from, epoch) {
                 self.doubt(from);
@@ -93,13 +101,16 @@ impl Engine {
             {
                 transport.send_to_replica(message.from, Frame::Removed(id))
             }
+            // Elections are ignored while a lease from before the restart may still last.
             Frame::Message(_, message) if self.promise.forbids(&message) => {}
             Frame::Message(id, message) => {
+                // Entries are refused while the log has no room. `step` returns whether to process the output at once.
                 let is_accepted = self.compaction.accepts(id, &message, groups, storage);
                 if is_accepted && groups.step(id, message, &neighbors.hosts) {
                     self.work_of(id);
                 }
             }
+            // A follower forwards these writes to its leader.
             Frame::Commands(id, commands) => {
                 if let Some(group) = groups.touch(id) {
                     group.forward(commands);
@@ -120,9 +131,11 @@ impl Engine {
             Frame::Note(id, note) => {
                 groups.receive_note((id, from), &note, &neighbors.hosts, storage, transport)
             }
+            // The first group has removed this host, but this group still needs its vote.
             Frame::Needed(id, voters) => life_cycle.learn_needed(id, voters),
             Frame::Unfit(id) => _ = groups.get_mut(id).map(|it| it.note_unfit(from)),
             Frame::Alive(life) => {
+                // The result is true if the keepalive shows that its sender can lead again.
                 if neighbors.note_life(from, life) {
                     self.offer_leadership(from);
                 }
@@ -133,12 +146,14 @@ impl Engine {
             Frame::Relay(id, content) => self.receive_relay(from, id, &content),
             Frame::Checkup(content) => self.receive_checkup(from, &content),
             Frame::Clock(clock) => groups.clocks.note(from, clock, groups.instant),
+            // The sender is saving a large state, and accepts only this number of bytes in a tick.
             Frame::Saving(id, bytes) => self.compaction.note_saving(id, from, bytes, groups.now()),
             Frame::SyncTime(micros) => {
                 self.flow
                     .disks
                     .note(from, Duration::from_micros(micros), groups.now())
             }
+            // The replica of the sender has many entries to apply, so it should not lead.
             Frame::Backlog(id) => _ = groups.get_mut(id).map(|it| it.note_backlog(from)),
             Frame::Epoch(_) | Frame::Ping | Frame::Mark => {}
         }

@@ -103,6 +103,7 @@ pub(crate) fn engine(
     let log = directory.log.group(FIRST_GROUP);
     let mut engine = Engine::new(settings, directory, first, now);
     engine.begin()?;
+    // The start is refused only if that cluster has never had another member.
     match alone {
         Some(path) if engine.groups.wanted().members.known.len() < 2 && !has_changes(&log)? => {
             Err(OpenError::Alone(path))
@@ -134,6 +135,7 @@ impl<E: Environment> Network for E {
     }
 }
 
+/// Lets the runtime drive an exchange with other hosts before the start. It uses only the network, so other events are ignored.
 impl Process for &mut dyn Conversation {
     fn handle(&mut self, _: Instant, event: Event) {
         if let Event::Net(event) = event {

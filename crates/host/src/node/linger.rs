@@ -26,6 +26,7 @@ impl Linger {
         }
     }
 
+    /// Records that a write waits for the next round, and that one caller fewer is expected.
     pub(super) const fn write_arrived(&mut self) {
         (self.expected, self.has_write) = (self.expected.saturating_sub(1), true);
     }
@@ -35,6 +36,7 @@ impl Linger {
         self.expected == 0
     }
 
+    /// Records that the round takes all waiting writes, so that only a new write can cause a pause.
     pub(super) const fn round_begins(&mut self) {
         self.has_write = false;
     }

@@ -1,4 +1,8 @@
 //! The connections between the parts that serve placed groups.
+//!
+//! A placed group (a shard) has replicas on only some hosts. The catalog is the Raft group that records them, and the reconciler makes the
+//! local replicas match it. The router sends calls to the leaders as `Relay` messages, and the server answers them there. The meter
+//! measures sizes and loads, and a survey asks all hosts for the status of their replicas.
 
 use std::mem;
 use std::sync::Arc;
@@ -142,6 +146,7 @@ impl Engine {
                 }
             }
             PlacementRequest::Watch(watcher) => catalog.watch(watcher, now, groups),
+            // Members with an earlier release do not know the field `kept`, so the result of the recovery omits it.
             PlacementRequest::Order(Order::Amend(mut amendment), caller)
                 if !groups.all_members_have(Features::KEPT_ENTRY, &self.transport) =>
             {
@@ -155,6 +160,7 @@ impl Engine {
             }
             PlacementRequest::Order(order, caller) => catalog.order(order, caller),
             PlacementRequest::Restore(order, backup, restorer, caller) => {
+                // The backup stays on this host. The catalog records only the ticket, by which the new replica finds it.
                 let ticket = BackupTicket(self.random.id());
                 reconciler.keep_backup(ticket, backup, restorer);
                 catalog.order(order(self.storage.me(), ticket), caller);
@@ -174,13 +180,16 @@ impl Engine {
             }
             PlacementRequest::Report(about, caller) => surveys.report(about, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
+            // The caller waits until these hosts no longer serve a deleted group.
             PlacementRequest::Retire(id, hosts, caller) => parts.retirements.begin(
                 (id, hosts, caller),
                 catalog,
                 &self.neighbors.hosts,
                 &self.storage,
             ),
+            // A job reads from the backup whether its group runs no timers and no effects.
             PlacementRequest::IsInert(backup, caller) => surveys.look_for_mark(backup, caller),
+            // A caller has given up, so the leader need not hold its request any longer.
             PlacementRequest::Quit(id) => router.quit(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
@@ -219,11 +228,12 @@ impl Engine {
         let (parts, groups, hosts) = (&mut self.placement, &mut self.groups, &self.neighbors.hosts);
         let (reconciler, surveys) = (&parts.reconciler, &mut parts.surveys);
         let (server, outbox) = (&mut parts.server, &mut parts.outbox);
+        // The list of the replicas that make no progress precedes the answer.
         if let Relay::Survey(ticket) | Relay::Describe(ticket) = relay {
             let found = reconciler.stalled((id, ticket), &parts.catalog, groups, &self.life_cycle);
             outbox.extend(found.map(|it| (from, id, it)));
         }
-        // With several busy groups, a pause would delay the others.
+        // The answered callers will probably write again, and a round can pause for them. That would delay any other busy group.
         if let (Relay::Results(results), Some(_)) = (&relay, groups.only_busy()) {
             self.linger.answered(results.len(), groups.instant);
         }
@@ -241,6 +251,7 @@ impl Engine {
                     .asked((from, ticket), (id, index), groups.now())
             }
             Relay::Retired(ticket) => parts.retirements.answered(ticket),
+            // The leader keeps large results of writes of this host. The reply lets it drop those that have arrived.
             Relay::Keeps(replica) => {
                 outbox.push_back((from, id, parts.router.release_results(id, replica)))
             }
@@ -264,6 +275,7 @@ impl Engine {
                 None | Some(Relay::Via(..)) => report_undecodable("relay", origin.non_zero()),
                 Some(relay) => self.relayed(origin, id, relay),
             },
+            // This host is the third one between two that cannot reach each other. It forwards only what comes directly from its origin.
             Relay::Via(origin, to, _) => {
                 if let Some(to) = to.non_zero().filter(|_| origin == from) {
                     self.transport.send(to, relay.to_frame(id));
@@ -283,6 +295,7 @@ impl Engine {
     /// unreachable host also goes through a third host, in case of a partial partition.
     pub(super) fn follow_up_placement(&mut self) {
         let placement = &mut self.placement;
+        // This passes the received results to their callers.
         placement.router.deliver();
         placement.catalog.observe(&self.groups, &self.life_cycle);
         for id in mem::take(&mut placement.catalog.changed) {
@@ -325,9 +338,11 @@ impl Engine {
         parts
             .retirements
             .advance(local, &self.transport, &mut parts.outbox);
+        // These groups may run effects from now on, so the runners of effects have to learn of them.
         for id in mem::take(&mut reconciler.activated) {
             parts.announcer.applied(id, reconciler, groups);
         }
+        // These are commands for the first group, which records adoptions.
         for change in reconciler.requests.drain(..) {
             self.members.request_once(change);
         }
@@ -336,12 +351,15 @@ impl Engine {
         parts.router.send(catalog, groups, transport, outbox);
         self.follow_up();
         for (id, relay) in mem::take(&mut self.placement.loopback) {
+            // These messages about deleted groups can give `retirements.advance` above further work.
             self.needs_round |= matches!(relay, Relay::Retire(..) | Relay::Retired(_));
             self.relayed(self.storage.me(), id, relay);
         }
         self.placement.router.deliver();
     }
 
+    /// Runs the periodic work of the parts for placed groups, and opens the replica of the catalog if that is due. The watchers are calls
+    /// that wait for a condition of the catalog. They run even without placement.
     pub(super) fn tick_placement(&mut self) {
         let (parts, groups, storage) = (&mut self.placement, &mut self.groups, &mut self.storage);
         let (catalog, hosts, now) = (&mut parts.catalog, &self.neighbors.hosts, groups.now());
@@ -350,6 +368,7 @@ impl Engine {
                 self.life_cycle.open(request, groups, storage);
             }
             parts.reconciler.review_versions(catalog, groups, storage);
+            // The coordinator runs the planner, and returns the commands that end the drains of removed members.
             for change in parts.coordinator.tick(
                 catalog,
                 &parts.reconciler,
@@ -374,6 +393,7 @@ impl Engine {
             parts
                 .meter
                 .tick(may_report, catalog, &parts.reconciler, groups);
+            // These four ticks mainly enforce the timeouts of their requests.
             parts.server.tick(groups, &mut parts.outbox);
             parts.transactions.tick(groups);
             parts.retirements.tick(now);

@@ -34,7 +34,8 @@ impl Polling {
         self.is_allowed && self.not_before <= Some(now)
     }
 
-    /// Records that the engine has nothing to do.
+    /// Records that the engine has nothing to do. With enough credit from earlier brief waits, it polls until `BRIEF_WAIT` after the
+    /// beginning of this wait.
     pub(super) fn waits(&mut self, now: Instant) {
         let end = *self.waits_since.get_or_insert(now) + BRIEF_WAIT;
         let is_worthwhile = self.credit >= NEEDED_CREDIT && self.is_possible(now);

@@ -10,6 +10,7 @@ impl Engine {
         self.with_agent(|agent, host, transport| {
             agent.call(call, host.groups.now(), host.storage, transport)
         });
+        // The agent has used the transport, which may have new events.
         self.take_reports();
     }
 
@@ -31,6 +32,7 @@ impl Engine {
         while let Some((number, errand)) = agent.next_errand(transport.cluster.is_some(), replicas)
         {
             match errand {
+                // An errand is a request that needs other parts of the engine. `number` identifies the request.
                 Errand::Survey(only) => {
                     let cluster = describe_cluster(
                         self.random.id(),
@@ -52,6 +54,7 @@ impl Engine {
         agent.send_replies(transport);
         self.compaction.pause_writes(agent.backups.stops_writes());
         catalog.delays_splits = agent.backups.delays_splits(self.groups.now());
+        // A recovery has emptied the damaged copy of the catalog. This host acts on it again from this index on.
         if let Some(usable_from) = agent.emptied_catalog.take() {
             catalog.begin_again(usable_from);
         }

@@ -28,6 +28,7 @@ impl Engine {
             JobOutcome::Transport(result) => self.transport.finished(*result),
             JobOutcome::Group(done) => self.group_done(*done),
             JobOutcome::LifeCycle(done) => {
+                // The end of an opening makes the reconciler review that replica.
                 reconciler.note(&done);
                 self.life_cycle.done(*done, groups, storage);
             }
@@ -73,6 +74,7 @@ impl Engine {
         match report {
             Written::Ready(key, number) => {
                 groups.written(key, number);
+                // A group with a steady flow of writes has little to batch, so its output is processed before the next round.
                 if groups.take_if_steady(key.group) {
                     self.work_of(key.group);
                 }
@@ -88,15 +90,19 @@ impl Engine {
                     .for_each(|it| it.stored(storage, transport));
                 self.advance_bootstrap();
             }
+            // The start number of a group is durable, so its opening continues.
             Written::Start(id, start) => life_cycle.find_voters(id, start, groups, storage),
             Written::Removal(id) => {
+                // The WAL now has garbage, whose cleanup is not urgent.
                 storage.was_cut(false);
                 life_cycle.remove_files(id, None);
             }
+            // A step in the creation or the destruction of a placed replica is durable.
             Written::Incarnation(id) => self.placement.reconciler.written(id, life_cycle, storage),
             Written::Recovery(number) => {
                 self.with_agent(|agent, host, _| agent.written(number, host))
             }
+            // Each `store` call has its own report, and they arrive in order. So this one answers the oldest caller.
             Written::About => self.storers.drain(..1).for_each(|it| reply(it, ())),
             Written::Nothing => {}
         }
@@ -108,6 +114,7 @@ impl Engine {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, placement) = (&mut self.transport, &mut self.placement);
         if let GroupDone::Machine(key, MachineReport::Applied(writes, _, is_restored)) = &done {
+            // This counts how often the catalog has caught up from a snapshot.
             placement.catalog.snapshots += u64::from(*is_restored && key.group == CATALOG);
             send_results(key.group, writes, groups, &mut placement.outbox);
             placement.transactions.applied(key.group, writes);
@@ -117,9 +124,11 @@ impl Engine {
             return;
         };
         let (id, results) = (finished.id, finished.results);
+        // An overloaded state machine that still applies entries counts as serving in the health probes.
         if groups.has_late_machine && groups.get(id).is_some_and(|it| it.leader().is_some()) {
             self.checkup.sampler.last_write = Some((id, groups.now()));
         }
+        // A group stores results for duplicates. The senders of writes with large results are asked to release them.
         let origins = &finished.summary.large_origins;
         if let Some(group) = origins.first().and_then(|_| groups.touch(id)) {
             let hosts = group.release_results(origins, transport).into_iter();
@@ -129,11 +138,13 @@ impl Engine {
         }
         if finished.has_split_changed {
             placement.reconciler.split_changed(id, groups);
+            // The hosts that have routed calls to this group have to send them again.
             placement.server.dismiss(id, groups, &mut placement.outbox);
         }
         placement.transactions.advance(id, groups);
         placement.server.applied(id, &placement.reconciler, groups);
         (placement.announcer).applied(id, &placement.reconciler, groups);
+        // These callers will probably write again, and the next round can wait briefly for them.
         self.linger.answered(results.len(), groups.instant);
         if !results.is_empty() {
             let target = groups
@@ -160,6 +171,7 @@ impl Engine {
         if !Arc::ptr_eq(&self.groups.wanted().members, &members) {
             self.transport.learn(&members);
             self.groups.set_wanted(Wanted { members, roles });
+            // This persists and enables the storage formats that the first group has recorded.
             upgrade::follow(
                 &self.groups,
                 &mut self.storage,
@@ -172,6 +184,7 @@ impl Engine {
             self.publish_hosts();
         }
         if let Some(news) = summary.groups {
+            // These groups on all hosts become placed groups, so the reconciler has to take their replicas over.
             let adopted = news.adopted.iter().copied();
             self.placement.reconciler.due.extend(adopted);
             self.life_cycle.learn(*news);
@@ -189,6 +202,7 @@ impl Engine {
                     .fail(id, Some(state.to_string()), groups.now());
                 life_cycle.fail(id, state, groups);
             }
+            // This continues to close, remove or reopen groups, which can add events.
             life_cycle.settle(groups, &mut self.storage);
             let Some(event) = life_cycle.events.pop_front() else {
                 self.follow_up_placement();
@@ -209,6 +223,7 @@ impl Engine {
             LifeEvent::FirstOpened(summary) => {
                 summary.into_iter().for_each(|it| self.learn(it));
                 self.allow_kept_files();
+                // The openings of other groups have waited for the first one.
                 self.life_cycle.begin();
                 // These calls end with an error if the group could not be opened.
                 let backlog = self.backlog.take().unwrap_or_default();
@@ -217,9 +232,11 @@ impl Engine {
                     .filter(|it| !it.is_abandoned())
                     .for_each(|it| self.call(it));
             }
+            // The first group decides the initial voters of a new group.
             LifeEvent::NeedsVoters(id) => self.members.request(OwnRequest::Create(id)),
             LifeEvent::Ended(id, others) => {
                 self.transport.cancel_snapshots(id);
+                // The other replicas should not wait for this one as their leader.
                 for to in others {
                     self.transport
                         .send_to_replica(to, Frame::Sign(id, Sign::NotLeading));
@@ -257,6 +274,7 @@ impl Engine {
         };
         if !self.compaction.may_keep && are_known() {
             self.compaction.may_keep = true;
+            // The first group may now also keep a long list of groups in a file.
             self.life_cycle.allow_group_file();
         }
     }

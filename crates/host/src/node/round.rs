@@ -11,21 +11,26 @@ impl Engine {
     /// write of the WAL.
     pub(super) fn round(&mut self) {
         self.linger.round_begins();
+        // Receipts let the peers send further data. They are held back while the queue of the disk is full.
         self.transport
             .send_receipts(self.storage.window_room() == 0);
         if self.placement.catalog.is_enabled() {
             self.placement_round();
         }
+        // This proposes the waiting commands of this host to the first group.
         self.members.send(&mut self.groups, &mut self.life_cycle);
         self.life_cycle
             .start_openings(self.groups.instant, &self.storage, &mut self.random);
+        // Only a limited number of sleeping groups wake at a time.
         self.groups.begin_turns();
+        // The writes of these groups have waited for room in the log.
         while let Some(id) = self
             .compaction
             .next_with_room(&mut self.groups, &self.storage)
         {
             self.work_of(id);
         }
+        // A touched group has pending output. `give_turn` lets a sender go on that has waited for a full link.
         loop {
             while let Some(id) = self.groups.next_touched() {
                 self.work_of(id);
@@ -35,6 +40,7 @@ impl Engine {
             }
         }
         self.follow_up();
+        // This starts the postponed jobs that apply entries. The next call starts the due snapshots.
         self.groups.start_collected();
         self.compaction.start_saves(&mut self.groups);
         self.needs_round |= self.groups.has_due_turns() || self.placement.has_work();
@@ -48,22 +54,28 @@ impl Engine {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
         let placement = &mut self.placement;
+        // A leader may append this number of bytes now.
         let room = compaction.room_to_append(id, groups, storage);
         if let Some(output) = groups.work(id, room, &self.neighbors.hosts, storage, transport) {
             if output.has_reads || output.has_new_role {
                 let server = &mut placement.server;
+                // The server answers the reads that other hosts have routed here, or lets them retry after a change of the leader.
                 server.attend(id, output.has_reads, groups, &mut placement.outbox);
             }
             if output.has_new_role {
+                // A snapshot that streams from the live state must not continue with the old term.
                 transport.cancel_streams(id);
                 placement.transactions.advance(id, groups);
                 placement.leaderships.review(id, &placement.catalog, groups);
             }
+            // This starts the snapshots that peers need, and queues a leader that lacks room in the log.
             compaction.review(id, output, groups, transport);
         }
     }
 
-    /// Returns whether the thread of the engine may write the WAL itself, because it would have nothing else to do meanwhile.
+    /// Returns whether the thread of the engine may write the WAL itself, because it would have nothing else to do meanwhile. Only one
+    /// group may be busy, and no job may write a snapshot. That group must be a follower without waiting callers, or have all expected
+    /// writes in this one batch.
     fn can_wait_for_disk(&self) -> bool {
         let has_all = self.linger.has_all();
         let has_time = |it: &RunningGroup| it.has_time() || has_all && it.has_single_batch();
@@ -75,6 +87,8 @@ impl Engine {
     /// comes last.
     fn collect_effects(&mut self) {
         let is_inline = self.can_wait_for_disk() && self.storage.has_inline_write();
+        // The entries of groups whose snapshots are stuck move from the WAL to separate files. That can wait while no other group needs
+        // the room.
         let can_wait = self.groups.len() == 1 || self.storage.has_spare_room(0);
         let stuck = || self.compaction.stuck(self.groups.now(), can_wait);
         let log_jobs = self.storage.jobs(stuck).into_iter();

@@ -59,6 +59,7 @@ impl Engine {
             }
             peers.extend(labels);
         }
+        // This sets the gauges of former members to NaN.
         self.reporter.keep_peers(peers);
     }
 
@@ -125,6 +126,7 @@ impl Engine {
 
     /// Builds the status of this host from all parts, publishes it for the handles, and updates the metrics.
     pub(super) fn publish_host(&mut self) {
+        // The periodic call comes one tick after each multiple of its period, so the remainder is 1.
         if self.groups.now() % (2 * ELECTION_TICKS) == 1 {
             self.record_peers();
         }
@@ -134,6 +136,7 @@ impl Engine {
         let (life_cycle, neighbors) = (&self.life_cycle, &self.neighbors);
         let (wanted, catalog) = (groups.wanted(), &self.placement.catalog);
         let mut transfers: Vec<_> = self.transport.transfers().collect();
+        // The id of a placed replica also contains its incarnation, but the status names only hosts.
         if catalog.is_enabled() {
             transfers
                 .iter_mut()
@@ -159,6 +162,7 @@ impl Engine {
                 .members
                 .pending(groups, life_cycle, storage, neighbors, catalog),
             transfers,
+            // `u32::MAX` means that no version of the services is pinned.
             held_version: Some(groups.held_version).filter(|&it| it != u32::MAX),
             compatible_with: self.settings.compatible_with.clone(),
             has_ended_upgrade: storage.about.formats.has(Features::FORMATS),

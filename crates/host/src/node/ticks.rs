@@ -39,11 +39,13 @@ impl Engine {
         if ticks > 0 {
             self.needs_round = true;
             self.tick(ticks);
+            // Callers that wait for a status check it again at each tick.
             self.reporter.published.ticked.notify_waiters();
         }
     }
 
-    /// Logs a warning if the tick comes very late. Without this message, a frozen machine would look like a broken network.
+    /// Logs a warning if the tick comes very late. Without this message, a frozen machine would look like a broken network. Also counts
+    /// the pause in a metric. The first tick after the start is exempt.
     fn note_pause(&self, now: Instant) {
         let late = now - self.clock.next;
         if late >= LOGGED_PAUSE && self.groups.now() > Tick::START {
@@ -58,8 +60,10 @@ impl Engine {
 
     /// Runs the periodic work of all parts, and publishes the status. `ticks` is the number of ticks that have elapsed.
     fn tick(&mut self, ticks: u32) {
+        // The storage probes its log only while other hosts rely on it.
         let takes_part = |it: &RunningGroup| it.takes_part(it.replica());
         self.storage.tick(self.groups.all().any(takes_part));
+        // These groups have read or written parts of a snapshot, so they do not count as hanging.
         for id in self.storage.snapshots.traffic.take() {
             self.life_cycle.note_progress(id, &mut self.groups);
         }
@@ -78,7 +82,9 @@ impl Engine {
             (&mut self.groups, &mut self.storage, &mut self.transport);
         self.compaction.tick(groups, storage, transport);
         self.scrubber.tick(groups, storage);
+        // This allows elections again when a lease from before the restart has expired.
         self.promise.tick(&self.settings, storage, groups.instant);
+        // The neighbors send the keepalives, which mark this host as unfit if its catalog has failed.
         let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
         self.neighbors.lacks_catalog = self.placement.catalog.has_failed(groups);
         self.neighbors.tick(stage, groups, storage, transport);
@@ -88,6 +94,7 @@ impl Engine {
             backlog.retain(|it| !it.is_abandoned());
         }
         self.follow_up();
+        // The result is true when a stopping host has passed on its leaderships, or has waited too long.
         if self.hand_over.tick(&self.groups) {
             return self.stop();
         }
@@ -95,6 +102,7 @@ impl Engine {
         if now % DETAILS_TICKS == 1 {
             self.publish_host();
         }
+        // These metrics visit all groups, so their interval grows with the number of groups.
         if now == Tick::after_start(1) || self.groups.is_time_for_all(DETAILS_TICKS) {
             self.groups.record_leaders();
         }
@@ -142,10 +150,12 @@ impl Engine {
         if let Some((purpose, group)) = ticked.unsaved.and_then(|it| Some((it, groups.get(id)?))) {
             compaction.want(group, purpose);
         }
+        // The leader of an idle group has fallen asleep. Its last messages must precede the announcement.
         if let Some(lull) = ticked.lull {
             self.work_of(id);
             self.groups.announce_sleep(id, lull, &mut self.transport);
         }
+        // This plans the next tick of the group, and returns whether to process its output at once.
         if self.groups.end_tick(id, &ticked, &self.neighbors.hosts) {
             self.work_of(id);
         }

@@ -2,6 +2,9 @@
 //!
 //! Each new leader applies an entry of its own term. So a runner also learns of the groups that this host takes over, and idle groups
 //! cost nothing.
+//!
+//! A runner is a task that carries out the side effects that the state machines of one kind request. The mark of a replica has the name
+//! and the kind of its group.
 
 use std::sync::{Arc, Weak};
 
@@ -15,7 +18,8 @@ use crate::membership::CATALOG;
 #[derive(Default)]
 pub(crate) struct Announcer(Vec<(String, Weak<Inbox>)>);
 
-/// Passes a group to a runner of effects, if it has the runner's kind, is led by this host, and may run effects.
+/// Passes a group to a runner of effects, if it has the runner's kind, is led by this host, and may run effects. The child of an
+/// unfinished split may run none, nor may an inert group, such as one that is being restored.
 fn announce(mark: &ReplicaMark, group: &RunningGroup, (kind, inbox): &(String, Weak<Inbox>)) {
     let is_due = mark.kind == *kind && group.is_leader() && !group.is_unborn() && !group.is_inert();
     if let Some(inbox) = inbox.upgrade().filter(|_| is_due) {
@@ -36,12 +40,14 @@ impl Announcer {
         reconciler: &Reconciler,
         groups: &GroupsView,
     ) {
+        // The id of the catalog selects all placed replicas.
         let running = reconciler.running(CATALOG, groups);
         running.for_each(|(mark, group)| announce(mark, group, &runner));
         self.0.retain(|it| it.1.strong_count() > 0);
         self.0.push(runner);
     }
 
+    /// Offers a group to each runner, after it has applied entries or has ceased to be inert.
     pub(crate) fn applied(&self, id: GroupId, reconciler: &Reconciler, groups: &GroupsView) {
         for runner in &self.0 {
             if let Some((mark, group)) = reconciler.mark_of(id).zip(groups.get(id)) {

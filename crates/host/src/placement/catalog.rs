@@ -1,6 +1,9 @@
 //! The catalog: the hosts and the placed groups of a cluster, and the commands that change them.
 //!
 //! A command contains a complete decision, and the catalog only checks that it is still valid. So the planner can change between releases.
+//!
+//! A kind is a named type of state machine. A host can hold (pin) a version, so that the versions of services do not rise above it. The
+//! target of a group is the set of its voters after the current move. A seed is the source of the first state of a new group.
 
 mod amendment;
 mod reservations;
@@ -83,7 +86,7 @@ pub(crate) struct Program {
 }
 
 impl Profile {
-    /// Returns `None` if the host lacks the kind.
+    /// Returns the program that this host runs for a kind, or `None` if it lacks the kind. A kind without an entry has version 1.
     pub(super) fn program(&self, kind: &str) -> Option<Program> {
         let first = Program {
             version: 1,
@@ -115,10 +118,12 @@ pub(crate) struct Head {
 serialize_trailing!(Head: index, created, is_paused, roster, profiles; versions, balancing);
 
 impl Head {
+    /// Returns whether the planner may balance, which it does unless an operator has turned this off.
     pub(super) fn is_balancing(&self) -> bool {
         self.balancing != Some(false)
     }
 
+    /// Returns the version that the cluster uses for a kind. Each kind begins with version 1.
     pub(super) fn version_of(&self, kind: &str) -> u32 {
         self.versions.get(kind).copied().unwrap_or(1)
     }
@@ -148,7 +153,7 @@ impl Head {
         !self.versions.is_empty() || self.profiles.values().any(|it| !it.programs.is_empty())
     }
 
-    /// Raises the version of each kind for which all its hosts are ready.
+    /// Raises the version of each kind for which all its hosts are ready. A member that has not reported yet prevents this.
     fn raise_versions(&mut self) {
         let kinds = self.profiles.values().flat_map(|it| it.programs.keys());
         for kind in BTreeSet::from_iter(kinds.cloned()) {
@@ -183,7 +188,7 @@ impl Loads {
         self.0.get(&host).copied().unwrap_or_default()
     }
 
-    /// Adds a group with these replicas, or subtracts it.
+    /// Adds a group with these replicas to the totals of their hosts if `sign` is 1, or subtracts it if `sign` is -1.
     pub(crate) fn count(
         &mut self,
         target: &[ReplicaId],
@@ -196,9 +201,11 @@ impl Loads {
 
     /// Like [`count`](Self::count), for a group that has no replicas on these hosts yet. The first one leads.
     pub(super) fn count_hosts(&mut self, hosts: &[HostId], weight: Weight, sign: isize) {
+        // The totals use only that part of a host id which fits into the id of a replica.
         self.count_on(hosts.iter().map(|it| it.masked()), hosts[0], weight, sign);
     }
 
+    /// Counts a replica and its bytes for each host, and the leadership and its calls for `leader`. `sign` is 1 or -1.
     fn count_on(
         &mut self,
         hosts: impl Iterator<Item = HostId>,
@@ -307,7 +314,7 @@ impl Catalog {
         self.head.index
     }
 
-    /// Returns whether a group with this id was created, even if it is deleted now.
+    /// Returns whether a group with this id was created, even if it is deleted now. The catalog issues ids in rising order.
     pub(crate) fn has_issued(&self, id: GroupId) -> bool {
         id <= placed_group(self.head.created)
     }
@@ -369,6 +376,7 @@ impl Catalog {
         catalog
     }
 
+    /// Returns the records of all groups that are not deleted.
     pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &Record)> {
         let records = self.records.iter().map(|(&id, it)| (id, &**it));
         records.filter(|it| !it.1.is_deleted())
@@ -402,7 +410,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the id of the group that a command has created or changed, or 0. Returns `None` if the command is no longer valid.
+    /// Applies a command. Returns the id of the group that it has created or changed, or 0. For `Abandon`, it returns the number of ended
+    /// reservations. Returns `None` if the command is no longer valid.
     pub(crate) fn apply(&mut self, change: CatalogChange) -> Option<u64> {
         let head = &mut self.head;
         let stays = |&host: &HostId| head.roster.stays(host);
@@ -415,6 +424,7 @@ impl Catalog {
             }
             CatalogChange::Register(host, profile) => {
                 head.roster.names.get(&host)?;
+                // A host reports its room only if all members know balancing by weights, so the catalog uses that from now on.
                 head.balancing = head.balancing.or(profile.room_bytes.map(|_| true));
                 Arc::make_mut(&mut head.profiles).insert(host, profile);
                 head.raise_versions();
@@ -437,6 +447,7 @@ impl Catalog {
             }
             CatalogChange::Restore(about, hosts, founder, ticket) => {
                 hosts.iter().chain([&founder]).all(stays).then_some(())?;
+                // Only the founder has the backup. It begins as the only voter, and a move adds the others.
                 let mut record = Record::new(about, &[founder], false)?;
                 record.seed = Some(Box::new(Seed::Backup(ticket)));
                 record.retarget(&hosts, MoveReason::Operator)?;
@@ -552,6 +563,7 @@ impl Catalog {
                 }
                 self.set(child, is_done.then(|| Arc::new(begun)));
             }
+            // The child of a split keeps its seed until its parent has completed the split.
             GroupChange::Began => record.seed = record.parent().is_none().then_some(None)?,
             GroupChange::Recover(replica) => {
                 (record.recovered_from, record.is_adopting) = (Some(replica), false);
@@ -561,6 +573,7 @@ impl Catalog {
             GroupChange::Delete => {
                 // Only the log of a parent shows whether its child has begun.
                 record.child.is_none().then_some(())?;
+                // Deleting the child of a running split aborts that split, which removes the child.
                 if let Some(parent) = record.parent() {
                     let abort =
                         CatalogChange::Group(parent, None, GroupChange::SplitEnded(id, false));
@@ -569,10 +582,12 @@ impl Catalog {
                 (record.replicas, record.is_adopting) = (Vec::new(), false);
             }
         }
+        // A new leader of an idle group may again move for the numbers of leaders.
         record.weight.was_busy &= record.leader == leader || record.weight.calls > 0;
         // A host that has missed an adoption needs the record to remove its data.
         let is_kept = !record.is_deleted() || !RESERVED.contains(&id);
         self.set(id, is_kept.then(|| Arc::new(record)));
+        // If enough voters of a restored group now have the data, this ends the reservation of its name.
         self.finish_restored(id);
         Some(result)
     }

@@ -1,4 +1,7 @@
 //! Which hosts are best for a group. Zones come first, and then what the hosts already store and lead.
+//!
+//! A host is well if it answers, and has no known fault. Its burden orders hosts by lack of room, stored bytes and number of replicas.
+//! `cuts.misses` counts the hosts that it cannot reach because of partial partitions.
 
 use std::cmp::Reverse;
 
@@ -104,7 +107,7 @@ impl HostChooser<'_> {
     }
 
     /// Returns the hosts of a new group, with its leader first. Nothing repairs a group that never starts. So a majority has to be on
-    /// hosts that open its kind, even if the zones suffer.
+    /// hosts that open its kind, even if the zones suffer. `first` is a host that must be included, and that then leads.
     pub(super) fn founders(
         &self,
         kind: &str,
@@ -145,9 +148,11 @@ impl HostChooser<'_> {
     /// Puts the best leader first. The `current` one stays unless another one is clearly better.
     pub(super) fn put_leader_first(&self, hosts: &mut [HostId], current: Option<HostId>) {
         let all = hosts.to_vec();
+        // The number of led groups does not move a leader that has had load, nor any leader while balancing is off.
         let ignores_numbers = self.weight.was_busy || !self.view.catalog.head.is_balancing();
         sort_by_key(hosts, |&it| {
             let is_current = Some(it) == current;
+            // The current leader is replaced only when its host is lost, but a new one must be well.
             let is_away = match is_current {
                 true => self.view.is_lost(it),
                 false => !self.view.is_well(it),

@@ -1,4 +1,7 @@
 //! What each host reports to the catalog, and the work of its leader: it copies the members, runs the planner, and ends drains.
+//!
+//! A silent member has not been heard for an election timeout, and a lost one for the time after which its replicas are repaired. A drain
+//! moves the replicas away from a removed member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -104,6 +107,7 @@ fn new_roster(view: &ClusterView, groups: &GroupsView, storage: &Storage) -> Opt
     let members = groups.member_ids().into_iter();
     let named = members.filter_map(|id| Some((id, first.host_name(id)?)));
     let mut names: SortedMap<HostId, String> = named
+        // A host can have placed replicas only if its id fits into the id of a replica.
         .filter(|(id, name)| wanted.members.wanted.contains(name) && id.masked() == *id)
         .collect();
     // The first group can drop the successor of a lost directory, and add it again. Its placed replicas work meanwhile.
@@ -133,6 +137,7 @@ impl Coordinator {
         storage: &Storage,
     ) -> Vec<ClusterChange> {
         let (now, settings) = (groups.now(), &groups.settings);
+        // A job measures the free disk space, and its result schedules the next measurement.
         if now >= self.next_measurement {
             self.next_measurement = Tick::NEVER;
             let snapshots = Arc::clone(&storage.snapshots);
@@ -168,6 +173,7 @@ impl Coordinator {
         let leads = groups
             .get(CATALOG)
             .is_some_and(|it| it.is_leader() && it.is_current());
+        // Balancing waits while a host is silent but not yet lost, or has not reported its profile.
         if !leads || view.health.silent != view.health.lost || !view.has_profiles() {
             self.calm_from = now + CALM_TICKS;
         }
@@ -194,6 +200,7 @@ impl Coordinator {
         if let Some(roster) = new_roster(view, groups, storage) {
             catalog.propose(Author::Planner, vec![CatalogChange::Roster(roster)]);
         }
+        // The interval between plans grows with the number of groups.
         if settings.limits.is_time_for(records, PLAN_TICKS, now) {
             self.start_plan(catalog, settings, now);
         }
@@ -248,6 +255,7 @@ impl Coordinator {
             UNEVEN_PERIODS * settings.limits.meter_ticks,
             settings.max_moves,
         );
+        // An imbalance counts only when it has lasted for several periods of the meter.
         let [sizes, loads] = self
             .uneven_since
             .map(|it| it.is_some_and(|since| now - since >= patience));
@@ -258,6 +266,7 @@ impl Coordinator {
         let (view, head) = (&catalog.view, &catalog.view.catalog.head);
         let input = Some((head.index, view.health.clone(), scope));
         let is_busy = self.is_planning || catalog.authors.contains(&Author::Planner);
+        // A paused planner still ends the moves that have begun.
         let has_work = !head.is_paused || !view.catalog.moving.is_empty();
         if !is_busy && has_work && self.planned != input {
             (self.is_planning, self.planned) = (true, input);
@@ -284,6 +293,7 @@ impl Coordinator {
                     let margin = u64::from(self.is_nearly_full == Some(true)) * (least / 4);
                     it.free_bytes < least.saturating_add(margin)
                 });
+                // The room is the space that balancing may fill. It changes only in coarse steps.
                 self.room_bytes = space.map(|it| {
                     room(
                         self.room_bytes,
@@ -319,6 +329,7 @@ impl Coordinator {
             return;
         }
         self.recorded = input;
+        // During a move, the local replica can show that the voters which the move has added do not work.
         let own = |id, record: &Record| record.moving.as_ref().and_then(|_| groups.get(id));
         let stranded = view
             .catalog

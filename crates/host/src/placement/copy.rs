@@ -2,6 +2,9 @@
 //!
 //! After a restart, the catalog applies old commands again. They would bring destroyed replicas back, and destroy new ones. So the host
 //! stores the index on which it acts, and does nothing before the copy has reached this index again.
+//!
+//! The catalog is the Raft group that records the hosts of all placed groups (shards). A watcher is a call that waits for a condition of
+//! the catalog, and returns true when it is done.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -171,6 +174,7 @@ impl CatalogCopy {
         self.view.catalog.get(id).map(Arc::as_ref)
     }
 
+    /// Enables placement on this host. The stored index shows after a restart that it is enabled.
     pub(crate) fn enable(&mut self, storage: &mut Storage) {
         if !self.is_enabled() {
             self.published.enable_placement();
@@ -198,7 +202,8 @@ impl CatalogCopy {
         read_acted(&storage.log(CATALOG)).unwrap_or(0)
     }
 
-    /// Notes the condition of the replica of the catalog.
+    /// Notes whether the replica of the catalog runs, and whether it is lost: removed, paused, or ended. When the replica begins to run,
+    /// the copy takes its state.
     pub(crate) fn observe(&mut self, groups: &GroupsView, life_cycle: &LifeCycle) {
         if self.is_enabled() {
             let is_out = groups
@@ -214,7 +219,8 @@ impl CatalogCopy {
         }
     }
 
-    /// Returns the request that opens the replica of the catalog, if an attempt is due.
+    /// Returns the request that opens the replica of the catalog, if an attempt is due. Also takes the result of the last attempt, and
+    /// schedules a retry one election timeout after a failure.
     pub(crate) fn next_opening(&mut self, now: Tick) -> Option<OpenRequest> {
         match self.opening.as_mut().map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => {}
@@ -252,6 +258,7 @@ impl CatalogCopy {
             }
         }
         updates.apply_to(&mut self.view.catalog);
+        // Only the state machine needs the changed reservations. The engine takes the changed groups.
         self.view.catalog.changed_names.clear();
         self.changed.append(&mut self.view.catalog.changed);
         for WriteResult { number, result } in results {
@@ -262,7 +269,8 @@ impl CatalogCopy {
         }
     }
 
-    /// Lets further decisions see a group that is being created. Otherwise many creations at once would choose the same hosts.
+    /// Lets further decisions see a group that is being created. Otherwise many creations at once would choose the same hosts. `sign` is 1
+    /// when the command is proposed, and -1 when it has ended.
     fn count_planned(&mut self, change: &CatalogChange, sign: isize) {
         if let CatalogChange::Create(_, hosts, _)
         | CatalogChange::Restore(_, hosts, ..)
@@ -274,6 +282,7 @@ impl CatalogCopy {
         }
     }
 
+    /// Queues a command for `send`.
     fn add(&mut self, change: CatalogChange, author: Option<Author>, caller: Option<Orderer>) {
         self.count_planned(&change, 1);
         self.proposals.add(Proposal {
@@ -347,7 +356,8 @@ impl CatalogCopy {
         });
     }
 
-    /// Runs a watcher that has begun at the tick `since`, and keeps it unless it is done.
+    /// Runs a watcher that has begun at the tick `since`, and keeps it unless it is done. While placement is enabled, it runs only on a
+    /// usable copy. A lost catalog drops it, which ends its call.
     pub(crate) fn watch(&mut self, mut watcher: Watcher, since: Tick, groups: &GroupsView) {
         let replica = groups.get(CATALOG);
         let outlook = Outlook {
@@ -370,6 +380,7 @@ impl CatalogCopy {
         }
     }
 
+    /// Returns a problem if the last attempt to open the replica of the catalog has failed.
     pub(crate) fn problem(&self) -> Option<Problem> {
         let (group, error) = (CATALOG.0, self.error.clone()?);
         Some(Problem::GroupFailed {
@@ -379,6 +390,7 @@ impl CatalogCopy {
         })
     }
 
+    /// Returns the problem about unfinished restores, unless the copy is still catching up.
     pub(crate) fn restore_problem(&self) -> Option<Problem> {
         self.view.restore_problem().filter(|_| self.is_usable())
     }
@@ -388,7 +400,8 @@ impl CatalogCopy {
         encode(&self.view.catalog.records).len()
     }
 
-    /// Asserts that no author waits for a command that has ended, and that each group has at most one replica on a host.
+    /// Asserts that no author waits for a command that has ended, and that each group has at most one replica on a host. Also asserts that
+    /// each voter is a listed replica, and that only a restored group has a reserved name.
     pub(crate) fn check_invariants(&self) {
         let are_sent = self.authors.len() <= self.proposals.len();
         assert!(are_sent, "an author never decides again");
@@ -407,6 +420,7 @@ impl CatalogCopy {
 }
 
 impl PlacedGroups for CatalogCopy {
+    /// Returns whether a group needs the member `name`, because too few of the `remaining` members could take its replicas.
     fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
         self.view.needs(name, remaining)
     }

@@ -1,4 +1,6 @@
 //! How the leader of the catalog ends the drain of a removed member: it releases the member, or takes the removal back.
+//!
+//! A drain moves the placed replicas away from that member. The first group records the members, so it has to commit both outcomes.
 
 use super::copy::CatalogCopy;
 use super::view::ClusterView;
@@ -14,7 +16,8 @@ pub(super) struct Drains {
 }
 
 impl Drains {
-    /// Returns the commands for the first group.
+    /// Returns the commands for the first group that release drained members. Once in each election timeout, it also checks whether a
+    /// removal has to be taken back.
     pub(super) fn tick(
         &mut self,
         catalog: &CatalogCopy,
@@ -65,6 +68,7 @@ fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
 /// The catalog gives no replicas to a host that it knows as draining. So a host that has none now stays without any.
 fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
     let mut draining = catalog.view.catalog.head.roster.draining.clone();
+    // The catalog and the first group must mean the same removal, because the member may have been added and removed again.
     draining.retain(|name, index| wanted.roles().draining.get(name) == Some(index));
     draining.retain(|name, _| catalog.replicas_of(name, &wanted.members) == 0);
     let release = |(name, index)| ClusterChange::Release(name, index);

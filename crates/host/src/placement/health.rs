@@ -116,6 +116,7 @@ impl Observations {
                 steady_from: now,
             });
             if starts != last.starts || health.silent.contains(&host) {
+                // A count of 0 means that the host was unknown, so its first reported start is no restart.
                 last.in_row += u32::from(starts != last.starts && last.starts > 0);
                 (last.starts, last.steady_from) = (starts, now);
             } else if now - last.steady_from > STEADY_TICKS {
@@ -154,6 +155,7 @@ impl Observations {
                     .barred
                     .extend((it.count > 1).then_some((group, host)));
             }
+            // A failure is remembered for four times its backoff, so that a further one can double it.
             (now - it.tick) / 4 < pause
         });
         health

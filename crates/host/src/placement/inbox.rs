@@ -1,4 +1,6 @@
 //! The way from the announcer to a runner of effects.
+//!
+//! A runner is a task that carries out the side effects that state machines request. The engine adds each replica that has changed.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -34,6 +36,7 @@ impl Inbox {
         self.filled.notify_one();
     }
 
+    /// Waits until a replica was added, and takes all of them. The result can be empty if an earlier call has taken that replica.
     pub(crate) async fn take(&self) -> BTreeMap<GroupId, EffectSource> {
         self.filled.notified().await;
         mem::take(&mut self.sources.lock())

@@ -1,4 +1,7 @@
 //! The kinds of placed groups: the functions with which a host opens, asks and removes their state machines.
+//!
+//! `guarded` turns a panic of the user's code into an error. `inspect` lends the state machine of a replica to a closure, and does not
+//! call it if the replica has ended.
 
 use std::any::{Any, TypeId, type_name};
 use std::sync::Arc;
@@ -112,6 +115,7 @@ impl Kinds {
     ) {
         let open = Arc::new(open);
         let reopen = Arc::clone(&open);
+        // This saves the state of a replica that an unsafe recovery has replaced.
         let salvage = move |group: &GroupInfo, replica: &Replaced| match M::HAS_DISK {
             // A state machine that fails to open can still have its data, so the error must not look like damage.
             true => guarded(|| replica.write_snapshot(reopen(group).map_err(io::Error::other)?)),
@@ -168,12 +172,15 @@ impl Kind {
         Some(answer?.map_err(|error| error.to_string()))
     }
 
+    /// Returns for how many milliseconds a service still has all idempotency keys. `limits` are the time and the memory for these keys.
+    /// Returns `None` if the replica has ended.
     pub(super) fn key_span(&self, replica: &dyn AnyReplica, limits: (u64, u64)) -> Option<u64> {
         let mut span = None;
         replica.inspect(&mut |machine| span = (self.key_span)(machine, limits));
         span
     }
 
+    /// Returns the size that the state machine reports. Returns `None` if it reports none, has panicked, or has ended.
     pub(crate) fn size_bytes(&self, replica: &dyn AnyReplica) -> Option<u64> {
         let mut size = None;
         replica.inspect(&mut |machine| size = guarded(|| Ok((self.size_bytes)(machine))).ok());

@@ -53,7 +53,8 @@ pub(crate) struct Listener {
 pub(crate) struct Leaderships(Vec<Listener>);
 
 impl Lists {
-    /// Records how this host leads a group now. Returns whether an event is due.
+    /// Records how this host leads a group now. Returns whether an event is due. `led` is `None` if it does not lead. A change back to the
+    /// state that the program knows cancels the due event.
     fn set(&mut self, group: GroupId, led: Option<LeadershipEvent>) -> bool {
         let known = self.known.get(&group);
         if known == led.as_ref() {
@@ -114,6 +115,7 @@ fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) -> Option
     let group = groups.get(id).filter(|it| it.is_leader())?;
     let name = match catalog.record(id).map(|it| &it.about.name) {
         Some(name) => Some(catalog.view.find(name).ok().map(|_| name.clone())?),
+        // The program sees neither the catalog, nor a placed group without a record.
         None if group.is_placed() || id == CATALOG && catalog.is_enabled() => return None,
         None => None,
     };
@@ -136,6 +138,7 @@ impl Listener {
 }
 
 impl Leaderships {
+    /// Registers a listener, and queues an event for each group that this host already leads. Forgets the closed listeners.
     pub(crate) fn add(&mut self, listener: Listener, catalog: &CatalogCopy, groups: &GroupsView) {
         groups
             .all()
@@ -144,7 +147,8 @@ impl Leaderships {
         self.0.push(listener);
     }
 
-    /// Call this when the role or the record of a group may have changed, and when it has ended.
+    /// Informs each listener if the leadership of a group has changed. Call this when the role or the record of the group may have
+    /// changed, and when it has ended.
     pub(crate) fn review(&self, id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) {
         self.0.iter().for_each(|it| it.review(id, catalog, groups));
     }

@@ -26,8 +26,9 @@ pub(crate) struct LocalRead {
 }
 
 impl LocalRead {
-    /// Starts the read on the local replica, and sends that replica to `finder`. If a voter belongs here but is not open yet, the caller
-    /// has to retry. Otherwise it gets an error, which names the probable leader if the read needs one.
+    /// Starts the read on the local replica, and sends that replica to `finder`. `host` is this host. If the read needs the leader and
+    /// this host does not lead, the error names the probable leader. Any other read has to retry if a voter belongs here but is not open
+    /// yet, and otherwise fails without a replica.
     pub(crate) fn begin(
         self,
         host: HostId,
@@ -52,6 +53,7 @@ impl LocalRead {
             Some(group) => {
                 match planted!(LocalReadUnconfirmed) {
                     true => reply(self.reader, Ok(Delivery::default())),
+                    // The flag is false, so the leader may rely on its lease instead of asking a majority.
                     false => group.read(false, self.reader),
                 }
                 let term = self.must_lead.then(|| group.term().0);

@@ -30,11 +30,12 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
+/// Returns `None` if the bytes have another version of the format, or cannot be decoded.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     decode_own(bytes.strip_prefix(&[VERSION])?).ok()
 }
 
-/// Returns the value of [`Catalog::apply`] from the result of a command.
+/// Returns the value of [`Catalog::apply`] from the result of a command. A refused command has an empty result, which gives `None`.
 pub(super) fn decode_result(mut result: &[u8]) -> Option<u64> {
     result.try_get_u64_le().ok()
 }
@@ -71,6 +72,7 @@ fn differences<K: Ord + Clone, V: PartialEq + Clone>(
 }
 
 impl Updates {
+    /// Applies the changes to a catalog. Of the children of aborted splits, it keeps only those with the highest ids.
     pub(super) fn apply_to(self, catalog: &mut Catalog) {
         if let Some(head) = self.head {
             catalog.head = head;
@@ -113,8 +115,10 @@ impl CatalogMachine {
 impl StateMachine for CatalogMachine {
     type Output = Bytes;
 
+    /// Applies a command, and passes its changes to the engine. The result is the number from `Catalog::apply`, or empty after a refusal.
     fn apply(&mut self, command: &Command<'_>) -> Bytes {
         let change = decode(command.data);
+        // An aborted split leaves no record of its child, so the engine learns of the abort separately.
         if let Some(CatalogChange::Group(.., GroupChange::SplitEnded(child, false))) = change {
             self.updates.lock().aborted.push(child);
         }
@@ -142,6 +146,7 @@ impl StateMachine for CatalogMachine {
         Ok(Box::new(Cursor::new(bytes)))
     }
 
+    /// Replaces the catalog by a snapshot. It applies only the differences, so the engine reviews only the groups that have changed.
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;

@@ -2,6 +2,8 @@
 //!
 //! A group is active from a call, an applied entry or a change of its record, until it is idle and the catalog has its weight. Each new
 //! leader applies an entry. So the current leader corrects each lost or late report, and idle groups cost nothing.
+//!
+//! The weight of a group is its size in bytes and its calls in a second. The planner balances the hosts by these weights.
 
 use std::mem;
 use std::sync::Arc;
@@ -89,6 +91,7 @@ impl Meter {
         }
         match self.period_start.replace(groups.instant) {
             Some(start) => self.report((groups.instant - start).as_secs_f64(), catalog, groups),
+            // The meter has just been turned on, so all led groups become active.
             None => groups.all().for_each(|it| self.changed(it.id(), 0, groups)),
         }
         self.measure(reconciler, groups);
@@ -109,6 +112,7 @@ impl Meter {
                 it.trend = Some(Trend::new(stored));
                 return true;
             };
+            // The trend returns the stored weight unless the new measurements clearly differ from it.
             let new = trend.add(stored, it.size_bytes, calls as f64 / seconds);
             weights.extend((new != stored).then_some(GroupWeight {
                 group: id,
@@ -125,6 +129,7 @@ impl Meter {
 
     /// Starts a job that measures the sizes of the active groups whose states have changed, unless one is running.
     fn measure(&mut self, reconciler: &Reconciler, groups: &GroupsView) {
+        // This abandons a job that hangs in a state machine, so that the next one can begin.
         self.sizes.tick(groups.now());
         let Some(number) = self.sizes.next_number() else {
             return;
@@ -139,6 +144,7 @@ impl Meter {
         });
         let subjects = Vec::from_iter(subjects);
         if !subjects.is_empty() {
+            // `Sizes` starts a job only for a waiting request, and that of the meter has no content.
             self.sizes.waiting.push(());
             self.jobs.extend(
                 self.sizes
@@ -147,6 +153,7 @@ impl Meter {
         }
     }
 
+    /// Stores the sizes that a job has measured, for the groups that still wait for this job.
     pub(crate) fn done(&mut self, Measured { job, sizes }: Measured) {
         self.sizes.finish(job);
         for (id, it) in self.active.iter_mut().filter(|it| it.1.job == Some(job)) {

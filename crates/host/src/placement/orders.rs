@@ -1,4 +1,7 @@
 //! The calls of users as commands of the catalog. An impossible call ends here, before it has changed anything.
+//!
+//! The target of a group is the set of its voters after the current move. A group is at rest if no move, split or restore is in progress.
+//! A usable host knows the kind, has free space, and is neither lost nor being removed.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::Included;
@@ -91,6 +94,7 @@ impl ClusterView {
                 .first_hosts(&about, None, true)?
                 .map(|it| CatalogChange::Create(about, it, None)),
             Order::Restore(about, host, ticket) => {
+                // This only validates the name and the policy. A restore then chooses among the working hosts.
                 let is_possible = self.first_hosts(&about, Some(host), true)?.is_some();
                 let hosts = self
                     .restoring_hosts(&about, Some(host))?
@@ -130,6 +134,8 @@ impl ClusterView {
             Order::Pause(is_paused) => Some(CatalogChange::Pause(is_paused)),
             Order::Balance(is_on) => Some(CatalogChange::Balance(is_on)),
             Order::Group(name, known, order) => {
+                // No restore replaces a reserved group that has outlasted a recovery. So a user may delete it, although `find` refuses its
+                // name.
                 let is_kept = self
                     .catalog
                     .reserved
@@ -161,6 +167,7 @@ impl ClusterView {
         }
     }
 
+    /// Fails unless the `usable` number of hosts can hold the replicas of a policy, and some host is in its leader zone.
     fn check_policy(&self, policy: &Policy, usable: usize) -> Result<(), PlacementError> {
         match policy.leader_zone.as_ref().filter(|it| !self.has_zone(it)) {
             _ if !(1..=usable).contains(&policy.replicas) => Err(PlacementError::Replicas {
@@ -201,6 +208,7 @@ impl ClusterView {
         checked.map(|()| Some(self.choose_hosts(about, first, &usable)))
     }
 
+    /// Chooses the hosts of a new group among the `usable` ones, with its leader first. That is `first`, if it is given.
     pub(super) fn choose_hosts(
         &self,
         about: &Description,
@@ -251,6 +259,7 @@ impl ClusterView {
             GroupOrder::Lead(to) => {
                 Some(self.move_leader(record, to)?).filter(|_| record.is_at_rest())
             }
+            // The record has changed since the caller has checked its fence, so the caller has to check again.
             GroupOrder::Split {
                 epoch: Some(epoch), ..
             } if epoch != record.epoch => None,
@@ -280,6 +289,7 @@ impl ClusterView {
         })
     }
 
+    /// Returns the change that moves a replica from the member `from` to the member `to`. If `from` leads, `to` becomes the leader.
     fn move_replica(
         &self,
         record: &Record,
@@ -287,6 +297,7 @@ impl ClusterView {
         to: String,
     ) -> Result<GroupChange, PlacementError> {
         let mut hosts = hosts_of(record.target());
+        // The first host of a new target is the wanted leader.
         sort_by_key(&mut hosts, |&it| it != record.leader);
         if hosts.iter().any(|&it| self.name(it) == to) {
             let reason = "already has a replica of the group";
@@ -295,6 +306,7 @@ impl ClusterView {
         let old = hosts.iter().position(|&it| self.name(it) == from);
         let old = old.ok_or(PlacementError::Member(from, "has no replica of the group"))?;
         let mut usable = self.usable(&record.about.kind);
+        // Each new replica on a host needs an unused incarnation number.
         let new = usable.find(|&it| {
             self.name(it) == to && self.is_well(it) && record.next_incarnation(it).is_some()
         });

@@ -3,6 +3,10 @@
 //! It repairs, drains, spreads over zones, and relieves nearly full hosts. Then it balances the replicas by size and by number, and the leaders
 //! by load and by number. From the zones on, each step improves its own measure without harming an earlier one: only groups without a size or
 //! a load move for the numbers. So the planner comes to rest. `weights` has the steps that need measurements.
+//!
+//! The target of a group is the set of its voters after the current move, which ends when each of them has confirmed it. A host is well if
+//! it answers, and has no known fault. A cut is a partial partition. An incarnation number distinguishes the successive replicas of a
+//! group on one host.
 
 #[cfg(test)]
 mod tests;
@@ -64,7 +68,8 @@ struct Planner {
     candidates: SortedMap<String, Vec<HostId>>,
 }
 
-/// Returns the next changes, and the imbalance before them.
+/// Returns the next changes, and the imbalance before them. `max_moves` limits the moves in which one host takes part at a time. While the
+/// catalog is paused, the plan only ends stuck moves.
 pub(super) fn plan(
     mut view: ClusterView,
     max_moves: usize,
@@ -163,6 +168,7 @@ impl Planner {
         });
     }
 
+    /// Returns the chooser of hosts for a group. The id of the group breaks ties between equal hosts.
     fn choice<'a>(&'a self, id: GroupId, record: &'a Record) -> HostChooser<'a> {
         HostChooser {
             view: &self.view,
@@ -172,6 +178,7 @@ impl Planner {
         }
     }
 
+    /// Returns whether a host already takes part in as many moves as it may.
     fn is_busy(&self, host: HostId) -> bool {
         let moves = self.moves.get(&host);
         moves.is_some_and(|&it| it >= self.max_moves)
@@ -233,7 +240,8 @@ impl Planner {
             }
     }
 
-    /// Returns why a replica has to leave the target.
+    /// Returns why a replica has to leave the target. It needs a repair if it is lost, broken or cut off, or if its host has long been
+    /// unfit. The same holds for a new replica on a nearly full host. Otherwise it is drained if its host is being removed.
     fn fault(&self, id: GroupId, record: &Record, replica: ReplicaId) -> Option<MoveReason> {
         let (view, host) = (&self.view, replica.host());
         let lacks_space = !record.voters.contains(&replica)
@@ -345,6 +353,7 @@ impl Planner {
     /// the same or be too few, or if a move must not begin now.
     fn mend(&self, id: GroupId, record: &Record, reason: MoveReason) -> Option<Vec<HostId>> {
         let (view, target) = (&self.view, record.target());
+        // A replica of a suspect group has just failed. If the program is at fault, the others follow, and a move would not help.
         let is_suspect = view.health.suspect.contains(&id);
         if record.moving.is_none() && (is_suspect || !view.has_majority(record)) {
             return None;
@@ -391,6 +400,8 @@ impl Planner {
         (!is_same && is_enough).then_some(hosts)
     }
 
+    /// Returns whether a group may move for an optimization: no move, split or restore runs, and it has exactly the wanted voters, all
+    /// working.
     fn is_healthy(&self, id: GroupId, record: &Record) -> bool {
         let works =
             |&it: &ReplicaId| self.fault(id, record, it).is_none() && self.view.is_well(it.host());
@@ -399,7 +410,8 @@ impl Planner {
             && record.voters.iter().all(works)
     }
 
-    /// Returns the further hosts to which a replica of a healthy group can move. Only the zones matter more than the room.
+    /// Returns the further hosts to which a replica of a healthy group can move. Only the zones matter more than the room. So a move for
+    /// the zones may go to a host without room for the replica. Hosts with cuts or recent failures never qualify.
     fn receivers(&self, id: GroupId, record: &Record, reason: MoveReason) -> Vec<HostId> {
         let (health, voters) = (&self.view.health, hosts_of(&record.voters));
         let mut hosts = self.candidates(id, record);
@@ -413,7 +425,8 @@ impl Planner {
         hosts
     }
 
-    /// Exchanges one host of a healthy group, for the zones or for the numbers of replicas.
+    /// Exchanges one host of a healthy group, for the zones or for the numbers of replicas. Returns the new hosts, or `None` if no
+    /// exchange helps. For the numbers, only groups without a measured size move, and the two hosts must differ by at least two replicas.
     fn improve(&self, id: GroupId, record: &Record, reason: MoveReason) -> Option<Vec<HostId>> {
         let (view, choice) = (&self.view, self.choice(id, record));
         let hosts = hosts_of(&record.voters);

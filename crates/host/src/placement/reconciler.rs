@@ -10,6 +10,10 @@
 //! The life cycle of groups does the opening, the closing and the clearing. `seeds` prepares the first states. `duties` completes
 //! the moves of running replicas, and `splits` their splits. `children` keeps both halves of a split on this host.
 //! `versions` connects the replicas of services with the versions of their kinds. `replaced` keeps the writes that a recovery has dropped.
+//!
+//! A condemned replica is one whose destruction is decided. `store_acted` persists the index of the catalog with such a decision, so that
+//! a restart cannot undo it. A replica is set aside by saving its state to a file. A hold is what an unsafe recovery has stored about a
+//! replica. An adoption turns a group on all hosts into a placed one.
 
 mod children;
 mod duties;
@@ -172,6 +176,7 @@ impl Reconciler {
         }
     }
 
+    /// Begins to track a replica at this stage, and lets the life cycle treat its group as placed.
     fn add(
         &mut self,
         id: GroupId,
@@ -254,6 +259,7 @@ impl Reconciler {
         all.filter_map(|(&id, it)| Some((&it.mark, groups.get(id)?)))
     }
 
+    /// Returns the local replica of a group, in any stage. For the id of the catalog, returns those of all groups.
     fn incarnations_of(&self, of: GroupId) -> impl Iterator<Item = (&GroupId, &Incarnation)> {
         let ids = match of {
             CATALOG => GroupId(0)..=GroupId(u64::MAX),
@@ -264,7 +270,8 @@ impl Reconciler {
             .map(|it| (it.0, &**it.1))
     }
 
-    /// Records that a replica does not work. Without an error, it runs and reports its problem itself.
+    /// Records that a replica does not work. Without an error, it runs and reports its problem itself. The backoff before the next attempt
+    /// is as long as the failure has lasted, within limits. A failure during the probation continues the earlier one.
     pub(crate) fn fail(&mut self, id: GroupId, error: Option<String>, now: Tick) {
         if self.incarnations.contains_key(&id) {
             let earlier = self.on_probation.remove(&id).map_or(now, |it| it.0);
@@ -292,6 +299,7 @@ impl Reconciler {
         *opens = has_opened || *opens && !is_blank();
     }
 
+    /// Returns the kinds of which a new replica would probably not open on this host.
     pub(super) fn failing_kinds(&self) -> impl Iterator<Item = String> {
         self.opens.iter().filter(|it| !it.1).map(|it| it.0.clone())
     }
@@ -303,6 +311,7 @@ impl Reconciler {
     /// Records broken replicas as failed, and schedules the groups that wait for another review. `arriving` are the groups whose
     /// snapshots this host is receiving.
     pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &Storage, arriving: &[GroupId]) {
+        // The parent of a split waits for its child on this host, but only for a limited time.
         self.limit_waiting_parents(groups, storage, arriving);
         if groups.now() % ELECTION_TICKS == 0 {
             for group in groups.awake().filter(|it| it.is_broken()) {
@@ -317,7 +326,7 @@ impl Reconciler {
         }
     }
 
-    /// Notes the result of a job of the life cycle.
+    /// Schedules the review of a queued replica, if this job of the life cycle has ended its opening.
     pub(crate) fn note(&mut self, done: &LifeDone) {
         if let LifeDone::Opened(key, _) = done {
             self.due.extend(self.queued.take(&key.group));
@@ -328,6 +337,7 @@ impl Reconciler {
     pub(crate) fn review(&mut self, local: &mut Local<'_>) {
         if local.catalog.is_usable() {
             for id in mem::take(&mut self.due) {
+                // Both calls must run, and each returns whether the next tick has to review the group again.
                 if self.review_one(id, local) | self.report_blocked(id, local) {
                     self.waiting.insert(id);
                 }
@@ -343,6 +353,7 @@ impl Reconciler {
         let assigned = record.and_then(|it| Some((it.replica_on(local.storage.me())?, it)));
         let Some(Incarnation { mark, stage, .. }) = self.incarnations.get(&id).map(Box::as_ref)
         else {
+            // Only an adopted group has an id outside the range of the catalog. It can already have data on this host.
             let adopted = record.filter(|_| !RESERVED.contains(&id));
             let waits = adopted.and_then(|it| self.take_over(id, it, local));
             return waits.unwrap_or_else(|| {
@@ -416,6 +427,7 @@ impl Reconciler {
                 if record.recovered_from == Some(own) && record.founders == [new] =>
             {
                 if !self.mark(id, new, record, local) {
+                    // The flag lets the next opening continue with this replica as the only member.
                     write_to_recover(&mut local.storage.batch, id, true);
                 }
             }
@@ -436,6 +448,7 @@ impl Reconciler {
             return;
         }
         let mark = &self.incarnations[&id].mark;
+        // A recovery can forbid the removal, because the disk of the state machine may have the latest state.
         let keeps_data = local.storage.hold(id).is_some_and(|it| it.keeps_data);
         let has_data = read_on_disk(&local.storage.log(id)).is_some();
         let (group, kind, name) = (mark.info(id), self.kind_of(mark), mark.kind.clone());
@@ -449,7 +462,9 @@ impl Reconciler {
         self.enter(id, ReplicaStage::Clearing);
     }
 
-    /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is none, or else whether to try again.
+    /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is none, or else whether to try again. The
+    /// first group records the adoption, the old replica closes, and then its data gets a mark. If the first group has deleted the group
+    /// meanwhile, the catalog is asked to delete it too.
     fn take_over(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) -> Option<bool> {
         if local.life_cycle.is_deleted(id) {
             if !record.is_deleted() {
@@ -508,6 +523,7 @@ impl Reconciler {
             Some(ReplicaStage::Forgetting) => {
                 self.incarnations.remove(&id);
                 life_cycle.set_placed(id, false);
+                // The WAL now has garbage, whose cleanup is not urgent.
                 storage.was_cut(false);
             }
             Some(_) | None => {}
@@ -544,6 +560,7 @@ impl Reconciler {
         storage.report(Written::Incarnation(id)).remove(id);
     }
 
+    /// Returns a problem for each replica that has failed with an error, except those whose ended state machine the life cycle still has.
     pub(crate) fn problems(&self, life_cycle: &LifeCycle) -> impl Iterator<Item = Problem> {
         let failures = self
             .failures

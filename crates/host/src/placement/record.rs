@@ -1,4 +1,8 @@
 //! What the catalog stores about one group.
+//!
+//! The id of a replica consists of its host and an incarnation number, which rises with each new replica there and stays below `ROUTE`. An
+//! inert group runs no timers and no effects. A hold is what an unsafe recovery has stored about a replica, and an era is the range of
+//! terms between two recoveries.
 
 use almadia::LogId;
 use bytes::Bytes;
@@ -50,7 +54,8 @@ impl Description {
         self.origin.is_some_and(|it| it.is_inert)
     }
 
-    /// Describes a group that is split off.
+    /// Describes a group that is split off. It inherits the kind and the policy, and is inert if its parent is. It does not inherit the
+    /// backup of its parent.
     pub(super) fn of_child(&self, name: String) -> Self {
         let origin = self.is_inert().then_some(RestoreOrigin::INERT);
         Self {
@@ -185,7 +190,8 @@ impl Record {
         }
     }
 
-    /// Returns whether a child may have continued without its command.
+    /// Returns whether a child may have continued without its command. That is so if its split is lost, or if it has no seed any more but
+    /// was recovered.
     pub(crate) fn has_lost_split(&self) -> bool {
         let seed = self.seed.as_deref();
         seed.map_or(self.recovery.is_some(), |it| *it == Seed::LostSplit)
@@ -231,6 +237,7 @@ impl Record {
     /// Returns whether only the first host of a restored group may have its data.
     pub(super) fn depends_on_founder(&self) -> bool {
         let is_alone = self.voters.len() == 1 && self.voters == self.founders;
+        // The move that spreads a restored group is set at its creation, so it has the epoch 0.
         let spreads = self.moving.as_ref().is_some_and(|it| it.target.epoch == 0);
         self.is_restoring() || is_alone && spreads && !self.is_adopting
     }
@@ -351,6 +358,7 @@ impl Record {
     }
 
     /// Returns the entry after which a log that ends with `last` may have writes that a recovery has dropped. `None` if it has none.
+    /// `LogId::ZERO` means that any of its entries may be affected.
     pub(super) fn dropped_after(&self, last: LogId, hold: Option<Hold>) -> Option<LogId> {
         let has_missed = |it: &Recovered| last.index.0 > 0 && last.term.0 < it.term;
         let recovery = self
@@ -378,7 +386,8 @@ impl Record {
         !self.is_adopting && !self.replicas.contains(&replica) && replica.incarnation() <= last
     }
 
-    /// Returns the id for a replica that a recovery creates on a host.
+    /// Returns the id for a replica that a recovery creates on a host. An existing replica keeps its id. If the incarnation numbers are
+    /// used up, the last one is used again.
     pub(crate) fn next_replica_on(&self, host: HostId) -> ReplicaId {
         let next = (self.last_incarnation(host) + 1).min(ROUTE - 1);
         self.replica_on(host).unwrap_or(host.replica(next))
@@ -401,6 +410,7 @@ impl Record {
             .replicas
             .iter()
             .map(|&it| (it.host(), it.incarnation()));
+        // A barred host gets the last incarnation number, so it can never receive a new replica.
         for (host, used) in incarnations.chain(barred.into_iter().map(|it| (it, ROUTE - 1))) {
             let last = self.last_incarnation(host);
             self.incarnations.insert(host, last.max(used));

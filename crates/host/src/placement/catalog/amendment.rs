@@ -30,6 +30,7 @@ pub(crate) struct Orphan {
     pub(crate) host: HostId,
 }
 
+/// Returns the name for a recovered group whose own name is lost or taken.
 fn substitute_name(id: GroupId) -> String {
     format!("recovered-{id}")
 }
@@ -47,6 +48,7 @@ impl Catalog {
             Arc::make_mut(&mut self.head.roster).version = super::RosterVersion::default();
             for id in unaffected {
                 self.realign(id);
+                // A repeated restore must not delete this group, even if its name is reserved again.
                 self.keep_restored(id);
             }
         }
@@ -105,6 +107,7 @@ impl Catalog {
                 Record::new(about, &hosts_of(group.target.get(..1)?), false)?
             }
         };
+        // The parent has no copy left, so the split cannot end. The child continues alone, with all data.
         if let Some(parent) = record.parent().filter(|_| group.has_lost_parent) {
             let mut alone = Record::clone(self.get(parent)?);
             (alone.child, alone.epoch) = (None, alone.epoch + 1);

@@ -79,6 +79,7 @@ impl Catalog {
         needed.map(|it| it.0.clone()).collect()
     }
 
+    /// Sets or ends the reservation of a name. Lists the name and its group as changed, so that the copy of the engine follows.
     pub(in crate::placement) fn set_reservation(
         &mut self,
         name: String,
@@ -102,7 +103,8 @@ impl Catalog {
         Some(())
     }
 
-    /// Returns whether a new group may take its name. A group from a backup needs its reservation.
+    /// Returns whether a new group may take its name. A group from a backup needs its reservation. `RestoreOrigin::INERT` names no backup,
+    /// so such a group needs an unreserved name, like an ordinary one.
     pub(super) fn may_take_name(&self, about: &Description) -> bool {
         let reserved = self.reserved.get(&about.name).map(|it| it.origin);
         !self.names.contains_key(&about.name)
@@ -122,7 +124,8 @@ impl Catalog {
         Some(())
     }
 
-    /// Stores how many voters need the data of a newly created group before its restore counts as complete.
+    /// Stores how many voters need the data of a newly created group before its restore counts as complete. That is a majority of the
+    /// replicas in the policy, but at most the voters of the current target.
     pub(super) fn begin_restored(&mut self, id: GroupId) {
         self.change_reservation(id, |it, record| {
             let least_voters = record
@@ -145,7 +148,8 @@ impl Catalog {
         });
     }
 
-    /// Protects a group that has outlasted a recovery. If the recovery has lost its record, its origin is unknown.
+    /// Marks the reservation of a recovered group as kept, so that no restore deletes the group. If the recovery has lost the record, the
+    /// origin of the group is unknown, and the reservation ends.
     pub(super) fn keep_restored(&mut self, id: GroupId) {
         self.change_reservation(id, |it, record| {
             (record.about.origin == Some(it.origin)).then_some(Reservation {
@@ -156,7 +160,7 @@ impl Catalog {
         });
     }
 
-    /// Ends all reservations, and deletes their groups. Returns their number.
+    /// Ends all reservations, and deletes their groups, except the kept ones. Returns the number of the reservations.
     pub(super) fn abandon(&mut self) -> u64 {
         let all = self.reserved.clone();
         for (name, reservation) in &all {

@@ -14,12 +14,14 @@ use crate::placement::record::{Record, hosts_of};
 use crate::small::sort_by_key;
 use crate::tuning::{LEADERS_PER_MOVE, LOAD_MARGIN, SIZE_MARGIN};
 
-/// Returns whether two hosts differ by the margin, and by a third more than the replica.
+/// Returns whether a replica of `bytes` should move between two hosts that store `from` and `to` bytes. They must differ by the margin,
+/// and by a third more than the replica.
 fn evens_sizes([from, to]: [i64; 2], bytes: i64) -> bool {
     from - to > (bytes + bytes / 3).max(from / SIZE_MARGIN)
 }
 
-/// Loads vary more than sizes. So the receiver has to stay below the giver's present load by the margin, and by half of the moved load.
+/// Returns whether a leader with `calls` should move between two hosts that serve `from` and `to` calls in a second. Loads vary more than
+/// sizes. So the receiver has to stay below the giver's present load by the margin, and by half of the moved load.
 fn evens_loads([from, to]: [i64; 2], calls: i64) -> bool {
     from - (to + calls) > (calls / 2).max(from / LOAD_MARGIN)
 }
@@ -51,7 +53,8 @@ impl Planner {
         hosts.iter().filter_map(exchange).collect()
     }
 
-    /// Takes one replica at a time from a nearly full host, because only its next measurement shows whether that is enough.
+    /// Takes one replica at a time from a nearly full host, because only its next measurement shows whether that is enough. Returns the
+    /// new hosts of the group, or `None` if it does not move.
     pub(super) fn make_space(&self, id: GroupId, record: &Record) -> Option<Vec<HostId>> {
         let may_give = |host| self.view.needs_space(host) && !self.moves.contains_key(&host);
         (hosts_of(&record.voters).into_iter().any(may_give) && self.is_healthy(id, record))
@@ -70,7 +73,7 @@ impl Planner {
         self.scope.lasting.sizes.then_some(hosts)
     }
 
-    /// Moves the leaders of busy groups, and begins with the busiest one.
+    /// Moves the leaders of busy groups, and begins with the busiest one. Until the imbalance has lasted, it only notes the imbalance.
     pub(super) fn even_loads(&mut self, records: &mut Records) {
         sort_by_key(records, |it| (Reverse(it.1.weight.calls), it.0));
         let mut allowed = self.max_moves.saturating_mul(LEADERS_PER_MOVE);
@@ -81,6 +84,7 @@ impl Planner {
                 .checked_sub(1)
                 .filter(|_| planner.scope.lasting.loads)?;
             let mut hosts = hosts_of(&record.voters);
+            // The first host becomes the leader.
             sort_by_key(&mut hosts, |&it| it != leader);
             planner.count_change(record, &hosts);
             // Unlike `Lead`, a move without new replicas has a reason.

@@ -7,6 +7,9 @@
 //! So a host that has missed a split waits for all later groups that it should have had from their beginning. Unlike a child, such
 //! a group cannot be copied from the parent. If the other hosts get lost meanwhile, the parent sets its whole state aside, and continues.
 //! It does the same if its child is deleted while no other replica of the parent runs.
+//!
+//! `release_child` allows the command of the split, and `awaits_child` is true while that command waits. A group `begins_on` a host if its
+//! replica there starts with the first state of the group. A hold is what an unsafe recovery has stored about a replica.
 
 use super::{Local, Reconciler, ReplicaStage};
 use crate::clock::Tick;
@@ -123,7 +126,8 @@ impl Reconciler {
         }
     }
 
-    /// Allows the commands that have waited too long, if other hosts have the data. This also works without the catalog.
+    /// Allows the commands of splits that have waited too long, or whose child has failed here, if other hosts have the data. The timeout
+    /// begins again while a snapshot of the child or of a later group is `arriving`. This also works without the catalog.
     pub(super) fn limit_waiting_parents(
         &mut self,
         groups: &mut Groups,
@@ -166,7 +170,8 @@ impl Reconciler {
             .map_or(GroupId::NONE, |it| it.last_child())
             .max(own.unwrap_or(RESERVED.start));
         let begins_here = |it: &Record| it.begins_on(storage.me());
-        // An empty founder stands for its own parent, which has waited for it.
+        // The snapshot waits if it follows a split that this replica has missed, and the catalog or a descendant is still missing here.
+        // An empty replica waits only if it is a founder, because its own parent has waited for it.
         let waits = snapshot.last_child > known
             && (storage.has_entries(id) || catalog.record(id).is_some_and(begins_here))
             && (!catalog.view.catalog.has_issued(snapshot.last_child)
@@ -175,6 +180,7 @@ impl Reconciler {
         let Some(incarnation) = self.incarnations.get_mut(&id) else {
             return true;
         };
+        // The time does not count while the snapshot of a later group is arriving.
         let waited = incarnation
             .refusals
             .map_or(0, |it| match is_child_arriving {

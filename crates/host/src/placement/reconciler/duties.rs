@@ -25,13 +25,15 @@ impl Reconciler {
         local: &mut Local<'_>,
     ) -> bool {
         self.pass_version(id, local.groups);
+        // A group is inert while it must run no timers and no effects, for example during its restore.
         if !local.catalog.catalog().is_inert(record) && local.groups.activate(id) {
             self.activated.push(id);
         }
         let Some(group) = local.groups.get_mut(id) else {
             return true;
         };
-        // A replica that has missed the end of this recovery would otherwise wait for it forever.
+        // The era is the term of the last unsafe recovery. For an adopted group, the catalog may lack it. A replica that has missed
+        // the end of this recovery would then wait for it forever.
         let era = era_of(group.term().0);
         let is_unrecorded = !RESERVED.contains(&id) && era > record.recovery_term();
         if is_unrecorded && group.is_current() {
@@ -48,6 +50,7 @@ impl Reconciler {
                 .propose_for(id, GroupChange::Confirm(own, reached.target.epoch));
         }
         let leader = record.replica_on(record.leader).unwrap_or(ReplicaId::NONE);
+        // A leader with a new goal needs ticks, so it is queued to be woken.
         if group.set_goal(moving.map(|it| &it.target), leader) {
             local.groups.line_up(id);
         }
@@ -68,6 +71,7 @@ impl Reconciler {
         local: &mut Local<'_>,
     ) -> bool {
         let (group, now) = (local.groups.get(id), local.groups.now());
+        // `handed` is the last entry that the state machine has received.
         let works =
             group.is_some_and(|it| !it.is_broken() && it.is_current() && it.applied >= it.handed);
         // A replica that fails soon after each opening would otherwise never be replaced.

@@ -31,6 +31,7 @@ impl Reconciler {
             log.term(log.last_index()).map_or(0, |it| it.0),
             log.last_index().0,
         );
+        // `kept` is the last entry that the recovered group is known to have. Without later entries, there is nothing to save.
         let replica = Replaced {
             kept: local
                 .catalog
@@ -48,6 +49,7 @@ impl Reconciler {
             ReplicaStage::SettingAside(Arc::clone(&file), self.is_leaving(id)),
         );
         let work = move || {
+            // The closure provides the state. If the state machine has its own disk, only its kind can read that.
             let written = replica.set_aside(|| match kind {
                 Some(kind) => (kind.salvage)(&group, &replica),
                 None if read_on_disk(&replica.log).is_none() => replica.stored_snapshot(),

@@ -1,4 +1,6 @@
 //! How a placed replica is opened, and from where a new one gets its first state.
+//!
+//! The founders are the first voters of a group. Its seed names the source of their first state: a backup, or the parent of a split.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -77,6 +79,7 @@ impl Reconciler {
             return;
         };
         let (replica, open) = (kind.instance)(group.clone());
+        // The last attempt may have found data of the state machine that belongs to no replica. It is then removed before the opening.
         let leftovers = GroupInfo {
             replica: 0,
             ..group
@@ -126,6 +129,7 @@ impl Reconciler {
         {
             let (parent, replica) = (parent.id(), Arc::clone(&parent.applier.replica));
             attempt.parent = Some(parent);
+            // The state machine of the parent must stay until the copy has ended. `poll_opening` releases it.
             local.groups.pin(parent);
             return Some(Some(Box::new(move || {
                 let (_, content) = replica
@@ -154,7 +158,8 @@ impl Reconciler {
                 (stage == Some(SplitStage::Done) || is_awaited).then_some(None)
             }
             Some(Seed::LostSplit) => {
-                // A recovery cannot see what a closed state machine has applied.
+                // This child has only the data that it once copied. If its parent has ended the split after all, the child is deleted.
+                // A recovery can miss that, because it cannot see what a closed state machine has applied.
                 let is_over = |it: Split| it.child == id && it.stage != SplitStage::Frozen;
                 let has_parent_continued =
                     local.groups.all().filter_map(|it| it.split()).any(is_over);
@@ -178,6 +183,7 @@ impl Reconciler {
         };
         let error = match attempt.result.try_recv() {
             Err(TryRecvError::Empty) => {
+                // An opening that hangs can also show that the kind does not work on this host.
                 if local.life_cycle.stalled_ticks(id, local.groups.now()) > HANGING_TICKS {
                     self.note_opening(id, false, local);
                 }

@@ -10,6 +10,9 @@
 //! catalog. Only the log of the parent decides between step 2 and an abort. Until then, the child serves no call.
 //!
 //! The command of the parent usually drops data. `children` decides when a host may apply it.
+//!
+//! `thaw` lets a frozen group propose its command, and `direct` proposes a freeze or an abort. The seed in the record of the child
+//! contains both commands, and names the parent until that has completed the split.
 
 use super::{Local, Reconciler, ReplicaStage};
 use crate::group::GroupsView;
@@ -62,6 +65,7 @@ fn first_directive(
     child: GroupId,
     local: &mut Local<'_>,
 ) -> Option<Directive> {
+    // A service first asks its other replicas about their programs, to learn whether their states can be copied.
     local.groups.inquire(id).then_some(())?;
     let (group, new) = (local.groups.touch(id)?, local.catalog.record(child));
     // A recovered parent may have lost an earlier freeze, of which other hosts have a copy.
@@ -70,6 +74,7 @@ fn first_directive(
     // Otherwise a group would refuse its command, and keep both halves.
     if let Some((service, Seed::Split(_, commands))) = group.service().zip(seed) {
         let has_version = commands.iter().all(|it| service.accepts(it));
+        // A new service has no time yet, and may still get the version that the commands need.
         let is_new = service.agenda().time == 0 && group.age() < SPLIT_TICKS;
         if !has_version && is_new {
             return None;
@@ -95,6 +100,7 @@ impl Reconciler {
             self.split_group(id, record, split, local);
         }
         let incarnation = self.incarnations.get_mut(&id);
+        // The timeout of a split runs only while this replica is its frozen leader.
         if let Some(incarnation) = incarnation.filter(|_| !is_frozen || !is_leader) {
             incarnation.frozen_since = None;
         }
@@ -157,6 +163,7 @@ impl Reconciler {
     /// Reviews both groups of a split that has reached another stage.
     pub(crate) fn split_changed(&mut self, id: GroupId, groups: &GroupsView) {
         let split = groups.get(id).and_then(|it| it.split());
+        // The group may now be a frozen parent. If not, the next tick removes this entry.
         self.parents.entry(id).or_default();
         self.due
             .extend(split.map(|it| it.child).into_iter().chain([id]));

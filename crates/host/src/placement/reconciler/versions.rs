@@ -44,7 +44,8 @@ impl Versions {
 }
 
 impl Reconciler {
-    /// Returns whether the program has read the data of all local replicas of a kind, and the highest version that they have stored.
+    /// Returns whether the program has read the data of all local replicas of a kind, and the highest version that they have stored. A
+    /// replica that does not run counts as read only if it is empty, or is being destroyed.
     fn replicas_of(&self, kind: &str, groups: &GroupsView, storage: &Storage) -> KindReplicas {
         let mut all = KindReplicas {
             have_read: true,
@@ -75,6 +76,7 @@ impl Reconciler {
             return;
         }
         let (head, settings) = (&catalog.view.catalog.head, &groups.settings);
+        // A scan visits all local replicas, so its interval grows with their number.
         let may_scan =
             settings
                 .limits
@@ -147,7 +149,8 @@ impl Reconciler {
         }
     }
 
-    /// Returns a notice for each kind whose version is below the program of this host, with the members for which the upgrade waits.
+    /// Returns a notice for each kind whose version is below the program of this host, with the members for which the upgrade waits. These
+    /// are the members with an older program, or else those that hold the version, or else those that are not ready.
     pub(crate) fn notices(&self, catalog: &CatalogCopy) -> impl Iterator<Item = Notice> {
         let head = &catalog.view.catalog.head;
         self.versions
