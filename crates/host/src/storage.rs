@@ -693,10 +693,11 @@ impl Storage {
         failure.is_some_and(LogError::is_disk_full) && !self.state.is_disk_full && self.room() == 0
     }
 
-    /// Returns whether the failing log is full, or has failed for more than `HANGING_TICKS`. Even groups without writes should then get
-    /// other leaders, because moving a group needs new entries.
+    /// Returns whether the failing log is full, or whether its writes have failed or hung for more than `HANGING_TICKS`. Even groups without
+    /// writes should then get other leaders, because moving a group needs new entries.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_failing() && (self.room() == 0 || self.now - self.worked_at > HANGING_TICKS)
+            || self.now - self.progressed > HANGING_TICKS && self.is_hanging()
     }
 
     /// Returns the part of the reserved space that the catalog may use while the disk is full, in bytes.

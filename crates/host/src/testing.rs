@@ -14,7 +14,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use crate::cluster::start;
 use crate::files::AnyFiles;
-use crate::group::{Groups, LifeCycle, LifeEvent, OpenRequest, Opened};
+use crate::group::{Groups, HostHealth, LifeCycle, LifeEvent, OpenRequest, Opened};
 use crate::jobs::{TypedJob, Worker};
 use crate::log::{Directory, GroupId};
 use crate::machine::{Beginning, SharedReplica};
@@ -154,7 +154,7 @@ impl Parts {
                 ..
             },
         ) = (&Liveness::default(), &mut *self);
-        for id in groups.begin_tick(true, false, transport) {
+        for id in groups.begin_tick(HostHealth::Good, false, transport) {
             if let Some(ticked) = groups.tick(id, (1, true), hosts, storage, transport) {
                 groups.end_tick(id, &ticked, hosts);
                 groups.touch(id);

@@ -53,6 +53,7 @@ use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
 use crate::tuning::MOMENT;
 
 pub(crate) use self::messages::GroupOutput;
+pub(crate) use self::timetable::HostHealth;
 pub(crate) use self::view::GroupsView;
 
 const OTHER_HISTORY: &str = "its state machine contains commands that the recovered group lacks. Keep its data, and let the host begin \

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::Engine;
 use crate::clock::Tick;
 use crate::cluster::Bootstrap;
-use crate::group::RunningGroup;
+use crate::group::{HostHealth, RunningGroup};
 use crate::jobs::reply;
 use crate::journal::LogLine;
 use crate::log::GroupId;
@@ -121,12 +121,15 @@ impl Engine {
         let catalog = &self.placement.catalog;
         let knows_members = first.is_some_and(|it| !it.is_removed() && it.makes_progress())
             && !catalog.has_failed(&self.groups);
-        let may_lead = knows_members
-            && !self.storage.is_disk_full()
-            && !self.storage.is_hanging()
-            && !self.storage.is_blocked();
+        let is_troubled =
+            !knows_members || self.storage.is_disk_full() || self.storage.is_hanging();
+        let health = match is_troubled {
+            _ if self.storage.is_blocked() => HostHealth::Blocked,
+            true => HostHealth::Troubled,
+            false => HostHealth::Good,
+        };
         let (has_placement, transport) = (catalog.is_enabled(), &self.transport);
-        for id in self.groups.begin_tick(may_lead, has_placement, transport) {
+        for id in self.groups.begin_tick(health, has_placement, transport) {
             self.tick_group(id, ticks, knows_members);
         }
         // This advances the clocks of all groups, so they must have had their tick.
@@ -140,7 +143,7 @@ impl Engine {
     fn tick_group(&mut self, id: GroupId, ticks: u32, knows_members: bool) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
-        // A group notices a hanging or a full disk by itself. Only the catalog goes on writing to a full one.
+        // A group notices a full disk by itself, and a hanging one if it writes. Only the catalog goes on writing to a full one.
         let is_blocked = storage.is_blocked() || id == CATALOG && storage.is_disk_full();
         let may_lead = knows_members && !is_blocked && !compaction.is_hanging(id, groups.now());
         let hosts = &self.neighbors.hosts;

@@ -4,7 +4,7 @@ use std::mem;
 
 use super::Groups;
 use super::applying::apply_job;
-use super::timetable::{Conditions, Timetable};
+use super::timetable::{Conditions, HostHealth, Timetable};
 use super::turns::TurnLoad;
 use crate::journal::LogLine;
 
@@ -120,10 +120,10 @@ impl Groups {
     }
 
     /// Advances the clock, and returns the groups that get this tick. Wakes all groups if the conditions of the host or the cluster have
-    /// changed. `may_lead` is false if this host should lead no group.
+    /// changed.
     pub(crate) fn begin_tick(
         &mut self,
-        may_lead: bool,
+        health: HostHealth,
         has_placement: bool,
         transport: &Transport,
     ) -> Vec<GroupId> {
@@ -146,7 +146,7 @@ impl Groups {
         let can_sleep = |it: &Vec<HostId>| transport.all_have(it, Features::SLEEP);
         let conditions = Conditions {
             is_removed: self.first().is_some_and(RunningGroup::is_removed),
-            may_lead,
+            health,
             member_changes: self.member_changes,
             members: complete.map(|it| it.members().clone()),
             can_sleep: hosts.as_ref().is_some_and(can_sleep),

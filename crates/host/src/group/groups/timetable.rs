@@ -36,11 +36,22 @@ pub(super) struct Timetable {
     pub(super) conditions: Conditions,
 }
 
+/// Whether this host should lead. Each change wakes all groups, because a sleeping leader would not notice it.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) enum HostHealth {
+    Good,
+    /// The host has a problem that can end soon, or that only some groups have to act on.
+    #[default]
+    Troubled,
+    /// The log takes no entries, so each leader hands over.
+    Blocked,
+}
+
 /// The facts about this host and its cluster to which all groups react.
 #[derive(Default, PartialEq)]
 pub(super) struct Conditions {
     pub(super) is_removed: bool,
-    pub(super) may_lead: bool,
+    pub(super) health: HostHealth,
     pub(super) member_changes: u64,
     /// The members that each group on all hosts should have. `None` while the members change.
     pub(super) members: Option<Membership>,
