@@ -419,7 +419,8 @@ impl Storage {
         self.room() > self.max_bytes() / 16 + bytes
     }
 
-    /// Returns the size that the log can have when all changes are written, in bytes. See `room_with` for the factor 2.
+    /// Returns the size that the log can have when all batches are written, in bytes. Compaction compares it with the limit of the log.
+    /// Entries that are in no batch yet do not count. See `room_with` for the factor 2.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.state.size_bytes + 2 * (self.unwritten_bytes + self.batch.size_bytes() as u64)
     }
@@ -723,5 +724,29 @@ impl Storage {
         let full = (self.state.is_disk_full || self.lacks_space()).then_some(Problem::DiskFull);
         let hanging = self.is_hanging().then_some(Problem::DiskHanging);
         errors.chain(full).chain(hanging)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Parts;
+
+    /// Otherwise an idle leader would stay on this host. With its outdated catalog, it could never move its group away.
+    #[test]
+    fn a_log_is_blocked_after_its_disk_has_hung_for_long() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut parts = Parts::new(&folder);
+        parts.work();
+        let storage = &mut parts.storage;
+        let mut tick = || {
+            storage.tick(true);
+            // The regular check of the disk never ends.
+            drop(storage.jobs(BTreeSet::new));
+            (storage.is_hanging(), storage.is_blocked())
+        };
+        let mut states = Vec::from_iter((0..3 * HANGING_TICKS).map(|_| tick()));
+        states.dedup();
+        assert_eq!(states, [(false, false), (true, false), (true, true)]);
     }
 }

@@ -90,7 +90,8 @@ pub(crate) struct Budget {
     turn: Option<(Priority, Sender)>,
     /// The bytes since the last tick.
     spent: u64,
-    /// The remaining ticks of the conditions above.
+    /// The ticks for which these still hold: `reserved` counts, a quorum waits, receipts arrive, the disk of the peer delays them, and
+    /// the link has a queue.
     reservation_ticks: u32,
     contention_ticks: u32,
     working_ticks: u32,

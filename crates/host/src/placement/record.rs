@@ -234,7 +234,7 @@ impl Record {
         self.moving.is_none() && self.voters.len() > self.about.policy.replicas / 2
     }
 
-    /// Returns whether only the first host of a restored group may have its data.
+    /// Returns whether the data of a restored group can still be on its first host only. Its restore is not complete until this ends.
     pub(super) fn depends_on_founder(&self) -> bool {
         let is_alone = self.voters.len() == 1 && self.voters == self.founders;
         // The move that spreads a restored group is set at its creation, so it has the epoch 0.
