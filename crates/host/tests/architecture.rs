@@ -195,8 +195,12 @@ fn different_types_have_different_names() {
     let (sources, mut modules) = (sources(), BTreeMap::new());
     for (module, text) in &sources {
         for line in code(text).filter(|it| !it.starts_with(' ')) {
-            let mut words = line.split(|it: char| !it.is_alphanumeric());
-            let keyword = words.find(|it| ["struct", "enum", "trait", "type"].contains(it));
+            let words = line.split(|it: char| !it.is_alphanumeric());
+            let is_visibility = |it: &&str| ["pub", "crate", "super", ""].contains(it);
+            let mut words = words.skip_while(is_visibility);
+            let keyword = words
+                .next()
+                .filter(|it| ["struct", "enum", "trait", "type"].contains(it));
             if let Some(name) = keyword.and(words.next()) {
                 let other = modules.insert(name, module);
                 // Both types with the name `Work` are released.

@@ -515,7 +515,7 @@ impl RunningGroup {
         self.backlog.is_long(self.applied, self.committed()) && !planted!(BacklogIgnored)
     }
 
-    /// Returns whether so many saves have failed in a row that this replica counts as unhealthy.
+    /// Returns whether `MAX_SAVE_FAILURES` saves have failed in a row. The replica then counts as unhealthy.
     pub(crate) fn cannot_save(&self) -> bool {
         let failure = self.save_failure.as_deref();
         failure.is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES)
