@@ -417,10 +417,10 @@ impl Operator {
         } else if matches!(problem, Problem::RestoreUnfinished { .. }) {
             self.abandon_copy(console, at);
         } else if matches!(problem, Problem::UpgradeEnded { .. })
-            && self.has_begun_recovery
+            && (self.has_begun_recovery || at >= console.settings().listed)
             && self.rollout.goal() == Some(true)
         {
-            // A recovery has left only members that had already restarted without the setting.
+            // All members had restarted without the setting. This host has joined later, or a recovery has left only these members.
             console.shut_down(at);
         } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {
             console.totals().divergences += 1;
