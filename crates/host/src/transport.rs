@@ -43,7 +43,7 @@ mod tests;
 mod traffic;
 pub(crate) mod wire;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use std::time::Instant;
 
@@ -191,8 +191,8 @@ pub(crate) struct Transport {
     strangers: SortedMap<String, (ClusterId, Duration)>,
     path_tests: SortedMap<HostId, PathTest>,
     connections: Connections,
-    roles: SortedMap<Link, Role>,
-    peers: SortedMap<HostId, Peer>,
+    roles: BTreeMap<Link, Role>,
+    peers: BTreeMap<HostId, Peer>,
     /// The peers whose lanes have new frames.
     written: Vec<HostId>,
     /// The links on which marks wait for their receipts.
@@ -239,8 +239,8 @@ impl Transport {
             strangers: SortedMap::new(),
             path_tests: SortedMap::new(),
             connections: Connections::new(settings),
-            roles: SortedMap::new(),
-            peers: SortedMap::new(),
+            roles: BTreeMap::new(),
+            peers: BTreeMap::new(),
             written: Vec::new(),
             marked: Vec::new(),
             instant: None,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use super::window::{LatencySample, Window};
 use crate::error::WriteError;
 use crate::membership::HostId;
-use crate::small::{SortedMap, grow_queue};
+use crate::small::grow_queue;
 
 /// While a pool has fewer flows with writes in flight, each further flow can send a write. Writes can be larger than the window.
 const FEW_FLOWS: usize = 4;
@@ -238,7 +238,7 @@ impl AdmissionRules {
     }
 }
 
-type Pools<K> = SortedMap<Option<HostId>, LeaderPool<K>>;
+type Pools<K> = BTreeMap<Option<HostId>, LeaderPool<K>>;
 
 impl<W: QueuedWrite> Flow<W> {
     /// Replaces the share of this flow in the bytes in flight of the pool, and updates the number of flows that have a share.
@@ -487,7 +487,7 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
                 base_latency: Duration::ZERO,
             },
             flows: BTreeMap::new(),
-            pools: SortedMap::new(),
+            pools: BTreeMap::new(),
         }
     }
 

@@ -6,7 +6,7 @@
 //! of a placed replica contains. `of_member` and `member` convert between the ids of a host and of its replica in the groups on all
 //! hosts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::NodeId;
 
@@ -22,7 +22,7 @@ pub const ALIVE_TICKS: u32 = 2;
 #[derive(Clone, Debug, Default)]
 pub struct Liveness {
     now: Tick,
-    heard: SortedMap<HostId, Tick>,
+    heard: BTreeMap<HostId, Tick>,
     /// The hosts whose disks are full.
     full: BTreeSet<HostId>,
     /// The hosts that must not become leaders, because they are about to stop or their log does not work.

@@ -1,7 +1,7 @@
 //! An ordered map with little machine code, and the methods of `BTreeMap` that this crate needs.
 //!
 //! The compiler copies a `BTreeMap` for each pair of types, and each `collect` into one brings its own sort. The host has more than a
-//! hundred such pairs. So it uses a `BTreeMap` only in its API, and where each call searches a map that can have thousands of elements.
+//! hundred such pairs. So it uses a `BTreeMap` only in its API, and on the path of each call or message, where that is a little faster.
 //!
 //! This map is a sorted vector, which is divided into short *chunks*. So a change moves few elements.
 

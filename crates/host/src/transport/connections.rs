@@ -3,7 +3,7 @@
 //! A dialed link tries a list of addresses, until the wanted host answers its [`Hello`]. The other modules of `transport` then decide
 //! what the bytes mean.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -44,12 +44,12 @@ pub(super) struct Connections {
     pub(super) now: Duration,
     pub(super) effects: VecDeque<NetEffect>,
     pub(super) notices: VecDeque<LinkEvent>,
-    all: SortedMap<Link, Connection>,
+    all: BTreeMap<Link, Connection>,
     dialed: u64,
     names: Names,
     /// The last problem at each address, and its time.
     problems: SortedMap<String, (Problem, Duration)>,
-    pub(super) traffic: SortedMap<HostId, ByteCounts>,
+    pub(super) traffic: BTreeMap<HostId, ByteCounts>,
 }
 
 #[derive(Default)]
@@ -291,7 +291,7 @@ impl Connections {
             NetEvent::Resolved(address, sockets) => self.resolved(&address, sockets),
             // Accepted links sort after all dialed ones, so this counts the incoming links.
             NetEvent::Accepted(id)
-                if self.all.iter_from(&Link::Accepted(0)).count() >= self.limits.accepted =>
+                if self.all.range(Link::Accepted(0)..).count() >= self.limits.accepted =>
             {
                 self.has_refused = true;
                 self.effects.push_back(NetEffect::Close(id));

@@ -5,6 +5,7 @@
 //! its recovery can be lost.
 
 use almadia::{AppendEntriesResponse, Body, LogIndex, Message, NodeId, Progress, ProgressState};
+use std::collections::BTreeMap;
 
 use crate::clock::Tick;
 use crate::flow::{Priority, Sender};
@@ -28,7 +29,7 @@ pub(super) struct Budgets {
     now: Tick,
     rejections: SortedMap<(GroupId, NodeId), Rejections>,
     /// The sizes of the entries that were just read from the disk. They have had their turn.
-    fetched: SortedMap<GroupId, Vec<(NodeId, u64)>>,
+    fetched: BTreeMap<GroupId, Vec<(NodeId, u64)>>,
     /// The peers of the current group that only the budget of their link limits.
     peers: Vec<NodeId>,
 }

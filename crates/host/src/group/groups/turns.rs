@@ -7,12 +7,11 @@
 //! A group stays awake for some ticks after its turn. If many do so, their ticks and heartbeats delay each other, and they stay awake even
 //! longer. So a *crowded* host has fewer turns at a time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::clock::Tick;
 use crate::group::running::WakeReason;
 use crate::log::GroupId;
-use crate::small::SortedMap;
 use crate::tuning::TURN_TICKS;
 
 /// Each [`WakeReason`] has its own turns. So callers do not wait for the elections in other groups.
@@ -24,7 +23,7 @@ struct TurnQueue {
     /// Some of these groups may have woken up or ended.
     waiting: VecDeque<GroupId>,
     /// The tick at which each turn has begun.
-    running: SortedMap<GroupId, Tick>,
+    running: BTreeMap<GroupId, Tick>,
 }
 
 /// The number of turns in a line of a host that is not crowded, and the number of the groups that are awake.
