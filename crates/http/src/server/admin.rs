@@ -29,7 +29,7 @@ use super::access::Role;
 use super::body;
 use super::config::Limits;
 use super::failure::shortened;
-use super::format::{Encoded, Format};
+use super::format::{Encoded, Format, to_json};
 use super::gate::{Gate, group_name};
 use super::routes::{Outcome, Route, changes_nothing};
 use super::services::Services;
@@ -61,7 +61,7 @@ type Replied = Result<Reply, Error>;
 impl Reply {
     fn new(value: &impl Serialize, text: impl Display) -> Replied {
         Ok(Self {
-            json: Format::Json.encode(value)?,
+            json: to_json(value)?,
             text: text.to_string(),
             has_failed: false,
         })

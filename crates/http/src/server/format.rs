@@ -60,14 +60,8 @@ impl Format {
     }
 
     pub(super) fn encode(self, value: &impl Serialize) -> Result<Vec<u8>, Error> {
-        let failed = |it| {
-            Error::new(
-                ErrorKind::Failed,
-                format!("the result has no JSON form: {it}"),
-            )
-        };
         match self {
-            Self::Json => serde_json::to_vec(value).map_err(failed),
+            Self::Json => to_json(value),
             Self::MessagePack => to_message_pack(value, ErrorKind::Failed),
         }
     }
@@ -128,6 +122,16 @@ impl Format {
         let convert = (risk == Risk::Fields).then_some(&convert as _);
         unchanged::check(self.tree(bytes)?, back(value), convert)
     }
+}
+
+/// Unlike [`Format::encode`], this compiles no encoder of MessagePack for the type.
+pub(super) fn to_json(value: &impl Serialize) -> Result<Vec<u8>, Error> {
+    serde_json::to_vec(value).map_err(|it| {
+        Error::new(
+            ErrorKind::Failed,
+            format!("the result has no JSON form: {it}"),
+        )
+    })
 }
 
 /// For a second field beside the name of a variant, the parser reports only a wrong character.
