@@ -2,7 +2,9 @@
 
 use almadia_host::{Policy, Problem};
 
-use super::placement::{begin_with_group, cast, create_with_data, restart, set_paused, use_group};
+use super::placement::{
+    begin_with_group, cast, create_with_data, leader_of, restart, set_paused, use_group,
+};
 use crate::service::checks::{describe, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, name};
 use crate::service::code::{Defect, Hook, Mishap};
@@ -69,6 +71,24 @@ pub(super) fn a_replica_without_progress_is_missing_and_then_replaced(world: &mu
         );
         world.heal();
     }
+}
+
+/// The group has no write that would show the problem. Its leader could never carry out a repair, because its catalog stays behind.
+pub(super) fn an_idle_leader_leaves_a_hanging_disk(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    world.pass(5 * SECOND);
+    let at = leader_of(world, id).expect("the group has a leader");
+    let hit = Hit {
+        fault: Fault::HangingDisk,
+        at,
+        other: at,
+        group: None,
+    };
+    world.faults.break_for_good(&mut world.cluster, hit);
+    world.wait_until("the leader stays on a hanging disk", 15 * SECOND, |it| {
+        leader_of(it, id).is_some_and(|leader| leader != at)
+    });
+    world.heal();
 }
 
 /// Disks and state machines are as slow as the manual allows, at random places and often without a break. The simulated database

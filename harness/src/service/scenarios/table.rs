@@ -187,6 +187,7 @@ scenarios! {
     placement::the_log_is_cut_right_after_a_restart: Placement, BOTH;
     placement::a_member_is_removed_only_when_it_is_drained: Placement, BOTH;
     sickness::a_replica_without_progress_is_missing_and_then_replaced: Placement, ALL;
+    sickness::an_idle_leader_leaves_a_hanging_disk: Placement, ALL;
     sickness::a_replica_that_cannot_save_catches_up_or_is_replaced: Placement, ALL;
     sickness::a_host_that_keeps_restarting_stops_leading: Hosts(3), MEMORY;
     sickness::slow_disks_and_state_machines_cause_no_repair: Placement, IN_MEMORY;
