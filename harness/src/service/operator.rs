@@ -417,10 +417,10 @@ impl Operator {
         } else if matches!(problem, Problem::RestoreUnfinished { .. }) {
             self.abandon_copy(console, at);
         } else if matches!(problem, Problem::UpgradeEnded { .. })
-            && (self.has_begun_recovery || at >= console.settings().listed)
+            && (self.has_begun_recovery || self.changes.iter().any(|it| it.add == Some(at)))
             && self.rollout.goal() == Some(true)
         {
-            // All members had restarted without the setting. This host has joined later, or a recovery has left only these members.
+            // All members had restarted without the setting. This host is only being added, or a recovery has left only these members.
             console.shut_down(at);
         } else if matches!(problem, Problem::Diverged { .. }) && self.corrects_programs {
             console.totals().divergences += 1;
