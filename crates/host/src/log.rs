@@ -184,10 +184,7 @@ impl LogError {
 
 /// Returns a function that adds the name of the file with this number to an I/O error.
 fn io_error(number: u64) -> impl FnOnce(io::Error) -> LogError {
-    move |error| LogError::Io {
-        file: name_of(number),
-        error,
-    }
+    move |error| io_error_of(&name_of(number))(error)
 }
 
 /// Like [`io_error`], for a file without a number. The name `.` stands for the directory.

@@ -698,7 +698,6 @@ impl Storage {
     /// writes should then get other leaders, because moving a group needs new entries.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_failing() && (self.room() == 0 || self.now - self.worked_at > HANGING_TICKS)
-            || self.now - self.progressed > HANGING_TICKS
     }
 
     /// Returns the part of the reserved space that the catalog may use while the disk is full, in bytes.

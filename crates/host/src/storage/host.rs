@@ -149,6 +149,7 @@ impl HostDirectory {
                 },
             },
         };
+        check_values(&log).map_err(failed)?;
         planted!(StartUncounted => about.starts = 0);
         about.starts += 1;
         // A leader may still rely on the promise of the last run not to vote, even if the new settings promise less.
@@ -191,12 +192,29 @@ impl HostDirectory {
         self.get(FENCE)
     }
 
-    /// Decodes a JSON value of this host. Returns the default if it is missing or cannot be decoded.
     fn get<T: DeserializeOwned + Default>(&self, key: u8) -> T {
-        let json = self.log.group(HOST).value(key);
-        json.and_then(|json| serde_json::from_slice(&json).ok())
-            .unwrap_or_default()
+        decode(&self.log, key).expect("`open` has checked the value")
     }
+}
+
+/// Decodes a JSON value of this host. Returns the default if it is missing.
+fn decode<T: DeserializeOwned + Default>(log: &Log<AnyFiles>, key: u8) -> io::Result<T> {
+    let Some(json) = log.group(HOST).value(key) else {
+        return Ok(T::default());
+    };
+    serde_json::from_slice(&json).map_err(|error| {
+        let remedy = "Start the release that has last used this directory, or replace the host";
+        let text = format!("value {key} of this host cannot be decoded: {error}. {remedy}");
+        io::Error::new(io::ErrorKind::InvalidData, text)
+    })
+}
+
+/// Fails if a value cannot be decoded. With a default in its place, the host could admit lost hosts or old copies of directories.
+fn check_values(log: &Log<AnyFiles>) -> io::Result<()> {
+    decode::<Starts>(log, STARTS)?;
+    decode::<SortedMap<HostId, Features>>(log, FEATURES)?;
+    decode::<u64>(log, ACTED)?;
+    decode::<Option<HostFence>>(log, FENCE).map(drop)
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -276,4 +294,20 @@ fn the_released_bytes_stay() {
         "host-keys",
         &[[ABOUT, STARTS, OUTDATED, FEATURES, ACTED, FENCE]],
     );
+}
+
+#[cfg(test)]
+#[test]
+fn an_undecodable_value_prevents_the_start() {
+    for key in [STARTS, FEATURES, ACTED, FENCE] {
+        let folder = tempfile::tempdir().unwrap();
+        let (settings, mut directory) = crate::testing::directory(&folder, 1);
+        let mut batch = Batch::default();
+        put(&mut batch, key, &"another format");
+        directory.store(batch).unwrap();
+        drop(directory);
+        let files = crate::log::Directory::open(folder.path()).unwrap();
+        let error = HostDirectory::open(AnyFiles::new(files), &settings).err();
+        assert!(error.unwrap().to_string().contains("cannot be decoded"));
+    }
 }
