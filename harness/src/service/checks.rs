@@ -9,6 +9,7 @@
 //! | `backups` | The backup of a cluster shows one moment of all groups. |
 //! | `restores` | Each group that a restore reports is durable on a majority. Until then, it is unavailable and not unknown. |
 //! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
+//! | `decisions` | A recovery changes the outcome of a refused call only if no remaining host has logged it. |
 //! | `ledger` | A term has one leader, an id one entry, and a recovery one survivor. A destroyed replica does not open again. |
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
 //! | `health` | A cluster that calls itself healthy is healthy. |
@@ -18,6 +19,7 @@
 mod backups;
 mod balance;
 mod calls;
+mod decisions;
 mod endurance;
 mod healing;
 mod health;
@@ -164,6 +166,11 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
+    /// Checks that no refused write has been applied until now.
+    pub(crate) fn check_refused(&mut self, view: View<'_, '_>) {
+        self.calls.check_refused(view, &self.ledger);
+    }
+
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "`process_disaster` takes the others"

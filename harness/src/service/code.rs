@@ -31,7 +31,7 @@ pub(crate) use self::engine::{AnyEngine, EngineDisks};
 pub use self::engine::{Engine, Location};
 use self::ledger::{Declared, First, Ledger, Undeclared};
 pub(crate) use self::ledger::{LIST_BYTES, Skew, confirmation, outbox_of};
-pub(crate) use self::observed::{Observed, Wrapped, encode, mark_of};
+pub(crate) use self::observed::{Observed, Wrapped, contains_command, encode};
 pub(crate) use self::subject::Subject;
 pub(crate) use self::transaction::{Request, Response};
 pub(crate) use self::typed::{Placeably, PlacedProgram, Program};

@@ -271,7 +271,7 @@ impl<'a> World<'a> {
         self.operator.placed.report_period = None;
         self.check(|checks, view| {
             checks.check_history(view);
-            checks.calls.check_refused(view);
+            checks.check_refused(view);
             view.operator
                 .group_ids()
                 .into_iter()

@@ -138,7 +138,8 @@ pub(super) fn result_of(command: &[u8], output: Bytes) -> Bytes {
 }
 
 /// Returns the id of a user's write.
-pub(crate) fn write_id(command: &[u8]) -> Option<RequestId> {
+#[must_use]
+pub fn write_id(command: &[u8]) -> Option<RequestId> {
     is_write(command).then(|| id_of(command))?
 }
 

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::host_engine::REPEATED;
+use almadia_host::host_engine::{REPEATED, situation};
 use almadia_host::{PlacementError, WriteError};
 
+use super::ledger::Ledger;
 use super::{Recoveries, Replicas, Ticket, View};
 use crate::service::cluster::name;
 use crate::service::code::{Skew, Sort, Upgrade};
@@ -24,8 +25,8 @@ pub(crate) struct Calls {
     /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
     pub(crate) endangered: Vec<Ticket>,
-    /// The numbers of the calls whose refusals only these machines may have logged.
-    endangered_refusals: BTreeSet<u64>,
+    /// The machines that were left behind when an entry has refused a call, by the number of that call.
+    endangered_refusals: BTreeMap<u64, BTreeSet<usize>>,
 }
 
 /// A split that was requested.
@@ -134,7 +135,8 @@ impl Calls {
     fn refuse(&mut self, ticket: Ticket, is_logged: bool) {
         self.refused.push(ticket);
         if is_logged && !self.left_behind.is_empty() {
-            self.endangered_refusals.insert(ticket.number);
+            self.endangered_refusals
+                .insert(ticket.number, self.left_behind.clone());
         }
     }
 
@@ -203,9 +205,8 @@ impl Calls {
         );
     }
 
-    /// Checks that no refused write has been applied until now.
-    pub(crate) fn check_refused(&mut self, view: View<'_, '_>) {
-        for Ticket { group, number, .. } in self.refused.drain(..) {
+    pub(super) fn check_refused(&mut self, view: View<'_, '_>, ledger: &Ledger) {
+        for ticket @ Ticket { group, number, .. } in self.refused.drain(..) {
             let mut facts = view.cluster.history.lock();
             let (is_fenced, order) = (
                 facts.fenced.contains_key(&number) || facts.transactions.contains_key(&number),
@@ -217,7 +218,13 @@ impl Calls {
                 false => order.after(number).is_some(),
             };
             // It can also drop a refusal that only the lost hosts have logged, and keep or receive another copy of the call.
-            let is_dropped = self.endangered_refusals.remove(&number) && order.is_recovering();
+            let lost = self.endangered_refusals.remove(&number);
+            let is_dropped = situation(
+                "a recovery drops a refusal",
+                is_applied
+                    && order.is_recovering()
+                    && lost.is_some_and(|it| ledger.is_decision_lost(ticket, &it)),
+            );
             assert!(
                 !is_applied || is_dropped,
                 "a write that was refused was applied"

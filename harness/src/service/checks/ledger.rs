@@ -5,15 +5,16 @@
 //! * a recovery has one survivor, so its term follows one log;
 //! * a replica that was destroyed does not open again, which it would do with a lower term.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 use std::sync::atomic::Ordering::Relaxed;
 
 use almadia::{EntriesRequest, LogId, LogIndex, Purpose, Term};
 use almadia_host::host_engine::AwakeReplica;
 
-use super::View;
+use super::decisions::Decisions;
 use super::recoveries::RECOVERED_TERM;
+use super::{Ticket, View};
 use crate::service::cluster::{Machine, name};
 
 /// The groups by their [eras](AwakeReplica::era) and their ids. After a recovery of the cluster, a group without any copy begins again.
@@ -28,9 +29,19 @@ struct Book {
     survivors: BTreeMap<u64, LogId>,
     /// The stored term and the last entry of each replica.
     replicas: BTreeMap<u64, (Term, LogId)>,
+    decisions: Decisions,
 }
 
 impl Ledger {
+    /// Returns whether only the `lost` machines have logged the entry that has decided a call there.
+    pub(super) fn is_decision_lost(&self, ticket: Ticket, lost: &BTreeSet<usize>) -> bool {
+        let mut books = self
+            .0
+            .iter()
+            .filter(|((_, group), _)| *group == ticket.group);
+        books.any(|(_, it)| it.decisions.is_lost(ticket.number, lost))
+    }
+
     pub(super) fn check(&mut self, view: View<'_, '_>, at: usize) {
         let machine = &view.cluster.machines[at];
         // A damaged or outdated directory can have forgotten anything.
@@ -41,7 +52,7 @@ impl Ledger {
                 .0
                 .entry((replica.era, group))
                 .or_default()
-                .enter(&replica, machine)
+                .enter(&replica, view, at)
             {
                 panic!("group {group} on {}: {fault}", name(at));
             }
@@ -52,14 +63,12 @@ impl Ledger {
 impl Book {
     fn enter(
         &mut self,
-        &AwakeReplica {
-            id,
-            led_term,
-            ref log,
-            ..
-        }: &AwakeReplica,
-        machine: &Machine,
+        replica: &AwakeReplica,
+        view: View<'_, '_>,
+        at: usize,
     ) -> Result<(), String> {
+        let (id, led_term, log) = (replica.id, replica.led_term, &replica.log);
+        let machine = &view.cluster.machines[at];
         if let Some(term) = led_term.filter(|&it| *self.leaders.entry(it).or_insert(id) != id) {
             return Err(format!("{term:?} has two leaders"));
         }
@@ -112,6 +121,9 @@ impl Book {
                 && *self.survivors.entry(recovery).or_insert(previous) != previous
             {
                 return Err(format!("recovery {recovery} has two survivors"));
+            }
+            if view.cluster.climate.is_database {
+                self.decisions.enter(at, replica, entry);
             }
             previous = entry.id;
         }

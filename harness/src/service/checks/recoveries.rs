@@ -11,7 +11,7 @@ use almadia_host::{PlacementError, RecoveryError};
 
 use super::{Ticket, View, running_replicas};
 use crate::service::cluster::{FIRST, Machine, SECOND, Time, name};
-use crate::service::code::mark_of;
+use crate::service::code::contains_command;
 use crate::service::history::{Floor, Order, Point};
 use crate::service::operator::{CATALOG, has_outside_cause};
 use crate::storage::SimDisk;
@@ -100,7 +100,7 @@ fn supply(log: &GroupLog<SimDisk>, order: &Order, has_forked: bool) -> u64 {
             .then(|| log.entries(&request).ok())
             .flatten();
         let mut payloads = entries.iter().flatten().map(|it| &it.payload);
-        payloads.any(|it| matches!(it, Payload::Data(data) if data.windows(8).any(|it| it == mark_of(number))))
+        payloads.any(|it| matches!(it, Payload::Data(data) if contains_command(data, number)))
     };
     let (base, steps) = order.steps();
     // The commands that leaders add by themselves look the same in each term.

@@ -25,8 +25,13 @@ use crate::storage::Place as _;
 const POINT_BYTES: usize = 16;
 
 /// Returns the bytes with which the command with this number begins. They identify it in a log.
-pub(crate) const fn mark_of(number: u64) -> [u8; 8] {
+const fn mark_of(number: u64) -> [u8; 8] {
     (number ^ u64::from_le_bytes(*b"\0\0\0write")).to_le_bytes()
+}
+
+/// Returns whether the data of an entry contains the command with this number.
+pub(crate) fn contains_command(data: &[u8], number: u64) -> bool {
+    data.windows(8).any(|it| it == mark_of(number))
 }
 
 /// Encodes a command: its number, the command of the state machine under test, and padding.
