@@ -75,9 +75,7 @@ impl Peers {
     /// Deletes all information about the members, because this node is not the leader. The members send messages only to the
     /// leader, so the information would become outdated.
     pub(crate) fn forget(&mut self) {
-        self.heard.clear();
-        self.backlogs.clear();
-        self.commits.clear();
+        (self.heard, self.backlogs, self.commits) = Default::default();
         self.has_slept = false;
     }
 

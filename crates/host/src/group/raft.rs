@@ -49,7 +49,8 @@ use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 
 /// A Raft group on one host.
 #[derive(Debug)]
-// Each tick reads the fields up to `node`, of thousands of groups. So they are next to each other.
+// Each tick reads the fields up to `node`, of thousands of groups. So they are next to each other. The small fields stand together,
+// because `repr(C)` would pad each of them.
 #[repr(C)]
 pub struct Group<F: Files = Directory> {
     /// The number of ticks since this group was opened.
@@ -69,7 +70,6 @@ pub struct Group<F: Files = Directory> {
     pub(super) has_reliable_leader: bool,
     /// While the state machine has a long backlog: the number of ticks without a leader.
     pub(super) backlog_ticks: Option<u8>,
-    stall: Option<Box<Stall>>,
     /// Whether the last campaign could not begin, possibly because entries had to be read first.
     awaits_scan: bool,
     /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
@@ -79,19 +79,21 @@ pub struct Group<F: Files = Directory> {
     news: News,
     /// The number of rivals to which this replica does not yield, because it was chosen to replace a leader.
     precedence: u8,
-    /// The tick at which this replica has learned of its leader.
-    led_since: Tick,
+    /// Whether only a single request has woken the node since it has last fallen asleep.
+    is_brief: bool,
     /// The number of ticks that this follower has had since it has heard a leader, or has searched for one.
     unheard_ticks: u32,
+    /// The tick at which this replica has learned of its leader.
+    led_since: Tick,
+    stall: Option<Box<Stall>>,
     /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
     supporters: Option<Vec<NodeId>>,
     /// The tick from which leases are valid. The Raft node has missed ticks, so it would overestimate an earlier lease.
     leases_from: Tick,
     /// A leader does not sleep before this tick.
     awake_until: Tick,
-    /// The tick at which the node has last fallen asleep, and whether only a single request has woken it since.
+    /// The tick at which the node has last fallen asleep.
     slept_at: Tick,
-    is_brief: bool,
     writes: Writes,
     forwarded: Option<Box<Forwarded>>,
     reads: Reads,
@@ -131,12 +133,12 @@ pub struct Group<F: Files = Directory> {
     pub(super) stores_commits: bool,
     /// Whether a leader has sent an entry that contradicts a committed one.
     pub(super) has_other_history: bool,
-    stamping: Stamping,
     /// Whether a leader omits the writes in `unapplied`.
     pub(super) omits_copies: bool,
-    unapplied: Unapplied<Origin>,
     /// Whether the followers with full disks get no entries now, and can sleep without them.
     pub(super) spares_full_disks: bool,
+    stamping: Stamping,
+    unapplied: Unapplied<Origin>,
     /// `None` outside of an engine.
     journal: Option<Arc<GroupJournal>>,
     /// The replicas that must not become the leader, and the tick until which this is assumed.

@@ -68,6 +68,8 @@ pub(crate) struct RunningGroup {
     ticked_with: LogIndex,
     /// Whether the state machine has tasks that get their job at the next tick.
     pub(super) has_late_tasks: bool,
+    /// Whether the engine reads for other hosts. It needs the answers at once, so no other thread may send them.
+    pub(crate) has_guests: bool,
     /// The applied entries and the reads since the busiest groups were last ranked.
     pub(super) recent_calls: u32,
     pub(super) activity: Activity,
@@ -102,12 +104,10 @@ pub(crate) struct RunningGroup {
     full_since: Option<Tick>,
     /// The callers of the reads by their numbers, and the tick at which each began to wait.
     readers: Rare<BTreeMap<u64, (Reader, Tick)>>,
-    /// Whether the engine reads for other hosts. It needs the answers at once, so no other thread may send them.
-    pub(crate) has_guests: bool,
-    /// The number of unfinished jobs that answer the queries of other hosts.
-    pub(crate) queries: u32,
     /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
     transfers: Rare<Vec<(String, Waiter, Tick)>>,
+    /// The number of unfinished jobs that answer the queries of other hosts.
+    pub(crate) queries: u32,
     /// Whether the last snapshot file is missing or damaged, and must not be sent.
     pub(super) has_bad_snapshot: bool,
     /// Whether the group is in the queue of those that wait for room in the log.
@@ -126,6 +126,8 @@ pub(crate) struct RunningGroup {
     pub(super) collected_as: (Term, bool),
     pub(super) raft: Group<AnyFiles>,
     pub(crate) applier: Arc<Applier>,
+    /// The voters with which the group was created.
+    founders: Box<[NodeId]>,
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
     waiting: Rare<VecDeque<(Bytes, Caller)>>,
     retentions: Rare<SortedMap<NodeId, Retention>>,
@@ -139,13 +141,14 @@ pub(crate) struct RunningGroup {
 
 impl RunningGroup {
     pub(super) fn new(
-        raft: Group<AnyFiles>,
+        mut raft: Group<AnyFiles>,
         applier: Applier,
         status: Arc<Mutex<GroupStatus>>,
     ) -> Self {
         let applied = raft.node().last_applied();
         let ticked_with = raft.node().last_log().index;
         Self {
+            founders: raft.take_founders(),
             raft,
             applier: Arc::new(applier),
             status,
@@ -218,6 +221,12 @@ impl RunningGroup {
     pub(crate) fn child(&self) -> Option<GroupId> {
         let frozen = self.raft.frozen();
         frozen.map(|it| it.child).filter(|&it| it != self.id())
+    }
+
+    /// Returns whether the state machine waits for the permission to drop the data of [`child`](Self::child). Its job can be ahead of
+    /// its reports, and wait at a later split. That does not count, because the engine cannot end such a wait yet.
+    pub(crate) fn awaits_child(&self) -> bool {
+        self.child().is_some_and(|it| self.applier.awaits_child(it))
     }
 
     /// Returns whether this is the new group of a split that its parent may still give up.
@@ -492,7 +501,7 @@ impl RunningGroup {
             self.raft.wake();
         }
         // The state machine does not hang if it has no work, or waits for the new group of a split. Otherwise it must have made a step.
-        if self.queries == 0 && (self.applied >= self.handed || self.applier.awaits_child()) {
+        if self.queries == 0 && (self.applied >= self.handed || self.awaits_child()) {
             self.progressed = now;
         } else if self.steps != self.applier.steps.get() {
             (self.steps, self.progressed) = (self.applier.steps.get(), now);

@@ -165,9 +165,10 @@ impl Applier {
         self.is_paused.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the next entry completes a split, and waits for [`release_child`](Self::release_child).
-    pub(crate) fn awaits_child(&self) -> bool {
-        self.awaited_child.load(Ordering::Relaxed) > self.released_child.load(Ordering::Acquire)
+    /// Returns whether the next entry completes the split with this child, and waits for [`release_child`](Self::release_child).
+    pub(crate) fn awaits_child(&self, child: GroupId) -> bool {
+        self.awaited_child.load(Ordering::Relaxed) == child.0
+            && self.released_child.load(Ordering::Acquire) < child.0
     }
 
     /// Allows the command with which a parent drops the data of this child. Returns whether that is new. A job has to follow then.
@@ -213,7 +214,7 @@ impl Applier {
         };
         child.filter(is_parent).is_some_and(|child| {
             self.awaited_child.store(child.0, Ordering::Relaxed);
-            self.awaits_child() && !planted!(PlacedUncopiedChild)
+            self.awaits_child(child) && !planted!(PlacedUncopiedChild)
         })
     }
 

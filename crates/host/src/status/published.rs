@@ -6,6 +6,7 @@
 //! of the cluster. A placed group runs only on some hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -66,7 +67,8 @@ impl Leader {
 pub(crate) struct PublishedReplica {
     pub(crate) id: ReplicaId,
     pub(crate) is_voter: bool,
-    pub(crate) last_entry: Option<u64>,
+    /// The index after its last entry. Only a leader knows it.
+    pub(crate) next_entry: Option<NonZeroU64>,
 }
 
 /// The facts about this host and the other ones that can change at any tick.
@@ -160,7 +162,7 @@ impl HostFacts {
             is_voter: replica.is_voter,
             is_reachable: contact.is_reachable,
             is_sick: contact.is_sick,
-            last_entry: replica.last_entry,
+            last_entry: replica.next_entry.map(|it| it.get() - 1),
             problem: contact.problem,
         };
         (replica.id.0, status)

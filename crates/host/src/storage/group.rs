@@ -49,7 +49,8 @@ const TAIL_BYTES: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct GroupStorage<F: Files = Directory> {
     log: GroupLog<F>,
-    first_members: ConfState,
+    /// `None` after [`take_founders`](Self::take_founders).
+    first_members: Option<Box<ConfState>>,
     /// The membership that results from all entries that the state machine has applied. `None` stands for the membership of the
     /// snapshot, or for the first one.
     members: Option<Box<ConfState>>,
@@ -88,7 +89,7 @@ impl<F: Files> GroupStorage<F> {
     pub fn new(log: GroupLog<F>, first_members: ConfState) -> Self {
         Self {
             log,
-            first_members,
+            first_members: Some(Box::new(first_members)),
             members: None,
             fetches: None,
             ends: Box::default(),
@@ -101,9 +102,13 @@ impl<F: Files> GroupStorage<F> {
     /// Sets the members with which the Raft node starts. Pass the membership that results from all entries that the state machine
     /// has applied.
     pub(crate) fn begin_with(&mut self, members: ConfState) {
-        // `initial_state` falls back to the first members only without a snapshot. In that case, no copy has to be kept.
-        let is_first = members == self.first_members && self.log.value(SNAPSHOT).is_none();
-        self.members = (!is_first).then(|| Box::new(members));
+        self.members = Some(Box::new(members));
+    }
+
+    /// Frees both memberships, which the Raft node reads only at its start. Returns the voters with which the group was created.
+    pub(crate) fn take_founders(&mut self) -> Box<[NodeId]> {
+        self.members = None;
+        self.first_members.take().unwrap_or_default().voters.into()
     }
 
     /// Leaves all further reads to jobs. First reads the entries after `committed`: a new leader refuses writes while it does not know
@@ -149,8 +154,14 @@ impl<F: Files> GroupStorage<F> {
 
     /// Returns the members with which the group was created.
     #[must_use]
+    #[expect(
+        clippy::missing_panics_doc,
+        reason = "only the engine frees them, in a storage of its own"
+    )]
     pub const fn first_members(&self) -> &ConfState {
-        &self.first_members
+        self.first_members
+            .as_ref()
+            .expect("a running node does not read its first members")
     }
 
     /// Returns the last snapshot of the state machine, if there is one. Its data may be in a separate file.
@@ -174,7 +185,7 @@ impl<F: Files> Storage for GroupStorage<F> {
         let members = self.members.as_deref().cloned().or(members);
         Ok(InitialState {
             hard_state: self.log.hard_state(),
-            conf_state: members.unwrap_or_else(|| self.first_members.clone()),
+            conf_state: members.unwrap_or_else(|| self.first_members().clone()),
         })
     }
 

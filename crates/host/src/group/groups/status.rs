@@ -162,13 +162,15 @@ impl Groups {
         status.is_disk_hanging = raft.is_disk_hanging();
         status.updated = self.view.instant;
         status.replicas.clear();
-        status
-            .replicas
-            .extend(members.iter().map(|&id| published::PublishedReplica {
+        status.replicas.extend(members.iter().map(|&id| {
+            published::PublishedReplica {
                 id: ReplicaId::of(id),
                 is_voter: membership.is_voter(id),
-                last_entry: node.progress(id).map(|it| it.match_index().0),
-            }));
+                next_entry: node
+                    .progress(id)
+                    .and_then(|it| it.match_index().next().0.try_into().ok()),
+            }
+        }));
         drop(status);
         if has_new_state {
             // Tasks that wait for changes of the replica also have to notice that it has ended.

@@ -287,7 +287,7 @@ fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transp
         }
     }
     // A state machine that waits for the new group of a split is not at fault.
-    if group.backlog.has_become_late() && !group.applier.awaits_child() {
+    if group.backlog.has_become_late() && !group.awaits_child() {
         let waiting = group.committed().0.saturating_sub(group.applied.0);
         storage.journal.record_with(
             LogLine::info("the state machine is slow").group(group.id()),
@@ -297,5 +297,5 @@ fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transp
     group.backlog.is_late()
         && !group.is_machine_slow()
         && !group.is_machine_stuck()
-        && !group.applier.awaits_child()
+        && !group.awaits_child()
 }

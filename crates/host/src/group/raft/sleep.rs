@@ -184,6 +184,11 @@ impl<F: Files> Group<F> {
         self.forwarded.take_if(|it| it.is_empty());
     }
 
+    /// Returns the first voters of the group, and frees the memberships that only the start has needed.
+    pub(crate) fn take_founders(&mut self) -> Box<[NodeId]> {
+        self.node.storage_mut().take_founders()
+    }
+
     /// Returns whether this node and `supporters` form a quorum.
     fn has_quorum(&self, supporters: &[NodeId]) -> bool {
         let is_there = |id| id == self.node.id() || supporters.contains(&id);

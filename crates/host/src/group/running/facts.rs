@@ -110,7 +110,7 @@ impl RunningGroup {
 
     /// Returns the initial voters of the group.
     pub(crate) fn founders(&self) -> Vec<NodeId> {
-        self.raft.node().storage().first_members().voters.clone()
+        self.founders.to_vec()
     }
 
     /// Returns the name of the host of a replica.

@@ -52,7 +52,7 @@ fn is_alone(group: &RunningGroup, storage: &Storage) -> bool {
 /// this program leaves the copy to the other hosts, unless the split has succeeded and they may be lost.
 pub(super) fn may_copy(parent: &RunningGroup, storage: &Storage) -> bool {
     parent.service().is_none_or(|it| !it.may_go_back())
-        || parent.applier.awaits_child() && is_alone(parent, storage)
+        || parent.awaits_child() && is_alone(parent, storage)
 }
 
 impl Reconciler {
@@ -92,7 +92,7 @@ impl Reconciler {
                         .is_none_or(|it| it > record.recovery_term())
             }
         };
-        let (storage, is_due) = (&*local.storage, group.applier.awaits_child());
+        let (storage, is_due) = (&*local.storage, group.awaits_child());
         // After a disaster, an operator deletes a child of which no copy is left.
         let is_deleted = !is_wanted && local.catalog.record(child).is_none();
         let has_copies = has_other_copies(group, storage);
@@ -139,7 +139,7 @@ impl Reconciler {
             let Some((group, child)) = groups.get(id).and_then(|it| Some((it, it.child()?))) else {
                 return false;
             };
-            let is_timed = group.applier.awaits_child()
+            let is_timed = group.awaits_child()
                 && has_other_copies(group, storage)
                 && arriving.iter().all(|&it| it < child);
             *since = is_timed.then(|| since.unwrap_or(now));

@@ -152,8 +152,8 @@ impl Reconciler {
             None | Some(Seed::Split(None, _)) => Some(None),
             Some(Seed::Split(Some(_), _)) => {
                 // A parent that must not be copied waits for this replica, with a command that is committed already.
-                let is_awaited = stage == Some(SplitStage::Frozen)
-                    && parent.is_some_and(|it| it.applier.awaits_child());
+                let is_awaited =
+                    stage == Some(SplitStage::Frozen) && parent.is_some_and(|it| it.awaits_child());
                 situation("a frozen parent waits for its child", is_awaited);
                 (stage == Some(SplitStage::Done) || is_awaited).then_some(None)
             }

@@ -131,7 +131,7 @@ impl PeerComparison {
 
 pub(super) struct ItemStream {
     /// All items in `span`.
-    items: VecDeque<HashedItem>,
+    items: Rare<VecDeque<HashedItem>>,
     /// The content of each item, or nothing if the replicas cannot decode it.
     contents: Option<Box<Contents>>,
     /// The ticks at which items have arrived, and the last index at each.
@@ -151,7 +151,7 @@ impl ItemStream {
     /// maximum age in ticks.
     pub(super) fn new(start: u64, limits: &'static (usize, u64)) -> Self {
         Self {
-            items: VecDeque::new(),
+            items: Rare::default(),
             contents: None,
             arrivals: Rare::default(),
             span: Span::empty_at(start),
