@@ -248,9 +248,17 @@ impl ClusterView {
             };
             let target = record.target();
             let is_short = || needed() > remaining.len();
+            // So does a replica that the group still lacks, for example after its policy was raised.
+            let awaits_replica = || {
+                target.len() < record.about.policy.replicas
+                    && self
+                        .usable(&record.about.kind)
+                        .any(|it| self.name(it) == name)
+            };
             // `situation` returns its condition, and only records for tests that the case has occurred.
             match target.iter().any(is_here) {
                 true => is_short(),
+                false if awaits_replica() => is_short(),
                 false => situation(
                     "a drain needs its last receiver",
                     target.iter().any(is_leaving) && can_receive() && is_short(),

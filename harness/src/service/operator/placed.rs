@@ -44,6 +44,8 @@ pub(crate) struct Placing {
     pub(super) closed: BTreeMap<u64, super::Group>,
     /// The names of the members whose replicas the operator takes for lost.
     pub(crate) lost: BTreeSet<String>,
+    /// The numbers of replicas in the policies that were requested while a member was being removed.
+    racing_policies: BTreeSet<usize>,
     /// The time between two reports, if the operator asks for them. While it is not patient, it then also ends a pause of the planner.
     pub(crate) report_period: Option<Time>,
     next_report: Time,
@@ -229,6 +231,9 @@ impl Operator {
         if report.0.is_paused && is_watching && (needs_repair || !self.is_maintaining()) {
             Self::set_paused(console, at, false);
         }
+        if is_watching && self.changes.is_empty() && !console.is_calling("policy") {
+            self.lower_policies(console, at, &report.0);
+        }
         if self
             .placed
             .report
@@ -236,6 +241,19 @@ impl Operator {
             .is_none_or(|it| it.1 <= report.1)
         {
             self.placed.report = Some(report);
+        }
+    }
+
+    /// A policy and a removal at the same time can both succeed, and leave too few hosts. The manual then asks for a lower policy.
+    fn lower_policies(&self, console: &mut Console<'_, '_>, at: usize, report: &PlacementReport) {
+        let hosts = self.members.len();
+        for group in report.groups.iter().filter(|it| it.policy.replicas > hosts) {
+            if self.placed.racing_policies.contains(&group.policy.replicas)
+                && self.placed.known.contains_key(&group.id)
+                && self.procedure().is_none()
+            {
+                self.change_policy(console, at, group.id, Policy::replicas(hosts));
+            }
         }
     }
 
@@ -284,6 +302,9 @@ impl Operator {
     fn any_policy(&mut self, console: &Console<'_, '_>) -> Policy {
         let (least, most) = self.placed.replicas.unwrap_or((1, 1));
         let policy = Policy::replicas(least + self.dice.position(1 + most - least));
+        if self.changes.iter().any(|it| it.add.is_none()) {
+            self.placed.racing_policies.insert(policy.replicas);
+        }
         match self.dice.chance(200) {
             true => policy.leader_zone(console.settings().zone(self.dice.position(3))),
             false => policy,

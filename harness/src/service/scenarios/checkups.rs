@@ -395,6 +395,24 @@ pub(super) fn the_only_receiver_of_a_drain_cannot_be_removed(world: &mut World<'
     assert!(world.operator.members.contains(&spare) && !world.operator.members.contains(&hosts[0]));
 }
 
+/// The planner is paused, so the group has no replica on that host yet.
+pub(super) fn a_host_that_a_raised_policy_needs_cannot_be_removed(world: &mut World<'_>) {
+    world.prepare_placement(4, 4, 3..=4);
+    world.begin_placement(4);
+    let id = create_with_data(world);
+    world.heal();
+    set_paused(world, true);
+    world.change_policy(0, id, Policy::replicas(4));
+    world.wait_for_calls("policy");
+    world.pass(SECOND);
+    let hosts = hosts_of(world, id);
+    assert_eq!(hosts.len(), 3);
+    world.begin_change(None, (0..4).find(|it| !hosts.contains(it)));
+    world.pass(3 * SECOND);
+    world.heal();
+    assert_eq!(hosts_of(world, id).len(), 4);
+}
+
 /// Three of four voters bear no further failure, although the policy asks for only three.
 pub(super) fn a_lost_surplus_voter_counts_as_missing(world: &mut World<'_>) {
     world.prepare_placement(4, 4, 3..=4);

@@ -1,10 +1,11 @@
 //! The scenarios about splits: with slow hosts, with failing ones, and in a disaster.
 
-use almadia_host::OpenError;
+use almadia_host::{OpenError, Problem};
 
 use super::placement::{
     begin_with_group, break_kinds, cast, recover_placed, restart, split_now, use_group,
 };
+use super::sickness::hang;
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, name};
 use crate::service::code::{Defect, Hook, Mishap};
@@ -100,6 +101,28 @@ fn recover_all<const N: usize>(world: &mut World<'_>, groups: [u64; N], lost: &[
         assert_eq!(recover_placed(world, 0, group, lost), Ok(()));
         use_group(world, 0, group);
     }
+}
+
+/// The parent hangs while it sets its state aside for the first split. The wait for the second child must not excuse that.
+pub(super) fn a_parent_that_hangs_between_two_splits_is_reported(world: &mut World<'_>) {
+    let id = begin_with_group(world, 4);
+    let [leader, other, late] = cast(world, id);
+    world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX;
+    let [first, _] = [(); 2].map(|()| split_now(world, id));
+    use_group(world, 0, id);
+    world.pass(SECOND / 2);
+    [leader, other]
+        .into_iter()
+        .for_each(|at| world.stop_for_long(at));
+    world.pass(3 * SECOND);
+    hang(world, late, Hook::Snapshot, id);
+    delete(world, world.operator.placed.known[&first].name.clone());
+    world.wait_until("the hanging parent is not reported", 10 * SECOND, |it| {
+        it.has_problem(
+            late,
+            |it| matches!(it, Problem::MachineHanging { group, .. } if *group == id),
+        )
+    });
 }
 
 pub(super) fn the_survivor_of_a_split_has_both_halves(world: &mut World<'_>) {

@@ -17,6 +17,7 @@ scenarios! {
     checkups::a_transfer_across_a_cut_causes_no_series_of_elections: Hosts(3), MEMORY;
     checkups::a_removal_ends_although_a_policy_rises: Placement, BOTH;
     checkups::the_only_receiver_of_a_drain_cannot_be_removed: Placement, MEMORY;
+    checkups::a_host_that_a_raised_policy_needs_cannot_be_removed: Placement, MEMORY;
     checkups::a_lost_surplus_voter_counts_as_missing: Placement, MEMORY;
     checkups::leaders_avoid_a_cut: Hosts(3), BOTH;
     checkups::an_idle_leader_at_a_cut_waits_for_its_successor: Hosts(3), MEMORY;
@@ -223,6 +224,7 @@ scenarios! {
     splits::a_lagging_parent_splits: Placement, ALL;
     splits::a_split_without_its_child_is_aborted: Placement, ALL;
     splits::a_split_whose_copy_hangs_is_aborted: Placement, ALL;
+    splits::a_parent_that_hangs_between_two_splits_is_reported: Placement, MEMORY;
     splits::the_survivor_of_a_split_has_both_halves: Placement, ALL;
     splits::a_split_that_the_catalog_has_lost_keeps_its_data: Placement, ALL;
     splits::a_stopped_host_takes_no_half_of_a_split: Placement, ALL;
