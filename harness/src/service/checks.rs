@@ -9,6 +9,7 @@
 //! | `backups` | The backup of a cluster shows one moment of all groups. |
 //! | `restores` | Each group that a restore reports is durable on a majority. Until then, it is unavailable and not unknown. |
 //! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
+//! | `causes` | Each error has a cause that the manual states. |
 //! | `decisions` | A recovery changes the outcome of a refused call only if no remaining host has logged it. |
 //! | `ledger` | A term has one leader, an id one entry, and a recovery one survivor. A destroyed replica does not open again. |
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
@@ -19,6 +20,7 @@
 mod backups;
 mod balance;
 mod calls;
+mod causes;
 mod decisions;
 mod endurance;
 mod healing;
@@ -40,6 +42,7 @@ use bytes::Bytes;
 
 use self::calls::Calls;
 pub(crate) use self::calls::Split;
+use self::causes::Causes;
 pub(crate) use self::endurance::shortfall;
 pub(crate) use self::healing::{MAX_OFFSET, check_states, describe, illness, illness_of_residents};
 use self::health::Health;
@@ -99,6 +102,8 @@ pub(crate) enum Record {
     Splitting(usize, Split),
     /// A split has returned: the parent and the child, and the number of the command of the parent.
     Split([u64; 2], u64),
+    /// The split into the group with this name has returned `SplitAborted`.
+    SplitAborted(String),
     Verified(u64, Verification),
     /// The result with the most differences among those of all groups of a host.
     VerifiedAll(u64, Verification),
@@ -156,6 +161,7 @@ impl Record {
 #[derive(Default)]
 pub(crate) struct Checks {
     pub(crate) calls: Calls,
+    causes: Causes,
     recoveries: Recoveries,
     moments: Moments,
     ledger: ledger::Ledger,
@@ -178,6 +184,7 @@ impl Checks {
     pub(crate) fn process(&mut self, view: View<'_, '_>, record: Record) {
         let Self {
             calls,
+            causes,
             recoveries,
             hosts,
             replicas,
@@ -208,7 +215,9 @@ impl Checks {
                 totals.forgotten_keys += u64::from(is_reused && calls::is_applied(&result));
                 calls.wrote(view, ticket, &result);
             }
-            Record::Wrote(ticket, Err(error), _) => calls.failed(view, ticket, error, replicas),
+            Record::Wrote(ticket, Err(error), _) => {
+                calls.failed(view, ticket, error, replicas, causes)
+            }
             Record::Read(ticket, point) => {
                 recoveries.served(view, ticket, calls.is_former(ticket));
                 totals.reads += 1;
@@ -222,19 +231,22 @@ impl Checks {
                 calls.split_begins(view, at, split)
             }
             Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
+            Record::SplitAborted(child) => {
+                totals.splits_aborted += 1;
+                calls.split_aborted(&child);
+            }
             Record::Verified(group, result) => hosts.verified(view, group, result, totals),
             Record::VerifiedAll(group, result) => hosts.check_same(view, group, &result),
             Record::Compared(report) => hosts.compared(&report, totals),
             Record::Refused(what, group, error) => {
-                totals.splits_aborted += u64::from(error == PlacementError::SplitAborted);
-                calls::check_refusal(view, (what, &group), &error, recoveries.has_happened());
+                causes.check_refusal(view, (what, &group), &error);
             }
-            Record::SplitInDoubt(at, id, it) => calls.check_doubt(view, at, id, &it, recoveries),
+            Record::SplitInDoubt(at, id, it) => calls.check_doubt(view, at, id, &it, causes),
             Record::Declined(ticket, read) => calls.declined(view, ticket, read),
             Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
             Record::Closed(at, group) => hosts::check_closed(view, at, group),
-            Record::Deleted(result) => calls::check_deletion(result),
-            Record::Changed(result, is_undone) => calls::check_change(view, result, is_undone),
+            Record::Deleted(result) => causes.check_deletion(view, result),
+            Record::Changed(result, is_undone) => causes.check_change(view, result, is_undone),
             Record::RanWithoutKinds(at) => replicas.note_silent_removals(view, at),
             Record::AddedGhost(result) => {
                 assert_ne!(result, Ok(()), "a host that never ran was added");
@@ -251,6 +263,13 @@ impl Checks {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`process` takes the others")]
     fn process_disaster(&mut self, view: View<'_, '_>, record: Record) {
+        self.causes.is_recovered |= matches!(
+            record,
+            Record::Recovering(..)
+                | Record::Recovered(..)
+                | Record::Restoring(_)
+                | Record::RestoringPlaced(_)
+        );
         let recoveries = &mut self.recoveries;
         match record {
             Record::Moment(states) => self.moments.check(view, &states),
@@ -263,7 +282,6 @@ impl Checks {
             Record::Recovered(at, lost, kept, missed) => {
                 recoveries.check_missed(view, &missed);
                 recoveries.end(view, (at, &lost), &kept);
-                self.calls.splits.clear();
             }
             Record::NotRecovered => recoveries.give_up(view),
             Record::RecoveringGroup(group) => {
@@ -288,6 +306,12 @@ impl Checks {
             Record::NotFoundInRestore(name, error) => restores::check_not_found(&name, &error),
             _ => unreachable!("`process` takes the others"),
         }
+    }
+
+    /// From now on, earlier faults and recoveries excuse nothing.
+    pub(crate) fn note_healing(&mut self, view: View<'_, '_>) {
+        self.replicas.end_recoveries(view);
+        self.causes = Causes::of_healed(view);
     }
 
     /// Reports what the state machines have noticed.

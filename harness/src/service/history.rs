@@ -455,7 +455,7 @@ impl Order {
             let parent = parent.ok_or_else(|| {
                 format!("a state contains {count} commands that were never applied")
             })?;
-            let floor = self.lowest_floor(0);
+            let floor = self.lowest_floor(self.healed);
             let floor = floor.ok_or_else(|| {
                 format!("two hosts have applied different commands after {count} others")
             })?;
@@ -642,6 +642,12 @@ impl Order {
     /// Returns whether the group may have gone back since the cluster has last healed.
     pub(crate) fn is_recovering(&self) -> bool {
         self.lowest_floor(self.healed).is_some()
+    }
+
+    /// Returns whether no remaining disk had a command of the group in such a recovery.
+    pub(crate) fn may_lack_copy(&self) -> bool {
+        self.lowest_floor(self.healed)
+            .is_some_and(|it| it.count == 0)
     }
 
     pub(crate) fn heal(&mut self) {

@@ -133,6 +133,8 @@ pub(crate) struct Operator {
     /// The members that do not vote.
     pub(crate) learners: BTreeSet<usize>,
     pub(crate) changes: Vec<Change>,
+    /// The machines whose removal or replacement has begun since the cluster has last healed, even if it was taken back.
+    pub(crate) removed_lately: BTreeSet<usize>,
     /// The further groups on all hosts, and those that were deleted.
     pub(crate) groups: BTreeMap<u64, Group>,
     pub(crate) deleted: BTreeSet<u64>,
@@ -178,6 +180,7 @@ impl Operator {
             members: (0..plan.climate.listed).collect(),
             learners: BTreeSet::new(),
             changes: Vec::new(),
+            removed_lately: BTreeSet::new(),
             groups: BTreeMap::new(),
             deleted: BTreeSet::new(),
             backups: BTreeMap::new(),

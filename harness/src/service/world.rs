@@ -281,7 +281,9 @@ impl<'a> World<'a> {
             }
         });
         self.read_changed_groups();
-        self.check(|checks, view| checks.replicas.end_recoveries(view));
+        self.check(Checks::note_healing);
+        self.operator.removed_lately.clear();
+        self.operator.placed.recent_policies.clear();
     }
 
     /// Reads the groups that may have moved, or gone back.

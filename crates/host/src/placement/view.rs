@@ -253,7 +253,7 @@ impl ClusterView {
                 target.len() < record.about.policy.replicas
                     && self
                         .usable(&record.about.kind)
-                        .any(|it| self.name(it) == name)
+                        .any(|it| self.is_running(it) && self.name(it) == name)
             };
             // `situation` returns its condition, and only records for tests that the case has occurred.
             match target.iter().any(is_here) {

@@ -28,9 +28,9 @@ impl Moments {
     /// Checks that a backup with these states contains each write that had returned before one of its writes began.
     pub(super) fn check(&self, view: View<'_, '_>, states: &BTreeMap<u64, Point>) {
         let mut facts = view.cluster.history.lock();
-        // A recovery may have dropped writes of its own group.
+        // Until the cluster has healed, it is not known which writes a recovery has dropped.
         let mut states = states.clone();
-        states.retain(|&it, _| !facts.group(it).is_recovered());
+        states.retain(|&it, _| !facts.group(it).is_recovering());
         let mut latest = (0, 0);
         for (&group, point) in &states {
             let included = facts
@@ -42,11 +42,13 @@ impl Moments {
             latest = included.map(|it| (it.number, group)).fold(latest, Ord::max);
         }
         for (Ticket { number, group, .. }, _) in self.returned.iter().filter(|it| it.1 < latest.0) {
-            let after = facts.group(*group).after(*number);
+            let order = facts.group(*group);
+            let is_kept = order.contains(order.before().seen, *number);
             assert!(
-                after
-                    .zip(states.get(group))
-                    .is_none_or(|(it, saved)| it.count <= saved.count),
+                !is_kept
+                    || states
+                        .get(group)
+                        .is_none_or(|&it| order.contains(it, *number)),
                 "a backup shows no single moment: it has write {} of group {}, but lacks the earlier write {number} of group {group}",
                 latest.0,
                 latest.1
@@ -72,7 +74,7 @@ pub(super) fn check_left_out(view: View<'_, '_>, group: u64, had_data: bool) {
     // A group on all hosts exists only when a host has opened it.
     let has_data = is_placed || is_further && had_data;
     assert!(
-        !has_data || order.is_recovering(),
+        !has_data || order.may_lack_copy(),
         "a complete backup lacks group {group}"
     );
 }

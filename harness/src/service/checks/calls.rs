@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia_host::host_engine::{REPEATED, situation};
 use almadia_host::{PlacementError, WriteError};
 
+use super::causes::{Causes, is_stopping};
 use super::ledger::Ledger;
-use super::{Recoveries, Replicas, Ticket, View};
+use super::{Replicas, Ticket, View};
 use crate::service::cluster::name;
 use crate::service::code::{Skew, Sort, Upgrade};
 use crate::service::history::{Before, Point};
@@ -36,6 +37,8 @@ pub(crate) struct Split {
     pub(crate) name: String,
     /// The numbers of the two commands.
     pub(crate) numbers: [u64; 2],
+    /// Whether its call has returned `SplitAborted`.
+    pub(crate) is_aborted: bool,
 }
 
 /// Returns whether the result of a service shows that its command was applied, and was not taken for a repetition.
@@ -57,6 +60,11 @@ impl Calls {
         self.splits.push(split);
     }
 
+    pub(super) fn split_aborted(&mut self, child: &str) {
+        let named = self.splits.iter_mut().filter(|it| it.name == child);
+        named.for_each(|it| it.is_aborted = true);
+    }
+
     /// As `Superseded` states, a snapshot of the catalog during a split does not show why the new group is gone.
     pub(super) fn check_doubt(
         &self,
@@ -64,15 +72,10 @@ impl Calls {
         at: usize,
         number: u64,
         parent: &str,
-        recoveries: &Recoveries,
+        causes: &Causes,
     ) {
         if catalog_snapshots(view, at) == self.snapshots_before[&number] {
-            check_refusal(
-                view,
-                ("split", parent),
-                &PlacementError::Superseded,
-                recoveries.has_happened(),
-            );
+            causes.check_refusal(view, ("split", parent), &PlacementError::Superseded);
         }
     }
 
@@ -98,7 +101,7 @@ impl Calls {
                 .history
                 .lock()
                 .group(ticket.group)
-                .is_recovered()
+                .is_recovering()
         {
             return None;
         }
@@ -146,6 +149,7 @@ impl Calls {
         ticket: Ticket,
         error: WriteError,
         replicas: &Replicas,
+        causes: &Causes,
     ) {
         let (cluster, placed) = (view.cluster, replicas.name(ticket.group));
         let known = view
@@ -172,11 +176,16 @@ impl Calls {
             .transactions
             .contains_key(&ticket.number);
         let may_be_shed = self.hasty.remove(&ticket.number);
-        let causes = [
+        let errors = [
             (WriteError::Fenced, is_fenced),
-            // A host may not have heard all members yet.
-            (WriteError::NeedsUpgrade, is_fenced || is_transaction),
-            (WriteError::Stopped, true),
+            (
+                WriteError::NeedsUpgrade,
+                (is_fenced || is_transaction) && causes.may_need_upgrade(view),
+            ),
+            (
+                WriteError::Stopped,
+                is_stopping(view, ticket.at, ticket.group),
+            ),
             (WriteError::Busy, may_be_shed),
             (WriteError::TimedOut, may_be_shed),
             (WriteError::DiskFull, was_full),
@@ -186,7 +195,7 @@ impl Calls {
             (WriteError::HasPaused, may_pause),
         ];
         assert!(
-            causes.contains(&(error, true)),
+            errors.contains(&(error, true)),
             "a write on {} has failed without a cause: {error}",
             name(ticket.at)
         );
@@ -258,86 +267,7 @@ pub(super) fn check_split_returned(view: View<'_, '_>, [parent, child]: [u64; 2]
     facts.group(child).require_count(after.count);
 }
 
-/// Accepts only the errors that faults and other calls can cause.
-pub(super) fn check_refusal(
-    view: View<'_, '_>,
-    (what, group): (&str, &str),
-    error: &PlacementError,
-    is_recovered: bool,
-) {
-    let (cluster, is_doomed) = (view.cluster, view.operator.placed.doomed.contains(group));
-    let has_broken = cluster.machines.iter().any(|it| it.works_from() > 0);
-    // The disk of a simulated state machine also fails by itself from time to time.
-    let may_fail = has_broken
-        || view.operator.has_sort(Sort::Disk)
-        || cluster.machines.iter().any(|it| it.is_damaged);
-    let is_possible = match (error, what) {
-        (PlacementError::NoSuchGroup(_), _) => {
-            is_doomed || is_recovered || what == "restore" && may_fail
-        }
-        (PlacementError::Machine(_), "backup") => may_fail || is_doomed,
-        (PlacementError::Machine(_), "read") => has_broken,
-        (PlacementError::Backup(_), "restore") => {
-            may_fail || cluster.climate.upgrade != Upgrade::None
-        }
-        (PlacementError::Group(..), "restore") => {
-            cluster.climate.upgrade != Upgrade::None || cluster.climate.lacks_features()
-        }
-        (PlacementError::UnknownKind(_), _) => cluster.climate.without_kinds.is_some(),
-        (PlacementError::Read(error), "split") => {
-            error.is_disk_full()
-                || cluster.climate.upgrade != Upgrade::None
-                || cluster.climate.is_compared
-        }
-        (PlacementError::NotEnabled, _) => is_recovered,
-        (PlacementError::Superseded, "split") => {
-            is_doomed || is_recovered || !view.operator.placed.lost.is_empty()
-        }
-        // A host may not have heard all members yet.
-        (PlacementError::NeedsUpgrade, "enable" | "balancing")
-        | (PlacementError::Stopped, _)
-        | (PlacementError::SplitAborted, "split")
-        | (PlacementError::Superseded, "move")
-        | (PlacementError::Member(..), "move" | "restore" | "request leader" | "adopt")
-        | (PlacementError::Group(..), "delete" | "adopt")
-        | (PlacementError::Exists(_), "adopt")
-        | (
-            PlacementError::Replicas { .. } | PlacementError::UnknownZone(_),
-            "create" | "restore" | "adopt" | "policy",
-        ) => true,
-        _ => false,
-    };
-    assert!(
-        is_possible,
-        "`{what}` of {group} has failed without a cause: {error}"
-    );
-}
-
 fn catalog_snapshots(view: View<'_, '_>, at: usize) -> Option<u64> {
     let host = view.cluster.machines[at].running.as_ref();
     host.map(|it| it.engine.catalog_snapshots())
-}
-
-pub(super) fn check_deletion(result: Result<(), WriteError>) {
-    let is_possible = matches!(
-        result,
-        Ok(()) | Err(WriteError::Stopped | WriteError::NeedsUpgrade)
-    );
-    assert!(is_possible, "a deletion has failed: {result:?}");
-}
-
-pub(super) fn check_change(
-    view: View<'_, '_>,
-    result: Result<(), WriteError>,
-    may_be_undone: bool,
-) {
-    let is_possible = matches!(result, Ok(()) | Err(WriteError::Stopped))
-        // A host may not have heard all members since its start.
-        || result == Err(WriteError::NeedsUpgrade) && view.operator.changes.iter().any(|it| it.concerns_role())
-        || may_be_undone
-        || result == Err(WriteError::TooFewHosts) && view.operator.placed.is_enabled;
-    assert!(
-        is_possible,
-        "a change of the members has failed: {result:?}"
-    );
 }

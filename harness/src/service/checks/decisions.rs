@@ -8,6 +8,7 @@ use almadia::{Entry, LogId, Payload};
 use almadia_host::host_engine::{AwakeReplica, RequestId, write_id};
 use bytes::Bytes;
 
+use super::recoveries::RECOVERED_TERM;
 use crate::service::code::contains_command;
 
 /// The requests of one group.
@@ -51,21 +52,33 @@ impl Request {
     fn is_lost(&self, lost: &BTreeSet<usize>) -> bool {
         let remaining = self.first.iter().filter(|((at, _), _)| !lost.contains(at));
         let kept = BTreeSet::from_iter(remaining.map(|(_, entry)| entry));
-        self.first.values().any(|it| !kept.contains(it))
+        // Between two recoveries, each later leader has a committed entry. So a first entry with a lower term was not committed.
+        let era = |it: &LogId| it.term.0 / RECOVERED_TERM;
+        let is_covered = |it: &LogId| {
+            kept.iter()
+                .any(|other| era(other) == era(it) && other.term >= it.term)
+        };
+        self.first.values().any(|it| !is_covered(it))
     }
 }
 
 #[cfg(test)]
 #[test]
 fn a_decision_that_one_remaining_host_has_logged_is_not_lost() {
-    let [refusal, retry] = [1, 2].map(|term| LogId {
-        term: almadia::Term(term),
-        index: almadia::LogIndex(5),
-    });
-    let request = Request {
-        first: [((0, 1), refusal), ((1, 2), refusal), ((2, 3), retry)].into(),
-        ..Request::default()
+    let is_lost = |terms: [u64; 3], lost: &[usize]| {
+        let entries = terms.map(|it| LogId {
+            term: almadia::Term(it),
+            index: almadia::LogIndex(5),
+        });
+        let first = (0..).map(|at| (at, 1)).zip(entries).collect();
+        Request {
+            first,
+            ..Request::default()
+        }
+        .is_lost(&lost.iter().copied().collect())
     };
-    assert!(request.is_lost(&[0, 1].into()));
-    assert!(!request.is_lost(&[0].into()));
+    assert!(is_lost([2, 2, 1], &[0, 1]));
+    assert!(is_lost([2, 2, RECOVERED_TERM], &[0, 1]));
+    assert!(!is_lost([2, 2, RECOVERED_TERM], &[0]));
+    assert!(!is_lost([1, 2, 2], &[0, 1]));
 }

@@ -36,7 +36,6 @@ pub(super) struct Recoveries {
     servers: BTreeMap<u64, [Option<usize>; 2]>,
     /// The time at which the last recovery has ended.
     fenced_at: Time,
-    has_happened: bool,
 }
 
 /// Opens a copy of the log of a machine.
@@ -179,10 +178,6 @@ fn check_no_data(group: u64, order: &Order, verdict: &str) {
 }
 
 impl Recoveries {
-    pub(super) const fn has_happened(&self) -> bool {
-        self.has_happened
-    }
-
     pub(super) fn is_former(&self, view: View<'_, '_>, at: usize) -> bool {
         let directory = view.cluster.machines[at].directory;
         self.former.contains(&directory) || self.listed.contains(&directory)
@@ -221,7 +216,6 @@ impl Recoveries {
         begin(view, &groups, &BTreeSet::new(), |at| {
             self.is_former(view, at)
         });
-        self.has_happened = true;
     }
 
     pub(super) fn give_up(&mut self, view: View<'_, '_>) {
@@ -268,7 +262,7 @@ impl Recoveries {
         let machines = lost.iter().map(|&it| &view.cluster.machines[it]);
         let old = machines.filter(|it| !it.file_names().is_empty());
         self.former.extend(old.map(|it| it.directory));
-        (self.recovered, self.servers, self.has_happened) = (Some(at), BTreeMap::new(), true);
+        (self.recovered, self.servers) = (Some(at), BTreeMap::new());
     }
 
     pub(super) fn begin_group(
@@ -305,7 +299,6 @@ impl Recoveries {
                 None => drop(gone.remove(&group)),
             }
         }
-        self.has_happened = true;
         gone.into_iter().collect()
     }
 
@@ -357,6 +350,9 @@ pub(super) fn end_group(view: View<'_, '_>, group: u64, result: &Result<(), Plac
     if matches!(result, Err(PlacementError::NoData(name)) if !view.operator.placed.doomed.contains(name))
     {
         check_no_data(group, order, "`Placement::recover` advises to delete");
+    }
+    if matches!(result, Err(PlacementError::Group(_, reason)) if reason.contains("only damaged")) {
+        check_no_data(group, order, "`Placement::recover` finds no intact copy of");
     }
     order.end_recovery(!matches!(
         result,

@@ -131,6 +131,7 @@ pub(crate) fn check_rest(view: View<'_, '_>, checks: &mut Checks, report: &Place
         parent,
         name,
         numbers,
+        is_aborted,
     } in checks.calls.splits.drain(..)
     {
         let (child, mut facts) = (checks.replicas.id_of(&name), view.cluster.history.lock());
@@ -138,12 +139,23 @@ pub(crate) fn check_rest(view: View<'_, '_>, checks: &mut Checks, report: &Place
             .into_iter()
             .chain([parent])
             .any(|it| facts.group(it).is_recovering());
+        let order = facts.group(parent);
+        // The replicas that a recovery has replaced can have another outcome.
+        let is_applied = match order.is_recovering() {
+            true => order.contains(order.before().seen, numbers[0]),
+            false => order.after(numbers[0]).is_some(),
+        };
+        assert!(
+            !(is_aborted && is_applied),
+            "the aborted split into {name} was applied"
+        );
+        let is_name_lost = checks.causes.is_recovered && !names.contains(&name);
         let mut count = |group, number| Some(facts.group(group).after(number)?.count);
         let (own, new) = (
             count(parent, numbers[0]),
             child.and_then(|it| count(it, numbers[1])),
         );
-        if !placed.doomed.contains(&name) && !is_recovering {
+        if !placed.doomed.contains(&name) && !is_recovering && !is_name_lost {
             assert_eq!(
                 own, new,
                 "the commands of the split into {name} have seen different states"

@@ -46,7 +46,8 @@ impl Facts {
             self.violate(format!("group {group}: a fenced write is applied after a transaction or a split that its read has not seen"));
         }
         // A recovery can take the group back before the read, after the split has begun.
-        let is_kept = |read: &&Point| self.groups[&group].follows(state, **read);
+        let order = &self.groups[&group];
+        let is_kept = |read: &&Point| !order.is_recovering() || order.follows(state, **read);
         if self
             .fenced_splits
             .get(&number)

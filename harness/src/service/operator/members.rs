@@ -221,6 +221,7 @@ impl Operator {
         if let Some(at) = add.filter(|_| !change.is_member) {
             console.put_into_service(at);
         }
+        self.removed_lately.extend(remove);
         self.changes.push(change);
     }
 

@@ -44,8 +44,10 @@ pub(crate) struct Placing {
     pub(super) closed: BTreeMap<u64, super::Group>,
     /// The names of the members whose replicas the operator takes for lost.
     pub(crate) lost: BTreeSet<String>,
-    /// The numbers of replicas in the policies that were requested while a member was being removed.
-    racing_policies: BTreeSet<usize>,
+    /// The groups and the numbers of replicas in the calls of `set_policy` since the cluster has last healed.
+    pub(crate) recent_policies: BTreeSet<(u64, usize)>,
+    /// The number of the deletions of each name that were not refused.
+    deletions: BTreeMap<String, usize>,
     /// The time between two reports, if the operator asks for them. While it is not patient, it then also ends a pause of the planner.
     pub(crate) report_period: Option<Time>,
     next_report: Time,
@@ -75,6 +77,21 @@ impl Placing {
             report_period: self.report_period,
             ..Self::default()
         };
+    }
+
+    /// Returns the highest number of replicas that a policy can ask for.
+    pub(crate) fn most_replicas(&self) -> usize {
+        let recent = self.recent_policies.iter().map(|&(_, replicas)| replicas);
+        recent.fold(self.replicas.map_or(0, |(_, most)| most), usize::max)
+    }
+
+    fn note_refused_deletion(&mut self, group: &str) {
+        if let Some(count) = self.deletions.get_mut(group) {
+            *count -= 1;
+            if *count == 0 {
+                self.doomed.remove(group);
+            }
+        }
     }
 
     /// Ignores the reports that begin until this time.
@@ -245,10 +262,21 @@ impl Operator {
     }
 
     /// A policy and a removal at the same time can both succeed, and leave too few hosts. The manual then asks for a lower policy.
-    fn lower_policies(&self, console: &mut Console<'_, '_>, at: usize, report: &PlacementReport) {
+    fn lower_policies(
+        &mut self,
+        console: &mut Console<'_, '_>,
+        at: usize,
+        report: &PlacementReport,
+    ) {
         let hosts = self.members.len();
         for group in report.groups.iter().filter(|it| it.policy.replicas > hosts) {
-            if self.placed.racing_policies.contains(&group.policy.replicas)
+            // The new group of a split inherits the policy.
+            let is_raised = |&(id, replicas): &(u64, usize)| {
+                replicas == group.policy.replicas
+                    && (id == group.id || id < group.id && group.name.starts_with(COPY))
+            };
+            if self.placed.recent_policies.iter().any(is_raised)
+                && !self.removed_lately.is_empty()
                 && self.placed.known.contains_key(&group.id)
                 && self.procedure().is_none()
             {
@@ -302,9 +330,6 @@ impl Operator {
     fn any_policy(&mut self, console: &Console<'_, '_>) -> Policy {
         let (least, most) = self.placed.replicas.unwrap_or((1, 1));
         let policy = Policy::replicas(least + self.dice.position(1 + most - least));
-        if self.changes.iter().any(|it| it.add.is_none()) {
-            self.placed.racing_policies.insert(policy.replicas);
-        }
         match self.dice.chance(200) {
             true => policy.leader_zone(console.settings().zone(self.dice.position(3))),
             false => policy,
@@ -437,13 +462,14 @@ impl Operator {
     }
 
     pub(crate) fn change_policy(
-        &self,
+        &mut self,
         console: &mut Console<'_, '_>,
         at: usize,
         id: u64,
         policy: Policy,
     ) {
         let group = self.announce(console, at, id, format_args!("{policy:?}"));
+        self.placed.recent_policies.insert((id, policy.replicas));
         ask(console, at, ("policy", id), |it| async move {
             let result = it.set_policy(&group, policy).await;
             on_success(("policy", group), result, |_, console, ()| {
@@ -461,8 +487,15 @@ impl Operator {
     ) {
         console.note(format_args!("{} asks for {group}: its deletion", name(at)));
         self.placed.doomed.insert(group.clone());
+        *self.placed.deletions.entry(group.clone()).or_default() += 1;
         ask(console, at, ("delete", id), |it| async move {
             let result = it.delete(&group).await;
+            if matches!(result, Err(PlacementError::Group(_, reason)) if reason.contains("being split"))
+            {
+                return Signal::then(move |operator, _| {
+                    operator.placed.note_refused_deletion(&group)
+                });
+            }
             on_success(
                 ("delete", group.clone()),
                 result,
@@ -511,6 +544,7 @@ impl Operator {
                 parent: id,
                 name: child.clone(),
                 numbers: [own.0, new.0],
+                is_aborted: false,
             },
         ));
         let history = console
@@ -543,6 +577,12 @@ impl Operator {
                     },
                     None,
                 ));
+            }
+            if matches!(result, Err(PlacementError::SplitAborted)) {
+                return Signal::then(move |operator, console| {
+                    operator.placed.expire_report(console.now());
+                    console.record(Record::SplitAborted(child));
+                });
             }
             if matches!(result, Err(PlacementError::Superseded)) {
                 return Signal::then(move |operator, console| {
