@@ -146,6 +146,8 @@ pub(crate) struct Order {
     closed: usize,
     /// The number of the recoveries after which the cluster has healed.
     healed: usize,
+    /// The length of the longest branch when the cluster has healed after the last of them.
+    healed_length: u64,
     /// The end of a branch that the last recovery has cut, as long as no further command has begun a new one.
     dropped_tip: Option<Point>,
     pub(crate) is_service: bool,
@@ -165,6 +167,7 @@ impl Default for Order {
             recoveries: Vec::new(),
             closed: 0,
             healed: 0,
+            healed_length: 0,
             dropped_tip: None,
             is_service: false,
             is_copy: false,
@@ -455,7 +458,12 @@ impl Order {
             let parent = parent.ok_or_else(|| {
                 format!("a state contains {count} commands that were never applied")
             })?;
-            let floor = self.lowest_floor(self.healed);
+            // The first command after a recovery can come after the healing, and so can the restore of a replica that was set aside.
+            let floor = self.lowest_floor(if count <= self.healed_length {
+                0
+            } else {
+                self.healed
+            });
             let floor = floor.ok_or_else(|| {
                 format!("two hosts have applied different commands after {count} others")
             })?;
@@ -651,6 +659,13 @@ impl Order {
     }
 
     pub(crate) fn heal(&mut self) {
+        if self.is_recovering() {
+            self.healed_length = self
+                .branches
+                .iter()
+                .map(|it| it.tip().count)
+                .fold(0, u64::max);
+        }
         self.healed = self.recoveries.len();
     }
 

@@ -128,6 +128,7 @@ impl Members {
         now: &Membership,
         candidates: &BTreeMap<HostId, Member>,
         is_silent: &dyn Fn(NodeId) -> bool,
+        has_just_answered: &dyn Fn(NodeId) -> bool,
     ) -> Option<Goal> {
         let named = |ids: &[NodeId]| -> Option<Vec<_>> {
             ids.iter().map(|&id| Some((id, self.name(id)?))).collect()
@@ -159,7 +160,8 @@ impl Members {
                 continue;
             }
             // A learner that answers, or else a candidate, becomes the voter of this member, but only if all its old voters are silent.
-            let successor = new.into_iter().find(|&it| !is_silent(it)).or(candidate);
+            let learner = new.into_iter().find(|&it| !is_silent(it));
+            let successor = learner.or(candidate);
             match successor.filter(|_| old.iter().all(|&it| is_silent(it))) {
                 Some(new) => {
                     goal.voters.push(new);
@@ -168,6 +170,10 @@ impl Members {
                 None => {
                     // While a wanted member has no voter, another voter leaves only in exchange for a new one.
                     goal.lacks_voter |= old.is_empty();
+                    // A new leader has to watch the old voter for the whole time again. Until it answers, its successor stays. Otherwise
+                    // that host would report its removal, and would need all data once more.
+                    let is_back = old.iter().any(|&it| has_just_answered(it));
+                    goal.learners.extend(learner.filter(|_| !is_back));
                     goal.voters.extend(old);
                 }
             }

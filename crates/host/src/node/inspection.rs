@@ -4,7 +4,7 @@ use almadia::Term;
 
 use super::Engine;
 use crate::files::AnyFiles;
-use crate::log::GroupLog;
+use crate::log::{GroupId, GroupLog};
 
 /// A replica of any sort of group.
 #[derive(Debug)]
@@ -20,6 +20,13 @@ pub struct AwakeReplica {
 }
 
 impl Engine {
+    /// Returns the number of the replicas that this host's catalog lists for a placed group, including those of a move.
+    #[must_use]
+    pub fn listed_replicas(&self, group: u64) -> usize {
+        let record = self.placement.catalog.record(GroupId(group));
+        record.map_or(0, |it| it.replicas.len())
+    }
+
     /// Returns the running replicas that are not at rest.
     pub fn awake_replicas(&self) -> impl Iterator<Item = AwakeReplica> {
         self.groups

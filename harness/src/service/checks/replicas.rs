@@ -344,7 +344,11 @@ impl Replicas {
             );
         }
         // A move that drops a replica cannot end while it has a voter on a lost host.
-        let has_moved = self.homes.range((group, 0)..(group + 1, 0)).count() > before.voters.len();
+        let opened = self.homes.range((group, 0)..(group + 1, 0)).count();
+        let listed = cluster
+            .running()
+            .map(|(_, it)| it.engine.listed_replicas(group));
+        let has_moved = listed.fold(opened, usize::max) > before.voters.len();
         let is_sound = |at: usize| {
             let machine = &cluster.machines[at];
             let has_stayed = machine.running.as_ref().is_some_and(|it| it.started == 0);

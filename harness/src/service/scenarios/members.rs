@@ -155,6 +155,34 @@ pub(super) fn an_outdated_list_refuses_no_replacement(world: &mut World<'_>) {
 }
 
 /// The host that has lost its directory does not open a group again.
+/// The new leader has not watched the lost voter for `replace_after` yet.
+pub(super) fn a_replacement_outlasts_a_change_of_the_leader(world: &mut World<'_>) {
+    let leader = world.calm();
+    let [next, replaced] = [1, 2].map(|it| (leader + it) % 3);
+    world.cluster.wipe(replaced);
+    world.start(replaced);
+    world.pass(SECOND);
+    // So the new replica stays a learner.
+    world.cluster.machines[replaced].hangs_until = FOREVER;
+    let has_learner = |world: &World<'_>| world.status(next, FIRST).replicas.len() == 4;
+    world.wait_until("no replacement begins", 10 * SECOND, has_learner);
+    let host = world
+        .cluster
+        .handle(leader, FIRST)
+        .expect("it runs")
+        .clone();
+    let result = world.complete(
+        leader,
+        |_| async move { host.transfer_leader(name(next)).await },
+    );
+    assert_eq!(result, Ok(()));
+    world.pass(SECOND);
+    assert!(
+        has_learner(world),
+        "the new leader has removed the replacement"
+    );
+}
+
 pub(super) fn an_incomplete_replacement_is_reported(world: &mut World<'_>) {
     let group = world.second_group();
     world.pass(SECOND);

@@ -71,6 +71,7 @@ scenarios! {
     members::lost_members_can_be_removed: Hosts(5), BOTH;
     members::names_stay_consistent: Hosts(3), BOTH;
     members::an_outdated_list_refuses_no_replacement: Hosts(3), BOTH;
+    members::a_replacement_outlasts_a_change_of_the_leader: Hosts(3), MEMORY;
     members::an_incomplete_replacement_is_reported: Hosts(3), BOTH;
     restores::another_host_continues_a_restore: Placement, ALL;
     restores::only_its_own_backup_continues_a_restore: Placement, IN_MEMORY;

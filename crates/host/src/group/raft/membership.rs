@@ -170,10 +170,15 @@ impl<F: Files> Group<F> {
             None => {
                 let is_silent =
                     |id| id != me && self.peers.is_silent(id, self.now, self.replace_after);
+                let has_just_answered = |id| id == me || self.peers.is_there(id, self.now, MOMENT);
                 let members = self.node.membership();
-                let goal =
-                    self.members
-                        .goal(&self.roles().learners, members, &candidates, &is_silent);
+                let goal = self.members.goal(
+                    &self.roles().learners,
+                    members,
+                    &candidates,
+                    &is_silent,
+                    &has_just_answered,
+                );
                 goal.and_then(|it| self.step_towards(&it, 0))
             }
         };
