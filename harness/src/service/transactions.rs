@@ -293,7 +293,8 @@ pub(crate) fn commit(
         }
         Signal::then(move |operator, console| {
             // From now on, the manual demands the new release also for a host that joins.
-            let is_enabled = matches!(result, Ok(_) | Err(WriteError::Fenced));
+            let is_enabled = matches!(result, Ok(_) | Err(WriteError::Fenced))
+                || result.as_ref().is_err_and(WriteError::may_be_applied);
             if is_enabled
                 && console.settings().lacks_features()
                 && operator.rollout == Rollout::Gradual

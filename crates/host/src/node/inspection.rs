@@ -20,11 +20,13 @@ pub struct AwakeReplica {
 }
 
 impl Engine {
-    /// Returns the number of the replicas that this host's catalog lists for a placed group, including those of a move.
+    /// Returns whether the planner has given up a voter of a placed group without a replacement, in a move that also drops another replica.
     #[must_use]
-    pub fn listed_replicas(&self, group: u64) -> usize {
+    pub fn gives_up_voter(&self, group: u64) -> bool {
         let record = self.placement.catalog.record(GroupId(group));
-        record.map_or(0, |it| it.replicas.len())
+        record.is_some_and(|it| {
+            it.target().len() < it.about.policy.replicas && it.replicas.len() > it.voters.len()
+        })
     }
 
     /// Returns the running replicas that are not at rest.

@@ -343,12 +343,20 @@ impl Replicas {
                 "a replica votes without any data: {it:?}"
             );
         }
+        let least = operator.placed.replicas.map_or(0, |it| it.0);
         // A move that drops a replica cannot end while it has a voter on a lost host.
-        let opened = self.homes.range((group, 0)..(group + 1, 0)).count();
-        let listed = cluster
-            .running()
-            .map(|(_, it)| it.engine.listed_replicas(group));
-        let has_moved = listed.fold(opened, usize::max) > before.voters.len();
+        let has_moved = self.homes.range((group, 0)..(group + 1, 0)).count() > before.voters.len();
+        // The network can make any voter seem lost.
+        if view.faults.connected_from() > 0
+            && cluster
+                .running()
+                .any(|(_, it)| it.engine.gives_up_voter(group))
+        {
+            return assert!(
+                2 * after.voters.len() > least,
+                "group {group} gives up its majority: {after:?}"
+            );
+        }
         let is_sound = |at: usize| {
             let machine = &cluster.machines[at];
             let has_stayed = machine.running.as_ref().is_some_and(|it| it.started == 0);
@@ -363,7 +371,6 @@ impl Replicas {
             .voters
             .iter()
             .filter(|it| self.home(view, (group, it.get())).is_some_and(is_sound));
-        let least = operator.placed.replicas.map_or(0, |it| it.0);
         assert!(
             after.voters.len() >= sound.count().min(least),
             "a move has reduced the voters of group {group} from {before:?} to {after:?}"
