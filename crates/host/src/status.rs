@@ -65,8 +65,9 @@ pub struct Status {
     pub wanted_members: BTreeSet<String>,
     /// The names of the members that [do not vote](crate::Replicated::add_learner).
     pub learners: BTreeSet<String>,
-    /// The changes of the members that are not complete in all groups yet. This includes the replacement of a lost directory. While
-    /// a change is listed, some groups tolerate fewer failures.
+    /// The changes of the members that are not complete in all groups yet. While a change is listed, some groups tolerate fewer failures.
+    ///
+    /// The replacement of a lost directory is listed only after `replace_after`. So first wait until the new host is [`State::Running`].
     pub pending_changes: Vec<PendingChange>,
     /// The snapshots that this host is sending or receiving, in any group.
     pub transfers: Vec<SnapshotTransfer>,

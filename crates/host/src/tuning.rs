@@ -319,6 +319,8 @@ pub(crate) const CAUGHT_UP_TICKS: usize = 10;
 
 /// A leader assumes that a replica is running if a message from it has arrived within this number of ticks.
 pub(crate) const MOMENT: u64 = 10;
+// A new leader counts all peers as heard at its election. That must have expired when it begins to judge them.
+const _: () = assert!(CAUGHT_UP_TICKS as u64 >= MOMENT);
 
 /// After a request from another host, the leader sends each new commit index immediately for this number of ticks. So the caller
 /// on that host gets its result without waiting for the next heartbeat.

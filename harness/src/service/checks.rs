@@ -179,7 +179,7 @@ impl Checks {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "`process_disaster` takes the others"
+        reason = "`process_split` takes the others"
     )]
     pub(crate) fn process(&mut self, view: View<'_, '_>, record: Record) {
         let Self {
@@ -226,22 +226,12 @@ impl Checks {
             Record::BackedUp(ticket, point) => calls.read(view, ticket, point),
             Record::UnreadableBackup(error) => panic!("a host cannot read a backup: {error}"),
             Record::Copied(ticket, group) => calls.copied(view, ticket, group),
-            Record::Splitting(at, split) => {
-                self.moments.begin(split.numbers[1]);
-                calls.split_begins(view, at, split)
-            }
-            Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
-            Record::SplitAborted(child) => {
-                totals.splits_aborted += 1;
-                calls.split_aborted(&child);
-            }
             Record::Verified(group, result) => hosts.verified(view, group, result, totals),
             Record::VerifiedAll(group, result) => hosts.check_same(view, group, &result),
             Record::Compared(report) => hosts.compared(&report, totals),
             Record::Refused(what, group, error) => {
                 causes.check_refusal(view, (what, &group), &error);
             }
-            Record::SplitInDoubt(at, id, it) => calls.check_doubt(view, at, id, &it, causes),
             Record::Declined(ticket, read) => calls.declined(view, ticket, read),
             Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
             Record::Closed(at, group) => hosts::check_closed(view, at, group),
@@ -257,6 +247,27 @@ impl Checks {
             Record::GivingUp(at, _) if recoveries.is_former(view, at) => {}
             Record::GivingUp(at, reason) => hosts::check_giving_up(view, at, &reason),
             Record::Replacing(at) => health::check_replacement(view, at, replicas),
+            record => self.process_split(view, record),
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "`process_disaster` takes the others"
+    )]
+    fn process_split(&mut self, view: View<'_, '_>, record: Record) {
+        let calls = &mut self.calls;
+        match record {
+            Record::Splitting(at, split) => {
+                self.moments.begin(split.numbers[1]);
+                calls.split_begins(view, at, split)
+            }
+            Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
+            Record::SplitAborted(child) => {
+                self.totals.splits_aborted += 1;
+                calls.split_aborted(&child);
+            }
+            Record::SplitInDoubt(at, id, it) => calls.check_doubt(view, at, id, &it, &self.causes),
             record => self.process_disaster(view, record),
         }
     }

@@ -132,7 +132,7 @@ pub(crate) struct Before {
     closed: usize,
     begun: usize,
     /// Whether no recovery was running.
-    is_settled: bool,
+    pub(crate) is_settled: bool,
 }
 
 /// The commands of one group.

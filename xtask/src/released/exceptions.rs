@@ -103,6 +103,11 @@ pub(super) const OF_C0CD8D3: &[Exception] = &[
 pub(super) const OF_39292E2: &[Exception] = &[
     Exception {
         part: Part::HostTests,
+        scope: Scope::Test("simulation::two_removals_at_once_leave_enough_hosts"),
+        reason: OTHER_RUN,
+    },
+    Exception {
+        part: Part::HostTests,
         scope: Scope::Test("simulation::a_group_whose_adoption_is_lost_continues_on_all_hosts"),
         reason: OTHER_RUN,
     },

@@ -103,7 +103,14 @@ impl Engine {
             Some(Guard::Latches) => self.storage.about.formats.has(Features::TRANSACTIONS),
         };
         if !is_known {
-            return reply(caller.result, Err(WriteError::NeedsUpgrade));
+            // A failed host knows no members, and an upgrade would not help it.
+            let error = match self.life_cycle.failure().is_some()
+                || self.life_cycle.has_ended(FIRST_GROUP)
+            {
+                true => WriteError::Stopped,
+                false => WriteError::NeedsUpgrade,
+            };
+            return reply(caller.result, Err(error));
         }
         // A round can wait briefly for the writes that it expects, so each one is counted.
         self.linger.write_arrived();

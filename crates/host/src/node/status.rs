@@ -66,8 +66,10 @@ impl Engine {
     /// Collects the problems of all parts for the status, and adds the names of their groups and members.
     fn problems(&self) -> Vec<Problem> {
         let (placement, now) = (&self.placement, self.groups.now());
+        // A paused first group opens no catalog. Only its own problem has the right remedy.
+        let is_paused = self.groups.first().is_some_and(RunningGroup::is_paused);
         let of_groups = (self.life_cycle.problems(now))
-            .chain(placement.catalog.problem())
+            .chain(placement.catalog.problem().filter(|_| !is_paused))
             .chain(placement.coordinator.problems())
             .chain(placement.reconciler.problems(&self.life_cycle))
             .chain(placement.router.problems(&placement.catalog, now))

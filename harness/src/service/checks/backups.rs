@@ -43,7 +43,10 @@ impl Moments {
         }
         for (Ticket { number, group, .. }, _) in self.returned.iter().filter(|it| it.1 < latest.0) {
             let order = facts.group(*group);
-            let is_kept = order.contains(order.before().seen, *number);
+            let is_kept = match order.is_recovered() {
+                true => order.contains(order.before().seen, *number),
+                false => order.after(*number).is_some(),
+            };
             assert!(
                 !is_kept
                     || states

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::host_engine::{REPEATED, situation};
+use almadia_host::host_engine::{PlacedReplica, REPEATED, situation};
 use almadia_host::{PlacementError, WriteError};
 
 use super::causes::{Causes, is_stopping};
 use super::ledger::Ledger;
-use super::{Replicas, Ticket, View};
+use super::recoveries::RECOVERED_TERM;
+use super::{Replicas, Ticket, View, running_replicas};
 use crate::service::cluster::name;
 use crate::service::code::{Skew, Sort, Upgrade};
 use crate::service::history::{Before, Point};
@@ -48,9 +49,27 @@ pub(super) fn is_applied(result: &[u8]) -> bool {
 
 impl Calls {
     pub(super) fn begin(&mut self, view: View<'_, '_>, ticket: Ticket, is_former: bool) {
-        let before = view.cluster.history.lock().group(ticket.group).before();
+        let mut before = view.cluster.history.lock().group(ticket.group).before();
+        before.is_settled &=
+            self.left_behind.is_empty() || !self.reaches_replaced_leader(view, ticket);
         self.begun
             .insert(ticket.number, (!is_former).then_some(before));
+    }
+
+    /// Returns whether the host of a call can forward it to a leader that has not learned of a recovery. Such a call overlaps that recovery.
+    fn reaches_replaced_leader(&self, view: View<'_, '_>, ticket: Ticket) -> bool {
+        let (cluster, replicas) = (
+            view.cluster,
+            running_replicas(view.cluster, Some(ticket.group)),
+        );
+        let era = |it: &PlacedReplica| it.hard_state.current_term.0 / RECOVERED_TERM;
+        let newest = replicas.iter().map(|(_, it)| era(it)).max();
+        replicas.iter().any(|(at, it)| {
+            it.is_leader
+                && Some(era(it)) < newest
+                && self.left_behind.contains(at)
+                && cluster.network.cut_until[ticket.at][*at] <= cluster.now
+        })
     }
 
     pub(super) fn split_begins(&mut self, view: View<'_, '_>, at: usize, split: Split) {

@@ -141,7 +141,7 @@ fn begin(
         // A returning host can have a replica that an earlier recovery has replaced. `check_set_aside` looks for its further writes.
         let newest = logs.clone().map(|it| era(&it.1)).max();
         let is_replaced = |at, log: &_| returning.contains(&at) && Some(era(log)) < newest;
-        let has_forked = !returning.is_empty() && order.is_recovered() && newest > Some(0);
+        let has_forked = !returning.is_empty() && order.is_recovering() && newest > Some(0);
         let best = logs
             .filter(|it| it.1.last_index() > LogIndex::ZERO && !is_replaced(it.0, &it.1))
             .map(|(at, log)| (supply(&log, order, has_forked), at))

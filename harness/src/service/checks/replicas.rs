@@ -346,8 +346,8 @@ impl Replicas {
         let least = operator.placed.replicas.map_or(0, |it| it.0);
         // A move that drops a replica cannot end while it has a voter on a lost host.
         let has_moved = self.homes.range((group, 0)..(group + 1, 0)).count() > before.voters.len();
-        // The network can make any voter seem lost.
-        if view.faults.connected_from() > 0
+        // A current or recent fault of the network can make any voter seem lost.
+        if cluster.now < view.faults.connected_from()
             && cluster
                 .running()
                 .any(|(_, it)| it.engine.gives_up_voter(group))

@@ -173,6 +173,14 @@ pub(super) fn on_success<T: 'static>(
     })
 }
 
+/// Passes on the record of a failed call that has changed the catalog.
+fn after_change(record: Record) -> Signal {
+    Signal::then(move |operator, console| {
+        operator.placed.expire_report(console.now());
+        console.record(record);
+    })
+}
+
 /// Begins a call of `Placement` on a machine.
 pub(super) fn ask<F: Future<Output = Signal> + 'static>(
     console: &mut Console<'_, '_>,
@@ -579,16 +587,10 @@ impl Operator {
                 ));
             }
             if matches!(result, Err(PlacementError::SplitAborted)) {
-                return Signal::then(move |operator, console| {
-                    operator.placed.expire_report(console.now());
-                    console.record(Record::SplitAborted(child));
-                });
+                return after_change(Record::SplitAborted(child));
             }
             if matches!(result, Err(PlacementError::Superseded)) {
-                return Signal::then(move |operator, console| {
-                    operator.placed.expire_report(console.now());
-                    console.record(Record::SplitInDoubt(at, own.0, parent));
-                });
+                return after_change(Record::SplitInDoubt(at, own.0, parent));
             }
             on_success(
                 ("split", parent),

@@ -1,5 +1,6 @@
 //! The scenarios about the calls of a database: fenced writes, local reads, and snapshots without a file.
 
+use almadia_host::State;
 use almadia_host::log::Files;
 
 use super::placement::{begin_with_group, cast, restart, split_now, use_group};
@@ -43,6 +44,21 @@ fn let_lead(world: &mut World<'_>, id: u64, at: usize) {
     requested.expect("the host has a replica");
     world.pass(5 * SECOND);
     assert_eq!(cast(world, id)[0], at);
+}
+
+/// The check of causes rejects `NeedsUpgrade` in a cluster whose hosts all know each other.
+pub(super) fn a_fenced_write_on_a_failed_host_asks_for_no_upgrade(world: &mut World<'_>) {
+    let (id, [leader, ..]) = begin_database(world);
+    world.heal();
+    evaluate(world, leader, id);
+    world.operator.is_patient = true;
+    world.cluster.machines[leader].add_defect(Defect::new(Hook::Apply, Mishap::Panics, FOREVER));
+    world.write(leader, FIRST, 0);
+    let limit = world.now() + 5 * SECOND;
+    while !matches!(world.status(leader, FIRST).state, State::Failed(_)) {
+        assert!(world.step(limit), "the host does not fail");
+    }
+    assert_eq!(commit(world, leader), (0, 0));
 }
 
 /// The first host leads again when it writes, so a test of its role would not help.

@@ -154,7 +154,6 @@ pub(super) fn an_outdated_list_refuses_no_replacement(world: &mut World<'_>) {
     world.operator.members.extend(others);
 }
 
-/// The host that has lost its directory does not open a group again.
 /// The new leader has not watched the lost voter for `replace_after` yet.
 pub(super) fn a_replacement_outlasts_a_change_of_the_leader(world: &mut World<'_>) {
     let leader = world.calm();
@@ -183,6 +182,7 @@ pub(super) fn a_replacement_outlasts_a_change_of_the_leader(world: &mut World<'_
     );
 }
 
+/// The host that has lost its directory does not open a group again.
 pub(super) fn an_incomplete_replacement_is_reported(world: &mut World<'_>) {
     let group = world.second_group();
     world.pass(SECOND);

@@ -263,6 +263,7 @@ scenarios! {
     upgrades::an_adopted_service_waits_for_the_version_of_its_kind: Upgrade, SERVICE;
     upgrades::a_group_returns_to_a_host_that_has_lacked_its_kind: Placement, MEMORY;
     databases::a_stalled_transaction_is_refused: Placement, ALL;
+    databases::a_fenced_write_on_a_failed_host_asks_for_no_upgrade: Placement, MEMORY;
     databases::a_split_outdates_a_fence: Placement, ALL;
     databases::transactions_outlast_splits_and_leaders: Placement, BOTH;
     databases::an_endless_evaluation_fails_its_request: Placement, BOTH;
