@@ -84,7 +84,7 @@ impl Calls {
         named.for_each(|it| it.is_aborted = true);
     }
 
-    /// As `Superseded` states, a snapshot of the catalog during a split does not show why the new group is gone.
+    /// As `Superseded` states, the new group can be deleted, and a snapshot of the catalog does not show why that group is gone.
     pub(super) fn check_doubt(
         &self,
         view: View<'_, '_>,
@@ -93,7 +93,9 @@ impl Calls {
         parent: &str,
         causes: &Causes,
     ) {
-        if catalog_snapshots(view, at) == self.snapshots_before[&number] {
+        let mut own = self.splits.iter().filter(|it| it.numbers[0] == number);
+        let is_deleted = own.any(|it| view.operator.placed.doomed.contains(&it.name));
+        if !is_deleted && catalog_snapshots(view, at) == self.snapshots_before[&number] {
             causes.check_refusal(view, ("split", parent), &PlacementError::Superseded);
         }
     }
