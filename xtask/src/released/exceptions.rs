@@ -83,6 +83,7 @@ const fn test(part: Part, name: &'static str, reason: &'static str) -> Exception
 /// The exceptions among the tests of commit c0cd8d3b.
 #[rustfmt::skip]
 pub(super) const OF_C0CD8D3: &[Exception] = &[
+    test(Part::Harness, "lockstep::every_difference_to_raft_rs_is_a_decision", "expects that a learner never asks for the commit of its promotion, which could leave a group without a leader"),
     test(Part::Raft, "durability::a_hard_state_does_not_commit_the_entries_that_its_ready_replaces", WITHHELD_CHANGE),
     test(Part::Raft, "durability::an_fsync_includes_the_commit_index_of_entries_that_still_wait", WITHHELD_CHANGE),
     test(Part::Raft, "durability::background::a_change_waits_for_a_disk_whose_writes_are_not_reported", WITHHELD_CHANGE),
