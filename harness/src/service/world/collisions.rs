@@ -195,6 +195,10 @@ fn begin(world: &mut World<'_>, operation: &str) {
             world.operate(|operator, console| operator.begin_change(console, add, remove));
         }
         "upgrade" => world.operator.rollout = Rollout::Forward,
+        // A fenced write has made the operator complete the upgrade. The manual allows no downgrade after that.
+        "rollback"
+            if world.cluster.climate.lacks_features()
+                && world.operator.rollout == Rollout::Forward => {}
         "rollback" => {
             world.operator.rollout = Rollout::Forward;
             world.wait_until("no host is upgraded", 30 * SECOND, |it| {
