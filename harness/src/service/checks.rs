@@ -9,7 +9,7 @@
 //! | `backups` | The backup of a cluster shows one moment of all groups. |
 //! | `restores` | Each group that a restore reports is durable on a majority. Until then, it is unavailable and not unknown. |
 //! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
-//! | `causes` | Each error has a cause that the manual states. |
+//! | `causes` | A call returns only errors that fit it, and most of them need a cause. |
 //! | `decisions` | A recovery changes the outcome of a refused call only if no remaining host has logged it. |
 //! | `ledger` | A term has one leader, an id one entry, and a recovery one survivor. A destroyed replica does not open again. |
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
@@ -319,7 +319,7 @@ impl Checks {
         }
     }
 
-    /// From now on, earlier faults and recoveries excuse nothing.
+    /// Ends the excuses of earlier recoveries, restarts and changes of the members.
     pub(crate) fn note_healing(&mut self, view: View<'_, '_>) {
         self.replicas.end_recoveries(view);
         self.causes = Causes::of_healed(view);

@@ -433,6 +433,14 @@ impl Order {
             .any(|it| self.follows(state, it.after))
     }
 
+    /// Returns whether a command was applied. If it `may_be_dropped` by a recovery, only the state that calls have seen counts.
+    pub(crate) fn has_applied(&self, number: u64, may_be_dropped: bool) -> bool {
+        match may_be_dropped {
+            true => self.contains(self.seen, number),
+            false => self.after(number).is_some(),
+        }
+    }
+
     /// Records that a replica has loaded a state. The first one is the copy.
     pub(crate) fn loaded(&mut self, point: Point) {
         if self.is_copy && self.inherited.is_none() {

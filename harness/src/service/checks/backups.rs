@@ -43,10 +43,7 @@ impl Moments {
         }
         for (Ticket { number, group, .. }, _) in self.returned.iter().filter(|it| it.1 < latest.0) {
             let order = facts.group(*group);
-            let is_kept = match order.is_recovered() {
-                true => order.contains(order.before().seen, *number),
-                false => order.after(*number).is_some(),
-            };
+            let is_kept = order.has_applied(*number, order.is_recovered());
             assert!(
                 !is_kept
                     || states

@@ -7,7 +7,7 @@ use almadia_host::{PlacementError, WriteError};
 
 use super::causes::{Causes, is_stopping};
 use super::ledger::Ledger;
-use super::recoveries::RECOVERED_TERM;
+use super::recoveries::era_of;
 use super::{Replicas, Ticket, View, running_replicas};
 use crate::service::cluster::name;
 use crate::service::code::{Skew, Sort, Upgrade};
@@ -62,7 +62,7 @@ impl Calls {
             view.cluster,
             running_replicas(view.cluster, Some(ticket.group)),
         );
-        let era = |it: &PlacedReplica| it.hard_state.current_term.0 / RECOVERED_TERM;
+        let era = |it: &PlacedReplica| era_of(it.hard_state.current_term);
         let newest = replicas.iter().map(|(_, it)| era(it)).max();
         replicas.iter().any(|(at, it)| {
             it.is_leader
@@ -243,10 +243,7 @@ impl Calls {
                 facts.group(group),
             );
             // A recovery can drop the first copy of a fenced write, together with the hosts that have applied it.
-            let is_applied = match is_fenced && order.is_recovering() {
-                true => order.contains(order.before().seen, number),
-                false => order.after(number).is_some(),
-            };
+            let is_applied = order.has_applied(number, is_fenced && order.is_recovering());
             // It can also drop a refusal that only the lost hosts have logged, and keep or receive another copy of the call.
             let lost = self.endangered_refusals.remove(&number);
             let is_dropped = situation(

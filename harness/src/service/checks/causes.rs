@@ -1,4 +1,4 @@
-//! The check that each error has a cause that the manual states. All calls end when the cluster heals, so a cause has to be more recent.
+//! The checks of the causes of errors. All calls end when the cluster heals, so a recovery, a restart or a removal has to be more recent.
 
 use std::collections::BTreeMap;
 

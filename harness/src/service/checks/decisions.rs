@@ -8,7 +8,7 @@ use almadia::{Entry, LogId, Payload};
 use almadia_host::host_engine::{AwakeReplica, RequestId, write_id};
 use bytes::Bytes;
 
-use super::recoveries::RECOVERED_TERM;
+use super::recoveries::era_of;
 use crate::service::code::contains_command;
 
 /// The requests of one group.
@@ -53,10 +53,9 @@ impl Request {
         let remaining = self.first.iter().filter(|((at, _), _)| !lost.contains(at));
         let kept = BTreeSet::from_iter(remaining.map(|(_, entry)| entry));
         // Between two recoveries, each later leader has a committed entry. So a first entry with a lower term was not committed.
-        let era = |it: &LogId| it.term.0 / RECOVERED_TERM;
         let is_covered = |it: &LogId| {
             kept.iter()
-                .any(|other| era(other) == era(it) && other.term >= it.term)
+                .any(|other| era_of(other.term) == era_of(it.term) && other.term >= it.term)
         };
         self.first.values().any(|it| !is_covered(it))
     }
@@ -65,6 +64,8 @@ impl Request {
 #[cfg(test)]
 #[test]
 fn a_decision_that_one_remaining_host_has_logged_is_not_lost() {
+    use super::recoveries::RECOVERED_TERM;
+
     let is_lost = |terms: [u64; 3], lost: &[usize]| {
         let entries = terms.map(|it| LogId {
             term: almadia::Term(it),

@@ -13,7 +13,7 @@ use almadia::{EntriesRequest, LogId, LogIndex, Purpose, Term};
 use almadia_host::host_engine::AwakeReplica;
 
 use super::decisions::Decisions;
-use super::recoveries::RECOVERED_TERM;
+use super::recoveries::era_of;
 use super::{Ticket, View};
 use crate::service::cluster::{Machine, name};
 
@@ -108,7 +108,7 @@ impl Book {
         for entry in entries.iter().flatten() {
             let mut hasher = crc32fast::Hasher::new();
             entry.hash(&mut hasher);
-            let (checksum, recovery) = (hasher.finalize(), entry.id.term.0 / RECOVERED_TERM);
+            let (checksum, recovery) = (hasher.finalize(), era_of(entry.id.term));
             if *self
                 .checksums
                 .entry((entry.id.index, entry.id.term))
@@ -117,7 +117,7 @@ impl Book {
             {
                 return Err(format!("two entries have the id {:?}", entry.id));
             }
-            if recovery > previous.term.0 / RECOVERED_TERM
+            if recovery > era_of(previous.term)
                 && *self.survivors.entry(recovery).or_insert(previous) != previous
             {
                 return Err(format!("recovery {recovery} has two survivors"));

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia::{EntriesRequest, LogIndex, Payload, Purpose};
+use almadia::{EntriesRequest, LogIndex, Payload, Purpose, Term};
 use almadia_host::log::{GroupId, GroupLog, Log, Options};
 use almadia_host::{PlacementError, RecoveryError};
 
@@ -111,10 +111,14 @@ fn supply(log: &GroupLog<SimDisk>, order: &Order, has_forked: bool) -> u64 {
     stored.last().map_or(base.count, |it| it.after.count)
 }
 
+/// Returns the number of the recoveries before a term.
+pub(super) const fn era_of(term: Term) -> u64 {
+    term.0 / RECOVERED_TERM
+}
+
 /// Returns the number of the recoveries that the entries of a log have gone through.
 fn era(log: &GroupLog<SimDisk>) -> u64 {
-    log.term(log.last_index())
-        .map_or(0, |it| it.0 / RECOVERED_TERM)
+    log.term(log.last_index()).map_or(0, era_of)
 }
 
 /// Lets these groups go back to what the remaining machines have.

@@ -141,10 +141,7 @@ pub(crate) fn check_rest(view: View<'_, '_>, checks: &mut Checks, report: &Place
             .any(|it| facts.group(it).is_recovering());
         let order = facts.group(parent);
         // The replicas that a recovery has replaced can have another outcome.
-        let is_applied = match order.is_recovering() {
-            true => order.contains(order.before().seen, numbers[0]),
-            false => order.after(numbers[0]).is_some(),
-        };
+        let is_applied = order.has_applied(numbers[0], order.is_recovering());
         assert!(
             !(is_aborted && is_applied),
             "the aborted split into {name} was applied"
