@@ -17,7 +17,7 @@ pub use crate::machine::{Agenda, CheckKind, Inspection, IsSame, Losses, Rules, S
 pub use crate::membership::features::Features;
 pub use crate::node::Engine;
 pub use crate::node::event::{Call, Done, Effect, Event, Job, JobContext, Process};
-pub use crate::node::inspection::AwakeReplica;
+pub use crate::node::inspection::{AwakeReplica, ListedGroup};
 pub use crate::node::launch::{Environment, Started, found, open, restore, restore_cluster};
 pub use crate::placement::kinds::Kinds;
 pub use crate::placement::kinds::{answer_of, decode_answer, encode_limited};

@@ -44,6 +44,7 @@ pub(crate) enum Fault {
     ChosenDestroyed,
     GivenUpKept,
     RivalsSucceed,
+    RecoveryUnawaited,
     DeletionUnawaited,
     DeletedReopens,
     RestoreServesEarly,

@@ -40,6 +40,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("chosen-destroyed", "a late catalog destroys the copy that a recovery has chosen", Runs(PLACED_RECOVERY, 0)),
     ("given-up-kept", "replicas that a recovery has given up stay in their group", Runs(PLACEMENT, 0)),
     ("rivals-succeed", "a recovery succeeds although a rival has come first", Scenario("only_one_of_two_rival_recoveries_succeeds")),
+    ("recovery-unawaited", "a late member forwards calls to a lost leader after the recovery has returned", Scenario("a_recovery_waits_for_a_late_member")),
     ("deletion-unawaited", "a group answers after its deletion has returned", Runs(PLACEMENT, 0)),
     ("deleted-reopens", "a paused host opens a deleted group again", Scenario("a_deleted_group_does_not_open_after_a_rollback")),
     ("restore-serves-early", "callers get a restored group with a single copy", Scenario("a_restored_group_is_found_only_when_it_is_durable")),

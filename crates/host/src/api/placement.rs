@@ -558,7 +558,8 @@ impl Placement {
     /// Until the group is complete again, a host that comes back keeps its old replica for a further recovery, unless it gets a new one.
     ///
     /// **Lost hosts that reach each other can acknowledge writes until they learn of the recovery.** The group lacks these writes too.
-    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside).
+    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside). Before the group continues, the call waits for up to two
+    /// election timeouts until the members have learned of the recovery. One that is later can forward calls to the lost hosts meanwhile.
     ///
     /// # Errors
     ///

@@ -174,6 +174,11 @@ impl LifeCycle {
         self.ended.contains_key(&id)
     }
 
+    /// Returns whether a group has ended, or the whole host has failed.
+    pub(crate) fn has_stopped(&self, id: GroupId) -> bool {
+        self.failure().is_some() || self.has_ended(id)
+    }
+
     /// Returns the last state of a group that has ended, and still has its state machine.
     pub(crate) fn end_of(&self, id: GroupId) -> Option<State> {
         Some(self.ended.get(&id)?.status.lock().state.clone())

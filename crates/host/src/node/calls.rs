@@ -104,9 +104,7 @@ impl Engine {
         };
         if !is_known {
             // A failed host knows no members, and an upgrade would not help it.
-            let error = match self.life_cycle.failure().is_some()
-                || self.life_cycle.has_ended(FIRST_GROUP)
-            {
+            let error = match self.life_cycle.has_stopped(FIRST_GROUP) {
                 true => WriteError::Stopped,
                 false => WriteError::NeedsUpgrade,
             };

@@ -1,10 +1,11 @@
-//! What the simulator sees of the Raft nodes of an engine.
+//! What the simulator sees of the Raft nodes and the catalog of an engine.
 
 use almadia::Term;
 
 use super::Engine;
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
+use crate::membership::CATALOG;
 
 /// A replica of any sort of group.
 #[derive(Debug)]
@@ -19,14 +20,40 @@ pub struct AwakeReplica {
     pub log: GroupLog<AnyFiles>,
 }
 
+/// A placed group in one host's copy of the catalog.
+#[derive(Debug)]
+pub struct ListedGroup {
+    /// The number of replicas in its policy.
+    pub replicas: usize,
+    /// The term of its last recovery, or 0.
+    pub recovery_term: Term,
+    /// The names of the members that have its voters after the current move.
+    pub target: Vec<String>,
+    /// Whether it is the old or the new group of a running split.
+    pub is_splitting: bool,
+}
+
 impl Engine {
-    /// Returns whether the planner has given up a voter of a placed group without a replacement, in a move that also drops another replica.
+    /// Returns what this host's copy of the catalog has about a group.
     #[must_use]
-    pub fn gives_up_voter(&self, group: u64) -> bool {
-        let record = self.placement.catalog.record(GroupId(group));
-        record.is_some_and(|it| {
-            it.target().len() < it.about.policy.replicas && it.replicas.len() > it.voters.len()
+    pub fn listed_group(&self, group: u64) -> Option<ListedGroup> {
+        let catalog = &self.placement.catalog;
+        let record = catalog.record(GroupId(group))?;
+        let members = catalog.catalog().members();
+        let names = record.target().iter().map(|it| members.get(&it.host()));
+        Some(ListedGroup {
+            replicas: record.about.policy.replicas,
+            recovery_term: Term(record.recovery_term()),
+            target: names.flatten().cloned().collect(),
+            is_splitting: record.is_splitting(),
         })
+    }
+
+    /// Returns whether the planner is paused, or `None` if this host does not lead the catalog.
+    #[must_use]
+    pub fn is_planner_paused(&self) -> Option<bool> {
+        let leads = self.groups.get(CATALOG)?.is_leader();
+        leads.then(|| self.placement.catalog.catalog().is_paused())
     }
 
     /// Returns the running replicas that are not at rest.

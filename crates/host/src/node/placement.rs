@@ -180,7 +180,7 @@ impl Engine {
             }
             PlacementRequest::Report(about, caller) => surveys.report(about, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
-            // The caller waits until these hosts no longer serve a deleted group.
+            // The caller waits until these hosts no longer use the dropped replicas of a group.
             PlacementRequest::Retire(id, hosts, caller) => parts.retirements.begin(
                 (id, hosts, caller),
                 catalog,
@@ -351,7 +351,7 @@ impl Engine {
         parts.router.send(catalog, groups, transport, outbox);
         self.follow_up();
         for (id, relay) in mem::take(&mut self.placement.loopback) {
-            // These messages about deleted groups can give `retirements.advance` above further work.
+            // These messages about dropped replicas can give `retirements.advance` above further work.
             self.needs_round |= matches!(relay, Relay::Retire(..) | Relay::Retired(_));
             self.relayed(self.storage.me(), id, relay);
         }

@@ -314,6 +314,10 @@ impl Catalog {
         self.head.index
     }
 
+    pub(crate) const fn is_paused(&self) -> bool {
+        self.head.is_paused
+    }
+
     /// Returns whether a group with this id was created, even if it is deleted now. The catalog issues ids in rising order.
     pub(crate) fn has_issued(&self, id: GroupId) -> bool {
         id <= placed_group(self.head.created)

@@ -214,8 +214,7 @@ impl CatalogCopy {
                 // A read can already succeed, so the view needs the state from the snapshot.
                 self.follow(Vec::new());
             }
-            self.is_lost = is_out
-                .unwrap_or_else(|| life_cycle.failure().is_some() || life_cycle.has_ended(CATALOG));
+            self.is_lost = is_out.unwrap_or_else(|| life_cycle.has_stopped(CATALOG));
         }
     }
 

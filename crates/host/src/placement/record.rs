@@ -206,7 +206,7 @@ impl Record {
     }
 
     /// Returns whether the group is the parent or the child of a running split. It must not move then, because both need the same hosts.
-    pub(super) fn is_splitting(&self) -> bool {
+    pub(crate) fn is_splitting(&self) -> bool {
         self.child.is_some() || self.parent().is_some()
     }
 

@@ -42,7 +42,7 @@ pub(crate) enum Relay {
     Quit(Vec<Ticket>),
     /// Like `Survey` for the catalog, but only about this group.
     Describe(Ticket),
-    /// Asks the receiver to stop serving the group for good. The catalog has deleted it before this index.
+    /// Asks the receiver to stop using the replicas of the group that the catalog has dropped before this index.
     Retire(Ticket, u64),
     Retired(Ticket),
     /// This replica leads, and keeps large results of the writes of the receiver.

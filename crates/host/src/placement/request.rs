@@ -52,7 +52,7 @@ pub(crate) enum PlacementRequest {
     Read(Reader),
     Watch(Watcher),
     Order(Order, Orderer),
-    /// Answer when these hosts no longer serve a deleted group.
+    /// Answer when these hosts no longer use the replicas of a group that a deletion or a recovery has dropped.
     Retire(GroupId, Vec<HostId>, Sender<()>),
     /// Returns whether this is the backup of an inert group.
     IsInert(Backup, Sender<bool>),

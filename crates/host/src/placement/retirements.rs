@@ -1,6 +1,8 @@
-//! The wait at the end of a deletion. Without it, the old group could acknowledge a call that is meant for a new one with its name.
+//! The wait for the hosts after the catalog has dropped replicas at once: by a deletion, or by the recovery of one group. Without it, these
+//! replicas could acknowledge a call that is meant for a new group with their name, or for the recovered group.
 //!
-//! A host answers when its replica no longer runs, and a restart would not open it again. This needs no work of the state machine.
+//! A host answers when it has this catalog durably, and runs no dropped replica. It then routes no call to one, and a restart would not open
+//! one again. This needs no work of the group's state machine.
 
 use tokio::sync::oneshot::Sender;
 
@@ -26,17 +28,17 @@ pub(crate) struct Retirements {
     asked: SortedMap<Retirement, (GroupId, Tick)>,
 }
 
-/// A request to stop serving a group.
+/// A request to stop using the dropped replicas of a group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Retirement {
-    /// The catalog has deleted the group before this index.
+    /// The catalog has dropped them before this index.
     index: u64,
     from: HostId,
     ticket: Ticket,
 }
 
 impl Retirements {
-    /// Answers the caller when these hosts no longer serve a deleted group, or have been silent for some time.
+    /// Answers the caller when these hosts no longer use the dropped replicas of a group, or have been silent for some time.
     pub(crate) fn begin(
         &mut self,
         (id, mut hosts, caller): (GroupId, Vec<HostId>, Sender<()>),
@@ -55,7 +57,7 @@ impl Retirements {
         self.calls.begin(storage.about.starts, questions, caller);
     }
 
-    /// Stores the request of a host to confirm that this host no longer serves a deleted group. `advance` answers it.
+    /// Stores the request of a host to confirm that this host no longer uses such replicas. `advance` answers it.
     pub(crate) fn asked(
         &mut self,
         (from, ticket): (HostId, Ticket),
@@ -83,7 +85,7 @@ impl Retirements {
         self.asked.retain(|_, it| now - it.1 <= SURVEY_TICKS);
     }
 
-    /// Sends the requests of this host, and answers its callers. Confirms each received request whose replica neither runs nor can return
+    /// Sends the requests of this host, and answers its callers. Confirms each received request if no dropped replica runs or can return
     /// after a restart. Call this after the reconciler has reviewed its replicas.
     pub(crate) fn advance(
         &mut self,
@@ -108,6 +110,7 @@ impl Retirements {
             .catalog
             .secure(self.asked.keys().map(|it| it.index), local.storage);
         if first <= durable {
+            let me = local.storage.me();
             self.asked.retain(
                 |&Retirement {
                      index,
@@ -115,10 +118,12 @@ impl Retirements {
                      ticket,
                  },
                  &mut (id, _)| {
-                    let may_serve = index > durable
-                        || local.groups.contains(id)
+                    let record = local.catalog.record(id);
+                    let is_dropped = record.is_none_or(|it| it.replica_on(me).is_none());
+                    let is_open = local.groups.contains(id)
                         || local.life_cycle.is_opening(id)
                         || local.life_cycle.is_queued(id);
+                    let may_serve = index > durable || is_dropped && is_open;
                     outbox.extend((!may_serve).then_some((from, id, Relay::Retired(ticket))));
                     may_serve
                 },
