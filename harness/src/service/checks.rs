@@ -9,10 +9,11 @@
 //! | `backups` | The backup of a cluster shows one moment of all groups. |
 //! | `restores` | Each group that a restore reports is durable on a majority. Until then, it is unavailable and not unknown. |
 //! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
-//! | `causes` | A call returns only errors that fit it, and most of them need a cause. |
+//! | `causes`, `refusals` | A call returns only errors that fit it, and that have a cause. |
 //! | `decisions` | A recovery changes the outcome of a refused call only if no remaining host has logged it. |
 //! | `ledger` | A term has one leader, an id one entry, and a recovery one survivor. A destroyed replica does not open again. |
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
+//! | `moves` | A placed group gives up a voter of its policy only within the limits that the manual states. |
 //! | `health` | A cluster that calls itself healthy is healthy. |
 //! | `endurance` | The cluster works around permanent faults. |
 //! | `healing`, `rest` | Everything heals when the faults end, and the planner comes to rest. |
@@ -27,7 +28,9 @@ mod healing;
 mod health;
 mod hosts;
 mod ledger;
+mod moves;
 mod recoveries;
+mod refusals;
 mod replicas;
 mod rest;
 mod restores;
@@ -47,7 +50,9 @@ pub(crate) use self::endurance::shortfall;
 pub(crate) use self::healing::{MAX_OFFSET, check_states, describe, illness, illness_of_residents};
 use self::health::Health;
 use self::hosts::Hosts;
+use self::moves::Moves;
 use self::recoveries::Recoveries;
+pub(crate) use self::refusals::Attempt;
 pub(crate) use self::replicas::{Replicas, running_replicas};
 pub(crate) use self::rest::{check_rest, unrest};
 use super::cluster::{Cluster, Handle, SECOND, Signal};
@@ -96,7 +101,7 @@ pub(crate) enum Record {
     Moment(BTreeMap<u64, Point>),
     /// A backup of the cluster that calls itself complete lacks this group.
     LeftOut(Ticket),
-    BackupFailed(BackupError),
+    BackupFailed(usize, BackupError),
     /// The backup from this call has become a placed group.
     Copied(Ticket, u64),
     Splitting(usize, Split),
@@ -108,8 +113,13 @@ pub(crate) enum Record {
     /// The result with the most differences among those of all groups of a host.
     VerifiedAll(u64, Verification),
     Compared(ChecksumReport),
-    /// A call of this kind has failed for the placed group with this name.
-    Refused(&'static str, String, PlacementError),
+    Refused(Attempt, PlacementError),
+    /// A call gives a group a policy with this number of replicas.
+    SettingPolicy(u64, usize),
+    /// A call on the first machine removes the second one.
+    Removing([usize; 2]),
+    /// A group has more replicas in its policy than there are members. It has that policy from one of these calls of `set_policy`.
+    TooFewMembers(BTreeSet<(u64, usize)>),
     /// A machine does not know the outcome of its split. The number is that of the command for the parent, which has this name.
     SplitInDoubt(usize, u64, String),
     /// A transaction or a split has returned that it has no effect, perhaps with the state that it has read.
@@ -117,9 +127,9 @@ pub(crate) enum Record {
     /// The name of a placed group has led to another id.
     OtherGroup(String),
     Closed(usize, u64),
-    Deleted(Result<(), WriteError>),
+    Deleted(usize, Result<(), WriteError>),
     /// The flag says whether a recovery explains the error.
-    Changed(Result<(), WriteError>, bool),
+    Changed(usize, Result<(), WriteError>, bool),
     /// A host has started, and its last process has had no kinds.
     RanWithoutKinds(usize),
     AddedGhost(Result<(), WriteError>),
@@ -146,15 +156,15 @@ pub(crate) enum Record {
     RestoringPlaced(Vec<(u64, Option<String>, Point)>),
     /// A restore has reported these groups, whose policies have these numbers of replicas.
     Restored(Vec<(String, usize)>),
-    RestoreFailed(BackupError),
+    RestoreFailed(usize, BackupError),
     /// A call has met the restore of the group with this name, and may have done this to it.
     MetRestore(String, Option<&'static str>),
-    NotFoundInRestore(String, PlacementError),
+    NotFoundInRestore(Attempt, PlacementError),
 }
 
 impl Record {
-    pub(crate) fn refusal(what: &'static str, group: &str, error: PlacementError) -> Signal {
-        Signal::Record(Self::Refused(what, group.to_owned(), error))
+    pub(crate) fn refusal(attempt: Attempt, error: PlacementError) -> Signal {
+        Signal::Record(Self::Refused(attempt, error))
     }
 }
 
@@ -179,7 +189,7 @@ impl Checks {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "`process_split` takes the others"
+        reason = "`process_placement` takes the others"
     )]
     pub(crate) fn process(&mut self, view: View<'_, '_>, record: Record) {
         let Self {
@@ -197,6 +207,7 @@ impl Checks {
                 if view.cluster.machines.len() > MAX_MACHINES || view.cluster.climate.is_loaded => {
             }
             Record::Polled(at) => {
+                replicas.moves.note_planner(view, at);
                 hosts::check_engine(view, at);
                 self.ledger.check(view, at);
             }
@@ -229,14 +240,12 @@ impl Checks {
             Record::Verified(group, result) => hosts.verified(view, group, result, totals),
             Record::VerifiedAll(group, result) => hosts.check_same(view, group, &result),
             Record::Compared(report) => hosts.compared(&report, totals),
-            Record::Refused(what, group, error) => {
-                causes.check_refusal(view, (what, &group), &error);
-            }
+            Record::Refused(attempt, error) => attempt.check(view, causes, &error),
             Record::Declined(ticket, read) => calls.declined(view, ticket, read),
             Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
             Record::Closed(at, group) => hosts::check_closed(view, at, group),
-            Record::Deleted(result) => causes.check_deletion(view, result),
-            Record::Changed(result, is_undone) => causes.check_change(view, result, is_undone),
+            Record::Deleted(at, result) => causes.check_deletion(view, at, result),
+            Record::Changed(at, it, is_undone) => causes.check_change(view, at, it, is_undone),
             Record::RanWithoutKinds(at) => replicas.note_silent_removals(view, at),
             Record::AddedGhost(result) => {
                 assert_ne!(result, Ok(()), "a host that never ran was added");
@@ -247,7 +256,7 @@ impl Checks {
             Record::GivingUp(at, _) if recoveries.is_former(view, at) => {}
             Record::GivingUp(at, reason) => hosts::check_giving_up(view, at, &reason),
             Record::Replacing(at) => health::check_replacement(view, at, replicas),
-            record => self.process_split(view, record),
+            record => self.process_placement(view, record),
         }
     }
 
@@ -255,9 +264,12 @@ impl Checks {
         clippy::wildcard_enum_match_arm,
         reason = "`process_disaster` takes the others"
     )]
-    fn process_split(&mut self, view: View<'_, '_>, record: Record) {
-        let calls = &mut self.calls;
+    fn process_placement(&mut self, view: View<'_, '_>, record: Record) {
+        let (calls, moves) = (&mut self.calls, &mut self.replicas.moves);
         match record {
+            Record::SettingPolicy(group, replicas) => moves.policy_begins(view, (group, replicas)),
+            Record::Removing(machines) => moves.removal_begins(view, &self.causes, machines),
+            Record::TooFewMembers(policies) => moves.check_shortage(&policies),
             Record::Splitting(at, split) => {
                 self.moments.begin(split.numbers[1]);
                 calls.split_begins(view, at, split)
@@ -287,7 +299,7 @@ impl Checks {
             Record::LeftOut(ticket) => {
                 backups::check_left_out(view, ticket.group, self.calls.had_data(ticket))
             }
-            Record::BackupFailed(error) => backups::check_failure(view, &error),
+            Record::BackupFailed(at, error) => self.causes.check_backup(view, at, &error),
             Record::Recovering(lost, groups) => recoveries.begin(view, &lost, groups),
             Record::RecoveryFailed(error) => recoveries::check_failure(view, &error),
             Record::Recovered(at, lost, kept, missed) => {
@@ -312,9 +324,9 @@ impl Checks {
             }
             Record::RestoringPlaced(points) => drop(recoveries.restore(view, points)),
             Record::Restored(groups) => restores::check_reported(view, &mut self.replicas, &groups),
-            Record::RestoreFailed(error) => restores::check_failure(&error),
+            Record::RestoreFailed(at, error) => self.causes.check_restore(view, at, &error),
             Record::MetRestore(name, harm) => assert_eq!(harm, None, "{name} is being restored"),
-            Record::NotFoundInRestore(name, error) => restores::check_not_found(&name, &error),
+            Record::NotFoundInRestore(it, error) => restores::check_not_found(view, &it, &error),
             _ => unreachable!("`process` takes the others"),
         }
     }
@@ -322,7 +334,7 @@ impl Checks {
     /// Ends the excuses of earlier recoveries, restarts and changes of the members.
     pub(crate) fn note_healing(&mut self, view: View<'_, '_>) {
         self.replicas.end_recoveries(view);
-        self.causes = Causes::of_healed(view);
+        (self.causes, self.replicas.moves) = (Causes::of_healed(view), Moves::default());
     }
 
     /// Reports what the state machines have noticed.
@@ -346,6 +358,7 @@ impl Checks {
             .filter(|it| !self.recoveries.is_former(view, it.0))
         {
             self.hosts.check(view, at, &mut self.totals);
+            self.replicas.moves.note_planner(view, at);
         }
         self.replicas.check_all(view);
         self.health.check(view, &self.replicas);

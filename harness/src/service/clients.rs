@@ -11,7 +11,7 @@ use almadia_host::host_engine::{Key, Settings};
 use bytes::Bytes;
 
 use self::retries::Retries;
-use super::checks::{Record, Ticket};
+use super::checks::{Attempt, Record, Ticket};
 use super::cluster::{Console, FIRST, MILLISECOND, SECOND, Signal, Time};
 use super::code::{LIST_BYTES, Sort};
 use super::operator::{Operator, find_adopted, find_placed};
@@ -286,7 +286,10 @@ impl Clients {
                 } else {
                     handle.query(question).await
                 };
-                answer.map_or_else(|error| Record::refusal("read", handle.name(), error), found)
+                answer.map_or_else(
+                    |error| Record::refusal(Attempt::new("read", at, handle.name()), error),
+                    found,
+                )
             });
         } else if let Some(handle) = console.handle(at, group).cloned() {
             console.call_until(limit, at, ("read", group), async move {

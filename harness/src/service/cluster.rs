@@ -63,6 +63,8 @@ pub(crate) struct Cluster<'a> {
     /// The instant that stands for the time 0.
     epoch: Instant,
     pub(crate) now: Time,
+    /// The time at which the cluster has formed, or has last healed. Earlier faults explain no error.
+    pub(crate) healed_at: Time,
     /// The milliseconds by which the true time has jumped.
     jumps: Arc<AtomicI64>,
     agenda: BTreeMap<(Time, u64), Happening>,
@@ -98,6 +100,7 @@ impl<'a> Cluster<'a> {
             history: History::default(),
             epoch: Instant::now(),
             now: 0,
+            healed_at: 0,
             jumps: Arc::default(),
             agenda: BTreeMap::new(),
             counter: 0,

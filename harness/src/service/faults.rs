@@ -5,7 +5,7 @@
 
 mod losses;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -234,8 +234,8 @@ pub(crate) struct Faults {
     /// The faults that have begun, with their ends.
     active: Vec<(Fault, Time)>,
     permanent: Vec<Hit>,
-    /// The time from which all hosts can reach each other again.
-    connected_from: Time,
+    /// The machines whose network has had a fault, each with the time from which its connections work again.
+    reachable_from: BTreeMap<usize, Time>,
     /// A machine, an earlier copy of its disk, and the number of the run before which the copy was taken.
     old_copy: Option<(usize, SimDisk, u64)>,
 }
@@ -247,7 +247,7 @@ impl Faults {
             enabled,
             active: Vec::new(),
             permanent: Vec::new(),
-            connected_from: 0,
+            reachable_from: BTreeMap::new(),
             old_copy: None,
         }
     }
@@ -260,8 +260,26 @@ impl Faults {
         &self.permanent
     }
 
-    pub(crate) const fn connected_from(&self) -> Time {
-        self.connected_from
+    /// Returns the time from which all hosts can reach each other again.
+    pub(crate) fn connected_from(&self) -> Time {
+        self.reachable_from.values().copied().fold(0, Time::max)
+    }
+
+    /// Returns the time from which no fault of the network concerns this machine. Its peer can still have one.
+    pub(crate) fn reachable_from(&self, at: usize) -> Time {
+        self.reachable_from.get(&at).copied().unwrap_or(0)
+    }
+
+    /// Records the machines that a fault of the network concerns.
+    fn mark_unreachable(&mut self, hit: Hit, machines: usize, until: Time) {
+        let is_pair = matches!(hit.fault, Fault::Partition | Fault::PartialPartition);
+        let is_hit =
+            |&it: &usize| it == hit.at || is_pair && it == hit.other || hit.fault == Fault::Dns;
+        for at in (0..machines).filter(is_hit) {
+            // A lookup or a dead connection takes this long.
+            let from = self.reachable_from(at).max(until + 5 * SECOND);
+            self.reachable_from.insert(at, from);
+        }
     }
 
     pub(crate) fn active(&self, now: Time) -> impl Iterator<Item = Fault> {
@@ -437,14 +455,8 @@ impl Faults {
         clippy::wildcard_enum_match_arm,
         reason = "two other functions have the other faults"
     )]
-    fn break_network(
-        &mut self,
-        cluster: &mut Cluster<'_>,
-        Hit {
-            fault, at, other, ..
-        }: Hit,
-        until: Time,
-    ) {
+    fn break_network(&mut self, cluster: &mut Cluster<'_>, hit: Hit, until: Time) {
+        let (fault, at, other) = (hit.fault, hit.at, hit.other);
         let mut directions = cluster.network.directions_to(at);
         if self.dice.chance(500) {
             directions.retain(|_| self.dice.chance(300));
@@ -506,8 +518,7 @@ impl Faults {
             }
             _ => return,
         }
-        // A lookup or a dead connection takes this long.
-        self.connected_from = self.connected_from.max(until + 5 * SECOND);
+        self.mark_unreachable(hit, cluster.machines.len(), until);
     }
 
     #[expect(
@@ -637,7 +648,8 @@ impl Faults {
         cluster.dns_fault.0 = 0;
         cluster.correct_clocks();
         self.active.retain(|it| it.1 > limit);
-        self.connected_from = self.connected_from.min(now + 5 * SECOND);
+        let ends = self.reachable_from.values_mut();
+        ends.for_each(|it| *it = (now + 5 * SECOND).min(*it));
     }
 }
 

@@ -281,9 +281,15 @@ impl<'a> World<'a> {
             }
         });
         self.read_changed_groups();
+        self.end_excuses();
+    }
+
+    /// From now on, no earlier fault or call explains an error.
+    fn end_excuses(&mut self) {
+        self.cluster.healed_at = self.now();
         self.check(Checks::note_healing);
         self.operator.removed_lately.clear();
-        self.operator.placed.recent_policies.clear();
+        self.operator.placed.forget_calls();
     }
 
     /// Reads the groups that may have moved, or gone back.

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use almadia_host::BackupError;
-
 use super::{Ticket, View};
 use crate::service::history::Point;
 
@@ -77,13 +75,4 @@ pub(super) fn check_left_out(view: View<'_, '_>, group: u64, had_data: bool) {
         !has_data || order.may_lack_copy(),
         "a complete backup lacks group {group}"
     );
-}
-
-pub(super) fn check_failure(view: View<'_, '_>, error: &BackupError) {
-    let is_possible = matches!(
-        error,
-        BackupError::Unavailable(_) | BackupError::Overloaded | BackupError::Stopped
-    ) || matches!(error, BackupError::Restoring(_))
-        && view.operator.is_rebuilding();
-    assert!(is_possible, "a backup has failed without a cause: {error}");
 }

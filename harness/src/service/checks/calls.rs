@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia_host::host_engine::{PlacedReplica, REPEATED, situation};
 use almadia_host::{PlacementError, WriteError};
 
-use super::causes::{Causes, is_stopping};
+use super::causes::{Causes, is_closed, is_stopping};
 use super::ledger::Ledger;
 use super::recoveries::era_of;
-use super::{Replicas, Ticket, View, running_replicas};
+use super::{Attempt, Replicas, Ticket, View, running_replicas};
 use crate::service::cluster::name;
 use crate::service::code::{Skew, Sort, Upgrade};
 use crate::service::history::{Before, Point};
+use crate::service::operator::CATALOG;
 
 #[derive(Default)]
 pub(crate) struct Calls {
@@ -21,6 +22,8 @@ pub(crate) struct Calls {
     refused: Vec<Ticket>,
     /// The numbers of the writes that may be shed.
     pub(super) hasty: BTreeSet<u64>,
+    /// The numbers of the calls that use the new handle of an adopted group.
+    after_adoption: BTreeSet<u64>,
     pub(crate) splits: Vec<Split>,
     /// The snapshots of the catalog that a host had restored when its split began, by the number of the first command.
     snapshots_before: BTreeMap<u64, Option<u64>>,
@@ -54,9 +57,13 @@ impl Calls {
             self.left_behind.is_empty() || !self.reaches_replaced_leader(view, ticket);
         self.begun
             .insert(ticket.number, (!is_former).then_some(before));
+        if ticket.group < CATALOG && view.operator.placed.known.contains_key(&ticket.group) {
+            self.after_adoption.insert(ticket.number);
+        }
     }
 
-    /// Returns whether the host of a call can forward it to a leader that has not learned of a recovery. Such a call overlaps that recovery.
+    /// Returns whether the host of a call can forward it to a replaced leader, because neither has learned of a recovery.
+    /// Such a call overlaps that recovery.
     fn reaches_replaced_leader(&self, view: View<'_, '_>, ticket: Ticket) -> bool {
         let (cluster, replicas) = (
             view.cluster,
@@ -64,8 +71,12 @@ impl Calls {
         );
         let era = |it: &PlacedReplica| era_of(it.hard_state.current_term);
         let newest = replicas.iter().map(|(_, it)| era(it)).max();
+        let caller = cluster.machines[ticket.at].running.as_ref();
+        let listed = caller.and_then(|it| it.engine.listed_group(ticket.group));
+        let known = listed.map(|it| era_of(it.recovery_term));
         replicas.iter().any(|(at, it)| {
             it.is_leader
+                && known <= Some(era(it))
                 && Some(era(it)) < newest
                 && self.left_behind.contains(at)
                 && cluster.network.cut_until[ticket.at][*at] <= cluster.now
@@ -96,7 +107,7 @@ impl Calls {
         let mut own = self.splits.iter().filter(|it| it.numbers[0] == number);
         let is_deleted = own.any(|it| view.operator.placed.doomed.contains(&it.name));
         if !is_deleted && catalog_snapshots(view, at) == self.snapshots_before[&number] {
-            causes.check_refusal(view, ("split", parent), &PlacementError::Superseded);
+            Attempt::new("split", at, parent).check(view, causes, &PlacementError::Superseded);
         }
     }
 
@@ -183,7 +194,8 @@ impl Calls {
         let mut machines = cluster.machines.iter().enumerate();
         // The disks of other hosts can end a write to a placed group.
         let was_full = machines.any(|(at, it)| {
-            (at == ticket.at || placed.is_some()) && it.full_until.max(it.fails_until) > 0
+            (at == ticket.at || placed.is_some())
+                && it.full_until.max(it.fails_until) > cluster.healed_at
         });
         let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
             || view.operator.sort_of(ticket.group).is_none();
@@ -197,6 +209,7 @@ impl Calls {
             .transactions
             .contains_key(&ticket.number);
         let may_be_shed = self.hasty.remove(&ticket.number);
+        let is_local = ticket.group < CATALOG && !self.after_adoption.remove(&ticket.number);
         let errors = [
             (WriteError::Fenced, is_fenced),
             (
@@ -205,7 +218,8 @@ impl Calls {
             ),
             (
                 WriteError::Stopped,
-                is_stopping(view, ticket.at, ticket.group),
+                is_stopping(view, ticket.at)
+                    || is_local && is_closed(view, ticket.at, ticket.group),
             ),
             (WriteError::Busy, may_be_shed),
             (WriteError::TimedOut, may_be_shed),

@@ -1,21 +1,20 @@
-//! The checks of the causes of errors. All calls end when the cluster heals, so a recovery, a restart or a removal has to be more recent.
+//! The checks of the causes of errors. All calls end when the cluster heals, so a fault, a recovery, a restart or a removal has to be more
+//! recent. `refusals` applies these causes to the errors of placement.
 
 use std::collections::BTreeMap;
 
-use almadia_host::{PlacementError, State, WriteError};
+use almadia_host::{BackupError, State, WriteError};
 
 use super::View;
-use crate::service::cluster::{FIRST, Presence, Time};
-use crate::service::code::{Sort, Upgrade};
-use crate::service::operator::CATALOG;
+use crate::service::cluster::{FIRST, Presence};
+use crate::service::code::Sort;
 
 /// The cluster when it has last healed.
 #[derive(Default)]
 pub(super) struct Causes {
-    healed_at: Time,
     /// The directory of each member.
     members: BTreeMap<usize, u64>,
-    had_placement: bool,
+    pub(super) had_placement: bool,
     /// Whether a recovery or a restore of the cluster has begun since.
     pub(super) is_recovered: bool,
 }
@@ -24,7 +23,6 @@ impl Causes {
     pub(super) fn of_healed(view: View<'_, '_>) -> Self {
         let members = view.operator.members.iter();
         Self {
-            healed_at: view.cluster.now,
             members: members
                 .map(|&at| (at, view.cluster.machines[at].directory))
                 .collect(),
@@ -34,105 +32,67 @@ impl Causes {
     }
 
     /// Returns the members that all hosts know, and that stay.
-    fn lasting(&self, view: View<'_, '_>) -> impl Iterator<Item = usize> {
-        view.operator.members.iter().copied().filter(move |&at| {
-            !self.is_recovered
-                && self.members.get(&at) == Some(&view.cluster.machines[at].directory)
-                && !view.operator.removed_lately.contains(&at)
-        })
+    pub(super) fn lasting(&self, view: View<'_, '_>) -> impl Iterator<Item = usize> {
+        let stays = move |&at: &usize| {
+            self.has_stayed(view, at) && !view.operator.removed_lately.contains(&at)
+        };
+        view.operator.members.iter().copied().filter(stays)
     }
 
-    /// Returns whether a host has run all the time. After a start, it replays earlier states of the cluster.
-    fn has_run(&self, view: View<'_, '_>, at: usize) -> bool {
-        let running = view.cluster.machines[at].running.as_ref();
-        running.is_some_and(|it| it.started <= self.healed_at && !it.application.is_leaving)
+    /// Returns whether a machine was a member with its current directory.
+    fn has_stayed(&self, view: View<'_, '_>, at: usize) -> bool {
+        !self.is_recovered && self.members.get(&at) == Some(&view.cluster.machines[at].directory)
+    }
+
+    /// Returns whether a member has come or gone, or has got another directory.
+    pub(super) fn have_members_changed(&self, view: View<'_, '_>) -> bool {
+        self.lasting(view).count() < view.operator.members.len().max(self.members.len())
+            || view.operator.changes.iter().any(|it| it.adds_host())
+            || view.operator.procedure().is_some()
     }
 
     /// Returns whether a member can run an earlier release, or a host may not have heard all members yet.
     pub(super) fn may_need_upgrade(&self, view: View<'_, '_>) -> bool {
-        let steady = self.lasting(view).filter(|&at| self.has_run(view, at));
         view.cluster.climate.lacks_features()
-            || view.operator.is_busy()
-            || steady.count() < view.operator.members.len()
+            || self.have_members_changed(view)
+            || !view.operator.members.iter().all(|&at| has_run(view, at))
     }
 
-    /// Returns the number of the hosts that can certainly take a replica.
-    fn usable_hosts(&self, view: View<'_, '_>) -> usize {
-        let is_usable = |&at: &usize| {
-            let machine = &view.cluster.machines[at];
-            let since = machine.is_well_from().max(machine.nearly_full_until);
-            self.had_placement
-                && !view.cluster.climate.has_old_software()
-                && self.has_run(view, at)
-                && since.max(view.faults.connected_from()) <= self.healed_at
+    /// Returns whether the host `judge` certainly sees that the member `at` can take a replica.
+    pub(super) fn is_usable(&self, view: View<'_, '_>, judge: usize, at: usize) -> bool {
+        !view.operator.removed_lately.contains(&at) && self.can_receive(view, judge, at)
+    }
+
+    /// Like [`is_usable`](Self::is_usable), but ignores a removal of that member.
+    pub(super) fn can_receive(&self, view: View<'_, '_>, judge: usize, at: usize) -> bool {
+        self.had_placement
+            && self.has_stayed(view, at)
+            && !view.cluster.climate.has_old_software()
+            && view.cluster.machines[at].nearly_full_until <= view.cluster.healed_at
+            && is_undisturbed(view, judge)
+            && is_undisturbed(view, at)
+    }
+
+    /// Returns whether the members, their software and their state machines have stayed the same, and have had no fault.
+    pub(super) fn is_calm(&self, view: View<'_, '_>) -> bool {
+        let is_calm = |&at: &usize| {
+            is_undisturbed(view, at)
+                && view.cluster.machines[at].nearly_full_until <= view.cluster.healed_at
         };
-        self.lasting(view).filter(is_usable).count()
+        !self.have_members_changed(view)
+            && !view.cluster.climate.has_old_software()
+            && !may_fail(view)
+            && view.operator.members.iter().all(is_calm)
     }
 
-    /// Accepts only the errors that faults and other calls can cause.
-    pub(super) fn check_refusal(
+    pub(super) fn check_deletion(
         &self,
         view: View<'_, '_>,
-        (what, group): (&str, &str),
-        error: &PlacementError,
+        at: usize,
+        result: Result<(), WriteError>,
     ) {
-        let is_recovered = self.is_recovered;
-        let (cluster, is_doomed) = (view.cluster, view.operator.placed.doomed.contains(group));
-        let has_broken = cluster.machines.iter().any(|it| it.works_from() > 0);
-        // The disk of a simulated state machine also fails by itself from time to time.
-        let may_fail = has_broken
-            || view.operator.has_sort(Sort::Disk)
-            || cluster.machines.iter().any(|it| it.is_damaged);
-        let is_possible = match (error, what) {
-            (PlacementError::NoSuchGroup(_), _) => {
-                is_doomed || is_recovered || what == "restore" && may_fail
-            }
-            (PlacementError::Machine(_), "backup") => may_fail || is_doomed,
-            (PlacementError::Machine(_), "read") => has_broken,
-            (PlacementError::Backup(_), "restore") => {
-                may_fail || cluster.climate.upgrade != Upgrade::None
-            }
-            (PlacementError::Group(..), "restore") => {
-                cluster.climate.upgrade != Upgrade::None || cluster.climate.lacks_features()
-            }
-            (PlacementError::UnknownKind(_), _) => cluster.climate.without_kinds.is_some(),
-            (PlacementError::Read(error), "split") => {
-                error.is_disk_full()
-                    || cluster.climate.upgrade != Upgrade::None
-                    || cluster.climate.is_compared
-            }
-            (PlacementError::NotEnabled, _) => is_recovered,
-            (PlacementError::Superseded, "split") => {
-                is_doomed || is_recovered || !view.operator.placed.lost.is_empty()
-            }
-            (PlacementError::NeedsUpgrade, "enable" | "balancing") => self.may_need_upgrade(view),
-            // An adoption also ends if its group is closed.
-            (PlacementError::Stopped, _) => what == "adopt" || is_any_stopping(view),
-            (
-                PlacementError::Replicas { wanted, .. },
-                "create" | "restore" | "adopt" | "policy",
-            ) => self.usable_hosts(view) < *wanted,
-            (PlacementError::UnknownZone(zone), "create" | "restore" | "adopt" | "policy") => {
-                !self.had_placement
-                    || self
-                        .lasting(view)
-                        .all(|at| cluster.climate.zone(at) != *zone)
-            }
-            (PlacementError::Superseded, "move")
-            | (PlacementError::Member(..), "move" | "restore" | "request leader" | "adopt")
-            | (PlacementError::Group(..), "delete" | "adopt")
-            | (PlacementError::Exists(_), "adopt") => true,
-            _ => false,
-        };
-        assert!(
-            is_possible,
-            "`{what}` of {group} has failed without a cause: {error}"
-        );
-    }
-
-    pub(super) fn check_deletion(&self, view: View<'_, '_>, result: Result<(), WriteError>) {
         let is_possible = result.is_ok()
-            || result == Err(WriteError::Stopped) && is_any_stopping(view)
+            || result == Err(WriteError::Stopped) && is_stopping(view, at)
             || result == Err(WriteError::NeedsUpgrade) && self.may_need_upgrade(view);
         assert!(is_possible, "a deletion has failed: {result:?}");
     }
@@ -140,6 +100,7 @@ impl Causes {
     pub(super) fn check_change(
         &self,
         view: View<'_, '_>,
+        at: usize,
         result: Result<(), WriteError>,
         may_be_undone: bool,
     ) {
@@ -150,10 +111,12 @@ impl Causes {
         };
         let remaining = operator.members.iter().filter(can_stay).count();
         let is_short = self.is_recovered || remaining < operator.placed.most_replicas();
+        let needs_roles = operator.changes.iter().any(|it| it.concerns_role());
         let is_possible = result.is_ok()
-            || result == Err(WriteError::Stopped) && is_any_stopping(view)
-            // A host may not have heard all members since its start.
-            || result == Err(WriteError::NeedsUpgrade) && operator.changes.iter().any(|it| it.concerns_role())
+            || result == Err(WriteError::Stopped) && is_stopping(view, at)
+            || result == Err(WriteError::NeedsUpgrade)
+                && needs_roles
+                && self.may_need_upgrade(view)
             || may_be_undone
             || result == Err(WriteError::TooFewHosts) && operator.placed.is_enabled && is_short;
         assert!(
@@ -161,36 +124,89 @@ impl Causes {
             "a change of the members has failed: {result:?}"
         );
     }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "no other error has a simulated cause"
+    )]
+    pub(super) fn check_backup(&self, view: View<'_, '_>, at: usize, error: &BackupError) {
+        let operator = view.operator;
+        // The operator can close a further group on all hosts, or open it late.
+        let may_be_closed = !operator.groups.is_empty() || !operator.deleted.is_empty();
+        let is_possible = match error {
+            BackupError::Unavailable(_) => may_be_closed || !self.is_calm(view),
+            BackupError::Overloaded => {
+                view.cluster.climate.max_log_bytes.is_some() || !self.is_calm(view)
+            }
+            BackupError::Stopped => is_stopping(view, at),
+            BackupError::Restoring(_) => operator.is_rebuilding(),
+            _ => false,
+        };
+        assert!(is_possible, "a backup has failed without a cause: {error}");
+    }
+
+    pub(super) fn check_restore(&self, view: View<'_, '_>, at: usize, error: &BackupError) {
+        let is_of_cluster = matches!(error, BackupError::Refused(_) | BackupError::Restore(_));
+        assert!(
+            is_of_cluster && !self.is_calm(view)
+                || matches!(error, BackupError::Stopped) && is_stopping(view, at),
+            "a restore has failed without a cause: {error}"
+        );
+    }
 }
 
-/// Returns whether a host stops, fails or leaves the cluster, or whether this group on all hosts does so there.
-pub(super) fn is_stopping(view: View<'_, '_>, at: usize, group: u64) -> bool {
+/// Returns whether a host has run all the time. After a start, it replays earlier states of the cluster.
+pub(super) fn has_run(view: View<'_, '_>, at: usize) -> bool {
+    let running = view.cluster.machines[at].running.as_ref();
+    running.is_some_and(|it| it.started <= view.cluster.healed_at && !it.application.is_leaving)
+}
+
+/// Returns whether a host has run all the time, and neither its machine nor its network has had a fault.
+pub(super) fn is_undisturbed(view: View<'_, '_>, at: usize) -> bool {
+    let machine = &view.cluster.machines[at];
+    let since = machine.is_well_from().max(machine.slow_until);
+    has_run(view, at)
+        && !machine.is_damaged
+        && since.max(view.faults.reachable_from(at)) <= view.cluster.healed_at
+}
+
+/// Returns whether the disk or a state machine of a machine has returned errors, or has hung.
+pub(super) fn has_broken(view: View<'_, '_>, at: usize) -> bool {
+    view.cluster.machines[at].works_from() > view.cluster.healed_at
+}
+
+/// Returns whether any replica may have failed. The disk of a simulated state machine also fails by itself from time to time.
+pub(super) fn may_fail(view: View<'_, '_>) -> bool {
+    let mut machines = view.cluster.machines.iter().enumerate();
+    view.operator.has_sort(Sort::Disk)
+        || machines.any(|(at, it)| it.is_damaged || has_broken(view, at))
+}
+
+/// Returns whether a host stops, fails or leaves the cluster.
+pub(super) fn is_stopping(view: View<'_, '_>, at: usize) -> bool {
     let (operator, machine) = (view.operator, &view.cluster.machines[at]);
-    let Some(application) = machine.running.as_ref().map(|it| &it.application) else {
+    let Some(running) = &machine.running else {
         return true;
     };
-    let runs = |id| {
-        view.handle(at, id)
-            .is_some_and(|it| it.status().state == State::Running)
-    };
-    let is_open = matches!(application.groups.get(&group), Some(Presence::Open(_))) && runs(group);
-    let is_placed = group > CATALOG;
     // The status can follow the error, and does not show the state of the catalog.
     let has_failed = machine.is_damaged
         || machine.has_harmed_file
-        || machine.works_from() > machine.running.as_ref().map_or(0, |it| it.started);
-    application.is_leaving
+        || has_broken(view, at) && machine.works_from() > running.started;
+    running.application.is_leaving
         || has_failed
-        || !runs(FIRST)
+        || !runs(view, at, FIRST)
         || operator.removed_lately.contains(&at)
         || operator.is_rebuilding()
-        || group != FIRST && !is_placed && !is_open
 }
 
-fn is_any_stopping(view: View<'_, '_>) -> bool {
-    let mut machines = view.cluster.machines.iter().enumerate();
-    !view.operator.removed_lately.is_empty()
-        || machines.any(|(at, it)| {
-            (it.starts_at.is_some() || it.running.is_some()) && is_stopping(view, at, FIRST)
-        })
+/// Returns whether a further group on all hosts is closed on a host, or has stopped there.
+pub(super) fn is_closed(view: View<'_, '_>, at: usize, group: u64) -> bool {
+    let running = view.cluster.machines[at].running.as_ref();
+    let presence = running.and_then(|it| it.application.groups.get(&group));
+    group != FIRST && !(matches!(presence, Some(Presence::Open(_))) && runs(view, at, group))
+}
+
+fn runs(view: View<'_, '_>, at: usize, group: u64) -> bool {
+    view.handle(at, group)
+        .is_some_and(|it| it.status().state == State::Running)
 }

@@ -115,7 +115,7 @@ impl Hosts {
             return;
         };
         // A disk that refuses new files also keeps the host from removing old ones.
-        let has_worked = machine.full_until == 0 && machine.fails_until == 0;
+        let has_worked = machine.full_until.max(machine.fails_until) <= cluster.healed_at;
         if !cluster.climate.has_old_release && has_worked && limit > 0 {
             let bytes = machine.log_bytes();
             // `HostBuilder::recover` fills a log beyond its limit. The first cleaning can copy all of it.
@@ -181,8 +181,7 @@ fn check_alarms(view: View<'_, '_>, at: usize, status: &Status, totals: &mut Tot
     let (cluster, is_undeclared) = (view.cluster, may_pause(view, at));
     for problem in &status.problems {
         let machine = &cluster.machines[at];
-        let may_be_damaged =
-            machine.is_damaged || machine.has_harmed_file || cluster.totals.missing_files > 0;
+        let may_be_damaged = machine.is_damaged || machine.has_harmed_file || machine.has_lost_file;
         assert!(
             may_be_damaged || !matches!(problem, Problem::DamagedFile { .. }),
             "{} raises a false alarm: {problem}",

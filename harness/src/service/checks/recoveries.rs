@@ -9,6 +9,7 @@ use almadia::{EntriesRequest, LogIndex, Payload, Purpose, Term};
 use almadia_host::log::{GroupId, GroupLog, Log, Options};
 use almadia_host::{PlacementError, RecoveryError};
 
+use super::causes::has_broken;
 use super::{Ticket, View, running_replicas};
 use crate::service::cluster::{FIRST, Machine, SECOND, Time, name};
 use crate::service::code::contains_command;
@@ -372,7 +373,7 @@ pub(super) fn check_failure(view: View<'_, '_>, error: &RecoveryError) {
     if let RecoveryError::Host(host, reason) = error {
         let mut machines = view.cluster.machines.iter().enumerate();
         let was_sick =
-            machines.any(|(at, it)| name(at) == *host && (it.works_from() > 0 || it.is_damaged));
+            machines.any(|(at, it)| name(at) == *host && (has_broken(view, at) || it.is_damaged));
         assert!(
             was_sick || has_outside_cause(reason),
             "a recovery has failed without a cause: {error}"

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::{ConfState, HardState, NodeId};
 use almadia_host::host_engine::{PlacedReplica, situation};
 
+use super::moves::{Moves, Step};
 use super::{View, describe};
 use crate::service::cluster::{Cluster, name};
 use crate::service::code::{Sort, Visit};
@@ -27,6 +28,7 @@ pub(crate) struct Replicas {
     stored: BTreeMap<Key, HardState>,
     /// The newest members of each group that any replica has applied, and their index.
     newest: BTreeMap<u64, (u64, ConfState)>,
+    pub(super) moves: Moves,
 }
 
 fn voters(members: &ConfState) -> impl Iterator<Item = u64> {
@@ -343,38 +345,18 @@ impl Replicas {
                 "a replica votes without any data: {it:?}"
             );
         }
-        let least = operator.placed.replicas.map_or(0, |it| it.0);
-        // A move that drops a replica cannot end while it has a voter on a lost host.
-        let has_moved = self.homes.range((group, 0)..(group + 1, 0)).count() > before.voters.len();
-        // A current or recent fault of the network can make any voter seem lost.
-        if cluster.now < view.faults.connected_from()
-            && cluster
-                .running()
-                .any(|(_, it)| it.engine.gives_up_voter(group))
-        {
-            return assert!(
-                2 * after.voters.len() > least,
-                "group {group} gives up its majority: {after:?}"
-            );
-        }
-        let is_sound = |at: usize| {
-            let machine = &cluster.machines[at];
-            let has_stayed = machine.running.as_ref().is_some_and(|it| it.started == 0);
-            machine.works_from() == 0
-                && (has_stayed || !has_moved)
-                && !machine.is_damaged
-                && !cluster.climate.has_old_software()
-                && operator.changes.is_empty()
-                && !operator.has_excluded(at)
+        let replicas = self.homes.range((group, 0)..(group + 1, 0));
+        let home = |id: &NodeId| self.home(view, (group, id.get()));
+        let step = Step {
+            group,
+            homes: before.voters.iter().map(home).collect(),
+            after,
+            has_moved: replicas.clone().count() > before.voters.len(),
+            occupied: replicas
+                .filter_map(|(&key, _)| self.home(view, key))
+                .collect(),
         };
-        let sound = before
-            .voters
-            .iter()
-            .filter(|it| self.home(view, (group, it.get())).is_some_and(is_sound));
-        assert!(
-            after.voters.len() >= sound.count().min(least),
-            "a move has reduced the voters of group {group} from {before:?} to {after:?}"
-        );
+        self.moves.check_step(view, &step);
     }
 
     pub(super) fn check_drained(&mut self, view: View<'_, '_>, at: usize) {

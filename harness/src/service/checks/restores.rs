@@ -1,8 +1,9 @@
 //! The checks of restores. The history compares the content of the restored groups with their backup.
 
-use almadia_host::{BackupError, PlacementError};
+use almadia_host::PlacementError;
 
-use super::{Replicas, View, describe};
+use super::causes::is_stopping;
+use super::{Attempt, Replicas, View, describe};
 
 /// Checks that each group is durable on a majority of its voters, and does not depend on one host.
 pub(super) fn check_reported(
@@ -23,21 +24,14 @@ pub(super) fn check_reported(
     }
 }
 
-pub(super) fn check_failure(error: &BackupError) {
-    let is_possible = matches!(
-        error,
-        BackupError::Refused(_) | BackupError::Restore(_) | BackupError::Stopped
-    );
-    assert!(is_possible, "a restore has failed without a cause: {error}");
-}
-
-pub(super) fn check_not_found(name: &str, error: &PlacementError) {
-    let is_possible = matches!(
-        error,
-        PlacementError::Restoring(_) | PlacementError::Stopped | PlacementError::UnknownKind(_)
-    );
+pub(super) fn check_not_found(view: View<'_, '_>, attempt: &Attempt, error: &PlacementError) {
+    let lacks_kind = view.cluster.climate.without_kinds == Some(attempt.at);
+    let is_possible = matches!(error, PlacementError::Restoring(_))
+        || matches!(error, PlacementError::Stopped) && is_stopping(view, attempt.at)
+        || matches!(error, PlacementError::UnknownKind(_)) && lacks_kind;
     assert!(
         is_possible,
-        "a host denies {name} during its restore: {error}"
+        "a host denies {} during its restore: {error}",
+        attempt.group
     );
 }

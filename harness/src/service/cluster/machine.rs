@@ -206,8 +206,9 @@ pub(crate) struct Machine {
     pub(crate) has_rival: bool,
     /// Whether a fault has damaged the directory, so that the host may refuse it.
     pub(crate) is_damaged: bool,
-    /// Whether a file was ever changed, so that the host may report it.
+    /// Whether a file was ever changed or removed, so that the host may report it.
     pub(crate) has_harmed_file: bool,
+    pub(crate) has_lost_file: bool,
     /// Whether the directory is an old copy.
     pub(crate) is_old_copy: bool,
 }
@@ -246,6 +247,7 @@ impl Machine {
             has_rival: false,
             is_damaged: false,
             has_harmed_file: false,
+            has_lost_file: false,
             is_old_copy: false,
         }
     }

@@ -115,6 +115,7 @@ impl Faults {
             disk.remove(&file)
                 .and_then(|()| disk.sync_directory())
                 .expect("the disk works");
+            cluster.machines[at].has_lost_file = true;
             cluster.totals.missing_files += 1;
         } else {
             flip_bit(cluster, &mut self.dice, at, &file);

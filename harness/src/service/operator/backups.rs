@@ -50,7 +50,7 @@ impl Operator {
             let result = host.back_up_cluster(&mut content, is_partial).await;
             Signal::then(move |operator, console| match result {
                 Ok(summary) => operator.cluster_backed_up(console, &tickets, summary, content),
-                Err(error) => console.record(Record::BackupFailed(error)),
+                Err(error) => console.record(Record::BackupFailed(at, error)),
             })
         });
     }

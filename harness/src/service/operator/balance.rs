@@ -4,6 +4,7 @@ use almadia_host::{MoveReason, PlacementReport};
 
 use super::Operator;
 use super::placed::{ask, on_success};
+use crate::service::checks::Attempt;
 use crate::service::cluster::{Console, name};
 
 pub(super) fn count_moves(console: &mut Console<'_, '_>, report: &PlacementReport) {
@@ -26,9 +27,11 @@ impl Operator {
         console.note(format_args!("{} asks for balancing: {is_on}", name(at)));
         ask(console, at, ("balancing", 0), |it| async move {
             let result = it.set_balancing(is_on).await;
-            on_success(("balancing", String::new()), result, |_, console, ()| {
-                console.totals().balancing_switches += 1
-            })
+            on_success(
+                Attempt::new("balancing", at, ""),
+                result,
+                |_, console, ()| console.totals().balancing_switches += 1,
+            )
         });
     }
 }

@@ -222,7 +222,7 @@ impl Operator {
                     }
                     return;
                 }
-                console.record(Record::Deleted(result));
+                console.record(Record::Deleted(at, result));
                 if result.is_ok() {
                     operator.groups.remove(&group);
                     console.totals().groups_deleted += u64::from(operator.deleted.insert(group));

@@ -41,6 +41,10 @@ impl Change {
         self.is_learner || self.is_member
     }
 
+    pub(crate) const fn adds_host(&self) -> bool {
+        self.add.is_some() && !self.is_member
+    }
+
     /// A recovery that continues on a host takes back its removal, or the loss of its vote.
     const fn may_be_undone_with(&self, result: Result<(), WriteError>) -> bool {
         self.has_met_recovery
@@ -246,6 +250,9 @@ impl Operator {
             let at = change.via.filter(runs).unwrap_or(at);
             let is_waiting = console.callers(what).next().is_some();
             if let Some(host) = console.handle(at, FIRST).cloned().filter(|_| !is_waiting) {
+                if let (None, Some(old)) = (change.add, change.remove) {
+                    console.record(Record::Removing([at, old]));
+                }
                 console.call(at, what, async move {
                     let result = change.call(host).await;
                     Signal::then(move |operator, console| {
@@ -269,7 +276,7 @@ impl Operator {
         ));
         let change = self.changes.iter().find(|it| it.number == number);
         let is_undone = change.is_some_and(|it| it.may_be_undone_with(result));
-        console.record(Record::Changed(result, is_undone));
+        console.record(Record::Changed(at, result, is_undone));
         let Some(position) = self.changes.iter().position(|it| it.number == number) else {
             return;
         };

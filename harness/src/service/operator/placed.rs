@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia_host::{Placement, PlacementError, PlacementReport, Policy};
 
 use super::{Operator, Rollout, Task};
-use crate::service::checks::{Record, Split, Ticket};
+use crate::service::checks::{Attempt, Record, Split, Ticket};
 use crate::service::cluster::{
     Console, Either, FIRST, PlacedHandle, SECOND, Signal, Time, backup_reader, name,
 };
@@ -46,6 +46,8 @@ pub(crate) struct Placing {
     pub(crate) lost: BTreeSet<String>,
     /// The groups and the numbers of replicas in the calls of `set_policy` since the cluster has last healed.
     pub(crate) recent_policies: BTreeSet<(u64, usize)>,
+    /// The number of the moves and adoptions since then, by the kind of the call and the name of the group.
+    recent_calls: BTreeMap<(&'static str, String), usize>,
     /// The number of the deletions of each name that were not refused.
     deletions: BTreeMap<String, usize>,
     /// The time between two reports, if the operator asks for them. While it is not patient, it then also ends a pause of the planner.
@@ -83,6 +85,29 @@ impl Placing {
     pub(crate) fn most_replicas(&self) -> usize {
         let recent = self.recent_policies.iter().map(|&(_, replicas)| replicas);
         recent.fold(self.replicas.map_or(0, |(_, most)| most), usize::max)
+    }
+
+    pub(crate) fn forget_calls(&mut self) {
+        self.recent_policies.clear();
+        self.recent_calls.clear();
+    }
+
+    fn note_call(&mut self, kind: &'static str, group: &str) {
+        *self
+            .recent_calls
+            .entry((kind, group.to_owned()))
+            .or_default() += 1;
+    }
+
+    /// Returns whether a group has had several moves or adoptions since the cluster has last healed.
+    pub(crate) fn is_repeated(&self, kind: &'static str, group: &str) -> bool {
+        self.recent_calls.get(&(kind, group.to_owned())) > Some(&1)
+    }
+
+    /// Returns the id of the group that an adoption gives this name.
+    pub(crate) fn adopted_id(&self, name: &str) -> Option<u64> {
+        let mut ids = self.adopting.iter().copied();
+        ids.find(|&it| adopted_name(it) == name)
     }
 
     fn note_refused_deletion(&mut self, group: &str) {
@@ -129,7 +154,7 @@ pub(crate) fn find_placed(
                 Ok(handles.borrow_mut().entry(id).or_insert(handle).clone())
             }
             Ok(_) => Err(Signal::Record(Record::OtherGroup(name))),
-            Err(error) => Err(Record::refusal("find", &name, error)),
+            Err(error) => Err(Record::refusal(Attempt::new("find", at, &name), error)),
         }
     })
 }
@@ -160,7 +185,7 @@ pub(crate) fn find_adopted(
 
 /// Returns the reaction to a call that changes the catalog.
 pub(super) fn on_success<T: 'static>(
-    (what, group): (&'static str, String),
+    attempt: Attempt,
     result: Result<T, PlacementError>,
     then: impl FnOnce(&mut Operator, &mut Console<'_, '_>, T) + 'static,
 ) -> Signal {
@@ -168,7 +193,7 @@ pub(super) fn on_success<T: 'static>(
         operator.placed.expire_report(console.now());
         match result {
             Ok(value) => then(operator, console, value),
-            Err(error) => console.signal(Record::refusal(what, &group, error)),
+            Err(error) => console.signal(Record::refusal(attempt, error)),
         }
     })
 }
@@ -211,7 +236,7 @@ impl Operator {
             if self.has_release(console) && console.callers(("enable", 0)).all(|it| it != at) {
                 ask(console, at, ("enable", 0), |it| async move {
                     on_success(
-                        ("enable", String::new()),
+                        Attempt::new("enable", at, ""),
                         it.enable().await,
                         |operator, _, ()| operator.placed.is_enabled = true,
                     )
@@ -233,7 +258,7 @@ impl Operator {
                 Ok(report) => Signal::then(move |operator, console| {
                     operator.reported(console, at, (report, since))
                 }),
-                Err(error) => Record::refusal("report", "", error),
+                Err(error) => Record::refusal(Attempt::new("report", at, ""), error),
             }
         });
     }
@@ -283,11 +308,14 @@ impl Operator {
                 replicas == group.policy.replicas
                     && (id == group.id || id < group.id && group.name.starts_with(COPY))
             };
-            if self.placed.recent_policies.iter().any(is_raised)
+            let policies = self.placed.recent_policies.iter().copied();
+            let policies = BTreeSet::from_iter(policies.filter(is_raised));
+            if !policies.is_empty()
                 && !self.removed_lately.is_empty()
                 && self.placed.known.contains_key(&group.id)
                 && self.procedure().is_none()
             {
+                console.record(Record::TooFewMembers(policies));
                 self.change_policy(console, at, group.id, Policy::replicas(hosts));
             }
         }
@@ -327,7 +355,7 @@ impl Operator {
                     .iter()
                     .for_each(|it| drop(it.status()));
                 it.names().await.map_or_else(
-                    |error| Record::refusal("inspect", "", error),
+                    |error| Record::refusal(Attempt::new("inspect", at, ""), error),
                     |_| Signal::Nothing,
                 )
             }),
@@ -401,7 +429,7 @@ impl Operator {
                     .map(Either::Memory),
             };
             on_success(
-                ("create", name),
+                Attempt::new("create", at, &name),
                 created,
                 move |operator, console, group| {
                     operator.remember(console, &group, sort);
@@ -422,7 +450,7 @@ impl Operator {
             } else {
                 it.resume().await
             };
-            on_success(("pause", String::new()), result, |_, _, ()| {})
+            on_success(Attempt::new("pause", at, ""), result, |_, _, ()| {})
         });
     }
 
@@ -445,7 +473,11 @@ impl Operator {
                 let group = self.announce(console, at, id, format_args!("the leader {}", name(to)));
                 ask(console, at, ("request leader", id), |it| async move {
                     let result = it.request_leader(&group, &name(to)).await;
-                    on_success(("request leader", group), result, |_, _, ()| {})
+                    on_success(
+                        Attempt::new("request leader", at, &group),
+                        result,
+                        |_, _, ()| {},
+                    )
                 });
             }
             _ => {}
@@ -453,7 +485,7 @@ impl Operator {
     }
 
     pub(crate) fn move_placed(
-        &self,
+        &mut self,
         console: &mut Console<'_, '_>,
         at: usize,
         id: u64,
@@ -461,11 +493,14 @@ impl Operator {
     ) {
         let [from, to] = hosts.map(name);
         let group = self.announce(console, at, id, format_args!("a move from {from} to {to}"));
+        self.placed.note_call("move", &group);
         ask(console, at, ("move", id), |it| async move {
             let result = it.move_replica(&group, &from, &to).await;
-            on_success(("move", group), result, |_, console, ()| {
-                console.totals().manual_moves += 1
-            })
+            on_success(
+                Attempt::new("move", at, &group),
+                result,
+                |_, console, ()| console.totals().manual_moves += 1,
+            )
         });
     }
 
@@ -478,11 +513,14 @@ impl Operator {
     ) {
         let group = self.announce(console, at, id, format_args!("{policy:?}"));
         self.placed.recent_policies.insert((id, policy.replicas));
+        console.record(Record::SettingPolicy(id, policy.replicas));
         ask(console, at, ("policy", id), |it| async move {
             let result = it.set_policy(&group, policy).await;
-            on_success(("policy", group), result, |_, console, ()| {
-                console.totals().policies_changed += 1
-            })
+            on_success(
+                Attempt::new("policy", at, &group),
+                result,
+                |_, console, ()| console.totals().policies_changed += 1,
+            )
         });
     }
 
@@ -498,14 +536,14 @@ impl Operator {
         *self.placed.deletions.entry(group.clone()).or_default() += 1;
         ask(console, at, ("delete", id), |it| async move {
             let result = it.delete(&group).await;
-            if matches!(result, Err(PlacementError::Group(_, reason)) if reason.contains("being split"))
-            {
-                return Signal::then(move |operator, _| {
-                    operator.placed.note_refused_deletion(&group)
+            if let Err(error @ PlacementError::Group(..)) = result {
+                return Signal::then(move |operator, console| {
+                    operator.placed.note_refused_deletion(&group);
+                    console.record(Record::Refused(Attempt::new("delete", at, &group), error));
                 });
             }
             on_success(
-                ("delete", group.clone()),
+                Attempt::new("delete", at, &group),
                 result,
                 move |operator, console, ()| {
                     operator.placed.known.remove(&id);
@@ -593,7 +631,7 @@ impl Operator {
                 return after_change(Record::SplitInDoubt(at, own.0, parent));
             }
             on_success(
-                ("split", parent),
+                Attempt::new("split", at, &parent),
                 result,
                 move |operator, console, child| {
                     console.record(Record::Split([id, child.id()], own.0));
@@ -623,33 +661,37 @@ impl Operator {
                 Ok(group) => group.backup_content().await,
                 Err(refusal) => return refusal,
             };
-            on_success(("backup", original), content, move |_, console, content| {
-                console.totals().backups += 1;
-                // The new group begins with one voter, whose clock no other one corrects.
-                console.synchronize_clocks();
-                ask(console, at, ("restore", id), |it| async move {
-                    let backup = || backup_reader(content.clone());
-                    let restored = match sort {
-                        Sort::Disk => it
-                            .restore_from(sort.kind(), &copy, policy, backup)
-                            .await
-                            .map(Either::Disk),
-                        Sort::Memory | Sort::Service => it
-                            .restore_from(sort.kind(), &copy, policy, backup)
-                            .await
-                            .map(Either::Memory),
-                    };
-                    on_success(
-                        ("restore", copy),
-                        restored,
-                        move |operator, console, group: PlacedHandle| {
-                            console.record(Record::Copied(ticket, group.id()));
-                            operator.remember(console, &group, sort);
-                            console.totals().groups_restored += 1;
-                        },
-                    )
-                });
-            })
+            on_success(
+                Attempt::new("backup", at, &original),
+                content,
+                move |_, console, content| {
+                    console.totals().backups += 1;
+                    // The new group begins with one voter, whose clock no other one corrects.
+                    console.synchronize_clocks();
+                    ask(console, at, ("restore", id), |it| async move {
+                        let backup = || backup_reader(content.clone());
+                        let restored = match sort {
+                            Sort::Disk => it
+                                .restore_from(sort.kind(), &copy, policy, backup)
+                                .await
+                                .map(Either::Disk),
+                            Sort::Memory | Sort::Service => it
+                                .restore_from(sort.kind(), &copy, policy, backup)
+                                .await
+                                .map(Either::Memory),
+                        };
+                        on_success(
+                            Attempt::new("restore", at, &copy),
+                            restored,
+                            move |operator, console, group: PlacedHandle| {
+                                console.record(Record::Copied(ticket, group.id()));
+                                operator.remember(console, &group, sort);
+                                console.totals().groups_restored += 1;
+                            },
+                        )
+                    });
+                },
+            )
         });
     }
 
@@ -667,6 +709,7 @@ impl Operator {
             name(at)
         ));
         self.placed.adopting.insert(id);
+        self.placed.note_call("adopt", &adopted);
         ask(console, at, ("adopt", id), |it| async move {
             let result = match &group {
                 Either::Memory(group) => it
@@ -679,7 +722,7 @@ impl Operator {
                     .map(Either::Disk),
             };
             on_success(
-                ("adopt", adopted),
+                Attempt::new("adopt", at, &adopted),
                 result,
                 move |operator, console, group| {
                     operator.groups.remove(&id);

@@ -12,7 +12,7 @@ use super::groups::Group;
 use super::placed::{Known, on_success};
 use super::procedures::Procedure;
 use super::{Operator, Rollout, Task};
-use crate::service::checks::Record;
+use crate::service::checks::{Attempt, Record};
 use crate::service::cluster::{Console, Errand, FIRST, Handle, PlacedHandle, Signal, name};
 use crate::service::code::{COPY, Sort, Wrapped};
 
@@ -210,7 +210,7 @@ impl Operator {
                             .is_none()
                             .then_some("is missing in a complete backup"),
                     ),
-                    Err(error) => Record::BackupFailed(error),
+                    Err(error) => Record::BackupFailed(at, error),
                 },
                 1 => {
                     let created = placement
@@ -238,7 +238,9 @@ impl Operator {
                             operator.remember(console, &found, sort)
                         });
                     }
-                    Err(error) => Record::NotFoundInRestore(group, error),
+                    Err(error) => {
+                        Record::NotFoundInRestore(Attempt::new("find", at, &group), error)
+                    }
                 },
             };
             Signal::Record(record)
@@ -276,7 +278,7 @@ impl Operator {
                 .await
                 {
                     Ok(_) => Record::Restored(policies(&file.summary().groups)),
-                    Err(error) => Record::RestoreFailed(error),
+                    Err(error) => Record::RestoreFailed(at, error),
                 },
             )
         });
@@ -325,7 +327,7 @@ impl Operator {
                 .await;
             let found = match restored {
                 Ok(_) => PlacedHandle::find(&admin.placement(), &copy, sort).await,
-                Err(error) => return Signal::Record(Record::RestoreFailed(error)),
+                Err(error) => return Signal::Record(Record::RestoreFailed(at, error)),
             };
             Signal::then(move |operator, console| {
                 operator.placed.expire_report(console.now());
@@ -333,7 +335,9 @@ impl Operator {
                 console.totals().groups_restored += 1;
                 match found {
                     Ok(group) => operator.remember(console, &group, sort),
-                    Err(error) => console.signal(Record::refusal("find", &copy, error)),
+                    Err(error) => {
+                        console.signal(Record::refusal(Attempt::new("find", at, &copy), error))
+                    }
                 }
             })
         });
@@ -355,7 +359,7 @@ impl Operator {
         console.note(format_args!("{} gives up a restore", name(at)));
         console.call(at, ("abandon", 0), async move {
             on_success(
-                ("abandon", String::new()),
+                Attempt::new("abandon", at, ""),
                 admin.abandon_restore().await,
                 |_, _, _| {},
             )

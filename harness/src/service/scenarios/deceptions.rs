@@ -5,10 +5,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::{Notice, Policy, Problem};
 
 use super::placement::{
-    begin_with_group, cast, recover_placed, restart, set_paused, split_now, use_group,
+    begin_recovery, begin_with_group, cast, end_recovery, recover_placed, restart, set_paused,
+    split_now, use_group,
 };
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SECOND};
+use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::operator::CATALOG;
 use crate::service::world::{World, check_set_aside, cut_off};
 
 const YEAR: i64 = 365 * 86_400_000;
@@ -229,6 +232,44 @@ pub(super) fn a_replaced_replica_without_further_writes_leaves_no_file(world: &m
     world.heal();
     let mut files = world.cluster.machines.iter().flat_map(|it| it.file_names());
     assert_eq!(files.find(|it| it.ends_with(".set-aside")), None);
+}
+
+/// The late member has no replica, and is the only remaining host that reaches the lost ones. It learns of the recovery a second later.
+pub(super) fn a_recovery_waits_for_a_late_member(world: &mut World<'_>) {
+    let (id, late) = (begin_with_group(world, 5), 4);
+    let [leader, follower, _] = cast(world, id);
+    cut_off(world, &[leader, follower].into());
+    for at in [leader, follower] {
+        let cuts = &mut world.cluster.network.cut_until;
+        (cuts[at][late], cuts[late][at]) = (0, 0);
+    }
+    world.pass(5 * SECOND);
+    world.read(late, id);
+    world.wait_for_calls("read");
+    let defect = Defect::new(Hook::Apply, Mishap::Hangs, FOREVER);
+    world.cluster.machines[late].add_defect(Defect {
+        group: Some(CATALOG),
+        ..defect
+    });
+    let recovered = begin_recovery(world, 0, id, &[leader, follower]);
+    world.wait_until("the catalog lacks the recovery", 30 * SECOND, |world| {
+        let mut copies = world
+            .cluster
+            .running()
+            .filter_map(|it| it.1.engine.listed_group(id));
+        copies.any(|it| it.recovery_term.0 > 0)
+    });
+    world.cluster.machines[late].broken_until = world.now() + SECOND;
+    assert_eq!(end_recovery(world, id, &recovered), Ok(()));
+    use_group(world, late, id);
+    set_paused(world, false);
+    world.heal();
+    check_set_aside(world);
+    assert_eq!(
+        world.totals().writes_set_aside,
+        0,
+        "a lost leader has got a write"
+    );
 }
 
 pub(super) fn a_plan_names_the_hosts_that_came_back_empty(world: &mut World<'_>) {

@@ -1,6 +1,8 @@
 //! The scenarios about placed groups, for the races that random faults would hide or seldom reach.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use almadia_host::log::Files;
 use almadia_host::{PlacementError, Policy, Problem, WriteError};
@@ -121,11 +123,33 @@ pub(super) fn recover_placed(
     id: u64,
     lost: &[usize],
 ) -> Result<(), PlacementError> {
+    let result = begin_recovery(world, at, id, lost);
+    end_recovery(world, id, &result)
+}
+
+/// Returns the place for the result of the call.
+pub(super) fn begin_recovery(
+    world: &mut World<'_>,
+    at: usize,
+    id: u64,
+    lost: &[usize],
+) -> Rc<Cell<Option<Result<(), PlacementError>>>> {
     let group = world.operator.placed.known[&id].name.clone();
     let lost: BTreeSet<String> = lost.iter().copied().map(name).collect();
     world.operator.placed.lost.clone_from(&lost);
     world.check(|checks, view| checks.process(view, Record::RecoveringGroup(id)));
-    let result = world.complete(at, |it| async move { it.recover(&group, lost).await });
+    world.call_on(at, "complete", |it| async move {
+        it.placement().recover(&group, lost).await
+    })
+}
+
+/// Lets the time pass until the call from [`begin_recovery`] returns.
+pub(super) fn end_recovery(
+    world: &mut World<'_>,
+    id: u64,
+    result: &Cell<Option<Result<(), PlacementError>>>,
+) -> Result<(), PlacementError> {
+    let result = world.wait_for_result(result);
     world.check(|checks, view| checks.process(view, Record::RecoveredGroup(id, result.clone())));
     world.cluster.totals.groups_recovered += u64::from(result.is_ok());
     result

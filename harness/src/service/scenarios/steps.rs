@@ -8,7 +8,7 @@ use almadia_host::{OpenError, Placement, PlacementReport, Policy, Problem, Statu
 
 use crate::service::checks::{check_rest, describe};
 use crate::service::cluster::{
-    FIRST, FOREVER, Handle, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time, name,
+    FIRST, FOREVER, Handle, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time,
 };
 use crate::service::code::{Defect, Hook, Mishap, Observed, Sort};
 use crate::service::operator::Operator;
@@ -185,17 +185,19 @@ impl World<'_> {
         at: usize,
         call: impl FnOnce(Handle) -> F,
     ) -> T {
-        let (result, limit) = (
-            self.call_on(at, "complete", call),
-            self.now() + 120 * SECOND,
-        );
+        let result = self.call_on(at, "complete", call);
+        self.wait_for_result(&result)
+    }
+
+    /// Lets the time pass until a call from [`call_on`](Self::call_on) returns.
+    pub(super) fn wait_for_result<T>(&mut self, result: &Cell<Option<T>>) -> T {
+        let limit = self.now() + 120 * SECOND;
         loop {
             match result.take() {
                 Some(result) => return result,
                 None => assert!(
                     self.step(limit),
-                    "a call on {} does not return{}",
-                    name(at),
+                    "a call does not return{}",
                     describe(self.view())
                 ),
             }

@@ -26,6 +26,9 @@ pub(crate) fn run(world: &mut World<'_>) {
     world.clients.is_varied = true;
     world.clients.has_time_limits = world.plan.has_time_limits;
     begin(world);
+    if world.whole_since.is_some() {
+        world.end_excuses();
+    }
     if world.plan.has_restore {
         storm(world, SECOND);
         complete_rollout(world);

@@ -1,0 +1,143 @@
+//! The errors of the calls of placement, each with the causes that can explain it.
+
+use almadia_host::PlacementError;
+use almadia_host::host_engine::ListedGroup;
+
+use super::View;
+use super::causes::{Causes, has_broken, is_closed, is_stopping, may_fail};
+use crate::service::cluster::name;
+use crate::service::code::Upgrade;
+
+/// A call of placement.
+pub(crate) struct Attempt {
+    pub(crate) kind: &'static str,
+    /// The machine of the caller.
+    pub(crate) at: usize,
+    /// The name of the group, or an empty text.
+    pub(crate) group: String,
+}
+
+impl Attempt {
+    pub(crate) fn new(kind: &'static str, at: usize, group: &str) -> Self {
+        let group = group.to_owned();
+        Self { kind, at, group }
+    }
+
+    /// Accepts only the errors that faults and other calls can cause.
+    pub(super) fn check(&self, view: View<'_, '_>, causes: &Causes, error: &PlacementError) {
+        let Self { kind, at, group } = self;
+        let is_possible = match (*kind, error) {
+            (_, PlacementError::Stopped) if is_stopping(view, *at) => true,
+            ("adopt", _) if self.explains_adoption(view, causes, error) => true,
+            (_, PlacementError::Member(member, reason)) => {
+                self.explains_member(view, causes, member, reason)
+            }
+            _ => self.explains(view, causes, error),
+        };
+        assert!(
+            is_possible,
+            "`{kind}` of {group} on {} has failed without a cause: {error}",
+            name(*at)
+        );
+    }
+
+    fn explains(&self, view: View<'_, '_>, causes: &Causes, error: &PlacementError) -> bool {
+        let (climate, placed) = (&view.cluster.climate, &view.operator.placed);
+        let (is_doomed, is_recovered) = (placed.doomed.contains(&self.group), causes.is_recovered);
+        let is_upgraded = climate.upgrade != Upgrade::None;
+        match (error, self.kind) {
+            (PlacementError::NoSuchGroup(_), kind) => {
+                is_doomed || is_recovered || kind == "restore" && may_fail(view)
+            }
+            (PlacementError::Machine(_), "backup") => may_fail(view) || is_doomed,
+            (PlacementError::Machine(_), "read") => {
+                (0..view.cluster.machines.len()).any(|at| has_broken(view, at))
+            }
+            (PlacementError::Backup(_), "restore") => may_fail(view) || is_upgraded,
+            (PlacementError::Group(..), "restore") => is_upgraded || climate.lacks_features(),
+            (PlacementError::Group(..), "delete") => self.is_listed(view, |it| it.is_splitting),
+            (PlacementError::UnknownKind(_), _) => climate.without_kinds.is_some(),
+            (PlacementError::Read(error), "split") => {
+                error.is_disk_full() || is_upgraded || climate.is_compared
+            }
+            (PlacementError::NotEnabled, _) => is_recovered,
+            (PlacementError::Superseded, "split") => {
+                is_doomed || is_recovered || !placed.lost.is_empty()
+            }
+            // A repair, a drain, a new policy or another call gives a move another target.
+            (PlacementError::Superseded, "move") => {
+                is_doomed
+                    || !causes.is_calm(view)
+                    || !placed.recent_policies.is_empty()
+                    || placed.is_repeated(self.kind, &self.group)
+            }
+            (PlacementError::NeedsUpgrade, "enable" | "balancing") => causes.may_need_upgrade(view),
+            (
+                PlacementError::Replicas { wanted, .. },
+                "create" | "restore" | "adopt" | "policy",
+            ) => {
+                let members = view.operator.members.iter();
+                let usable = members.filter(|&&it| causes.is_usable(view, self.at, it));
+                usable.count() < *wanted
+            }
+            (PlacementError::UnknownZone(zone), "create" | "restore" | "adopt" | "policy") => {
+                !causes.had_placement || causes.lasting(view).all(|at| climate.zone(at) != *zone)
+            }
+            _ => false,
+        }
+    }
+
+    /// The operator chooses the members by a report, which may be outdated.
+    fn explains_member(
+        &self,
+        view: View<'_, '_>,
+        causes: &Causes,
+        member: &String,
+        reason: &str,
+    ) -> bool {
+        let mut members = view.operator.members.iter();
+        let is_usable =
+            members.any(|&it| name(it) == *member && causes.is_usable(view, self.at, it));
+        let is_target = |wanted| self.is_listed(view, |it| it.target.contains(member) == wanted);
+        match self.kind {
+            "move" if reason.starts_with("already has") => is_target(true),
+            "move" if reason.starts_with("has no replica") => is_target(false),
+            "move" | "restore" => !is_usable,
+            "request leader" => is_target(false) || !is_usable || may_fail(view),
+            _ => false,
+        }
+    }
+
+    /// Covers the errors that only an adoption has.
+    fn explains_adoption(
+        &self,
+        view: View<'_, '_>,
+        causes: &Causes,
+        error: &PlacementError,
+    ) -> bool {
+        let (climate, placed) = (&view.cluster.climate, &view.operator.placed);
+        let is_repeated = placed.is_repeated(self.kind, &self.group);
+        let id = placed.adopted_id(&self.group);
+        let is_closed = id.is_some_and(|it| is_closed(view, self.at, it));
+        if let PlacementError::Group(_, reason) = error {
+            return match reason.contains("changing its members") {
+                true => !causes.had_placement || causes.have_members_changed(view),
+                false => is_repeated || is_closed || is_stopping(view, self.at),
+            };
+        }
+        let lacks_kind = climate.without_kinds.is_some() || climate.upgrade != Upgrade::None;
+        matches!(error, PlacementError::Stopped) && is_closed
+            || matches!(error, PlacementError::Exists(_)) && is_repeated
+            || matches!(error, PlacementError::Member(..)) && lacks_kind
+    }
+
+    /// Returns whether a copy of the catalog has the group with this property, or has lost the group. That of the caller may have advanced.
+    fn is_listed(&self, view: View<'_, '_>, property: impl Fn(&ListedGroup) -> bool) -> bool {
+        let mut known = view.operator.placed.known.iter();
+        let Some((&id, _)) = known.find(|(_, it)| it.name == self.group) else {
+            return true;
+        };
+        let mut copies = view.cluster.running();
+        copies.any(|(_, it)| it.engine.listed_group(id).is_some_and(|it| property(&it)))
+    }
+}
