@@ -558,8 +558,8 @@ impl Placement {
     /// Until the group is complete again, a host that comes back keeps its old replica for a further recovery, unless it gets a new one.
     ///
     /// **Lost hosts that reach each other can acknowledge writes until they learn of the recovery.** The group lacks these writes too.
-    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside). Before the group continues, the call waits for up to two
-    /// election timeouts until the members have learned of the recovery. One that is later can forward calls to the lost hosts meanwhile.
+    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside). At its end, the call waits until the members have learned of the
+    /// recovery: for up to two election timeouts, or until its time limit. A later member can still forward calls to the lost hosts.
     ///
     /// # Errors
     ///
@@ -570,6 +570,7 @@ impl Placement {
         lost: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<(), PlacementError> {
         let lost: BTreeSet<String> = lost.into_iter().map(Into::into).collect();
+        let mut is_complete = false;
         let recover = async {
             self.0.read().await?;
             let name = name.to_owned();
@@ -580,12 +581,23 @@ impl Placement {
                         .catalog
                         .named(&name)
                         .map_or_else(|| it.view.find(&name), Ok)
-                        .map(|(id, _)| it.view.catalog.with_only(id)),
+                        .map(|(id, _)| (id, it.view.catalog.with_only(id))),
                 )
             });
-            recover_group(&mut self.0.clone(), found.await??, &lost).await
+            let (id, catalog) = found.await??;
+            let members = catalog.members().keys().copied().collect();
+            recover_group(&mut self.0.clone(), catalog, &lost).await?;
+            is_complete = true;
+            planted!(RecoveryUnawaited => return Ok(()));
+            // No fence stops the lost replicas of a single group, so each member has to stop using them.
+            self.0
+                .ask(|it| PlacementRequest::Retire(id, members, it))
+                .await
         };
-        self.0.in_time(recover).await
+        match self.0.in_time(recover).await {
+            Err(PlacementError::TimedOut) if is_complete => Ok(()),
+            result => result,
+        }
     }
 
     /// Returns where each group lives, which groups lack replicas, and each move with its reason and its progress.

@@ -15,7 +15,7 @@ use crate::error::recovery::RecoveryError;
 use crate::machine::Machine;
 use crate::membership::HostId;
 use crate::node::event::CallerRequest;
-use crate::placement::{Amendment, Order, PlacementError, PlacementRequest};
+use crate::placement::{Amendment, Order, PlacementError};
 use crate::recovery::offline::{self, RecoveredGroup};
 use crate::recovery::plan::RecoveryPlan;
 use crate::recovery::{self, AddressedRequest, Failure, HostClient, Outcome, RecoveryCall};
@@ -161,31 +161,24 @@ impl HostClient for Client {
 
     /// Commits the new replicas of recovered groups to the catalog, which lists the placed groups.
     /// Fails with `Superseded` if a concurrent recovery has come first for one of them.
-    /// No fence stops the lost replicas of a single group. So the call then waits until the members no longer run them or route to them.
     async fn amend(&mut self, amendment: Amendment) -> Result<(), RecoveryError> {
         let groups = amendment.groups.clone();
-        let single = groups.iter().find(|it| it.kept.is_some()).map(|it| it.id);
         self.order(Order::Amend(amendment))
             .await
             .map_err(|_| RecoveryError::Stopped)?;
         // `follows` checks that a record has the term and the voter that this recovery has chosen. A deleted group does not count.
-        let outcome = self.watch(move |it| {
+        let has_won = self.watch(move |it| {
             let catalog = &it.view.catalog;
-            let has_won = groups
-                .iter()
-                .all(|own| catalog.get(own.id).is_none_or(|it| it.follows(own)));
-            Some((has_won, catalog.members().keys().copied().collect()))
+            Some(
+                groups
+                    .iter()
+                    .all(|own| catalog.get(own.id).is_none_or(|it| it.follows(own))),
+            )
         });
-        let (has_won, members) = outcome.await.map_err(|_| RecoveryError::Stopped)?;
+        let has_won = has_won.await.map_err(|_| RecoveryError::Stopped)?;
         // `planted!` injects a fault for tests, and is false in normal builds.
-        if !has_won && !planted!(RivalsSucceed) {
-            return Err(RecoveryError::Superseded);
-        }
-        match single.filter(|_| !planted!(RecoveryUnawaited)) {
-            Some(id) => Client::ask(self, |it| PlacementRequest::Retire(id, members, it))
-                .await
-                .map_err(|_| RecoveryError::Stopped),
-            None => Ok(()),
-        }
+        (has_won || planted!(RivalsSucceed))
+            .then_some(())
+            .ok_or(RecoveryError::Superseded)
     }
 }

@@ -29,6 +29,10 @@ pub struct ListedGroup {
     pub recovery_term: Term,
     /// The names of the members that have its voters after the current move.
     pub target: Vec<String>,
+    /// The number of the replicas that this move drops.
+    pub leaving: usize,
+    /// The names of the members that can never get a new replica.
+    pub barred: Vec<String>,
     /// Whether it is the old or the new group of a running split.
     pub is_splitting: bool,
 }
@@ -41,10 +45,15 @@ impl Engine {
         let record = catalog.record(GroupId(group))?;
         let members = catalog.catalog().members();
         let names = record.target().iter().map(|it| members.get(&it.host()));
+        let barred = members
+            .iter()
+            .filter(|(host, _)| record.next_incarnation(**host).is_none());
         Some(ListedGroup {
             replicas: record.about.policy.replicas,
             recovery_term: Term(record.recovery_term()),
             target: names.flatten().cloned().collect(),
+            leaving: record.replicas.len() - record.target().len(),
+            barred: barred.map(|(_, name)| name.clone()).collect(),
             is_splitting: record.is_splitting(),
         })
     }

@@ -337,7 +337,7 @@ impl Engine {
         reconciler.review(local);
         parts
             .retirements
-            .advance(local, &self.transport, &mut parts.outbox);
+            .advance(local, reconciler, &self.transport, &mut parts.outbox);
         // These groups may run effects from now on, so the runners of effects have to learn of them.
         for id in mem::take(&mut reconciler.activated) {
             parts.announcer.applied(id, reconciler, groups);

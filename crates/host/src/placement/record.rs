@@ -254,7 +254,7 @@ impl Record {
 
     /// Returns the number that distinguishes the next replica on a host from its earlier ones, or `None` if the numbers are used up.
     /// During an adoption it is 0, because the existing replicas keep their ids.
-    pub(super) fn next_incarnation(&self, host: HostId) -> Option<u16> {
+    pub(crate) fn next_incarnation(&self, host: HostId) -> Option<u16> {
         let next = self.last_incarnation(host) + 1;
         (next < ROUTE).then_some(if self.is_adopting { 0 } else { next })
     }

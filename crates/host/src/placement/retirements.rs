@@ -1,13 +1,13 @@
 //! The wait for the hosts after the catalog has dropped replicas at once: by a deletion, or by the recovery of one group. Without it, these
 //! replicas could acknowledge a call that is meant for a new group with their name, or for the recovered group.
 //!
-//! A host answers when it has this catalog durably, and runs no dropped replica. It then routes no call to one, and a restart would not open
+//! A host answers when it has this catalog durably, and runs no dropped replica. It then routes no new call to one, and a restart would not open
 //! one again. This needs no work of the group's state machine.
 
 use tokio::sync::oneshot::Sender;
 
 use super::copy::CatalogCopy;
-use super::reconciler::Local;
+use super::reconciler::{Local, Reconciler};
 use super::relay::{Relay, RelayOutbox, Ticket};
 use crate::clock::Tick;
 use crate::cluster::roll_calls::RollCalls;
@@ -90,6 +90,7 @@ impl Retirements {
     pub(crate) fn advance(
         &mut self,
         local: &mut Local<'_>,
+        reconciler: &Reconciler,
         transport: &Transport,
         outbox: &mut RelayOutbox,
     ) {
@@ -110,7 +111,6 @@ impl Retirements {
             .catalog
             .secure(self.asked.keys().map(|it| it.index), local.storage);
         if first <= durable {
-            let me = local.storage.me();
             self.asked.retain(
                 |&Retirement {
                      index,
@@ -118,8 +118,9 @@ impl Retirements {
                      ticket,
                  },
                  &mut (id, _)| {
-                    let record = local.catalog.record(id);
-                    let is_dropped = record.is_none_or(|it| it.replica_on(me).is_none());
+                    let own = local.catalog.record(id).zip(reconciler.mark_of(id));
+                    let is_dropped =
+                        own.is_none_or(|(it, own)| !it.replicas.contains(&own.replica));
                     let is_open = local.groups.contains(id)
                         || local.life_cycle.is_opening(id)
                         || local.life_cycle.is_queued(id);
