@@ -38,6 +38,7 @@ mod restores;
 use self::backups::Moments;
 use std::collections::{BTreeMap, BTreeSet};
 
+use almadia_host::host_engine::ListedGroup;
 use almadia_host::{
     BackupError, ChecksumReport, OpenError, PlacementError, RecoveryError, Verification, WriteError,
 };
@@ -47,7 +48,9 @@ use self::calls::Calls;
 pub(crate) use self::calls::Split;
 use self::causes::Causes;
 pub(crate) use self::endurance::shortfall;
-pub(crate) use self::healing::{MAX_OFFSET, check_states, describe, illness, illness_of_residents};
+pub(crate) use self::healing::{
+    MAX_OFFSET, check_states, describe, illness, illness_of_residents, remembered_problem,
+};
 use self::health::Health;
 use self::hosts::Hosts;
 use self::moves::Moves;
@@ -143,13 +146,13 @@ pub(crate) enum Record {
     Replacing(usize),
     /// An attempt to recover the cluster without these machines begins. It concerns these groups, or all.
     Recovering(BTreeSet<usize>, Option<Vec<u64>>),
-    RecoveryFailed(RecoveryError),
+    RecoveryFailed(usize, RecoveryError),
     /// The recovery on a machine has ended. It has excluded these machines, and has kept these groups, but not those wanted ones.
     Recovered(usize, BTreeSet<usize>, BTreeSet<u64>, BTreeSet<u64>),
     /// No attempt has changed anything.
     NotRecovered,
     RecoveringGroup(u64),
-    RecoveredGroup(u64, Result<(), PlacementError>),
+    RecoveredGroup(usize, u64, Result<(), PlacementError>),
     /// All hosts are lost, and a new cluster begins with these states. Only a placed group has a name.
     Restoring(Vec<(u64, Option<String>, Point)>),
     /// The same for deleted groups of a running cluster.
@@ -286,13 +289,7 @@ impl Checks {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`process` takes the others")]
     fn process_disaster(&mut self, view: View<'_, '_>, record: Record) {
-        self.causes.is_recovered |= matches!(
-            record,
-            Record::Recovering(..)
-                | Record::Recovered(..)
-                | Record::Restoring(_)
-                | Record::RestoringPlaced(_)
-        );
+        self.causes.note_disaster(&record);
         let recoveries = &mut self.recoveries;
         match record {
             Record::Moment(states) => self.moments.check(view, &states),
@@ -301,7 +298,7 @@ impl Checks {
             }
             Record::BackupFailed(at, error) => self.causes.check_backup(view, at, &error),
             Record::Recovering(lost, groups) => recoveries.begin(view, &lost, groups),
-            Record::RecoveryFailed(error) => recoveries::check_failure(view, &error),
+            Record::RecoveryFailed(at, error) => self.causes.check_recovery(view, at, &error),
             Record::Recovered(at, lost, kept, missed) => {
                 recoveries.check_missed(view, &missed);
                 recoveries.end(view, (at, &lost), &kept);
@@ -310,7 +307,12 @@ impl Checks {
             Record::RecoveringGroup(group) => {
                 recoveries.begin_group(view, group, &self.calls.left_behind)
             }
-            Record::RecoveredGroup(group, result) => recoveries::end_group(view, group, &result),
+            Record::RecoveredGroup(at, group, result) => {
+                recoveries::end_group(view, group, &result);
+                if let (Err(error), Some(name)) = (result, self.replicas.name(group)) {
+                    Attempt::new("recover", at, name).check(view, &self.causes, &error);
+                }
+            }
             Record::Restoring(points) => {
                 self.check_history(view);
                 // A group that was adopted after the backup is on all hosts again.
@@ -368,6 +370,17 @@ impl Checks {
 impl<'v> View<'v, '_> {
     fn handle(self, at: usize, group: u64) -> Option<&'v Handle> {
         self.cluster.handle(at, group)
+    }
+
+    /// Returns a placed group as the catalog of each running host has it.
+    fn listings(self, group: u64) -> impl Iterator<Item = ListedGroup> {
+        let hosts = self.cluster.running();
+        hosts.filter_map(move |(_, it)| it.engine.listed_group(group))
+    }
+
+    /// Returns whether a recovery has barred a placed group from a member for good.
+    fn is_barred(self, group: u64, member: &String) -> bool {
+        self.listings(group).any(|it| it.barred.contains(member))
     }
 
     /// Returns the number of commands in the state machine of a group on a machine, if one is open.

@@ -79,7 +79,7 @@ pub(crate) struct Cluster<'a> {
     /// The events for a process that is no host, while there is one.
     pub(crate) tool: Option<(ProcessId, Vec<NetEvent>)>,
     /// The disks of the simulator's own state machines.
-    disks: Arc<Disks>,
+    pub(crate) disks: Arc<Disks>,
     /// The number of each disk of a user's state machine, by its directory and its group.
     machine_disks: BTreeMap<(u64, u64), u64>,
     /// Whether the times of jobs vary widely, and whether processes crash in the middle of jobs.

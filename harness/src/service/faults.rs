@@ -271,11 +271,15 @@ impl Faults {
     }
 
     /// Records the machines that a fault of the network concerns.
-    fn mark_unreachable(&mut self, hit: Hit, machines: usize, until: Time) {
+    fn mark_hit(&mut self, hit: Hit, machines: usize, until: Time) {
         let is_pair = matches!(hit.fault, Fault::Partition | Fault::PartialPartition);
         let is_hit =
             |&it: &usize| it == hit.at || is_pair && it == hit.other || hit.fault == Fault::Dns;
-        for at in (0..machines).filter(is_hit) {
+        self.mark_unreachable((0..machines).filter(is_hit), until);
+    }
+
+    pub(crate) fn mark_unreachable(&mut self, machines: impl Iterator<Item = usize>, until: Time) {
+        for at in machines {
             // A lookup or a dead connection takes this long.
             let from = self.reachable_from(at).max(until + 5 * SECOND);
             self.reachable_from.insert(at, from);
@@ -518,7 +522,7 @@ impl Faults {
             }
             _ => return,
         }
-        self.mark_unreachable(hit, cluster.machines.len(), until);
+        self.mark_hit(hit, cluster.machines.len(), until);
     }
 
     #[expect(

@@ -232,10 +232,6 @@ impl Operator {
             .or((group == FIRST).then_some(self.sorts[0]))
     }
 
-    pub(crate) fn has_sort(&self, sort: Sort) -> bool {
-        self.sorts.contains(&sort)
-    }
-
     fn any_sort(&mut self) -> Sort {
         self.sorts[self.dice.position(self.sorts.len())]
     }

@@ -53,11 +53,8 @@ pub(super) fn check_balance(view: View<'_, '_>, report: &PlacementReport) {
                 to.size_bytes + (bytes + bytes / 3).max(from.size_bytes / 10) < from.size_bytes
             }
         };
-        // A recovery can bar a group from a host for good.
-        let can_move = |it: &&GroupReport| {
-            !it.replicas.contains(&to.name)
-                && !view.cluster.history.lock().group(it.id).is_recovered()
-        };
+        let can_move =
+            |it: &&GroupReport| !it.replicas.contains(&to.name) && !view.is_barred(it.id, &to.name);
         let is_uneven = match has_sizes {
             true => groups_of(report, from).filter(can_move).any(would_help),
             false => has_more,

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia_host::host_engine::{PlacedReplica, REPEATED, situation};
 use almadia_host::{PlacementError, WriteError};
 
-use super::causes::{Causes, is_closed, is_stopping};
+use super::causes::{Causes, is_closed, is_stopping, is_undisturbed};
+use super::hosts::may_pause;
 use super::ledger::Ledger;
 use super::recoveries::era_of;
 use super::{Attempt, Replicas, Ticket, View, running_replicas};
-use crate::service::cluster::name;
-use crate::service::code::{Skew, Sort, Upgrade};
+use crate::service::cluster::{Machine, name};
+use crate::service::code::{Skew, Sort};
 use crate::service::history::{Before, Point};
 use crate::service::operator::CATALOG;
 
@@ -30,6 +31,8 @@ pub(crate) struct Calls {
     /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
     pub(crate) endangered: Vec<Ticket>,
+    /// The number of the recoveries that the catalog of such a machine had when a call began there, by the number of that call.
+    known_recoveries: BTreeMap<u64, u64>,
     /// The machines that were left behind when an entry has refused a call, by the number of that call.
     endangered_refusals: BTreeMap<u64, BTreeSet<usize>>,
 }
@@ -57,6 +60,10 @@ impl Calls {
             self.left_behind.is_empty() || !self.reaches_replaced_leader(view, ticket);
         self.begun
             .insert(ticket.number, (!is_former).then_some(before));
+        if self.left_behind.contains(&ticket.at) {
+            let known = known_recoveries(view, ticket);
+            self.known_recoveries.insert(ticket.number, known);
+        }
         if ticket.group < CATALOG && view.operator.placed.known.contains_key(&ticket.group) {
             self.after_adoption.insert(ticket.number);
         }
@@ -71,12 +78,12 @@ impl Calls {
         );
         let era = |it: &PlacedReplica| era_of(it.hard_state.current_term);
         let newest = replicas.iter().map(|(_, it)| era(it)).max();
-        let caller = cluster.machines[ticket.at].running.as_ref();
-        let listed = caller.and_then(|it| it.engine.listed_group(ticket.group));
-        let known = listed.map(|it| era_of(it.recovery_term));
+        // A member without a fault learns of a recovery before that call returns.
+        let may_be_late = self.left_behind.contains(&ticket.at) || !is_undisturbed(view, ticket.at);
         replicas.iter().any(|(at, it)| {
             it.is_leader
-                && known <= Some(era(it))
+                && may_be_late
+                && known_recoveries(view, ticket) <= era(it)
                 && Some(era(it)) < newest
                 && self.left_behind.contains(at)
                 && cluster.network.cut_until[ticket.at][*at] <= cluster.now
@@ -125,8 +132,14 @@ impl Calls {
             .breakdown
             .skew_in(ticket.group);
         let before = self.begun.remove(&ticket.number).flatten();
-        // Only the recovery of its group takes the call of such a machine out of the history.
+        let known = self.known_recoveries.remove(&ticket.number).unwrap_or(0);
+        let has_missed = || {
+            let mut replicas = running_replicas(view.cluster, Some(ticket.group)).into_iter();
+            known == 0 || replicas.any(|(_, it)| era_of(it.hard_state.current_term) > known)
+        };
+        // Only a recovery of its group that such a machine has missed takes its call out of the history.
         if self.left_behind.contains(&ticket.at)
+            && has_missed()
             && view.operator.placed.known.contains_key(&ticket.group)
             && view
                 .cluster
@@ -191,15 +204,13 @@ impl Calls {
             .get(&ticket.group)
             .map(|it| &it.name);
         let placed = placed.or(known);
-        let mut machines = cluster.machines.iter().enumerate();
+        let was_full = |it: &Machine| it.full_until.max(it.fails_until) > cluster.healed_at;
+        let is_own_full = was_full(&cluster.machines[ticket.at]);
         // The disks of other hosts can end a write to a placed group.
-        let was_full = machines.any(|(at, it)| {
-            (at == ticket.at || placed.is_some())
-                && it.full_until.max(it.fails_until) > cluster.healed_at
-        });
+        let has_filled = is_own_full || placed.is_some() && cluster.machines.iter().any(was_full);
         let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
             || view.operator.sort_of(ticket.group).is_none();
-        let may_pause = cluster.climate.upgrade != Upgrade::None
+        let may_pause = may_pause(view, ticket.at)
             || cluster.machines[ticket.at].breakdown.skew_in(ticket.group) != Skew::None;
         let is_fenced = cluster.history.lock().fenced.contains_key(&ticket.number);
 
@@ -223,8 +234,8 @@ impl Calls {
             ),
             (WriteError::Busy, may_be_shed),
             (WriteError::TimedOut, may_be_shed),
-            (WriteError::DiskFull, was_full),
-            (WriteError::DiskHasFilled, was_full),
+            (WriteError::DiskFull, is_own_full),
+            (WriteError::DiskHasFilled, has_filled),
             (WriteError::GroupDeleted, is_doomed),
             (WriteError::Paused, may_pause),
             (WriteError::HasPaused, may_pause),
@@ -302,4 +313,11 @@ pub(super) fn check_split_returned(view: View<'_, '_>, [parent, child]: [u64; 2]
 fn catalog_snapshots(view: View<'_, '_>, at: usize) -> Option<u64> {
     let host = view.cluster.machines[at].running.as_ref();
     host.map(|it| it.engine.catalog_snapshots())
+}
+
+/// Returns the number of the recoveries of a group that the catalog of its caller has.
+fn known_recoveries(view: View<'_, '_>, ticket: Ticket) -> u64 {
+    let host = view.cluster.machines[ticket.at].running.as_ref();
+    let listed = host.and_then(|it| it.engine.listed_group(ticket.group));
+    listed.map_or(0, |it| era_of(it.recovery_term))
 }

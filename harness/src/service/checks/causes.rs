@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use almadia_host::{BackupError, State, WriteError};
+use almadia_host::{BackupError, RecoveryError, State, WriteError};
 
-use super::View;
-use crate::service::cluster::{FIRST, Presence};
-use crate::service::code::Sort;
+use super::{Record, View};
+use crate::service::cluster::{FIRST, Presence, name};
+use crate::service::code::Upgrade;
+use crate::service::operator::{CATALOG, has_outside_cause};
 
 /// The cluster when it has last healed.
 #[derive(Default)]
@@ -16,7 +17,13 @@ pub(super) struct Causes {
     members: BTreeMap<usize, u64>,
     pub(super) had_placement: bool,
     /// Whether a recovery or a restore of the cluster has begun since.
-    pub(super) is_recovered: bool,
+    is_recovered: bool,
+    /// Whether the first group or the catalog can have gone back since.
+    pub(super) may_lack_changes: bool,
+    /// The number of the attempts since to recover the cluster or a group.
+    recoveries: usize,
+    /// The number of the errors that the disks of state machines had returned by themselves.
+    disk_errors: u64,
 }
 
 impl Causes {
@@ -27,8 +34,29 @@ impl Causes {
                 .map(|&at| (at, view.cluster.machines[at].directory))
                 .collect(),
             had_placement: view.operator.placed.is_enabled,
-            is_recovered: false,
+            disk_errors: view.cluster.disks.errors(),
+            ..Self::default()
         }
+    }
+
+    pub(super) fn note_disaster(&mut self, record: &Record) {
+        let is_restore = matches!(record, Record::Restoring(_) | Record::RestoringPlaced(_));
+        let has_metadata = |it: &Vec<u64>| it.contains(&FIRST) || it.contains(&CATALOG);
+        self.may_lack_changes |= is_restore
+            || matches!(record, Record::Recovering(_, it) if it.as_ref().is_none_or(has_metadata));
+        self.is_recovered |=
+            is_restore || matches!(record, Record::Recovering(..) | Record::Recovered(..));
+        self.recoveries += usize::from(matches!(
+            record,
+            Record::Recovering(..) | Record::RecoveringGroup(_)
+        ));
+    }
+
+    /// Returns whether any replica may have failed.
+    pub(super) fn may_fail(&self, view: View<'_, '_>) -> bool {
+        let mut machines = view.cluster.machines.iter().enumerate();
+        view.cluster.disks.errors() > self.disk_errors
+            || machines.any(|(at, it)| it.is_damaged || has_broken(view, at))
     }
 
     /// Returns the members that all hosts know, and that stay.
@@ -81,7 +109,7 @@ impl Causes {
         };
         !self.have_members_changed(view)
             && !view.cluster.climate.has_old_software()
-            && !may_fail(view)
+            && !self.may_fail(view)
             && view.operator.members.iter().all(is_calm)
     }
 
@@ -132,9 +160,14 @@ impl Causes {
     pub(super) fn check_backup(&self, view: View<'_, '_>, at: usize, error: &BackupError) {
         let operator = view.operator;
         // The operator can close a further group on all hosts, or open it late.
-        let may_be_closed = !operator.groups.is_empty() || !operator.deleted.is_empty();
+        let may_be_closed = |title: &String| {
+            let mut further = operator.groups.keys().chain(&operator.deleted);
+            further.any(|id| *title == format!("group {id}"))
+        };
         let is_possible = match error {
-            BackupError::Unavailable(_) => may_be_closed || !self.is_calm(view),
+            BackupError::Unavailable(groups) => {
+                groups.iter().all(may_be_closed) || !self.is_calm(view)
+            }
             BackupError::Overloaded => {
                 view.cluster.climate.max_log_bytes.is_some() || !self.is_calm(view)
             }
@@ -143,6 +176,47 @@ impl Causes {
             _ => false,
         };
         assert!(is_possible, "a backup has failed without a cause: {error}");
+    }
+
+    /// The operator lists hosts as lost that only seem so. Whether the advice in an error helps, shows when the cluster has to heal.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "no other error has a simulated cause"
+    )]
+    pub(super) fn check_recovery(&self, view: View<'_, '_>, at: usize, error: &RecoveryError) {
+        let machine =
+            |host: &String| (0..view.cluster.machines.len()).find(|&it| name(it) == *host);
+        let is_possible = match error {
+            RecoveryError::Host(host, reason) => {
+                let is_sick =
+                    |it: usize| has_broken(view, it) || view.cluster.machines[it].is_damaged;
+                machine(host).is_some_and(is_sick) || has_outside_cause(reason)
+            }
+            RecoveryError::DoesNotAnswer(host) => self.may_be_silent(view, at, host),
+            RecoveryError::StillAnswers(host) | RecoveryError::UnknownMember(host) => {
+                view.operator.placed.listed.contains(host)
+            }
+            RecoveryError::NeedsUpgrade(_) => view.cluster.climate.has_old_software(),
+            RecoveryError::Stopped => is_stopping(view, at),
+            RecoveryError::Superseded => self.recoveries > 1,
+            RecoveryError::OutdatedPlan(_) => !self.is_calm(view),
+            _ => false,
+        };
+        assert!(
+            is_possible,
+            "a recovery has failed without a cause: {error}"
+        );
+    }
+
+    /// Returns whether the member with this name may not answer the host `judge`.
+    pub(super) fn may_be_silent(&self, view: View<'_, '_>, judge: usize, member: &str) -> bool {
+        let answers = |(&at, &directory): (&usize, &u64)| {
+            name(at) == member
+                && view.cluster.machines[at].directory == directory
+                && is_undisturbed(view, at)
+                && !is_stopping(view, at)
+        };
+        !is_undisturbed(view, judge) || !self.members.iter().any(answers)
     }
 
     pub(super) fn check_restore(&self, view: View<'_, '_>, at: usize, error: &BackupError) {
@@ -175,35 +249,47 @@ pub(super) fn has_broken(view: View<'_, '_>, at: usize) -> bool {
     view.cluster.machines[at].works_from() > view.cluster.healed_at
 }
 
-/// Returns whether any replica may have failed. The disk of a simulated state machine also fails by itself from time to time.
-pub(super) fn may_fail(view: View<'_, '_>) -> bool {
-    let mut machines = view.cluster.machines.iter().enumerate();
-    view.operator.has_sort(Sort::Disk)
-        || machines.any(|(at, it)| it.is_damaged || has_broken(view, at))
+/// Returns whether a host may have run the old software.
+pub(super) fn may_be_old(view: View<'_, '_>, at: usize) -> bool {
+    view.cluster.climate.has_old_software()
+        && !(view.cluster.machines[at].is_new && has_run(view, at))
+}
+
+/// Returns whether a member may have run the old program of the services.
+pub(super) fn has_old_program(view: View<'_, '_>) -> bool {
+    let mut members = view.operator.members.iter();
+    view.cluster.climate.upgrade != Upgrade::None && members.any(|&at| may_be_old(view, at))
+}
+
+/// Returns whether the process on a machine can have lost a group on all hosts. Its status can follow the error of a call.
+fn may_have_failed(view: View<'_, '_>, at: usize, group: u64) -> bool {
+    let machine = &view.cluster.machines[at];
+    let started = machine.running.as_ref().map_or(0, |it| it.started);
+    let since = started.max(view.cluster.healed_at);
+    machine.is_damaged || machine.has_harmed_file || machine.group_works_from(group) > since
 }
 
 /// Returns whether a host stops, fails or leaves the cluster.
 pub(super) fn is_stopping(view: View<'_, '_>, at: usize) -> bool {
     let (operator, machine) = (view.operator, &view.cluster.machines[at]);
-    let Some(running) = &machine.running else {
-        return true;
-    };
-    // The status can follow the error, and does not show the state of the catalog.
-    let has_failed = machine.is_damaged
-        || machine.has_harmed_file
-        || has_broken(view, at) && machine.works_from() > running.started;
-    running.application.is_leaving
-        || has_failed
+    machine
+        .running
+        .as_ref()
+        .is_none_or(|it| it.application.is_leaving)
+        || [FIRST, CATALOG]
+            .iter()
+            .any(|&it| may_have_failed(view, at, it))
         || !runs(view, at, FIRST)
         || operator.removed_lately.contains(&at)
-        || operator.is_rebuilding()
+        || operator.may_exclude(at, machine.directory)
 }
 
 /// Returns whether a further group on all hosts is closed on a host, or has stopped there.
 pub(super) fn is_closed(view: View<'_, '_>, at: usize, group: u64) -> bool {
     let running = view.cluster.machines[at].running.as_ref();
     let presence = running.and_then(|it| it.application.groups.get(&group));
-    group != FIRST && !(matches!(presence, Some(Presence::Open(_))) && runs(view, at, group))
+    let is_open = matches!(presence, Some(Presence::Open(_))) && runs(view, at, group);
+    group != FIRST && (!is_open || may_have_failed(view, at, group))
 }
 
 fn runs(view: View<'_, '_>, at: usize, group: u64) -> bool {

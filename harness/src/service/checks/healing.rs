@@ -200,14 +200,7 @@ fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {
     };
     // Hosts forget the problems of connections only after some time. An alarm has reported a faulty encoding already.
     let is_current = |it: &&Problem| {
-        let is_old = matches!(
-            it,
-            Problem::Transfer { .. }
-                | Problem::Tls { .. }
-                | Problem::Dns { .. }
-                | Problem::Refused { .. }
-                | Problem::Encoding { .. }
-        );
+        let is_old = is_of_connection(it) || matches!(it, Problem::Encoding { .. });
         !(is_old || operator.accepts(it) || may_keep && matches!(it, Problem::EntriesPileUp { .. }))
     };
     let groups = view
@@ -228,6 +221,25 @@ fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {
             .first()
             .map(|it| format!("a change stays: {it:?}"))
     }
+}
+
+const fn is_of_connection(problem: &Problem) -> bool {
+    matches!(
+        problem,
+        Problem::Transfer { .. }
+            | Problem::Tls { .. }
+            | Problem::Dns { .. }
+            | Problem::Refused { .. }
+    )
+}
+
+/// Returns a problem of a connection that a member has not forgotten yet.
+pub(crate) fn remembered_problem(view: View<'_, '_>) -> Option<String> {
+    view.operator.members.iter().find_map(|&at| {
+        let problems = view.handle(at, FIRST)?.status().problems;
+        let problem = problems.into_iter().find(is_of_connection)?;
+        Some(format!("{} reports: {problem}", name(at)))
+    })
 }
 
 /// Checks that all members of a healed cluster have equal states.

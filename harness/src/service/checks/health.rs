@@ -68,11 +68,19 @@ impl Health {
         let (since, duties) = self
             .claim
             .get_or_insert_with(|| (view.cluster.now, duties(view, replicas)));
-        // The operator knows which groups it has closed.
+        // The operator knows which groups it has closed. Such a group can also lack a leader on the other hosts.
+        let is_open = |group| {
+            view.operator
+                .members
+                .iter()
+                .all(|&at| view.handle(at, group).is_some())
+        };
         duties.retain(|it| match it.replica {
             Replica::OnMachine(at) => {
                 view.operator.members.contains(&at)
-                    && view.handle(at, it.group).is_some_and(|it| it.has_leader())
+                    && view
+                        .handle(at, it.group)
+                        .is_some_and(|own| own.has_leader() || is_open(it.group))
             }
             Replica::Placed(id) => replicas
                 .lasting(view)

@@ -19,8 +19,10 @@ pub(crate) struct Hosts {
     pub(super) cluster: Option<u64>,
     /// The runs of processes that have had kept files.
     with_kept_files: BTreeSet<u64>,
-    /// Whether a program was made to deviate, so that hosts may raise alarms.
+    /// Whether a scenario causes alarms, and judges them by itself.
     pub(crate) expects_alarms: bool,
+    /// The group in which a program was made to deviate.
+    pub(crate) diverged: Option<u64>,
     pub(crate) last_verification: Option<Verification>,
 }
 
@@ -32,7 +34,7 @@ pub(super) fn check_engine(view: View<'_, '_>, at: usize) {
 }
 
 /// Returns whether the old program on a machine may pause, because the new one has not declared a version.
-fn may_pause(view: View<'_, '_>, at: usize) -> bool {
+pub(super) fn may_pause(view: View<'_, '_>, at: usize) -> bool {
     view.cluster.climate.upgrade == Upgrade::Undeclared && !view.cluster.machines[at].is_new
 }
 
@@ -90,7 +92,7 @@ impl Hosts {
             }
             self.check_log(view, at, status.max_log_bytes, totals);
             if !self.expects_alarms {
-                check_alarms(view, at, &status, totals);
+                check_alarms(view, at, &status, self.diverged, totals);
             }
             if let Some(cluster) = status.cluster.filter(|_| status.leader.is_some()) {
                 assert_eq!(
@@ -119,7 +121,7 @@ impl Hosts {
         if !cluster.climate.has_old_release && has_worked && limit > 0 {
             let bytes = machine.log_bytes();
             // `HostBuilder::recover` fills a log beyond its limit. The first cleaning can copy all of it.
-            let copies = if cluster.totals.recovered > 0 { 2 } else { 1 };
+            let copies = if machine.has_recovered { 2 } else { 1 };
             let allowed = (2 * limit + cluster.largest_command)
                 .max(copies * running.first_log_bytes + limit / 2);
             assert!(
@@ -148,7 +150,9 @@ impl Hosts {
 
     pub(super) fn check_same(&self, view: View<'_, '_>, group: u64, verification: &Verification) {
         assert!(
-            verification.different.is_empty() || self.expects_alarms,
+            verification.different.is_empty()
+                || self.expects_alarms
+                || self.diverged == Some(group),
             "group {group}: two hosts have different states: {verification:?}. {ADVICE}{}",
             view.cluster.history.lock().last_commands(group, u64::MAX)
         );
@@ -177,7 +181,13 @@ impl Hosts {
 }
 
 /// Checks that no replica is paused or differs, and that no leader trusts a wrong clock.
-fn check_alarms(view: View<'_, '_>, at: usize, status: &Status, totals: &mut Totals) {
+fn check_alarms(
+    view: View<'_, '_>,
+    at: usize,
+    status: &Status,
+    diverged: Option<u64>,
+    totals: &mut Totals,
+) {
     let (cluster, is_undeclared) = (view.cluster, may_pause(view, at));
     for problem in &status.problems {
         let machine = &cluster.machines[at];
@@ -204,7 +214,7 @@ fn check_alarms(view: View<'_, '_>, at: usize, status: &Status, totals: &mut Tot
         } else if let Problem::Diverged { group, .. } | Problem::MemberDiffers { group, .. } =
             problem
         {
-            (group, Some(ADVICE))
+            (group, Some(ADVICE).filter(|_| diverged != Some(*group)))
         } else if let Problem::Encoding { group, error, .. } = problem {
             let advice = "The state and its snapshots differ. Keep the whole state in fields that serde encodes and decodes unchanged";
             (group, Some(advice).filter(|_| !error.contains("NaN")))

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use almadia::ConfState;
 
 use super::View;
-use super::causes::{Causes, has_broken, has_run, is_undisturbed};
+use super::causes::{Causes, has_broken, has_run, is_undisturbed, may_be_old};
+use crate::service::cluster::name;
 
 /// What has happened since the cluster has last healed.
 #[derive(Default)]
@@ -20,11 +21,10 @@ pub(super) struct Moves {
 /// A change of the voters of a group.
 pub(super) struct Step<'s> {
     pub(super) group: u64,
+    pub(super) name: &'s str,
     /// The machine of each earlier voter, unless its data is gone.
     pub(super) homes: Vec<Option<usize>>,
     pub(super) after: &'s ConfState,
-    /// Whether the group has had further replicas. Only a move that drops a replica needs all voters.
-    pub(super) has_moved: bool,
     /// The machines that have a replica of the group.
     pub(super) occupied: BTreeSet<usize>,
 }
@@ -38,53 +38,61 @@ impl Moves {
         }
     }
 
-    /// Returns whether each planner has always heard this host. After a start, a planner has heard no host yet.
+    /// Returns whether each planner has always heard this host.
     fn is_heard(&self, view: View<'_, '_>, at: usize) -> bool {
         let is_connected = |&at: &usize| {
-            let (cluster, machine) = (view.cluster, &view.cluster.machines[at]);
-            view.faults.reachable_from(at) <= cluster.now
-                && machine.paused_until.max(machine.hangs_until) <= cluster.healed_at
+            let machine = &view.cluster.machines[at];
+            let since = machine.paused_until.max(machine.hangs_until);
+            since.max(view.faults.reachable_from(at)) <= view.cluster.healed_at
         };
         has_run(view, at) && self.planners.iter().chain([&at]).all(is_connected)
     }
 
-    /// Checks that a group gives up only a broken or lost voter, and a lost one only if no host is spare and a majority remains.
+    /// Checks that a group gives up only a broken or lost voter. A lost one requires a move that drops another replica, a majority that
+    /// remains, and no spare host.
     pub(super) fn check_step(&self, view: View<'_, '_>, step: &Step<'_>) {
-        let (cluster, operator) = (view.cluster, view.operator);
         let (group, homes, after) = (step.group, &step.homes, &step.after.voters);
-        let least = operator.placed.replicas.map_or(0, |it| it.0);
-        let is_sound = |&at: &usize| {
-            !has_broken(view, at)
-                && !cluster.machines[at].is_damaged
-                && !cluster.climate.has_old_software()
-                && operator.changes.is_empty()
-                && !operator.has_excluded(at)
-        };
-        let sound = Vec::from_iter(homes.iter().flatten().copied().filter(is_sound));
+        let recent = view
+            .operator
+            .placed
+            .policies_of(group, step.name)
+            .into_iter();
+        let policies = view.listings(group).map(|it| it.replicas);
+        let least = policies
+            .chain(recent.map(|(_, replicas)| replicas))
+            .min()
+            .unwrap_or(0);
+        let sound = Vec::from_iter(
+            homes
+                .iter()
+                .flatten()
+                .filter(|&&it| can_keep_replica(view, it)),
+        );
         if after.len() >= sound.len().min(least) {
             return;
         }
-        let heard = sound.iter().filter(|&&it| self.is_heard(view, it));
+        let heard = sound.iter().filter(|&&&it| self.is_heard(view, it));
         assert!(
-            step.has_moved && after.len() >= heard.count().min(least),
+            after.len() >= heard.count().min(least)
+                && view.listings(group).any(|it| it.leaving > 1),
             "a move has reduced the voters of group {group} on the machines {homes:?} to {after:?}"
         );
         assert!(
-            2 * after.len() > least,
+            2 * after.len() > least.min(homes.len()),
             "group {group} gives up its majority: {after:?}"
         );
         let is_spare = |&&at: &&usize| {
             !step.occupied.contains(&at)
                 && !self.was_paused
-                && !operator.removed_lately.contains(&at)
-                && cluster.machines[at].nearly_full_until <= cluster.healed_at
+                && can_keep_replica(view, at)
+                && !view.is_barred(group, &name(at))
                 && self
                     .planners
                     .iter()
                     .chain([&at])
                     .all(|&it| is_undisturbed(view, it))
         };
-        let spare = operator.members.iter().find(is_spare);
+        let spare = view.operator.members.iter().find(is_spare);
         assert_eq!(
             spare, None,
             "group {group} gives up a voter beside a spare host"
@@ -93,7 +101,7 @@ impl Moves {
 
     /// Records a call of `set_policy`. A removal that has already begun can miss it.
     pub(super) fn policy_begins(&mut self, view: View<'_, '_>, policy: (u64, usize)) {
-        let is_removing = view.operator.changes.iter().any(|it| it.remove.is_some());
+        let is_removing = view.operator.changes.iter().any(|it| it.only_removes());
         self.missed_policies.extend(is_removing.then_some(policy));
     }
 
@@ -124,4 +132,15 @@ impl Moves {
             "a removal and a policy have both succeeded, although they did not meet: {policies:?}"
         );
     }
+}
+
+/// Returns whether a replica on this host has had no reason to leave, unless the host was silent.
+fn can_keep_replica(view: View<'_, '_>, at: usize) -> bool {
+    let (operator, machine) = (view.operator, &view.cluster.machines[at]);
+    !has_broken(view, at)
+        && !machine.is_damaged
+        && machine.nearly_full_until <= view.cluster.healed_at
+        && !may_be_old(view, at)
+        && !operator.removed_lately.contains(&at)
+        && !operator.has_excluded(at)
 }

@@ -6,15 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::{EntriesRequest, LogIndex, Payload, Purpose, Term};
+use almadia_host::PlacementError;
 use almadia_host::log::{GroupId, GroupLog, Log, Options};
-use almadia_host::{PlacementError, RecoveryError};
 
-use super::causes::has_broken;
 use super::{Ticket, View, running_replicas};
 use crate::service::cluster::{FIRST, Machine, SECOND, Time, name};
 use crate::service::code::contains_command;
 use crate::service::history::{Floor, Order, Point};
-use crate::service::operator::{CATALOG, has_outside_cause};
+use crate::service::operator::CATALOG;
 use crate::storage::SimDisk;
 
 /// The time within which a host that was declared lost has to notice a remaining one.
@@ -366,17 +365,4 @@ pub(super) fn end_group(view: View<'_, '_>, group: u64, result: &Result<(), Plac
                 | PlacementError::NoData(_)
                 | PlacementError::Recovery(_))
     ));
-}
-
-/// Checks that a host fails in its part only with a cause.
-pub(super) fn check_failure(view: View<'_, '_>, error: &RecoveryError) {
-    if let RecoveryError::Host(host, reason) = error {
-        let mut machines = view.cluster.machines.iter().enumerate();
-        let was_sick =
-            machines.any(|(at, it)| name(at) == *host && (has_broken(view, at) || it.is_damaged));
-        assert!(
-            was_sick || has_outside_cause(reason),
-            "a recovery has failed without a cause: {error}"
-        );
-    }
 }

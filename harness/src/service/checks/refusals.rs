@@ -4,9 +4,9 @@ use almadia_host::PlacementError;
 use almadia_host::host_engine::ListedGroup;
 
 use super::View;
-use super::causes::{Causes, has_broken, is_closed, is_stopping, may_fail};
+use super::causes::{Causes, has_broken, has_old_program, is_closed, is_stopping};
 use crate::service::cluster::name;
-use crate::service::code::Upgrade;
+use crate::service::code::Skew;
 
 /// A call of placement.
 pub(crate) struct Attempt {
@@ -28,6 +28,9 @@ impl Attempt {
         let Self { kind, at, group } = self;
         let is_possible = match (*kind, error) {
             (_, PlacementError::Stopped) if is_stopping(view, *at) => true,
+            ("recover", PlacementError::Recovery(error)) => {
+                return causes.check_recovery(view, *at, error);
+            }
             ("adopt", _) if self.explains_adoption(view, causes, error) => true,
             (_, PlacementError::Member(member, reason)) => {
                 self.explains_member(view, causes, member, reason)
@@ -43,22 +46,29 @@ impl Attempt {
 
     fn explains(&self, view: View<'_, '_>, causes: &Causes, error: &PlacementError) -> bool {
         let (climate, placed) = (&view.cluster.climate, &view.operator.placed);
-        let (is_doomed, is_recovered) = (placed.doomed.contains(&self.group), causes.is_recovered);
-        let is_upgraded = climate.upgrade != Upgrade::None;
+        let (is_doomed, is_recovered) =
+            (placed.doomed.contains(&self.group), causes.may_lack_changes);
+        let is_upgraded = has_old_program(view);
         match (error, self.kind) {
             (PlacementError::NoSuchGroup(_), kind) => {
-                is_doomed || is_recovered || kind == "restore" && may_fail(view)
+                is_doomed || is_recovered || kind == "restore" && causes.may_fail(view)
             }
-            (PlacementError::Machine(_), "backup") => may_fail(view) || is_doomed,
+            (PlacementError::Machine(_), "backup") => causes.may_fail(view) || is_doomed,
             (PlacementError::Machine(_), "read") => {
                 (0..view.cluster.machines.len()).any(|at| has_broken(view, at))
             }
-            (PlacementError::Backup(_), "restore") => may_fail(view) || is_upgraded,
+            (PlacementError::Backup(_), "restore") => causes.may_fail(view) || is_upgraded,
             (PlacementError::Group(..), "restore") => is_upgraded || climate.lacks_features(),
             (PlacementError::Group(..), "delete") => self.is_listed(view, |it| it.is_splitting),
-            (PlacementError::UnknownKind(_), _) => climate.without_kinds.is_some(),
+            // `recoveries` compares these verdicts with the disks. A group that needs a recovery and does not get it never heals.
+            (PlacementError::Group(..) | PlacementError::NoData(_), "recover") => true,
+            (PlacementError::NoMajority, "recover") => !causes.is_calm(view),
+            (PlacementError::UnknownKind(_), _) => climate.without_kinds == Some(self.at),
             (PlacementError::Read(error), "split") => {
-                error.is_disk_full() || is_upgraded || climate.is_compared
+                let machine = &view.cluster.machines[self.at];
+                error.is_disk_full() && has_broken(view, self.at)
+                    || is_upgraded
+                    || machine.breakdown.skew().0 != Skew::None
             }
             (PlacementError::NotEnabled, _) => is_recovered,
             (PlacementError::Superseded, "split") => {
@@ -68,10 +78,14 @@ impl Attempt {
             (PlacementError::Superseded, "move") => {
                 is_doomed
                     || !causes.is_calm(view)
-                    || !placed.recent_policies.is_empty()
-                    || placed.is_repeated(self.kind, &self.group)
+                    || self
+                        .id(view)
+                        .is_none_or(|it| !placed.policies_of(it, &self.group).is_empty())
+                    || placed.recent_calls(self.kind, &self.group) > 1
             }
-            (PlacementError::NeedsUpgrade, "enable" | "balancing") => causes.may_need_upgrade(view),
+            (PlacementError::NeedsUpgrade, "enable" | "balancing" | "recover") => {
+                causes.may_need_upgrade(view)
+            }
             (
                 PlacementError::Replicas { wanted, .. },
                 "create" | "restore" | "adopt" | "policy",
@@ -102,8 +116,13 @@ impl Attempt {
         match self.kind {
             "move" if reason.starts_with("already has") => is_target(true),
             "move" if reason.starts_with("has no replica") => is_target(false),
-            "move" | "restore" => !is_usable,
-            "request leader" => is_target(false) || !is_usable || may_fail(view),
+            "move" => !is_usable || self.id(view).is_some_and(|it| view.is_barred(it, member)),
+            "restore" => !is_usable,
+            "recover" if reason.starts_with("still answers") => {
+                view.operator.placed.listed.contains(member)
+            }
+            "recover" => causes.may_be_silent(view, self.at, member) || causes.may_fail(view),
+            "request leader" => is_target(false) || !is_usable || causes.may_fail(view),
             _ => false,
         }
     }
@@ -116,7 +135,7 @@ impl Attempt {
         error: &PlacementError,
     ) -> bool {
         let (climate, placed) = (&view.cluster.climate, &view.operator.placed);
-        let is_repeated = placed.is_repeated(self.kind, &self.group);
+        let is_repeated = placed.recent_calls(self.kind, &self.group) > 1;
         let id = placed.adopted_id(&self.group);
         let is_closed = id.is_some_and(|it| is_closed(view, self.at, it));
         if let PlacementError::Group(_, reason) = error {
@@ -125,19 +144,23 @@ impl Attempt {
                 false => is_repeated || is_closed || is_stopping(view, self.at),
             };
         }
-        let lacks_kind = climate.without_kinds.is_some() || climate.upgrade != Upgrade::None;
+        let lacks_kind = climate.without_kinds.is_some() || has_old_program(view);
         matches!(error, PlacementError::Stopped) && is_closed
             || matches!(error, PlacementError::Exists(_)) && is_repeated
             || matches!(error, PlacementError::Member(..)) && lacks_kind
     }
 
-    /// Returns whether a copy of the catalog has the group with this property, or has lost the group. That of the caller may have advanced.
-    fn is_listed(&self, view: View<'_, '_>, property: impl Fn(&ListedGroup) -> bool) -> bool {
+    /// Returns `None` if the group is deleted, or if a recovery has dropped it.
+    fn id(&self, view: View<'_, '_>) -> Option<u64> {
         let mut known = view.operator.placed.known.iter();
-        let Some((&id, _)) = known.find(|(_, it)| it.name == self.group) else {
-            return true;
-        };
-        let mut copies = view.cluster.running();
-        copies.any(|(_, it)| it.engine.listed_group(id).is_some_and(|it| property(&it)))
+        known
+            .find(|(_, it)| it.name == self.group)
+            .map(|(&id, _)| id)
+    }
+
+    /// Returns whether the group is gone, or has this property in any copy of the catalog. That of the caller may have advanced.
+    fn is_listed(&self, view: View<'_, '_>, property: impl Fn(&ListedGroup) -> bool) -> bool {
+        self.id(view)
+            .is_none_or(|id| view.listings(id).any(|it| property(&it)))
     }
 }

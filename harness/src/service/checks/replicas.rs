@@ -333,8 +333,9 @@ impl Replicas {
     /// Checks that a change has not reduced the number of complete voters below the policy.
     fn check_step(&self, view: View<'_, '_>, group: u64, before: &ConfState, after: &ConfState) {
         let (cluster, operator) = (view.cluster, view.operator);
-        // An adopted group applies its earlier changes again when it is opened.
-        if operator.placed.adopting.contains(&group) {
+        let name = self.name(group).map_or("", String::as_str);
+        // An adopted group applies its earlier changes again when it is first opened.
+        if operator.placed.recent_calls("adopt", name) > 0 {
             return;
         }
         for (_, it) in running_replicas(cluster, Some(group)) {
@@ -351,7 +352,7 @@ impl Replicas {
             group,
             homes: before.voters.iter().map(home).collect(),
             after,
-            has_moved: replicas.clone().count() > before.voters.len(),
+            name,
             occupied: replicas
                 .filter_map(|(&key, _)| self.home(view, key))
                 .collect(),

@@ -146,7 +146,7 @@ pub(crate) fn check_rest(view: View<'_, '_>, checks: &mut Checks, report: &Place
             !(is_aborted && is_applied),
             "the aborted split into {name} was applied"
         );
-        let is_name_lost = checks.causes.is_recovered && !names.contains(&name);
+        let is_name_lost = checks.causes.may_lack_changes && !names.contains(&name);
         let mut count = |group, number| Some(facts.group(group).after(number)?.count);
         let (own, new) = (
             count(parent, numbers[0]),

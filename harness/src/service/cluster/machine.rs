@@ -1,5 +1,6 @@
 //! A machine with its faults, and the properties that all machines of a run share.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -196,6 +197,8 @@ pub(crate) struct Machine {
     pub(crate) slow_until: Time,
     pub(crate) broken_until: Time,
     pub(crate) expired_until: Time,
+    /// The planned end of the defects of each group. `None` stands for all groups.
+    defects_until: BTreeMap<Option<u64>, Time>,
     pub(crate) breakdown: Arc<Breakdown>,
     /// The numbers of the background jobs that do not end.
     pub(crate) hanging_jobs: Range<u64>,
@@ -206,9 +209,11 @@ pub(crate) struct Machine {
     pub(crate) has_rival: bool,
     /// Whether a fault has damaged the directory, so that the host may refuse it.
     pub(crate) is_damaged: bool,
-    /// Whether a file was ever changed or removed, so that the host may report it.
+    /// Whether a file of the directory was changed or removed, so that the host may report it.
     pub(crate) has_harmed_file: bool,
     pub(crate) has_lost_file: bool,
+    /// Whether `HostBuilder::recover` has run on the directory.
+    pub(crate) has_recovered: bool,
     /// Whether the directory is an old copy.
     pub(crate) is_old_copy: bool,
 }
@@ -240,6 +245,7 @@ impl Machine {
             slow_until: 0,
             broken_until: 0,
             expired_until: 0,
+            defects_until: BTreeMap::new(),
             breakdown: Arc::new(Breakdown::new(at)),
             hanging_jobs: 0..0,
             has_hanging_copies: false,
@@ -248,17 +254,27 @@ impl Machine {
             is_damaged: false,
             has_harmed_file: false,
             has_lost_file: false,
+            has_recovered: false,
             is_old_copy: false,
         }
     }
 
     /// Returns the first time at which neither the disk nor a state machine returns errors.
     pub(crate) fn works_from(&self) -> Time {
-        let disk = self
-            .full_until
+        self.disk_works_from().max(self.broken_until)
+    }
+
+    /// Like [`works_from`](Self::works_from), but ignores the defects of other groups.
+    pub(crate) fn group_works_from(&self, group: u64) -> Time {
+        let defects = [None, Some(group)].map(|it| self.defects_until.get(&it));
+        let until = defects.into_iter().flatten().copied().fold(0, Time::max);
+        self.disk_works_from().max(until.min(self.broken_until))
+    }
+
+    fn disk_works_from(&self) -> Time {
+        self.full_until
             .max(self.fails_until)
-            .max(self.unreadable_until);
-        disk.max(self.broken_until)
+            .max(self.unreadable_until)
     }
 
     /// Returns the first time at which the machine also hangs nowhere.
@@ -285,6 +301,8 @@ impl Machine {
 
     pub(crate) fn add_defect(&mut self, defect: Defect) {
         self.broken_until = self.broken_until.max(defect.until);
+        let until = self.defects_until.entry(defect.group).or_default();
+        *until = defect.until.max(*until);
         self.breakdown.defects().push(defect);
     }
 
@@ -325,6 +343,7 @@ impl Machine {
         for end in ends
             .into_iter()
             .chain(&mut self.starts_at)
+            .chain(self.defects_until.values_mut())
             .filter(|it| **it <= limit)
         {
             *end = now.min(*end);

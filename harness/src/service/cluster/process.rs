@@ -430,7 +430,12 @@ impl Cluster<'_> {
         let directory = self.next_number();
         let machine = &mut self.machines[at];
         (machine.disk, machine.directory) = (SimDisk::default(), directory);
-        (machine.is_damaged, machine.is_old_copy) = (false, false);
+        (
+            machine.is_damaged,
+            machine.is_old_copy,
+            machine.has_recovered,
+        ) = (false, false, false);
+        (machine.has_harmed_file, machine.has_lost_file) = (false, false);
         machine.may_form &= !self.climate.has_formed;
         // A restored cluster gives the ids to other groups.
         machine.breakdown.effects().clear();

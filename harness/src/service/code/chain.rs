@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use almadia_host::{Command, DiskStateMachine, StateMachine};
@@ -58,15 +59,24 @@ struct Transactions {
 pub(crate) struct StoredChain {
     disk: Arc<Mutex<Transactions>>,
     dice: Dice,
+    errors: Arc<AtomicU64>,
 }
 
 /// The simulated disks of a run, by their numbers.
 #[derive(Debug, Default)]
-pub(crate) struct Disks(Mutex<BTreeMap<u64, Arc<Mutex<Transactions>>>>);
+pub(crate) struct Disks {
+    all: Mutex<BTreeMap<u64, Arc<Mutex<Transactions>>>>,
+    errors: Arc<AtomicU64>,
+}
 
 impl Disks {
+    /// Returns how often a disk was full. This happens from time to time, without a fault of its machine.
+    pub(crate) fn errors(&self) -> u64 {
+        self.errors.load(Relaxed)
+    }
+
     pub(crate) fn remove(&self, number: u64) {
-        self.0
+        self.all
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .remove(&number);
@@ -75,10 +85,11 @@ impl Disks {
     /// Opens the state machine on the disk with this number. If the disk was open before, this call
     /// simulates a restart after a crash.
     pub(crate) fn open(&self, number: u64) -> StoredChain {
-        let mut disks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut disks = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         let disk = Arc::clone(disks.entry(number).or_default());
         let mut chain = StoredChain {
             dice: Dice::new(number),
+            errors: Arc::clone(&self.errors),
             disk,
         };
         let opened = chain.with(|disk| {
@@ -102,6 +113,14 @@ impl Disks {
 }
 
 impl StoredChain {
+    fn reserve_space(&mut self) -> io::Result<()> {
+        if self.dice.chance(10) {
+            self.errors.fetch_add(1, Relaxed);
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
     fn with<T>(&self, use_it: impl FnOnce(&mut Transactions) -> T) -> T {
         use_it(&mut self.disk.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -122,9 +141,7 @@ impl DiskStateMachine for StoredChain {
     ) -> io::Result<()> {
         let mut state = self.state();
         let position = finish(commands.iter().map(|it| state.apply(it)).collect());
-        if self.dice.chance(10) {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        self.reserve_space()?;
         self.with(|disk| disk.all.push((state, position)));
         Ok(())
     }
@@ -149,9 +166,7 @@ impl DiskStateMachine for StoredChain {
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()> {
         let mut state = Chain::default();
         state.restore(from)?;
-        if self.dice.chance(10) {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        self.reserve_space()?;
         let position = Bytes::copy_from_slice(position);
         self.with(|disk| disk.all.push((state, position)));
         Ok(())

@@ -45,6 +45,10 @@ impl Change {
         self.add.is_some() && !self.is_member
     }
 
+    pub(crate) const fn only_removes(&self) -> bool {
+        self.add.is_none()
+    }
+
     /// A recovery that continues on a host takes back its removal, or the loss of its vote.
     const fn may_be_undone_with(&self, result: Result<(), WriteError>) -> bool {
         self.has_met_recovery

@@ -44,6 +44,8 @@ pub(crate) struct Placing {
     pub(super) closed: BTreeMap<u64, super::Group>,
     /// The names of the members whose replicas the operator takes for lost.
     pub(crate) lost: BTreeSet<String>,
+    /// The names that recoveries have listed as lost since the cluster has last healed.
+    pub(crate) listed: BTreeSet<String>,
     /// The groups and the numbers of replicas in the calls of `set_policy` since the cluster has last healed.
     pub(crate) recent_policies: BTreeSet<(u64, usize)>,
     /// The number of the moves and adoptions since then, by the kind of the call and the name of the group.
@@ -88,6 +90,7 @@ impl Placing {
     }
 
     pub(crate) fn forget_calls(&mut self) {
+        self.listed.clear();
         self.recent_policies.clear();
         self.recent_calls.clear();
     }
@@ -99,9 +102,20 @@ impl Placing {
             .or_default() += 1;
     }
 
-    /// Returns whether a group has had several moves or adoptions since the cluster has last healed.
-    pub(crate) fn is_repeated(&self, kind: &'static str, group: &str) -> bool {
-        self.recent_calls.get(&(kind, group.to_owned())) > Some(&1)
+    /// Returns the number of the moves or adoptions of a group since the cluster has last healed.
+    pub(crate) fn recent_calls(&self, kind: &'static str, group: &str) -> usize {
+        let count = self.recent_calls.get(&(kind, group.to_owned()));
+        count.copied().unwrap_or(0)
+    }
+
+    /// Returns the recent policies that a group can have. The new group of a split inherits that of its parent.
+    pub(crate) fn policies_of(&self, group: u64, name: &str) -> BTreeSet<(u64, usize)> {
+        let is_own = |&(id, _): &(u64, usize)| id == group || id < group && name.starts_with(COPY);
+        self.recent_policies
+            .iter()
+            .copied()
+            .filter(is_own)
+            .collect()
     }
 
     /// Returns the id of the group that an adoption gives this name.
@@ -303,13 +317,8 @@ impl Operator {
     ) {
         let hosts = self.members.len();
         for group in report.groups.iter().filter(|it| it.policy.replicas > hosts) {
-            // The new group of a split inherits the policy.
-            let is_raised = |&(id, replicas): &(u64, usize)| {
-                replicas == group.policy.replicas
-                    && (id == group.id || id < group.id && group.name.starts_with(COPY))
-            };
-            let policies = self.placed.recent_policies.iter().copied();
-            let policies = BTreeSet::from_iter(policies.filter(is_raised));
+            let mut policies = self.placed.policies_of(group.id, &group.name);
+            policies.retain(|&(_, replicas)| replicas == group.policy.replicas);
             if !policies.is_empty()
                 && !self.removed_lately.is_empty()
                 && self.placed.known.contains_key(&group.id)
@@ -758,6 +767,7 @@ impl Operator {
             "{} recovers {group} without {lost:?}",
             name(at)
         ));
+        self.placed.listed.extend(lost.iter().cloned());
         console.record(Record::RecoveringGroup(id));
         let Some(admin) = console.handle(at, FIRST).map(|it| it.admin()) else {
             return;
@@ -766,7 +776,7 @@ impl Operator {
             let result = admin.recover_group(&group, lost).await;
             Signal::then(move |operator, console| {
                 console.note(format_args!("the recovery of {group} returns {result:?}"));
-                console.record(Record::RecoveredGroup(id, result.clone()));
+                console.record(Record::RecoveredGroup(at, id, result.clone()));
                 operator.placed.expire_report(console.now());
                 match result {
                     Ok(()) => console.totals().groups_recovered += 1,

@@ -77,6 +77,18 @@ impl Operator {
         }
     }
 
+    /// Returns whether the current procedure may stop the host with this directory. A recovery on a stopped host excludes all others.
+    pub(crate) fn may_exclude(&self, at: usize, directory: u64) -> bool {
+        match &self.procedure {
+            Some(Procedure::Restore(..) | Procedure::RestoreCluster(_)) => true,
+            Some(Procedure::Recovery(recovery)) if recovery.stopped.is_some() => true,
+            Some(Procedure::Recovery(_) | Procedure::Recovered(..)) => {
+                self.has_excluded(at) || self.unsurveyed.contains(&directory)
+            }
+            Some(Procedure::Replacement(..)) | None => false,
+        }
+    }
+
     pub(super) fn may_recover_groups_on(&self, console: &Console<'_, '_>, at: usize) -> bool {
         !matches!(self.procedure, Some(Procedure::Recovery(_))) && !self.is_excluded(console, at)
     }

@@ -24,7 +24,7 @@ pub(super) struct Recovery {
     /// The machines that it has listed at the beginning.
     suspected: BTreeSet<usize>,
     /// The stopped machine on which the operator calls `HostBuilder::recover`.
-    stopped: Option<usize>,
+    pub(super) stopped: Option<usize>,
     /// The directory of each machine at the beginning of that call.
     at_call: Vec<u64>,
     /// The time of the next attempt. `None` while a stopped host recovers.
@@ -227,6 +227,7 @@ impl Operator {
             recovery.lost.clone(),
         );
         let names = Vec::from_iter(lost.iter().copied().map(name));
+        let listed = names.clone();
         if console.settings().lacks_features() && !console.has_new_software(at) {
             self.rollout = Rollout::Forward;
         } else if recovery.stopped.is_some() {
@@ -256,6 +257,7 @@ impl Operator {
                 Signal::then(move |operator, console| operator.planned(console, at, lost, plan))
             });
         }
+        self.placed.listed.extend(listed);
     }
 
     fn planned(
@@ -271,7 +273,7 @@ impl Operator {
         };
         let plan = match plan {
             Ok(plan) => plan,
-            Err(error) => return self.recovery_failed(console, &error),
+            Err(error) => return self.recovery_failed(console, at, &error),
         };
         console.note(format_args!("{} has the plan: {plan}", name(at)));
         if !plan.is_needed() {
@@ -313,15 +315,15 @@ impl Operator {
                         .into_iter()
                         .for_each(|it| it.result = Some((at, done.clone())));
                 }
-                Err(error) => operator.recovery_failed(console, &error),
+                Err(error) => operator.recovery_failed(console, at, &error),
             })
         });
     }
 
     /// Follows the advice in an error.
-    fn recovery_failed(&mut self, console: &mut Console<'_, '_>, error: &RecoveryError) {
+    fn recovery_failed(&mut self, console: &mut Console<'_, '_>, at: usize, error: &RecoveryError) {
         console.note(format_args!("the recovery fails: {error}"));
-        console.record(Record::RecoveryFailed(error.clone()));
+        console.record(Record::RecoveryFailed(at, error.clone()));
         if matches!(error, RecoveryError::NeedsUpgrade(_)) {
             self.rollout = Rollout::Forward;
         }
@@ -386,11 +388,11 @@ impl Operator {
         let was_emptied = console.directory(at) != at as u64;
         match error {
             OpenError::StillRuns(host) if is_listed(&host) => {
-                self.recovery_failed(console, &RecoveryError::StillAnswers(host))
+                self.recovery_failed(console, at, &RecoveryError::StillAnswers(host))
             }
             // The host has not joined yet.
             OpenError::Identity if was_emptied => {
-                self.recovery_failed(console, &RecoveryError::Stopped)
+                self.recovery_failed(console, at, &RecoveryError::Stopped)
             }
             OpenError::StillRuns(_) | OpenError::LaterLog(_) | OpenError::Outdated(_) => {
                 console.note(format_args!("the recovery fails: {error}"));
@@ -399,14 +401,14 @@ impl Operator {
             }
             OpenError::DoesNotAnswer(host) => {
                 recovery.has_begun = true;
-                self.recovery_failed(console, &RecoveryError::DoesNotAnswer(host));
+                self.recovery_failed(console, at, &RecoveryError::DoesNotAnswer(host));
             }
             OpenError::UnknownMember(host) => {
-                self.recovery_failed(console, &RecoveryError::UnknownMember(host))
+                self.recovery_failed(console, at, &RecoveryError::UnknownMember(host))
             }
             OpenError::Recovery(error) => {
                 recovery.has_begun = true;
-                self.recovery_failed(console, &error);
+                self.recovery_failed(console, at, &error);
             }
             error => {
                 recovery.has_begun = true;

@@ -234,6 +234,32 @@ pub(super) fn a_replaced_replica_without_further_writes_leaves_no_file(world: &m
     assert_eq!(files.find(|it| it.ends_with(".set-aside")), None);
 }
 
+fn wait_for_amendment(world: &mut World<'_>, id: u64) {
+    world.wait_until("the catalog lacks the recovery", 30 * SECOND, |world| {
+        let mut copies = world
+            .cluster
+            .running()
+            .filter_map(|it| it.1.engine.listed_group(id));
+        copies.any(|it| it.recovery_term.0 > 0)
+    });
+}
+
+/// The lost hosts have long been silent, so the call does not wait for them.
+pub(super) fn a_recovery_returns_when_the_members_have_confirmed_it(world: &mut World<'_>) {
+    let id = begin_with_group(world, 5);
+    let [leader, follower, _] = cast(world, id);
+    cut_off(world, &[leader, follower].into());
+    world.pass(5 * SECOND);
+    let recovered = begin_recovery(world, 0, id, &[leader, follower]);
+    wait_for_amendment(world, id);
+    let limit = world.now() + SECOND;
+    assert_eq!(end_recovery(world, 0, id, &recovered), Ok(()));
+    assert!(world.now() < limit, "the call has waited for its timeout");
+    set_paused(world, false);
+    world.heal();
+    check_set_aside(world);
+}
+
 /// The late member has no replica, and is the only remaining host that reaches the lost ones. It learns of the recovery a second later.
 pub(super) fn a_recovery_waits_for_a_late_member(world: &mut World<'_>) {
     let (id, late) = (begin_with_group(world, 5), 4);
@@ -252,15 +278,9 @@ pub(super) fn a_recovery_waits_for_a_late_member(world: &mut World<'_>) {
         ..defect
     });
     let recovered = begin_recovery(world, 0, id, &[leader, follower]);
-    world.wait_until("the catalog lacks the recovery", 30 * SECOND, |world| {
-        let mut copies = world
-            .cluster
-            .running()
-            .filter_map(|it| it.1.engine.listed_group(id));
-        copies.any(|it| it.recovery_term.0 > 0)
-    });
+    wait_for_amendment(world, id);
     world.cluster.machines[late].broken_until = world.now() + SECOND;
-    assert_eq!(end_recovery(world, id, &recovered), Ok(()));
+    assert_eq!(end_recovery(world, 0, id, &recovered), Ok(()));
     use_group(world, late, id);
     set_paused(world, false);
     world.heal();

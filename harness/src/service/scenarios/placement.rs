@@ -124,7 +124,7 @@ pub(super) fn recover_placed(
     lost: &[usize],
 ) -> Result<(), PlacementError> {
     let result = begin_recovery(world, at, id, lost);
-    end_recovery(world, id, &result)
+    end_recovery(world, at, id, &result)
 }
 
 /// Returns the place for the result of the call.
@@ -137,6 +137,7 @@ pub(super) fn begin_recovery(
     let group = world.operator.placed.known[&id].name.clone();
     let lost: BTreeSet<String> = lost.iter().copied().map(name).collect();
     world.operator.placed.lost.clone_from(&lost);
+    world.operator.placed.listed.clone_from(&lost);
     world.check(|checks, view| checks.process(view, Record::RecoveringGroup(id)));
     world.call_on(at, "complete", |it| async move {
         it.placement().recover(&group, lost).await
@@ -146,11 +147,13 @@ pub(super) fn begin_recovery(
 /// Lets the time pass until the call from [`begin_recovery`] returns.
 pub(super) fn end_recovery(
     world: &mut World<'_>,
+    at: usize,
     id: u64,
     result: &Cell<Option<Result<(), PlacementError>>>,
 ) -> Result<(), PlacementError> {
     let result = world.wait_for_result(result);
-    world.check(|checks, view| checks.process(view, Record::RecoveredGroup(id, result.clone())));
+    world
+        .check(|checks, view| checks.process(view, Record::RecoveredGroup(at, id, result.clone())));
     world.cluster.totals.groups_recovered += u64::from(result.is_ok());
     result
 }

@@ -256,6 +256,7 @@ pub(super) fn a_parent_whose_child_is_given_up_sets_its_state_aside(world: &mut 
             .push_back(Signal::Record(Record::RecoveringGroup(id)));
         world.cluster.call(0, ("recover group", id), async move {
             Signal::Record(Record::RecoveredGroup(
+                0,
                 id,
                 placement.recover(&parent, lost).await,
             ))

@@ -144,6 +144,7 @@ scenarios! {
     deceptions::a_time_that_is_ahead_is_reported: Services(Upgrade::None), SERVICE;
     deceptions::a_replaced_majority_sets_its_writes_aside: Placement, ALL;
     deceptions::a_replaced_replica_without_further_writes_leaves_no_file: Placement, BOTH;
+    deceptions::a_recovery_returns_when_the_members_have_confirmed_it: Placement, BOTH;
     deceptions::a_recovery_waits_for_a_late_member: Placement, BOTH;
     deceptions::a_plan_names_the_hosts_that_came_back_empty: Services(Upgrade::None), MEMORY;
     deceptions::a_stalled_snapshot_tests_its_path: Placement, BOTH;

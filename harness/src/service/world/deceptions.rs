@@ -39,6 +39,7 @@ pub(crate) fn cut_off(world: &mut World<'_>, lost: &BTreeSet<usize>) {
         .cluster
         .note(format_args!("{names:?} reach only each other"));
     world.faults.mark(Fault::Partition, FOREVER);
+    world.faults.mark_unreachable(lost.iter().copied(), FOREVER);
     for (from, cuts) in world.cluster.network.cut_until.iter_mut().enumerate() {
         let across = cuts
             .iter_mut()

@@ -349,9 +349,9 @@ pub(super) fn skew_program(world: &mut World<'_>, at: usize) {
         .faults
         .mark(Fault::Divergence, world.now() + 10 * SECOND);
     (
-        world.checks.hosts.expects_alarms,
+        world.checks.hosts.diverged,
         world.operator.corrects_programs,
-    ) = (true, true);
+    ) = (Some(FIRST), true);
     let machine = &mut world.cluster.machines[at];
     (*machine.breakdown.skew(), machine.is_damaged) = ((Skew::Reply, Some(FIRST)), true);
 }

@@ -72,6 +72,7 @@ pub(crate) fn recover(
     at: usize,
     lost: BTreeSet<String>,
 ) -> Result<Vec<RecoveredGroup>, OpenError> {
+    world.cluster.machines[at].has_recovered = true;
     let (settings, files, machine) = world.cluster.equipment(at);
     let groups = wrapped!(machine, it => host_engine::recover(settings, files, (lost, it), &mut Tool(world, at)))?;
     Ok(either!(groups, it => it))

@@ -8,6 +8,7 @@
 //! 5. Most runs end with a disaster: hosts or data are lost. The operator follows the manual, and everything has to heal again.
 //! 6. The other runs can end with hosts that only seem to work: they have a wrong MTU, or return after the recovery of their groups.
 //! 7. The readiness of each member is compared with the results of its calls.
+//! 8. The hosts have to forget the problems of their connections.
 //!
 //! This module uses the truth about the cluster to decide what happens next. It lets a loss or a risky task begin only while the
 //! cluster can bear it, so that each run can heal.
@@ -22,6 +23,13 @@ use crate::service::faults::Fault;
 use crate::service::operator::{Rollout, Task};
 
 pub(crate) fn run(world: &mut World<'_>) {
+    run_stages(world);
+    world.wait_for_end("a problem stays after its fault", |it| {
+        checks::remembered_problem(it.view())
+    });
+}
+
+fn run_stages(world: &mut World<'_>) {
     world.cluster.note(format_args!("{}", world.plan));
     world.clients.is_varied = true;
     world.clients.has_time_limits = world.plan.has_time_limits;
