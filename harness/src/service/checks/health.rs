@@ -68,12 +68,11 @@ impl Health {
         let (since, duties) = self
             .claim
             .get_or_insert_with(|| (view.cluster.now, duties(view, replicas)));
-        // The operator knows which groups it has closed. Such a group can also lack a leader on the other hosts.
+        // The operator knows which groups it has closed or adopted. Such a group can also lack a leader on the other hosts.
         let is_open = |group| {
-            view.operator
-                .members
-                .iter()
-                .all(|&at| view.handle(at, group).is_some())
+            let mut members = view.operator.members.iter();
+            !view.operator.placed.adopting.contains(&group)
+                && members.all(|&at| view.handle(at, group).is_some())
         };
         duties.retain(|it| match it.replica {
             Replica::OnMachine(at) => {

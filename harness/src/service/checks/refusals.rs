@@ -6,7 +6,7 @@ use almadia_host::host_engine::ListedGroup;
 use super::View;
 use super::causes::{Causes, has_broken, has_old_program, is_closed, is_stopping};
 use crate::service::cluster::name;
-use crate::service::code::Skew;
+use crate::service::code::{COPY, Skew};
 
 /// A call of placement.
 pub(crate) struct Attempt {
@@ -50,6 +50,12 @@ impl Attempt {
             (placed.doomed.contains(&self.group), causes.may_lack_changes);
         let is_upgraded = has_old_program(view);
         match (error, self.kind) {
+            // The new group of a split is removed if that split is given up.
+            (PlacementError::NoSuchGroup(_), "recover")
+                if self.group.starts_with(COPY) && self.id(view).is_none() =>
+            {
+                true
+            }
             (PlacementError::NoSuchGroup(_), kind) => {
                 is_doomed || is_recovered || kind == "restore" && causes.may_fail(view)
             }
@@ -150,7 +156,7 @@ impl Attempt {
             || matches!(error, PlacementError::Member(..)) && lacks_kind
     }
 
-    /// Returns `None` if the group is deleted, or if a recovery has dropped it.
+    /// Returns `None` if the creation of the group has not returned, or if the group is gone.
     fn id(&self, view: View<'_, '_>) -> Option<u64> {
         let mut known = view.operator.placed.known.iter();
         known
