@@ -558,12 +558,13 @@ impl Placement {
     /// Until the group is complete again, a host that comes back keeps its old replica for a further recovery, unless it gets a new one.
     ///
     /// **Lost hosts that reach each other can acknowledge writes until they learn of the recovery.** The group lacks these writes too.
-    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside). At its end, the call waits until the members have learned of the
-    /// recovery: for up to two election timeouts, or until its time limit. A later member can still forward calls to the lost hosts.
+    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside). At its end, the call waits until the running members have confirmed the
+    /// recovery: for about two election timeouts at most, or until its own timeout. A member that lags can still forward calls to the lost hosts.
     ///
     /// # Errors
     ///
     /// If the group can continue without a recovery, if no replica is left, or if one of its hosts neither answers nor is in `lost`.
+    /// After [`Stopped`](PlacementError::Stopped), the recovery can be complete. Repeat the call on another host.
     pub async fn recover(
         &self,
         name: &str,
@@ -585,11 +586,16 @@ impl Placement {
                 )
             });
             let (id, catalog) = found.await??;
-            let members = catalog.members().keys().copied().collect();
             recover_group(&mut self.0.clone(), catalog, &lost).await?;
             is_complete = true;
             planted!(RecoveryUnawaited => return Ok(()));
-            // No fence stops the lost replicas of a single group, so each member has to stop using them.
+            // No fence stops the lost replicas of a single group, so each member has to stop using them. A rival can have done the
+            // recovery, which this copy of the catalog may still lack.
+            self.0.try_read().await?;
+            let members = self
+                .0
+                .watch(|it| Some(it.view.catalog.members().keys().copied().collect()));
+            let members = members.await?;
             self.0
                 .ask(|it| PlacementRequest::Retire(id, members, it))
                 .await

@@ -12,6 +12,7 @@ use super::relay::{Relay, RelayOutbox, Ticket};
 use crate::clock::Tick;
 use crate::cluster::roll_calls::RollCalls;
 use crate::jobs::reply;
+use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::membership::{Features, HostId, Liveness};
 use crate::small::SortedMap;
@@ -19,11 +20,14 @@ use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::tuning::SURVEY_TICKS;
 
+const UNCONFIRMED: &str =
+    "a member has not confirmed a deletion or a recovery, and can still use the old replicas";
+
 #[derive(Default)]
 pub(crate) struct Retirements {
     /// The requests of this host, each with the group and the index of the catalog. `RollCalls` tracks their answers, retries and
     /// timeouts.
-    calls: RollCalls<(GroupId, u64), (), Sender<()>>,
+    calls: RollCalls<(GroupId, u64), (), (GroupId, Sender<()>)>,
     /// The requests for this host, each with its group and the tick of its arrival.
     asked: SortedMap<Retirement, (GroupId, Tick)>,
 }
@@ -54,7 +58,8 @@ impl Retirements {
             .into_iter()
             .map(|it| (it, (id, catalog.catalog().index())));
         // The number of this start of the host keeps the request ids apart from those of earlier processes.
-        self.calls.begin(storage.about.starts, questions, caller);
+        self.calls
+            .begin(storage.about.starts, questions, (id, caller));
     }
 
     /// Stores the request of a host to confirm that this host no longer uses such replicas. `advance` answers it.
@@ -100,7 +105,11 @@ impl Retirements {
                 outbox.push_back((host, id, Relay::Retire(ticket, index)));
             }
         }
-        while let Some((caller, _)) = self.calls.next_result() {
+        while let Some(((id, caller), responses)) = self.calls.next_result() {
+            for late in responses.iter().filter(|it| !it.is_complete) {
+                let line = LogLine::warn(UNCONFIRMED).group(id).host(late.host);
+                local.storage.journal.record(line);
+            }
             reply(caller, ());
         }
         let Some(&Retirement { index: first, .. }) = self.asked.keys().next() else {

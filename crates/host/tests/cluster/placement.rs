@@ -330,6 +330,25 @@ fn a_group_is_adopted_and_recovered() {
     assert_eq!((adopted.id(), block_on(adopted.write("x"))), (7, Ok(3)));
 }
 
+/// The call would wait for a member that has just stopped. Its timeout is shorter than this wait.
+#[test]
+fn a_timeout_does_not_fail_a_complete_recovery() {
+    let mut cluster = Cluster::new(2);
+    let placement = cluster.enable();
+    let group = create(&placement, "a", 2).unwrap();
+    assert_eq!(block_on(group.write("x")), Ok(1));
+    cluster.hosts.pop();
+    wait_until(|| block_on(placement.recover("a", ["1"])).is_ok());
+    assert_eq!(block_on(group.write("x")), Ok(2));
+    // Without this, the group would again need the second host.
+    block_on(placement.set_policy("a", Policy::replicas(1))).unwrap();
+    let hasty = placement.with_timeout(Duration::from_millis(700));
+    wait_until(|| {
+        block_on(cluster.open(1).ready()).unwrap();
+        block_on(hasty.recover("a", ["1"])).is_ok()
+    });
+}
+
 #[test]
 fn a_host_without_the_kind_takes_no_part() {
     let mut cluster = Cluster::new(3);
