@@ -162,7 +162,6 @@ pub(crate) enum Record {
     RestoreFailed(usize, BackupError),
     /// A call has met the restore of the group with this name, and may have done this to it.
     MetRestore(String, Option<&'static str>),
-    NotFoundInRestore(Attempt, PlacementError),
 }
 
 impl Record {
@@ -328,7 +327,6 @@ impl Checks {
             Record::Restored(groups) => restores::check_reported(view, &mut self.replicas, &groups),
             Record::RestoreFailed(at, error) => self.causes.check_restore(view, at, &error),
             Record::MetRestore(name, harm) => assert_eq!(harm, None, "{name} is being restored"),
-            Record::NotFoundInRestore(it, error) => restores::check_not_found(view, &it, &error),
             _ => unreachable!("`process` takes the others"),
         }
     }
@@ -336,6 +334,7 @@ impl Checks {
     /// Ends the excuses of earlier recoveries, restarts and changes of the members.
     pub(crate) fn note_healing(&mut self, view: View<'_, '_>) {
         self.replicas.end_recoveries(view);
+        self.hosts.diverged = None;
         (self.causes, self.replicas.moves) = (Causes::of_healed(view), Moves::default());
     }
 

@@ -15,6 +15,9 @@ use super::code::{Defect, Hook, Mishap, Sort};
 use crate::Dice;
 use crate::storage::{Place, SimDisk};
 
+/// A lookup or a dead connection can outlast its fault by this time.
+const RECONNECTION_TIME: Time = 5 * SECOND;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
     Crash,
@@ -236,6 +239,8 @@ pub(crate) struct Faults {
     permanent: Vec<Hit>,
     /// The machines whose network has had a fault, each with the time from which its connections work again.
     reachable_from: BTreeMap<usize, Time>,
+    /// Whether a fault other than the loss of the cluster has begun since the cluster has last healed.
+    pub(crate) has_struck: bool,
     /// A machine, an earlier copy of its disk, and the number of the run before which the copy was taken.
     old_copy: Option<(usize, SimDisk, u64)>,
 }
@@ -248,6 +253,7 @@ impl Faults {
             active: Vec::new(),
             permanent: Vec::new(),
             reachable_from: BTreeMap::new(),
+            has_struck: false,
             old_copy: None,
         }
     }
@@ -265,9 +271,10 @@ impl Faults {
         self.reachable_from.values().copied().fold(0, Time::max)
     }
 
-    /// Returns the time from which no fault of the network concerns this machine. Its peer can still have one.
-    pub(crate) fn reachable_from(&self, at: usize) -> Time {
-        self.reachable_from.get(&at).copied().unwrap_or(0)
+    /// Returns whether the network of a machine has had a fault since the cluster has healed, or still recovers from an earlier one.
+    pub(crate) fn was_unreachable(&self, cluster: &Cluster<'_>, at: usize) -> bool {
+        let from = self.reachable_from.get(&at).copied().unwrap_or(0);
+        from > cluster.now.min(cluster.healed_at + RECONNECTION_TIME)
     }
 
     /// Records the machines that a fault of the network concerns.
@@ -280,9 +287,8 @@ impl Faults {
 
     pub(crate) fn mark_unreachable(&mut self, machines: impl Iterator<Item = usize>, until: Time) {
         for at in machines {
-            // A lookup or a dead connection takes this long.
-            let from = self.reachable_from(at).max(until + 5 * SECOND);
-            self.reachable_from.insert(at, from);
+            let from = self.reachable_from.entry(at).or_default();
+            *from = (until + RECONNECTION_TIME).max(*from);
         }
     }
 
@@ -295,6 +301,7 @@ impl Faults {
 
     /// Records that a fault lasts until this time.
     pub(crate) fn mark(&mut self, fault: Fault, until: Time) {
+        self.has_struck |= fault != Fault::LostCluster;
         self.active.push((fault, until));
     }
 
@@ -653,7 +660,7 @@ impl Faults {
         cluster.correct_clocks();
         self.active.retain(|it| it.1 > limit);
         let ends = self.reachable_from.values_mut();
-        ends.for_each(|it| *it = (now + 5 * SECOND).min(*it));
+        ends.for_each(|it| *it = (now + RECONNECTION_TIME).min(*it));
     }
 }
 

@@ -286,7 +286,7 @@ impl<'a> World<'a> {
 
     /// From now on, no earlier fault or call explains an error.
     fn end_excuses(&mut self) {
-        self.cluster.healed_at = self.now();
+        (self.cluster.healed_at, self.faults.has_struck) = (self.now(), false);
         self.check(Checks::note_healing);
         self.operator.removed_lately.clear();
         self.operator.placed.forget_calls();

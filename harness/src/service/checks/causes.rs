@@ -20,8 +20,8 @@ pub(super) struct Causes {
     is_recovered: bool,
     /// Whether the first group or the catalog can have gone back since.
     pub(super) may_lack_changes: bool,
-    /// The number of the attempts since to recover the cluster or a group.
-    recoveries: usize,
+    /// The number of the attempts since to recover each group. `None` stands for the cluster.
+    recoveries: BTreeMap<Option<u64>, usize>,
     /// The number of the errors that the disks of state machines had returned by themselves.
     disk_errors: u64,
 }
@@ -46,10 +46,11 @@ impl Causes {
             || matches!(record, Record::Recovering(_, it) if it.as_ref().is_none_or(has_metadata));
         self.is_recovered |=
             is_restore || matches!(record, Record::Recovering(..) | Record::Recovered(..));
-        self.recoveries += usize::from(matches!(
-            record,
-            Record::Recovering(..) | Record::RecoveringGroup(_)
-        ));
+        if let Record::RecoveringGroup(group) = record {
+            *self.recoveries.entry(Some(*group)).or_default() += 1;
+        } else if let Record::Recovering(..) = record {
+            *self.recoveries.entry(None).or_default() += 1;
+        }
     }
 
     /// Returns whether any replica may have failed.
@@ -96,17 +97,14 @@ impl Causes {
         self.had_placement
             && self.has_stayed(view, at)
             && !view.cluster.climate.has_old_software()
-            && view.cluster.machines[at].nearly_full_until <= view.cluster.healed_at
+            && has_had_room(view, at)
             && is_undisturbed(view, judge)
             && is_undisturbed(view, at)
     }
 
     /// Returns whether the members, their software and their state machines have stayed the same, and have had no fault.
     pub(super) fn is_calm(&self, view: View<'_, '_>) -> bool {
-        let is_calm = |&at: &usize| {
-            is_undisturbed(view, at)
-                && view.cluster.machines[at].nearly_full_until <= view.cluster.healed_at
-        };
+        let is_calm = |&at: &usize| is_undisturbed(view, at) && has_had_room(view, at);
         !self.have_members_changed(view)
             && !view.cluster.climate.has_old_software()
             && !self.may_fail(view)
@@ -198,7 +196,10 @@ impl Causes {
             }
             RecoveryError::NeedsUpgrade(_) => view.cluster.climate.has_old_software(),
             RecoveryError::Stopped => is_stopping(view, at),
-            RecoveryError::Superseded => self.recoveries > 1,
+            RecoveryError::Superseded => {
+                self.recoveries.values().any(|&it| it > 1)
+                    || self.recoveries.contains_key(&None) && self.recoveries.len() > 1
+            }
             RecoveryError::OutdatedPlan(_) => !self.is_calm(view),
             _ => false,
         };
@@ -220,9 +221,18 @@ impl Causes {
     }
 
     pub(super) fn check_restore(&self, view: View<'_, '_>, at: usize, error: &BackupError) {
-        let is_of_cluster = matches!(error, BackupError::Refused(_) | BackupError::Restore(_));
+        // In a new cluster, the operator repeats the restore on further hosts. One of these calls can come too late.
+        let is_disturbed = match view.operator.procedure() == Some("restore cluster") {
+            true => {
+                matches!(error, BackupError::Refused(_))
+                    || view.faults.has_struck
+                    || view.cluster.climate.has_old_software()
+                    || self.may_fail(view)
+            }
+            false => !self.is_calm(view),
+        };
         assert!(
-            is_of_cluster && !self.is_calm(view)
+            matches!(error, BackupError::Refused(_) | BackupError::Restore(_)) && is_disturbed
                 || matches!(error, BackupError::Stopped) && is_stopping(view, at),
             "a restore has failed without a cause: {error}"
         );
@@ -241,12 +251,18 @@ pub(super) fn is_undisturbed(view: View<'_, '_>, at: usize) -> bool {
     let since = machine.is_well_from().max(machine.slow_until);
     has_run(view, at)
         && !machine.is_damaged
-        && since.max(view.faults.reachable_from(at)) <= view.cluster.healed_at
+        && since <= view.cluster.healed_at
+        && !view.faults.was_unreachable(view.cluster, at)
 }
 
 /// Returns whether the disk or a state machine of a machine has returned errors, or has hung.
 pub(super) fn has_broken(view: View<'_, '_>, at: usize) -> bool {
     view.cluster.machines[at].works_from() > view.cluster.healed_at
+}
+
+/// Returns whether the disk of a machine has not been nearly full.
+pub(super) fn has_had_room(view: View<'_, '_>, at: usize) -> bool {
+    view.cluster.machines[at].nearly_full_until <= view.cluster.healed_at
 }
 
 /// Returns whether a host may have run the old software.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use almadia::ConfState;
 
 use super::View;
-use super::causes::{Causes, has_broken, has_run, is_undisturbed, may_be_old};
+use super::causes::{Causes, has_broken, has_had_room, has_run, is_undisturbed, may_be_old};
 use crate::service::cluster::name;
 
 /// What has happened since the cluster has last healed.
@@ -43,7 +43,7 @@ impl Moves {
         let is_connected = |&at: &usize| {
             let machine = &view.cluster.machines[at];
             let since = machine.paused_until.max(machine.hangs_until);
-            since.max(view.faults.reachable_from(at)) <= view.cluster.healed_at
+            since <= view.cluster.healed_at && !view.faults.was_unreachable(view.cluster, at)
         };
         has_run(view, at) && self.planners.iter().chain([&at]).all(is_connected)
     }
@@ -139,7 +139,7 @@ fn can_keep_replica(view: View<'_, '_>, at: usize) -> bool {
     let (operator, machine) = (view.operator, &view.cluster.machines[at]);
     !has_broken(view, at)
         && !machine.is_damaged
-        && machine.nearly_full_until <= view.cluster.healed_at
+        && has_had_room(view, at)
         && !may_be_old(view, at)
         && !operator.removed_lately.contains(&at)
         && !operator.has_excluded(at)

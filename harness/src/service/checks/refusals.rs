@@ -50,6 +50,11 @@ impl Attempt {
             (placed.doomed.contains(&self.group), causes.may_lack_changes);
         let is_upgraded = has_old_program(view);
         match (error, self.kind) {
+            // No host may deny a group during its restore.
+            (PlacementError::Restoring(_), "find in restore") => true,
+            (PlacementError::NoSuchGroup(_) | PlacementError::NotEnabled, "find in restore") => {
+                false
+            }
             // The new group of a split is removed if that split is given up.
             (PlacementError::NoSuchGroup(_), "recover")
                 if self.group.starts_with(COPY) && self.id(view).is_none() =>
@@ -66,7 +71,7 @@ impl Attempt {
             (PlacementError::Backup(_), "restore") => causes.may_fail(view) || is_upgraded,
             (PlacementError::Group(..), "restore") => is_upgraded || climate.lacks_features(),
             (PlacementError::Group(..), "delete") => self.is_listed(view, |it| it.is_splitting),
-            // `recoveries` compares these verdicts with the disks. A group that needs a recovery and does not get it never heals.
+            // `recoveries` compares a lack of data with the disks. After any other wrong refusal, the group never heals.
             (PlacementError::Group(..) | PlacementError::NoData(_), "recover") => true,
             (PlacementError::NoMajority, "recover") => !causes.is_calm(view),
             (PlacementError::UnknownKind(_), _) => climate.without_kinds == Some(self.at),

@@ -1,9 +1,6 @@
 //! The checks of restores. The history compares the content of the restored groups with their backup.
 
-use almadia_host::PlacementError;
-
-use super::causes::is_stopping;
-use super::{Attempt, Replicas, View, describe};
+use super::{Replicas, View, describe};
 
 /// Checks that each group is durable on a majority of its voters, and does not depend on one host.
 pub(super) fn check_reported(
@@ -22,16 +19,4 @@ pub(super) fn check_reported(
             describe(view)
         );
     }
-}
-
-pub(super) fn check_not_found(view: View<'_, '_>, attempt: &Attempt, error: &PlacementError) {
-    let lacks_kind = view.cluster.climate.without_kinds == Some(attempt.at);
-    let is_possible = matches!(error, PlacementError::Restoring(_))
-        || matches!(error, PlacementError::Stopped) && is_stopping(view, attempt.at)
-        || matches!(error, PlacementError::UnknownKind(_)) && lacks_kind;
-    assert!(
-        is_possible,
-        "a host denies {} during its restore: {error}",
-        attempt.group
-    );
 }

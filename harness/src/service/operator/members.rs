@@ -254,7 +254,7 @@ impl Operator {
             let at = change.via.filter(runs).unwrap_or(at);
             let is_waiting = console.callers(what).next().is_some();
             if let Some(host) = console.handle(at, FIRST).cloned().filter(|_| !is_waiting) {
-                if let (None, Some(old)) = (change.add, change.remove) {
+                if let Some(old) = change.remove.filter(|_| change.only_removes()) {
                     console.record(Record::Removing([at, old]));
                 }
                 console.call(at, what, async move {

@@ -77,15 +77,14 @@ impl Operator {
         }
     }
 
-    /// Returns whether the current procedure may stop the host with this directory. A recovery on a stopped host excludes all others.
+    /// Returns whether the current recovery may stop the host with this directory. A recovery on a stopped host excludes all others.
     pub(crate) fn may_exclude(&self, at: usize, directory: u64) -> bool {
         match &self.procedure {
-            Some(Procedure::Restore(..) | Procedure::RestoreCluster(_)) => true,
             Some(Procedure::Recovery(recovery)) if recovery.stopped.is_some() => true,
             Some(Procedure::Recovery(_) | Procedure::Recovered(..)) => {
                 self.has_excluded(at) || self.unsurveyed.contains(&directory)
             }
-            Some(Procedure::Replacement(..)) | None => false,
+            Some(_) | None => false,
         }
     }
 

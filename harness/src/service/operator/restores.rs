@@ -239,7 +239,7 @@ impl Operator {
                         });
                     }
                     Err(error) => {
-                        Record::NotFoundInRestore(Attempt::new("find", at, &group), error)
+                        Record::Refused(Attempt::new("find in restore", at, &group), error)
                     }
                 },
             };
