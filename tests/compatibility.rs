@@ -29,15 +29,15 @@ fn clean(cell: &str) -> String {
     cell.trim().to_owned()
 }
 
-/// The number that a source file gives to a constant.
+/// The number that a source file gives to a constant. If that is a text, the number is its last word.
 fn constant(file: &str, name: &str) -> u64 {
     let source = read(file);
     let (_, rest) = source
         .split_once(&format!("const {name}: "))
         .unwrap_or_else(|| panic!("{file} has no constant {name}"));
-    let value = rest.split(['=', ';']).nth(1).map(str::trim);
+    let value = rest.split_once("= ").and_then(|it| it.1.split(';').next());
     value
-        .and_then(|value| value.parse().ok())
+        .and_then(|value| value.trim_end_matches('"').rsplit(' ').next()?.parse().ok())
         .unwrap_or_else(|| panic!("{name} in {file} is not a number"))
 }
 
