@@ -198,12 +198,14 @@ fn check_alarms(
             name(at)
         );
         let is_unknown = |error: &String| error.contains("this program cannot use");
-        let (group, advice) = if let Problem::NeedsUpgrade { group, .. } = problem {
+        let (group, advice) = if let Problem::NeedsUpgrade { group, reason, .. } = problem {
+            // During an upgrade, a divergence looks like this.
+            let has_diverged = diverged == Some(*group) && reason.contains("its own results");
             totals.paused += 1;
             (
                 group,
                 Some("Return the new version from `needs_version` for each new command")
-                    .filter(|_| !is_undeclared),
+                    .filter(|_| !is_undeclared && !has_diverged),
             )
         } else if let Problem::ReplicaFailed { group, error, .. } = problem {
             (
