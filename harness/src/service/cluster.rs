@@ -169,6 +169,11 @@ impl<'a> Cluster<'a> {
         }
     }
 
+    /// Returns whether the state machines use the storage engine of a user, whose errors the simulator does not count.
+    pub(crate) const fn has_real_disks(&self) -> bool {
+        self.code.engine().is_some()
+    }
+
     pub(crate) fn program(&self, at: usize) -> &'a dyn Program {
         self.program_of(self.machines[at].is_new)
     }

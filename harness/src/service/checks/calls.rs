@@ -6,12 +6,11 @@ use almadia_host::host_engine::{PlacedReplica, REPEATED, situation};
 use almadia_host::{PlacementError, WriteError};
 
 use super::causes::{Causes, is_closed, is_stopping, is_undisturbed};
-use super::hosts::may_pause;
 use super::ledger::Ledger;
 use super::recoveries::era_of;
 use super::{Attempt, Replicas, Ticket, View, running_replicas};
 use crate::service::cluster::{Machine, name};
-use crate::service::code::{Skew, Sort};
+use crate::service::code::{Skew, Sort, Upgrade};
 use crate::service::history::{Before, Point};
 use crate::service::operator::CATALOG;
 
@@ -210,7 +209,8 @@ impl Calls {
         let has_filled = is_own_full || placed.is_some() && cluster.machines.iter().any(was_full);
         let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
             || view.operator.sort_of(ticket.group).is_none();
-        let may_pause = may_pause(view, ticket.at)
+        // `hosts` judges each pause during an upgrade, and has advice for the author of the program.
+        let may_pause = cluster.climate.upgrade != Upgrade::None
             || cluster.machines[ticket.at].breakdown.skew_in(ticket.group) != Skew::None;
         let is_fenced = cluster.history.lock().fenced.contains_key(&ticket.number);
 

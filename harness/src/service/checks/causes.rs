@@ -57,6 +57,7 @@ impl Causes {
     pub(super) fn may_fail(&self, view: View<'_, '_>) -> bool {
         let mut machines = view.cluster.machines.iter().enumerate();
         view.cluster.disks.errors() > self.disk_errors
+            || view.cluster.has_real_disks()
             || machines.any(|(at, it)| it.is_damaged || has_broken(view, at))
     }
 

@@ -34,7 +34,7 @@ pub(super) fn check_engine(view: View<'_, '_>, at: usize) {
 }
 
 /// Returns whether the old program on a machine may pause, because the new one has not declared a version.
-pub(super) fn may_pause(view: View<'_, '_>, at: usize) -> bool {
+fn may_pause(view: View<'_, '_>, at: usize) -> bool {
     view.cluster.climate.upgrade == Upgrade::Undeclared && !view.cluster.machines[at].is_new
 }
 

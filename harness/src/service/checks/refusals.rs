@@ -6,7 +6,7 @@ use almadia_host::host_engine::ListedGroup;
 use super::View;
 use super::causes::{Causes, has_broken, has_old_program, is_closed, is_stopping};
 use crate::service::cluster::name;
-use crate::service::code::{COPY, Skew};
+use crate::service::code::COPY;
 
 /// A call of placement.
 pub(crate) struct Attempt {
@@ -76,10 +76,10 @@ impl Attempt {
             (PlacementError::NoMajority, "recover") => !causes.is_calm(view),
             (PlacementError::UnknownKind(_), _) => climate.without_kinds == Some(self.at),
             (PlacementError::Read(error), "split") => {
-                let machine = &view.cluster.machines[self.at];
+                // `hosts` judges each pause.
                 error.is_disk_full() && has_broken(view, self.at)
                     || is_upgraded
-                    || machine.breakdown.skew().0 != Skew::None
+                    || climate.is_compared && error.to_string().contains("is paused")
             }
             (PlacementError::NotEnabled, _) => is_recovered,
             (PlacementError::Superseded, "split") => {
