@@ -205,6 +205,11 @@ impl Operator {
         !self.changes.is_empty() || self.procedure.is_some()
     }
 
+    /// Returns whether members are being changed, or lost ones are being replaced.
+    pub(crate) fn is_changing_members(&self) -> bool {
+        self.is_busy() || !self.placed.lost.is_empty()
+    }
+
     pub(crate) fn voters(&self) -> usize {
         self.members.len() - self.learners.len()
     }

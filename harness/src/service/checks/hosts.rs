@@ -7,6 +7,7 @@ use almadia_host::{
 };
 
 use super::View;
+use super::causes::has_broken;
 use super::healing::MAX_OFFSET;
 use crate::service::cluster::{FIRST, SECOND, name};
 use crate::service::code::{PANIC, Upgrade};
@@ -122,7 +123,10 @@ impl Hosts {
             let bytes = machine.log_bytes();
             // `HostBuilder::recover` fills a log beyond its limit. The first cleaning can copy all of it.
             let copies = if machine.has_recovered { 2 } else { 1 };
-            let allowed = (2 * limit + cluster.largest_command)
+            // After a failed snapshot, writes leave little room for the changes of the members, which never wait.
+            let is_crowded = has_broken(view, at) && view.operator.is_changing_members();
+            let changes = if is_crowded { limit / 4 } else { 0 };
+            let allowed = (2 * limit + cluster.largest_command + changes)
                 .max(copies * running.first_log_bytes + limit / 2);
             assert!(
                 bytes <= allowed,
