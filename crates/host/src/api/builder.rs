@@ -131,7 +131,7 @@ impl HostBuilder {
     /// the busy groups in memory while the disk has room for this.
     ///
     /// When the log exceeds the limit, the host writes snapshots, and removes the entries that they contain. If writes are faster
-    /// than this, they are slowed down. So the log stays below twice the limit, plus one command.
+    /// than this, they are slowed down. So writes keep the log below twice the limit, plus one command.
     pub fn max_log_bytes(mut self, max_log_bytes: u64) -> Self {
         self.settings.max_log_bytes = max_log_bytes.max(1 << 20);
         self.settings.may_log_grow = false;
