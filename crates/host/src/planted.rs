@@ -116,6 +116,7 @@ pub(crate) enum Fault {
     PlacedOldPlan,
     PlacedFirstConfirms,
     PlacedEarlyConfirm,
+    PlacedSpareIgnored,
     PlacedUndrained,
     PlacedLateNews,
     PlacedFrozenWrites,

@@ -7,9 +7,9 @@
 //! | `calls` | Calls are linearizable, and each error has a cause. |
 //! | `recoveries` | A write is missing only if no remaining disk could supply it. No two sets of hosts serve one group. |
 //! | `backups` | The backup of a cluster shows one moment of all groups. |
-//! | `restores` | Each group that a restore reports is durable on a majority. Until then, it is unavailable and not unknown. |
+//! | `restores` | Each group that a restore reports is durable on a majority. Until then, it is unavailable and not unknown. Its errors have causes. |
 //! | `hosts` | A host stops or raises an alarm only with a cause, and its log keeps its limit. |
-//! | `causes`, `refusals` | A call returns only errors that fit it, and that have a cause. |
+//! | `causes`, `refusals`, `disasters` | A call returns only errors that fit it, and that have a cause. |
 //! | `decisions` | A recovery changes the outcome of a refused call only if no remaining host has logged it. |
 //! | `ledger` | A term has one leader, an id one entry, and a recovery one survivor. A destroyed replica does not open again. |
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
@@ -23,6 +23,7 @@ mod balance;
 mod calls;
 mod causes;
 mod decisions;
+mod disasters;
 mod endurance;
 mod healing;
 mod health;
@@ -47,6 +48,7 @@ use bytes::Bytes;
 use self::calls::Calls;
 pub(crate) use self::calls::Split;
 use self::causes::Causes;
+use self::disasters::Disasters;
 pub(crate) use self::endurance::shortfall;
 pub(crate) use self::healing::{
     MAX_OFFSET, check_states, describe, illness, illness_of_residents, remembered_problem,
@@ -58,6 +60,7 @@ use self::recoveries::Recoveries;
 pub(crate) use self::refusals::Attempt;
 pub(crate) use self::replicas::{Replicas, running_replicas};
 pub(crate) use self::rest::{check_rest, unrest};
+use self::restores::Restores;
 use super::cluster::{Cluster, Handle, SECOND, Signal};
 use super::faults::Faults;
 use super::history::Point;
@@ -144,6 +147,10 @@ pub(crate) enum Record {
     GivingUp(usize, String),
     /// The operator is about to empty a directory, because the status allows this.
     Replacing(usize),
+    /// A recovery of the cluster begins to ask the hosts, and no other one runs.
+    Surveying,
+    /// `HostBuilder::recover` has failed because of the answer of this host.
+    Answered(String),
     /// An attempt to recover the cluster without these machines begins. It concerns these groups, or all.
     Recovering(BTreeSet<usize>, Option<Vec<u64>>),
     RecoveryFailed(usize, RecoveryError),
@@ -157,6 +164,8 @@ pub(crate) enum Record {
     Restoring(Vec<(u64, Option<String>, Point)>),
     /// The same for deleted groups of a running cluster.
     RestoringPlaced(Vec<(u64, Option<String>, Point)>),
+    /// A further host continues the restore of the cluster.
+    ContinuingRestore(usize),
     /// A restore has reported these groups, whose policies have these numbers of replicas.
     Restored(Vec<(String, usize)>),
     RestoreFailed(usize, BackupError),
@@ -174,7 +183,9 @@ impl Record {
 pub(crate) struct Checks {
     pub(crate) calls: Calls,
     causes: Causes,
+    disasters: Disasters,
     recoveries: Recoveries,
+    restores: Restores,
     moments: Moments,
     ledger: ledger::Ledger,
     pub(crate) hosts: Hosts,
@@ -209,7 +220,7 @@ impl Checks {
                 if view.cluster.machines.len() > MAX_MACHINES || view.cluster.climate.is_loaded => {
             }
             Record::Polled(at) => {
-                replicas.moves.note_planner(view, at);
+                replicas.note_planner(view, at);
                 hosts::check_engine(view, at);
                 self.ledger.check(view, at);
             }
@@ -254,7 +265,7 @@ impl Checks {
                 totals.cancelled += u64::from(result == Err(WriteError::Cancelled));
             }
             Record::Drained(at) => replicas.check_drained(view, at),
-            Record::CannotOpen(at, error) => hosts::check_refusal(view, at, &error),
+            Record::CannotOpen(at, error) => hosts::check_refusal(view, causes, at, &error),
             Record::GivingUp(at, _) if recoveries.is_former(view, at) => {}
             Record::GivingUp(at, reason) => hosts::check_giving_up(view, at, &reason),
             Record::Replacing(at) => health::check_replacement(view, at, replicas),
@@ -289,52 +300,77 @@ impl Checks {
     #[expect(clippy::wildcard_enum_match_arm, reason = "`process` takes the others")]
     fn process_disaster(&mut self, view: View<'_, '_>, record: Record) {
         self.causes.note_disaster(&record);
-        let recoveries = &mut self.recoveries;
+        let Self {
+            causes,
+            disasters,
+            recoveries,
+            replicas,
+            restores,
+            ..
+        } = self;
         match record {
+            Record::Surveying => disasters.note_survey(view, causes, replicas, None),
+            Record::Answered(host) => disasters.check_answer(view, &host),
+            Record::ContinuingRestore(at) => restores.note_call(view, replicas, at),
             Record::Moment(states) => self.moments.check(view, &states),
             Record::LeftOut(ticket) => {
                 backups::check_left_out(view, ticket.group, self.calls.had_data(ticket))
             }
-            Record::BackupFailed(at, error) => self.causes.check_backup(view, at, &error),
-            Record::Recovering(lost, groups) => recoveries.begin(view, &lost, groups),
-            Record::RecoveryFailed(at, error) => self.causes.check_recovery(view, at, &error),
+            Record::BackupFailed(at, error) => causes.check_backup(view, at, &error),
+            Record::Recovering(lost, groups) => {
+                disasters.note_attempt(None);
+                recoveries.begin(view, &lost, groups)
+            }
+            Record::RecoveryFailed(at, error) => disasters.check(view, causes, (at, None), &error),
             Record::Recovered(at, lost, kept, missed) => {
                 recoveries.check_missed(view, &missed);
                 recoveries.end(view, (at, &lost), &kept);
             }
             Record::NotRecovered => recoveries.give_up(view),
             Record::RecoveringGroup(group) => {
+                disasters.note_survey(view, causes, replicas, Some(group));
+                disasters.note_attempt(Some(group));
                 recoveries.begin_group(view, group, &self.calls.left_behind)
             }
             Record::RecoveredGroup(at, group, result) => {
                 recoveries::end_group(view, group, &result);
-                if let (Err(error), Some(name)) = (result, self.replicas.name(group)) {
-                    Attempt::new("recover", at, name).check(view, &self.causes, &error);
+                if let Err(error) = result {
+                    disasters.check_group(view, (causes, replicas), (at, group), &error);
                 }
             }
-            Record::Restoring(points) => {
-                self.check_history(view);
-                // A group that was adopted after the backup is on all hosts again.
-                let earlier = view.cluster.history.lock().ids();
-                earlier.into_iter().for_each(|it| self.replicas.forget(it));
-                for group in self.recoveries.restore(view, points) {
-                    view.cluster.history.lock().forget(group);
-                }
-                (self.hosts.cluster, self.moments) = (None, Moments::default());
-                self.calls.splits.clear();
-            }
+            Record::Restoring(points) => self.begin_new_cluster(view, points),
             Record::RestoringPlaced(points) => drop(recoveries.restore(view, points)),
-            Record::Restored(groups) => restores::check_reported(view, &mut self.replicas, &groups),
-            Record::RestoreFailed(at, error) => self.causes.check_restore(view, at, &error),
+            Record::Restored(groups) => restores::check_reported(view, replicas, &groups),
+            Record::RestoreFailed(at, error) => {
+                restores.check_error(view, (causes, replicas), at, &error)
+            }
             Record::MetRestore(name, harm) => assert_eq!(harm, None, "{name} is being restored"),
             _ => unreachable!("`process` takes the others"),
         }
     }
 
+    fn begin_new_cluster(&mut self, view: View<'_, '_>, points: Vec<(u64, Option<String>, Point)>) {
+        self.check_history(view);
+        self.restores = Restores::of_cluster(
+            points
+                .iter()
+                .filter_map(|(_, name, _)| name.clone())
+                .collect(),
+        );
+        // A group that was adopted after the backup is on all hosts again.
+        let earlier = view.cluster.history.lock().ids();
+        earlier.into_iter().for_each(|it| self.replicas.forget(it));
+        for group in self.recoveries.restore(view, points) {
+            view.cluster.history.lock().forget(group);
+        }
+        (self.hosts.cluster, self.moments) = (None, Moments::default());
+        self.calls.splits.clear();
+    }
+
     /// Ends the excuses of earlier recoveries, restarts and changes of the members.
     pub(crate) fn note_healing(&mut self, view: View<'_, '_>) {
         self.replicas.end_recoveries(view);
-        self.hosts.diverged = None;
+        (self.hosts.diverged, self.disasters) = (None, Disasters::default());
         (self.causes, self.replicas.moves) = (Causes::of_healed(view), Moves::default());
     }
 
@@ -359,7 +395,7 @@ impl Checks {
             .filter(|it| !self.recoveries.is_former(view, it.0))
         {
             self.hosts.check(view, at, &mut self.totals);
-            self.replicas.moves.note_planner(view, at);
+            self.replicas.note_planner(view, at);
         }
         self.replicas.check_all(view);
         self.health.check(view, &self.replicas);

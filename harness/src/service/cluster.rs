@@ -169,9 +169,10 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Returns whether the state machines use the storage engine of a user, whose errors the simulator does not count.
-    pub(crate) const fn has_real_disks(&self) -> bool {
-        self.code.engine().is_some()
+    /// Returns the number of the errors that the disks of state machines have returned by themselves.
+    pub(crate) fn disk_errors(&self) -> u64 {
+        let count = |it: &Machine| it.breakdown.disk_errors.load(Relaxed);
+        self.machines.iter().map(count).sum()
     }
 
     pub(crate) fn program(&self, at: usize) -> &'a dyn Program {

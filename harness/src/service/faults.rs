@@ -16,7 +16,7 @@ use crate::Dice;
 use crate::storage::{Place, SimDisk};
 
 /// A lookup or a dead connection can outlast its fault by this time.
-const RECONNECTION_TIME: Time = 5 * SECOND;
+pub(crate) const RECONNECTION_TIME: Time = 5 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
@@ -273,8 +273,12 @@ impl Faults {
 
     /// Returns whether the network of a machine has had a fault since the cluster has healed, or still recovers from an earlier one.
     pub(crate) fn was_unreachable(&self, cluster: &Cluster<'_>, at: usize) -> bool {
-        let from = self.reachable_from.get(&at).copied().unwrap_or(0);
-        from > cluster.now.min(cluster.healed_at + RECONNECTION_TIME)
+        self.reachable_from(at) > cluster.now.min(cluster.healed_at + RECONNECTION_TIME)
+    }
+
+    /// Returns the time from which the connections of a machine work again.
+    pub(crate) fn reachable_from(&self, at: usize) -> Time {
+        self.reachable_from.get(&at).copied().unwrap_or(0)
     }
 
     /// Records the machines that a fault of the network concerns.

@@ -119,6 +119,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("placed-old-plan", "a planner with an old view removes healthy replicas", Scenario("an_old_plan_is_refused")),
     ("placed-first-confirms", "a voter is destroyed while a follower still needs it", Scenario("old_replicas_stay_until_all_voters_know")),
     ("placed-early-confirm", "a voter confirms a move before the members have changed", Runs(PLACEMENT, 0)),
+    ("placed-spare-ignored", "a move gives up a lost voter although a host is spare", Scenario("a_voter_that_is_lost_in_a_repair_is_replaced")),
     ("placed-undrained", "a member is removed before it is drained", Scenario("a_member_is_removed_only_when_it_is_drained")),
     ("placed-late-news", "with many groups, the status reports missing replicas late", Scenario("many_groups_do_not_delay_the_news_of_missing_replicas")),
     ("placed-frozen-writes", "a frozen group applies writes", Runs(PLACEMENT, 0)),

@@ -374,8 +374,10 @@ impl Planner {
                 is_busy,
             )
         };
+        let mut candidates = self.candidates(id, record);
+        planted!(PlacedSpareIgnored => candidates.retain(|_| record.moving.is_none()));
         self.choice(id, record)
-            .resize(&mut hosts, &self.candidates(id, record), cost);
+            .resize(&mut hosts, &candidates, cost);
         // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new incarnation on its host.
         let may_return = |it| {
             !record.broken.contains(&it)

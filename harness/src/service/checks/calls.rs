@@ -16,24 +16,30 @@ use crate::service::operator::CATALOG;
 
 #[derive(Default)]
 pub(crate) struct Calls {
-    /// What each call knew at its beginning, by its number. `None` for a call on a host of a former cluster.
-    begun: BTreeMap<u64, Option<Before>>,
+    /// The running calls, by their numbers.
+    begun: BTreeMap<u64, Begun>,
     /// The writes whose errors promise that they are never applied.
     refused: Vec<Ticket>,
     /// The numbers of the writes that may be shed.
     pub(super) hasty: BTreeSet<u64>,
-    /// The numbers of the calls that use the new handle of an adopted group.
-    after_adoption: BTreeSet<u64>,
     pub(crate) splits: Vec<Split>,
     /// The snapshots of the catalog that a host had restored when its split began, by the number of the first command.
     snapshots_before: BTreeMap<u64, Option<u64>>,
     /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
     pub(crate) endangered: Vec<Ticket>,
-    /// The number of the recoveries that the catalog of such a machine had when a call began there, by the number of that call.
-    known_recoveries: BTreeMap<u64, u64>,
     /// The machines that were left behind when an entry has refused a call, by the number of that call.
     endangered_refusals: BTreeMap<u64, BTreeSet<usize>>,
+}
+
+/// What a call knew at its beginning.
+struct Begun {
+    /// `None` on a host of a former cluster.
+    before: Option<Before>,
+    /// Whether its group was placed. The call then uses the new handle of an adopted group.
+    is_placed: bool,
+    /// The number of the recoveries of its group that the catalog of its host had. It is 0 while no host is left behind.
+    recoveries: u64,
 }
 
 /// A split that was requested.
@@ -55,22 +61,22 @@ pub(super) fn is_applied(result: &[u8]) -> bool {
 impl Calls {
     pub(super) fn begin(&mut self, view: View<'_, '_>, ticket: Ticket, is_former: bool) {
         let mut before = view.cluster.history.lock().group(ticket.group).before();
-        before.is_settled &=
-            self.left_behind.is_empty() || !self.reaches_replaced_leader(view, ticket);
-        self.begun
-            .insert(ticket.number, (!is_former).then_some(before));
-        if self.left_behind.contains(&ticket.at) {
-            let known = known_recoveries(view, ticket);
-            self.known_recoveries.insert(ticket.number, known);
+        let mut recoveries = 0;
+        if !self.left_behind.is_empty() {
+            recoveries = known_recoveries(view, ticket);
+            before.is_settled &= !self.reaches_replaced_leader(view, ticket, recoveries);
         }
-        if ticket.group < CATALOG && view.operator.placed.known.contains_key(&ticket.group) {
-            self.after_adoption.insert(ticket.number);
-        }
+        let begun = Begun {
+            before: (!is_former).then_some(before),
+            is_placed: view.operator.placed.known.contains_key(&ticket.group),
+            recoveries,
+        };
+        self.begun.insert(ticket.number, begun);
     }
 
     /// Returns whether the host of a call can forward it to a replaced leader, because neither has learned of a recovery.
-    /// Such a call overlaps that recovery.
-    fn reaches_replaced_leader(&self, view: View<'_, '_>, ticket: Ticket) -> bool {
+    /// Such a call overlaps that recovery. Its host knows `recoveries` of them.
+    fn reaches_replaced_leader(&self, view: View<'_, '_>, ticket: Ticket, recoveries: u64) -> bool {
         let (cluster, replicas) = (
             view.cluster,
             running_replicas(view.cluster, Some(ticket.group)),
@@ -82,7 +88,7 @@ impl Calls {
         replicas.iter().any(|(at, it)| {
             it.is_leader
                 && may_be_late
-                && known_recoveries(view, ticket) <= era(it)
+                && recoveries <= era(it)
                 && Some(era(it)) < newest
                 && self.left_behind.contains(at)
                 && cluster.network.cut_until[ticket.at][*at] <= cluster.now
@@ -118,11 +124,13 @@ impl Calls {
     }
 
     pub(super) fn had_data(&self, ticket: Ticket) -> bool {
-        self.begun[&ticket.number].is_some_and(|it| it.seen.count > 0)
+        self.begun[&ticket.number]
+            .before
+            .is_some_and(|it| it.seen.count > 0)
     }
 
     pub(super) fn is_former(&self, ticket: Ticket) -> bool {
-        self.begun[&ticket.number].is_none()
+        self.begun[&ticket.number].before.is_none()
     }
 
     /// Returns `None` if the call is outside of the history, because its host has been left behind or was made to deviate.
@@ -130,8 +138,8 @@ impl Calls {
         let skew = view.cluster.machines[ticket.at]
             .breakdown
             .skew_in(ticket.group);
-        let before = self.begun.remove(&ticket.number).flatten();
-        let known = self.known_recoveries.remove(&ticket.number).unwrap_or(0);
+        let begun = self.begun.remove(&ticket.number)?;
+        let known = begun.recoveries;
         let has_missed = || {
             let mut replicas = running_replicas(view.cluster, Some(ticket.group)).into_iter();
             known == 0 || replicas.any(|(_, it)| era_of(it.hard_state.current_term) > known)
@@ -149,7 +157,9 @@ impl Calls {
         {
             return None;
         }
-        before.filter(|_| !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State))
+        begun
+            .before
+            .filter(|_| !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State))
     }
 
     pub(super) fn wrote(&mut self, view: View<'_, '_>, ticket: Ticket, result: &[u8]) {
@@ -220,7 +230,8 @@ impl Calls {
             .transactions
             .contains_key(&ticket.number);
         let may_be_shed = self.hasty.remove(&ticket.number);
-        let is_local = ticket.group < CATALOG && !self.after_adoption.remove(&ticket.number);
+        let begun = self.begun.remove(&ticket.number);
+        let is_local = ticket.group < CATALOG && begun.is_none_or(|it| !it.is_placed);
         let errors = [
             (WriteError::Fenced, is_fenced),
             (
@@ -245,7 +256,6 @@ impl Calls {
             "a write on {} has failed without a cause: {error}",
             name(ticket.at)
         );
-        self.begun.remove(&ticket.number);
         if !error.may_be_applied() {
             self.refuse(ticket, error == WriteError::Fenced);
         }

@@ -1,14 +1,14 @@
 //! The checks of the causes of errors. All calls end when the cluster heals, so a fault, a recovery, a restart or a removal has to be more
-//! recent. `refusals` applies these causes to the errors of placement.
+//! recent. `refusals` applies these causes to the errors of placement, `disasters` to those of recoveries, and `restores` to those of restores.
 
 use std::collections::BTreeMap;
 
-use almadia_host::{BackupError, RecoveryError, State, WriteError};
+use almadia_host::{BackupError, State, WriteError};
 
 use super::{Record, View};
 use crate::service::cluster::{FIRST, Presence, name};
 use crate::service::code::Upgrade;
-use crate::service::operator::{CATALOG, has_outside_cause};
+use crate::service::operator::CATALOG;
 
 /// The cluster when it has last healed.
 #[derive(Default)]
@@ -17,11 +17,9 @@ pub(super) struct Causes {
     members: BTreeMap<usize, u64>,
     pub(super) had_placement: bool,
     /// Whether a recovery or a restore of the cluster has begun since.
-    is_recovered: bool,
+    pub(super) is_recovered: bool,
     /// Whether the first group or the catalog can have gone back since.
     pub(super) may_lack_changes: bool,
-    /// The number of the attempts since to recover each group. `None` stands for the cluster.
-    recoveries: BTreeMap<Option<u64>, usize>,
     /// The number of the errors that the disks of state machines had returned by themselves.
     disk_errors: u64,
 }
@@ -34,7 +32,7 @@ impl Causes {
                 .map(|&at| (at, view.cluster.machines[at].directory))
                 .collect(),
             had_placement: view.operator.placed.is_enabled,
-            disk_errors: view.cluster.disks.errors(),
+            disk_errors: view.cluster.disk_errors(),
             ..Self::default()
         }
     }
@@ -46,19 +44,16 @@ impl Causes {
             || matches!(record, Record::Recovering(_, it) if it.as_ref().is_none_or(has_metadata));
         self.is_recovered |=
             is_restore || matches!(record, Record::Recovering(..) | Record::Recovered(..));
-        if let Record::RecoveringGroup(group) = record {
-            *self.recoveries.entry(Some(*group)).or_default() += 1;
-        } else if let Record::Recovering(..) = record {
-            *self.recoveries.entry(None).or_default() += 1;
-        }
+    }
+
+    /// Returns whether the disk of any state machine has returned an error by itself.
+    pub(super) fn has_disk_errors(&self, view: View<'_, '_>) -> bool {
+        view.cluster.disk_errors() > self.disk_errors
     }
 
     /// Returns whether any replica may have failed.
     pub(super) fn may_fail(&self, view: View<'_, '_>) -> bool {
-        let mut machines = view.cluster.machines.iter().enumerate();
-        view.cluster.disks.errors() > self.disk_errors
-            || view.cluster.has_real_disks()
-            || machines.any(|(at, it)| it.is_damaged || has_broken(view, at))
+        self.has_disk_errors(view) || (0..view.cluster.machines.len()).any(|at| is_sick(view, at))
     }
 
     /// Returns the members that all hosts know, and that stay.
@@ -69,9 +64,19 @@ impl Causes {
         view.operator.members.iter().copied().filter(stays)
     }
 
+    /// Returns whether a machine was a member, with any directory.
+    pub(super) fn was_member(&self, at: usize) -> bool {
+        self.members.contains_key(&at)
+    }
+
     /// Returns whether a machine was a member with its current directory.
+    pub(super) fn has_same_directory(&self, view: View<'_, '_>, at: usize) -> bool {
+        self.members.get(&at) == Some(&view.cluster.machines[at].directory)
+    }
+
+    /// Like [`has_same_directory`](Self::has_same_directory), but false after a recovery, which can exclude any member.
     fn has_stayed(&self, view: View<'_, '_>, at: usize) -> bool {
-        !self.is_recovered && self.members.get(&at) == Some(&view.cluster.machines[at].directory)
+        !self.is_recovered && self.has_same_directory(view, at)
     }
 
     /// Returns whether a member has come or gone, or has got another directory.
@@ -167,9 +172,8 @@ impl Causes {
             BackupError::Unavailable(groups) => {
                 groups.iter().all(may_be_closed) || !self.is_calm(view)
             }
-            BackupError::Overloaded => {
-                view.cluster.climate.max_log_bytes.is_some() || !self.is_calm(view)
-            }
+            // Only the load of a benchmark compacts the small logs faster than a backup reads them.
+            BackupError::Overloaded => view.cluster.climate.is_loaded || !self.is_calm(view),
             BackupError::Stopped => is_stopping(view, at),
             BackupError::Restoring(_) => operator.is_rebuilding(),
             _ => false,
@@ -177,66 +181,15 @@ impl Causes {
         assert!(is_possible, "a backup has failed without a cause: {error}");
     }
 
-    /// The operator lists hosts as lost that only seem so. Whether the advice in an error helps, shows when the cluster has to heal.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "no other error has a simulated cause"
-    )]
-    pub(super) fn check_recovery(&self, view: View<'_, '_>, at: usize, error: &RecoveryError) {
-        let machine =
-            |host: &String| (0..view.cluster.machines.len()).find(|&it| name(it) == *host);
-        let is_possible = match error {
-            RecoveryError::Host(host, reason) => {
-                let is_sick =
-                    |it: usize| has_broken(view, it) || view.cluster.machines[it].is_damaged;
-                machine(host).is_some_and(is_sick) || has_outside_cause(reason)
-            }
-            RecoveryError::DoesNotAnswer(host) => self.may_be_silent(view, at, host),
-            RecoveryError::StillAnswers(host) | RecoveryError::UnknownMember(host) => {
-                view.operator.placed.listed.contains(host)
-            }
-            RecoveryError::NeedsUpgrade(_) => view.cluster.climate.has_old_software(),
-            RecoveryError::Stopped => is_stopping(view, at),
-            RecoveryError::Superseded => {
-                self.recoveries.values().any(|&it| it > 1)
-                    || self.recoveries.contains_key(&None) && self.recoveries.len() > 1
-            }
-            RecoveryError::OutdatedPlan(_) => !self.is_calm(view),
-            _ => false,
-        };
-        assert!(
-            is_possible,
-            "a recovery has failed without a cause: {error}"
-        );
-    }
-
     /// Returns whether the member with this name may not answer the host `judge`.
     pub(super) fn may_be_silent(&self, view: View<'_, '_>, judge: usize, member: &str) -> bool {
-        let answers = |(&at, &directory): (&usize, &u64)| {
+        let answers = |&at: &usize| {
             name(at) == member
-                && view.cluster.machines[at].directory == directory
+                && self.has_same_directory(view, at)
                 && is_undisturbed(view, at)
                 && !is_stopping(view, at)
         };
-        !is_undisturbed(view, judge) || !self.members.iter().any(answers)
-    }
-
-    pub(super) fn check_restore(&self, view: View<'_, '_>, at: usize, error: &BackupError) {
-        // In a new cluster, the operator repeats the restore on further hosts. One of these calls can come too late.
-        let is_disturbed = match view.operator.procedure() == Some("restore cluster") {
-            true => {
-                matches!(error, BackupError::Refused(_))
-                    || view.faults.has_struck
-                    || view.cluster.climate.has_old_software()
-                    || self.may_fail(view)
-            }
-            false => !self.is_calm(view),
-        };
-        assert!(
-            matches!(error, BackupError::Refused(_) | BackupError::Restore(_)) && is_disturbed
-                || matches!(error, BackupError::Stopped) && is_stopping(view, at),
-            "a restore has failed without a cause: {error}"
-        );
+        !is_undisturbed(view, judge) || !self.members.keys().any(answers)
     }
 }
 
@@ -259,6 +212,11 @@ pub(super) fn is_undisturbed(view: View<'_, '_>, at: usize) -> bool {
 /// Returns whether the disk or a state machine of a machine has returned errors, or has hung.
 pub(super) fn has_broken(view: View<'_, '_>, at: usize) -> bool {
     view.cluster.machines[at].works_from() > view.cluster.healed_at
+}
+
+/// Returns whether a machine has broken, or has a damaged directory.
+pub(super) fn is_sick(view: View<'_, '_>, at: usize) -> bool {
+    has_broken(view, at) || view.cluster.machines[at].is_damaged
 }
 
 /// Returns whether the disk of a machine has not been nearly full.
@@ -309,7 +267,7 @@ pub(super) fn is_closed(view: View<'_, '_>, at: usize, group: u64) -> bool {
     group != FIRST && (!is_open || may_have_failed(view, at, group))
 }
 
-fn runs(view: View<'_, '_>, at: usize, group: u64) -> bool {
+pub(super) fn runs(view: View<'_, '_>, at: usize, group: u64) -> bool {
     view.handle(at, group)
         .is_some_and(|it| it.status().state == State::Running)
 }

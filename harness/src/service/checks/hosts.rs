@@ -7,7 +7,7 @@ use almadia_host::{
 };
 
 use super::View;
-use super::causes::has_broken;
+use super::causes::{Causes, has_broken};
 use super::healing::MAX_OFFSET;
 use crate::service::cluster::{FIRST, SECOND, name};
 use crate::service::code::{PANIC, Upgrade};
@@ -40,7 +40,7 @@ fn may_pause(view: View<'_, '_>, at: usize) -> bool {
 }
 
 /// Checks that an error of opening a host or a group has a cause.
-pub(super) fn check_refusal(view: View<'_, '_>, at: usize, error: &OpenError) {
+pub(super) fn check_refusal(view: View<'_, '_>, causes: &Causes, at: usize, error: &OpenError) {
     let is_of_machine_disk = matches!(error, OpenError::State(ReplicaError::Disk(_)));
     let needs_upgrade = matches!(error, OpenError::State(ReplicaError::NeedsUpgrade(_)));
     let machine = &view.cluster.machines[at];
@@ -48,7 +48,7 @@ pub(super) fn check_refusal(view: View<'_, '_>, at: usize, error: &OpenError) {
     let is_recent = machine.works_from() > 0
         && view.cluster.now.saturating_sub(machine.is_well_from()) < 4 * SECOND;
     let has_cause = is_recent
-        || is_of_machine_disk
+        || is_of_machine_disk && (has_broken(view, at) || causes.has_disk_errors(view))
         || needs_upgrade && may_pause(view, at)
         || machine.is_damaged;
     assert!(
@@ -124,7 +124,8 @@ impl Hosts {
             // `HostBuilder::recover` fills a log beyond its limit. The first cleaning can copy all of it.
             let copies = if machine.has_recovered { 2 } else { 1 };
             // After a failed snapshot, writes leave little room for the changes of the members, which never wait.
-            let is_crowded = has_broken(view, at) && view.operator.is_changing_members();
+            let is_crowded =
+                machine.unsaved_until > cluster.healed_at && view.operator.is_changing_members();
             let changes = if is_crowded { limit / 4 } else { 0 };
             let allowed = (2 * limit + cluster.largest_command + changes)
                 .max(copies * running.first_log_bytes + limit / 2);
@@ -195,7 +196,7 @@ fn check_alarms(
     let (cluster, is_undeclared) = (view.cluster, may_pause(view, at));
     for problem in &status.problems {
         let machine = &cluster.machines[at];
-        let may_be_damaged = machine.is_damaged || machine.has_harmed_file || machine.has_lost_file;
+        let may_be_damaged = machine.is_damaged || machine.has_harmed_file;
         assert!(
             may_be_damaged || !matches!(problem, Problem::DamagedFile { .. }),
             "{} raises a false alarm: {problem}",

@@ -5,15 +5,21 @@ use std::collections::BTreeSet;
 use almadia::ConfState;
 
 use super::View;
-use super::causes::{Causes, has_broken, has_had_room, has_run, is_undisturbed, may_be_old};
-use crate::service::cluster::name;
+use super::causes::{Causes, has_had_room, has_run, is_sick, is_undisturbed, may_be_old};
+use crate::service::cluster::{SECOND, Time, name};
+
+/// The time within which an undisturbed planner commits a decision.
+const PLAN_TIME: Time = 2 * SECOND;
 
 /// What has happened since the cluster has last healed.
 #[derive(Default)]
 pub(super) struct Moves {
     /// The machines that have led the catalog. Their planners decide which voters are lost.
     planners: BTreeSet<usize>,
-    was_paused: bool,
+    /// The time until which the catalog can receive the decisions of a paused planner.
+    paused_until: Time,
+    /// The groups for which such a decision can have dropped a further voter. No host counts as spare for it.
+    shrunk_in_pause: BTreeSet<u64>,
     /// The groups and the numbers of replicas in the policies that a removal can have missed.
     missed_policies: BTreeSet<(u64, usize)>,
 }
@@ -30,11 +36,25 @@ pub(super) struct Step<'s> {
 }
 
 impl Moves {
-    pub(super) fn note_planner(&mut self, view: View<'_, '_>, at: usize) {
-        let running = view.cluster.machines[at].running.as_ref();
-        if let Some(is_paused) = running.and_then(|it| it.engine.is_planner_paused()) {
-            self.planners.insert(at);
-            self.was_paused |= is_paused;
+    /// Looks at the planner of a machine, if it has one. `groups` are all placed groups.
+    pub(super) fn note_planner(
+        &mut self,
+        view: View<'_, '_>,
+        at: usize,
+        groups: impl Iterator<Item = u64>,
+    ) {
+        let (now, running) = (view.cluster.now, view.cluster.machines[at].running.as_ref());
+        let planner = running.and_then(|it| Some((&it.engine, it.engine.is_planner_paused()?)));
+        let Some((engine, is_paused)) = planner else {
+            return;
+        };
+        self.planners.insert(at);
+        if is_paused {
+            self.paused_until = now + PLAN_TIME;
+        }
+        if now < self.paused_until {
+            let shrinks = |&id: &u64| engine.listed_group(id).is_some_and(|it| it.leaving > 1);
+            self.shrunk_in_pause.extend(groups.filter(shrinks));
         }
     }
 
@@ -83,7 +103,7 @@ impl Moves {
         );
         let is_spare = |&&at: &&usize| {
             !step.occupied.contains(&at)
-                && !self.was_paused
+                && !self.shrunk_in_pause.contains(&group)
                 && can_keep_replica(view, at)
                 && !view.is_barred(group, &name(at))
                 && self
@@ -136,9 +156,8 @@ impl Moves {
 
 /// Returns whether a replica on this host has had no reason to leave, unless the host was silent.
 fn can_keep_replica(view: View<'_, '_>, at: usize) -> bool {
-    let (operator, machine) = (view.operator, &view.cluster.machines[at]);
-    !has_broken(view, at)
-        && !machine.is_damaged
+    let operator = view.operator;
+    !is_sick(view, at)
         && has_had_room(view, at)
         && !may_be_old(view, at)
         && !operator.removed_lately.contains(&at)

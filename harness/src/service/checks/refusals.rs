@@ -28,9 +28,6 @@ impl Attempt {
         let Self { kind, at, group } = self;
         let is_possible = match (*kind, error) {
             (_, PlacementError::Stopped) if is_stopping(view, *at) => true,
-            ("recover", PlacementError::Recovery(error)) => {
-                return causes.check_recovery(view, *at, error);
-            }
             ("adopt", _) if self.explains_adoption(view, causes, error) => true,
             (_, PlacementError::Member(member, reason)) => {
                 self.explains_member(view, causes, member, reason)
@@ -71,9 +68,6 @@ impl Attempt {
             (PlacementError::Backup(_), "restore") => causes.may_fail(view) || is_upgraded,
             (PlacementError::Group(..), "restore") => is_upgraded || climate.lacks_features(),
             (PlacementError::Group(..), "delete") => self.is_listed(view, |it| it.is_splitting),
-            // `recoveries` compares a lack of data with the disks. After any other wrong refusal, the group never heals.
-            (PlacementError::Group(..) | PlacementError::NoData(_), "recover") => true,
-            (PlacementError::NoMajority, "recover") => !causes.is_calm(view),
             (PlacementError::UnknownKind(_), _) => climate.without_kinds == Some(self.at),
             (PlacementError::Read(error), "split") => {
                 // `hosts` judges each pause.
@@ -129,9 +123,6 @@ impl Attempt {
             "move" if reason.starts_with("has no replica") => is_target(false),
             "move" => !is_usable || self.id(view).is_some_and(|it| view.is_barred(it, member)),
             "restore" => !is_usable,
-            "recover" if reason.starts_with("still answers") => {
-                view.operator.placed.listed.contains(member)
-            }
             "recover" => causes.may_be_silent(view, self.at, member) || causes.may_fail(view),
             "request leader" => is_target(false) || !is_usable || causes.may_fail(view),
             _ => false,

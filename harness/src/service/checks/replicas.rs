@@ -59,6 +59,11 @@ impl Replicas {
         self.names.get(&group)
     }
 
+    pub(super) fn note_planner(&mut self, view: View<'_, '_>, at: usize) {
+        self.moves
+            .note_planner(view, at, self.names.keys().copied());
+    }
+
     pub(super) fn id_of(&self, name: &str) -> Option<u64> {
         self.names.iter().rfind(|it| it.1 == name).map(|it| *it.0)
     }

@@ -13,7 +13,7 @@ use almadia_host::log::Files;
 use super::network::{MILLISECOND, SECOND, Time};
 use super::process::Running;
 use crate::Dice;
-use crate::service::code::{Breakdown, Defect, Sort, Upgrade};
+use crate::service::code::{Breakdown, Defect, Hook, Mishap, Sort, Upgrade};
 use crate::storage::{Place, SimDisk};
 
 /// The limit of the logs in most runs, in bytes. The minimum of the builder would make runs much slower.
@@ -169,6 +169,8 @@ pub(crate) struct Machine {
     pub(crate) running: Option<Running>,
     /// The time from which the host is to run. `None` if the machine is not used.
     pub(crate) starts_at: Option<Time>,
+    /// The time at which its last process has ended.
+    pub(crate) ended: Time,
     /// Whether the host may form the cluster with an empty directory. Otherwise it only joins.
     pub(crate) may_form: bool,
     /// Whether the next start uses the new software.
@@ -197,6 +199,8 @@ pub(crate) struct Machine {
     pub(crate) slow_until: Time,
     pub(crate) broken_until: Time,
     pub(crate) expired_until: Time,
+    /// The time until which snapshots or flushes of state machines fail.
+    pub(crate) unsaved_until: Time,
     /// The planned end of the defects of each group. `None` stands for all groups.
     defects_until: BTreeMap<Option<u64>, Time>,
     pub(crate) breakdown: Arc<Breakdown>,
@@ -209,9 +213,8 @@ pub(crate) struct Machine {
     pub(crate) has_rival: bool,
     /// Whether a fault has damaged the directory, so that the host may refuse it.
     pub(crate) is_damaged: bool,
-    /// Whether a file of the directory was changed or removed, so that the host may report it.
+    /// Whether a file of the directory was changed, so that the host may report it.
     pub(crate) has_harmed_file: bool,
-    pub(crate) has_lost_file: bool,
     /// Whether `HostBuilder::recover` has run on the directory.
     pub(crate) has_recovered: bool,
     /// Whether the directory is an old copy.
@@ -227,6 +230,7 @@ impl Machine {
             volume: at as u64,
             running: None,
             starts_at: is_member.then_some(0),
+            ended: 0,
             may_form: is_member,
             is_new: !climate.has_old_software(),
             is_holding: false,
@@ -245,6 +249,7 @@ impl Machine {
             slow_until: 0,
             broken_until: 0,
             expired_until: 0,
+            unsaved_until: 0,
             defects_until: BTreeMap::new(),
             breakdown: Arc::new(Breakdown::new(at)),
             hanging_jobs: 0..0,
@@ -253,7 +258,6 @@ impl Machine {
             has_rival: false,
             is_damaged: false,
             has_harmed_file: false,
-            has_lost_file: false,
             has_recovered: false,
             is_old_copy: false,
         }
@@ -301,6 +305,9 @@ impl Machine {
 
     pub(crate) fn add_defect(&mut self, defect: Defect) {
         self.broken_until = self.broken_until.max(defect.until);
+        if matches!(defect.hook, Hook::Snapshot | Hook::Flush) && defect.mishap != Mishap::Hangs {
+            self.unsaved_until = self.unsaved_until.max(defect.until);
+        }
         let until = self.defects_until.entry(defect.group).or_default();
         *until = defect.until.max(*until);
         self.breakdown.defects().push(defect);
@@ -339,6 +346,7 @@ impl Machine {
             &mut self.slow_until,
             &mut self.broken_until,
             &mut self.expired_until,
+            &mut self.unsaved_until,
         ];
         for end in ends
             .into_iter()

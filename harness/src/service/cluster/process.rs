@@ -417,6 +417,7 @@ impl Cluster<'_> {
     /// Ends the process of a machine at once. Its callers end with it.
     pub(crate) fn end_process(&mut self, at: usize, is_silent: bool) {
         if let Some(running) = self.machines[at].running.take() {
+            self.machines[at].ended = self.now;
             self.totals.repeated += (running.repeated_writes)();
             self.network.listeners[at] = None;
             self.network.close_all(self.now, running.id, is_silent);
@@ -435,7 +436,7 @@ impl Cluster<'_> {
             machine.is_old_copy,
             machine.has_recovered,
         ) = (false, false, false);
-        (machine.has_harmed_file, machine.has_lost_file) = (false, false);
+        machine.has_harmed_file = false;
         machine.may_form &= !self.climate.has_formed;
         // A restored cluster gives the ids to other groups.
         machine.breakdown.effects().clear();

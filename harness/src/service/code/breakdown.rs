@@ -90,6 +90,8 @@ pub(crate) struct Breakdown {
     /// The files that cannot be read until they are replaced.
     bad_files: Mutex<BTreeSet<String>>,
     pub(crate) read_bytes: AtomicU64,
+    /// The number of the errors that state machines with disks, or readers of snapshots, have returned without a defect.
+    pub(crate) disk_errors: AtomicU64,
     /// The sum of the checksums of the writes to its disk.
     pub(crate) fingerprint: AtomicU64,
     pub(crate) is_nearly_full: AtomicBool,

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use almadia_host::{Command, DiskStateMachine, StateMachine};
@@ -59,22 +58,15 @@ struct Transactions {
 pub(crate) struct StoredChain {
     disk: Arc<Mutex<Transactions>>,
     dice: Dice,
-    errors: Arc<AtomicU64>,
 }
 
 /// The simulated disks of a run, by their numbers.
 #[derive(Debug, Default)]
 pub(crate) struct Disks {
     all: Mutex<BTreeMap<u64, Arc<Mutex<Transactions>>>>,
-    errors: Arc<AtomicU64>,
 }
 
 impl Disks {
-    /// Returns how often a disk was full. This happens from time to time, without a fault of its machine.
-    pub(crate) fn errors(&self) -> u64 {
-        self.errors.load(Relaxed)
-    }
-
     pub(crate) fn remove(&self, number: u64) {
         self.all
             .lock()
@@ -89,7 +81,6 @@ impl Disks {
         let disk = Arc::clone(disks.entry(number).or_default());
         let mut chain = StoredChain {
             dice: Dice::new(number),
-            errors: Arc::clone(&self.errors),
             disk,
         };
         let opened = chain.with(|disk| {
@@ -113,9 +104,9 @@ impl Disks {
 }
 
 impl StoredChain {
+    /// The disk is full from time to time, without a fault of its machine.
     fn reserve_space(&mut self) -> io::Result<()> {
         if self.dice.chance(10) {
-            self.errors.fetch_add(1, Relaxed);
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())

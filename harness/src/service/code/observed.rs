@@ -129,7 +129,16 @@ impl Observed {
 
     /// Returns the data to verify of the state machine under test, or else its snapshot.
     pub(crate) fn content(&self) -> io::Result<Vec<u8>> {
-        self.subject.content()
+        self.count_error(self.subject.content())
+    }
+
+    /// Counts an error of a state machine with a disk, because it can explain the errors of calls.
+    fn count_error<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        let has_failed = self.has_disk && result.is_err();
+        self.breakdown
+            .disk_errors
+            .fetch_add(has_failed.into(), Relaxed);
+        result
     }
 
     /// Compares the engine of a user with all others that have had the same commands.
@@ -223,7 +232,7 @@ impl Observed {
         let whole = commands;
         let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(decode).unzip();
         let (mut point, mut position, clone) = (self.point, Bytes::new(), self.clone_state());
-        self.subject.apply(&commands, &mut |results| {
+        let applied = self.subject.apply(&commands, &mut |results| {
             let mut facts = self.history.lock();
             if results.len() != commands.len() {
                 facts.violate("`apply` must return one result for each command".to_owned());
@@ -252,7 +261,8 @@ impl Observed {
             }
             position = with_point(point, &finish(results));
             position.clone()
-        })?;
+        });
+        self.count_error(applied)?;
         self.after_transaction(point, &position);
         clone.into_iter().for_each(|it| self.check_clone(it));
         Ok(())
@@ -400,7 +410,10 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     }
 
     fn stored_position(&self) -> io::Result<Option<Bytes>> {
-        Ok(self.0.subject.position()?.map(|it| it.slice(POINT_BYTES..)))
+        Ok(self
+            .0
+            .count_error(self.0.subject.position())?
+            .map(|it| it.slice(POINT_BYTES..)))
     }
 
     fn make_durable(&self) -> io::Result<()> {
@@ -408,7 +421,7 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
             self.0.breakdown.check_crash()?;
             self.0.breakdown.call(Hook::Flush, self.0.group)?;
         }
-        self.0.subject.flush()
+        self.0.count_error(self.0.subject.flush())
     }
 
     fn save(&self) -> io::Result<Box<dyn Read + Send>> {
@@ -418,7 +431,8 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
     fn save_local(&self) -> io::Result<Box<dyn Read + Send>> {
         if self.0.is_users_engine {
             self.0.breakdown.call(Hook::Snapshot, self.0.group)?;
-            return Ok(self.0.with_head(self.0.subject.local_snapshot()?));
+            let snapshot = self.0.count_error(self.0.subject.local_snapshot())?;
+            return Ok(self.0.with_head(snapshot));
         }
         if !self.0.is_database {
             return self.save();
@@ -436,11 +450,12 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         let Self(it) = self;
         it.breakdown.wait_for_lock(it.group);
         let late = LateReader {
-            reader: it.subject.snapshot(inspection)?,
+            reader: it.count_error(it.subject.snapshot(inspection))?,
             // A service is cloned, and its bytes may differ each time. So may a copy of files.
-            expected: (it.subject.rules().is_none() && it.subject.data_to_verify()?.is_none())
-                .then(|| it.content())
-                .transpose()?,
+            expected: (it.subject.rules().is_none()
+                && it.count_error(it.subject.data_to_verify())?.is_none())
+            .then(|| it.content())
+            .transpose()?,
             read: Vec::new(),
             was_interrupted: false,
             group: it.group,
@@ -457,7 +472,7 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
             .mark()
             .or(self.0.has_checksums.then_some(0))
         else {
-            return self.0.subject.data_to_verify();
+            return self.0.count_error(self.0.subject.data_to_verify());
         };
         Ok(Some(Box::new(self.save()?.chain(Cursor::new([mark])))))
     }
@@ -517,7 +532,7 @@ impl<const DISK: bool> Wrapped<DISK> {
         {
             it.point = before;
         }
-        restored?;
+        it.count_error(restored)?;
         it.after_transaction(point, &position);
         it.check_content(
             "`restore` must replace the whole state by that of `snapshot` or of `local_snapshot`",
@@ -551,7 +566,8 @@ impl Read for LateReader {
         self.breakdown.enter(self.group);
         // Each read takes simulated time, so a reader with tiny pieces would be very slow.
         let mut limited = self.reader.by_ref().take(buffer.len() as u64);
-        let length = limited.read_to_end(&mut self.read)?;
+        let count = |_: &_| _ = self.breakdown.disk_errors.fetch_add(1, Relaxed);
+        let length = limited.read_to_end(&mut self.read).inspect_err(count)?;
         buffer[..length].copy_from_slice(&self.read[self.read.len() - length..]);
         if length == 0
             && !buffer.is_empty()

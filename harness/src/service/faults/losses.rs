@@ -115,7 +115,6 @@ impl Faults {
             disk.remove(&file)
                 .and_then(|()| disk.sync_directory())
                 .expect("the disk works");
-            cluster.machines[at].has_lost_file = true;
             cluster.totals.missing_files += 1;
         } else {
             flip_bit(cluster, &mut self.dice, at, &file);

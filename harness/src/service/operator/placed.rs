@@ -48,6 +48,8 @@ pub(crate) struct Placing {
     pub(crate) listed: BTreeSet<String>,
     /// The groups and the numbers of replicas in the calls of `set_policy` since the cluster has last healed.
     pub(crate) recent_policies: BTreeSet<(u64, usize)>,
+    /// The group from which a split or a restore has taken the policy, by the name of the new group.
+    origins: BTreeMap<String, (u64, String)>,
     /// The number of the moves and adoptions since then, by the kind of the call and the name of the group.
     recent_calls: BTreeMap<(&'static str, String), usize>,
     /// The number of the deletions of each name that were not refused.
@@ -108,14 +110,18 @@ impl Placing {
         count.copied().unwrap_or(0)
     }
 
-    /// Returns the recent policies that a group can have. The new group of a split inherits that of its parent.
+    /// Records that the new group `name` takes the policy of a known group.
+    pub(super) fn note_origin(&mut self, name: &str, origin: u64) {
+        let origin = (origin, self.known[&origin].name.clone());
+        self.origins.insert(name.to_owned(), origin);
+    }
+
+    /// Returns the recent policies that a group can have: its own, and those that it may have inherited.
     pub(crate) fn policies_of(&self, group: u64, name: &str) -> BTreeSet<(u64, usize)> {
-        let is_own = |&(id, _): &(u64, usize)| id == group || id < group && name.starts_with(COPY);
-        self.recent_policies
-            .iter()
-            .copied()
-            .filter(is_own)
-            .collect()
+        let own = self.recent_policies.iter().filter(|&&(id, _)| id == group);
+        let origin = self.origins.get(name).into_iter();
+        let inherited = origin.flat_map(|(id, name)| self.policies_of(*id, name));
+        own.copied().chain(inherited).collect()
     }
 
     /// Returns the id of the group that an adoption gives this name.
@@ -588,6 +594,7 @@ impl Operator {
             self.placed.known[&id].sort,
             format!("{COPY} {}", console.next_number()),
         );
+        self.placed.note_origin(&child, id);
         let parent = self.announce(console, at, id, format_args!("a split into {child}"));
         let [own, new] = self.split_commands(console, (at, id), sort);
         let Some(found) = find_placed(self, console, at, id) else {

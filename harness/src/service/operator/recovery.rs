@@ -228,6 +228,9 @@ impl Operator {
         );
         let names = Vec::from_iter(lost.iter().copied().map(name));
         let listed = names.clone();
+        if !console.is_calling("recover cluster") {
+            console.record(Record::Surveying);
+        }
         if console.settings().lacks_features() && !console.has_new_software(at) {
             self.rollout = Rollout::Forward;
         } else if recovery.stopped.is_some() {
@@ -396,6 +399,9 @@ impl Operator {
             }
             OpenError::StillRuns(_) | OpenError::LaterLog(_) | OpenError::Outdated(_) => {
                 console.note(format_args!("the recovery fails: {error}"));
+                if let OpenError::StillRuns(host) | OpenError::LaterLog(host) = error {
+                    console.record(Record::Answered(host));
+                }
                 console.put_into_service(at);
                 recovery.stopped = None;
             }

@@ -131,20 +131,21 @@ impl Operator {
                 .complete_restore(&archive, &members, Box::new(drop))
                 .await
             {
-                Ok(()) if has_placement => host
-                    .placement()
-                    .report()
-                    .await
-                    .map(Some)
-                    .map_err(|it| it.to_string()),
-                result => result.map(|()| None).map_err(|it| it.to_string()),
+                Ok(()) if has_placement => host.placement().report().await.map(Some),
+                Ok(()) => Ok(None),
+                Err(error) => {
+                    return Signal::then(move |_, console| {
+                        console.note(format_args!("the restore fails: {error}"));
+                        console.record(Record::RestoreFailed(at, error));
+                    });
+                }
             };
             Signal::then(move |operator, console| match report {
                 Ok(report) if report.as_ref().is_none_or(|it| it.is_current) => {
                     operator.cluster_restored(console, report)
                 }
                 Ok(_) => {}
-                Err(error) => console.note(format_args!("the restore fails: {error}")),
+                Err(error) => console.note(format_args!("the report fails: {error}")),
             })
         });
     }
@@ -263,6 +264,7 @@ impl Operator {
             return;
         }
         console.note(format_args!("{} continues the restore", name(at)));
+        console.record(Record::ContinuingRestore(at));
         console.call(at, ("restore cluster", 0), async move {
             let restore = match at % 2 {
                 0 => admin.restore(&file),
@@ -317,6 +319,7 @@ impl Operator {
         };
         let copy = format!("{COPY} {}", console.next_number());
         self.placed.restored.insert(copy.clone());
+        self.placed.note_origin(&copy, id);
         console.note(format_args!("{} restores {original} as {copy}", name(at)));
         console.call(at, ("restore", id), async move {
             let restored = admin

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use almadia::NodeId;
 use almadia_host::log::Files;
 use almadia_host::{PlacementError, Policy, Problem, WriteError};
 
@@ -219,6 +220,26 @@ pub(super) fn old_replicas_stay_until_all_voters_know(world: &mut World<'_>) {
     world.pass(2 * SECOND);
     world.stop_for_long(leader);
     use_group(world, ignorant, id);
+}
+
+/// The first repair cannot end without the second voter. The group must not give that one up, because a host is spare.
+pub(super) fn a_voter_that_is_lost_in_a_repair_is_replaced(world: &mut World<'_>) {
+    let id = begin_with_group(world, 7);
+    world.change_policy(0, id, Policy::replicas(5));
+    world.wait_for_calls("policy");
+    set_paused(world, false);
+    world.heal();
+    world.stop_for_long(1);
+    world.pass(SECOND + SECOND / 2);
+    world.stop_for_long(2);
+    world.wait_until("the group is not repaired", 60 * SECOND, |world| {
+        let replicas = running_replicas(&world.cluster, Some(id));
+        let is_voter = |id: &NodeId| replicas.iter().any(|(_, it)| it.replica == id.get());
+        replicas
+            .iter()
+            .all(|(_, it)| it.members.voters.iter().filter(|id| is_voter(id)).count() == 5)
+    });
+    use_group(world, 0, id);
 }
 
 /// The plan would remove two healthy replicas.

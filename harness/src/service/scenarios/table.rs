@@ -173,6 +173,7 @@ scenarios! {
     placement::a_host_returns_to_a_group: Placement, BOTH;
     placement::groups_work_without_the_catalog: Placement, BOTH;
     placement::old_replicas_stay_until_all_voters_know: Placement, BOTH;
+    placement::a_voter_that_is_lost_in_a_repair_is_replaced: Placement, MEMORY;
     placement::an_old_plan_is_refused: Placement, BOTH;
     placement::idle_followers_notice_a_failed_replica: Placement, BOTH;
     placement::a_granted_read_outlasts_its_replica: Placement, BOTH;
