@@ -78,7 +78,7 @@ pub enum OpenError {
     )]
     Times,
     /// [`HostBuilder::recover`](crate::HostBuilder::recover) refuses to form a new cluster, because the host with this name still answers. The old cluster may
-    /// still be able to elect a leader.
+    /// still be able to elect a leader. The name is that of the recovering host if it is a majority by itself.
     #[error(
         "host {0} still answers. If a majority of the hosts runs, start this host as usual. If {0} is in the list of lost hosts, remove it there. If it has just started, try again"
     )]

@@ -109,6 +109,7 @@ pub(crate) enum Fault {
     SnapshotReplicas,
     RemovalUnconfirmed,
     RemovedEarly,
+    ReplacementRemoved,
     ClosedIgnored,
     GroupsUnlisted,
     PlacedOldId,

@@ -149,8 +149,8 @@ pub(crate) enum Record {
     Replacing(usize),
     /// A recovery of the cluster begins to ask the hosts, and no other one runs.
     Surveying,
-    /// `HostBuilder::recover` has failed because of the answer of this host.
-    Answered(String),
+    /// `HostBuilder::recover` has failed because of the answer of the host with this name, which can be its own.
+    Answered(usize, String),
     /// An attempt to recover the cluster without these machines begins. It concerns these groups, or all.
     Recovering(BTreeSet<usize>, Option<Vec<u64>>),
     RecoveryFailed(usize, RecoveryError),
@@ -310,7 +310,7 @@ impl Checks {
         } = self;
         match record {
             Record::Surveying => disasters.note_survey(view, causes, replicas, None),
-            Record::Answered(host) => disasters.check_answer(view, &host),
+            Record::Answered(at, host) => disasters.check_answer(view, at, &host),
             Record::ContinuingRestore(at) => restores.note_call(view, replicas, at),
             Record::Moment(states) => self.moments.check(view, &states),
             Record::LeftOut(ticket) => {

@@ -111,6 +111,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     ("snapshot-replicas", "a snapshot has the first replicas, and not the present ones", Runs(GROUPS, 0)),
     ("removal-unconfirmed", "a host reports its own removal before the others know it", Test("a_host_reports_its_own_removal_only_after_the_confirmation")),
     ("removed-early", "a host counts as removed although a group needs it", Scenario("a_removal_waits_for_closed_groups")),
+    ("replacement-removed", "a replacement that was silent for some time takes itself for removed", Scenario("a_silent_replacement_is_not_removed")),
     ("closed-ignored", "a member is removed although a closed group needs it", Scenario("a_removal_waits_for_closed_groups")),
     ("groups-unlisted", "a restarted host does not list the groups in its directory", Test("a_restarted_host_lists_the_groups_in_its_directory")),
     // Placement removes a replica only after a confirmed move.

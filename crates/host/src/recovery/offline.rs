@@ -113,9 +113,7 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
     let is_affected = case_of(FIRST_GROUP, &survey.inventories).is_affected(&survey.inventories);
     if !is_affected && !is_repeated && !planted!(RecoveryOfMajority) {
         let other = survey.inventories.keys().find(|&&it| it != me);
-        return Err(OpenError::StillRuns(
-            other.map(|&it| survey.name(it)).unwrap_or_default(),
-        ));
+        return Err(OpenError::StillRuns(survey.name(*other.unwrap_or(&me))));
     }
     let mut recovery = complete(Recovery::of_cluster(survey, Some(me)))?;
     recovery.check_sources()?;

@@ -69,9 +69,9 @@ impl Disasters {
     }
 
     /// Checks that a host that has stopped `HostBuilder::recover` with its answer can have sent one.
-    pub(super) fn check_answer(&self, view: View<'_, '_>, host: &str) {
+    pub(super) fn check_answer(&self, view: View<'_, '_>, at: usize, host: &str) {
         assert!(
-            self.surveys[&None].may_answer(view, host),
+            host == name(at) || self.surveys[&None].may_answer(view, host),
             "a recovery takes {host} for running, but it is dead"
         );
     }

@@ -146,6 +146,10 @@ fn of_service(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Opt
         .sort_of(group)
         .filter(|&it| it == Sort::Service)?;
     let agenda = view.handle(at, group)?.read_stale(Observed::agenda).ok()?;
+    // Until then, each host has the first state of its own program. Hosts of an earlier release store none.
+    if agenda.first_state.is_some() && !view.cluster.climate.lacks_features() {
+        return Some("the first state is not stored".to_owned());
+    }
     of_agenda(view, &agenda, status.version)
 }
 

@@ -16,6 +16,7 @@ use super::decisions::Decisions;
 use super::recoveries::era_of;
 use super::{Ticket, View};
 use crate::service::cluster::{Machine, name};
+use crate::service::operator::CATALOG;
 
 /// The groups by their [eras](AwakeReplica::era) and their ids. After a recovery of the cluster, a group without any copy begins again.
 #[derive(Default)]
@@ -79,7 +80,18 @@ impl Book {
         let (term, last) = (log.hard_state().current_term, id_at(log.last_index()));
         let (earlier_term, earlier_last) =
             self.replicas.insert(id, (term, last)).unwrap_or_default();
-        if term < earlier_term {
+        // A recovery of the cluster closes a group on all hosts that has no entries, and the operator opens it again.
+        let begins_again = || {
+            earlier_last.index == LogIndex::ZERO
+                && log.id().0 < CATALOG
+                && view
+                    .cluster
+                    .history
+                    .lock()
+                    .group(log.id().0)
+                    .is_recovering()
+        };
+        if term < earlier_term && !begins_again() {
             return Err(format!(
                 "a destroyed replica opens again: {term:?} follows {earlier_term:?}"
             ));

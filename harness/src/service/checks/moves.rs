@@ -1,6 +1,6 @@
 //! The checks that a placed group keeps the voters of its policy: through each step of a move, and through the removal of a member.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use almadia::ConfState;
 
@@ -20,6 +20,8 @@ pub(super) struct Moves {
     paused_until: Time,
     /// The groups for which such a decision can have dropped a further voter. No host counts as spare for it.
     shrunk_in_pause: BTreeSet<u64>,
+    /// The lowest number of replicas that each group had in its policy before a call of `set_policy`. A running move keeps its target.
+    earlier_policies: BTreeMap<u64, usize>,
     /// The groups and the numbers of replicas in the policies that a removal can have missed.
     missed_policies: BTreeSet<(u64, usize)>,
 }
@@ -80,6 +82,7 @@ impl Moves {
         let policies = view.listings(group).map(|it| it.replicas);
         let least = policies
             .chain(recent.map(|(_, replicas)| replicas))
+            .chain(self.earlier_policies.get(&group).copied())
             .min()
             .unwrap_or(0);
         let sound = Vec::from_iter(
@@ -121,6 +124,12 @@ impl Moves {
 
     /// Records a call of `set_policy`. A removal that has already begun can miss it.
     pub(super) fn policy_begins(&mut self, view: View<'_, '_>, policy: (u64, usize)) {
+        let (group, _) = policy;
+        let earlier = view.listings(group).map(|it| it.replicas);
+        let least = earlier
+            .chain(self.earlier_policies.get(&group).copied())
+            .min();
+        self.earlier_policies.extend(least.map(|it| (group, it)));
         let is_removing = view.operator.changes.iter().any(|it| it.only_removes());
         self.missed_policies.extend(is_removing.then_some(policy));
     }

@@ -400,7 +400,7 @@ impl Operator {
             OpenError::StillRuns(_) | OpenError::LaterLog(_) | OpenError::Outdated(_) => {
                 console.note(format_args!("the recovery fails: {error}"));
                 if let OpenError::StillRuns(host) | OpenError::LaterLog(host) = error {
-                    console.record(Record::Answered(host));
+                    console.record(Record::Answered(at, host));
                 }
                 console.put_into_service(at);
                 recovery.stopped = None;

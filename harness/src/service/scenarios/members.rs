@@ -1,7 +1,7 @@
 //! The scenarios about changes of the members.
 
 use almadia_host::host_engine::Features;
-use almadia_host::{Obstacle, Problem, State, WriteError};
+use almadia_host::{Obstacle, PlacementError, Problem, State, WriteError};
 
 use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, name};
 use crate::service::code::{Defect, Hook, Mishap, Sort};
@@ -183,6 +183,34 @@ pub(super) fn a_replacement_outlasts_a_change_of_the_leader(world: &mut World<'_
 }
 
 /// The host that has lost its directory does not open a group again.
+/// The leader drops the new replica while it is cut off. The lost voter is still a member when that replica asks again.
+pub(super) fn a_silent_replacement_is_not_removed(world: &mut World<'_>) {
+    let leader = world.calm();
+    let replaced = (leader + 1) % 3;
+    world.cluster.wipe(replaced);
+    world.start(replaced);
+    world.pass(SECOND);
+    // So the new replica stays a learner.
+    world.cluster.machines[replaced].hangs_until = world.now() + 4 * SECOND;
+    let replicas = |world: &World<'_>| world.status(leader, FIRST).replicas.len();
+    world.wait_until("no replacement begins", 3 * SECOND, |it| replicas(it) == 4);
+    world
+        .cluster
+        .network
+        .isolate(replaced, world.now() + 13 * SECOND);
+    // The leader forgets the earlier requests of that replica meanwhile.
+    world.pass(12 * SECOND);
+    assert_eq!(replicas(world), 3, "a silent learner stays");
+    let host = world
+        .cluster
+        .handle(replaced, FIRST)
+        .expect("it runs")
+        .clone();
+    // This call reads the first group.
+    let result = world.complete(leader, |_| async move { host.placement().refresh().await });
+    assert_eq!(result, Err(PlacementError::NotEnabled));
+}
+
 pub(super) fn an_incomplete_replacement_is_reported(world: &mut World<'_>) {
     let group = world.second_group();
     world.pass(SECOND);

@@ -72,6 +72,7 @@ scenarios! {
     members::names_stay_consistent: Hosts(3), BOTH;
     members::an_outdated_list_refuses_no_replacement: Hosts(3), BOTH;
     members::a_replacement_outlasts_a_change_of_the_leader: Hosts(3), MEMORY;
+    members::a_silent_replacement_is_not_removed: Hosts(3), MEMORY;
     members::an_incomplete_replacement_is_reported: Hosts(3), BOTH;
     restores::another_host_continues_a_restore: Placement, ALL;
     restores::only_its_own_backup_continues_a_restore: Placement, IN_MEMORY;

@@ -82,11 +82,18 @@ impl<F: Files> Group<F> {
         self.is_member() || self.past.known.contains_key(&me)
     }
 
-    /// Returns whether a wanted member with this name has no replica that takes part.
+    /// Returns whether a wanted member with this name has no replica that takes part and answers. The group then takes back a
+    /// replacement that it has dropped for its silence.
     fn has_place(&self, name: &str) -> bool {
         let has_name = |id| self.takes_part(id) && self.name(id).is_some_and(|it| it == name);
-        self.members.wanted.contains(name)
-            && !self.node.membership().members().into_iter().any(has_name)
+        let answers = |id| {
+            id == self.node.id()
+                || self.is_asleep()
+                || self.peers.is_there(id, self.now, MOMENT)
+                || planted!(ReplacementRemoved)
+        };
+        let mut members = self.node.membership().members().into_iter();
+        self.members.wanted.contains(name) && !members.any(|id| has_name(id) && answers(id))
     }
 
     /// Records that the group has removed this replica. Drops all unfinished writes and reads, because this replica no longer
