@@ -210,6 +210,11 @@ impl Operator {
         self.is_busy() || !self.placed.lost.is_empty()
     }
 
+    /// Returns whether the deletion of a group on all hosts has begun or has ended.
+    pub(crate) fn is_deleting(&self, group: u64) -> bool {
+        self.deleted.contains(&group) || self.groups.get(&group).is_some_and(|it| it.is_to_delete)
+    }
+
     pub(crate) fn voters(&self) -> usize {
         self.members.len() - self.learners.len()
     }

@@ -215,8 +215,9 @@ impl Calls {
         let placed = placed.or(known);
         let was_full = |it: &Machine| it.full_until.max(it.fails_until) > cluster.healed_at;
         let is_own_full = was_full(&cluster.machines[ticket.at]);
-        // The disks of other hosts can end a write to a placed group.
-        let has_filled = is_own_full || placed.is_some() && cluster.machines.iter().any(was_full);
+        // The disks of other hosts can end a write to a placed group, also before its adoption has returned.
+        let is_routed = placed.is_some() || view.operator.placed.adopting.contains(&ticket.group);
+        let has_filled = is_own_full || is_routed && cluster.machines.iter().any(was_full);
         let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
             || view.operator.sort_of(ticket.group).is_none();
         // `hosts` judges each pause during an upgrade, and has advice for the author of the program.

@@ -77,6 +77,7 @@ impl Health {
         duties.retain(|it| match it.replica {
             Replica::OnMachine(at) => {
                 view.operator.members.contains(&at)
+                    && !view.operator.is_deleting(it.group)
                     && view
                         .handle(at, it.group)
                         .is_some_and(|own| own.has_leader() || is_open(it.group))

@@ -132,15 +132,9 @@ impl Replicas {
                 && self
                     .name(group)
                     .is_none_or(|it| !placed.restored.contains(it));
-        let is_deleted = view.operator.deleted.contains(&group)
-            || view
-                .operator
-                .groups
-                .get(&group)
-                .is_some_and(|it| it.is_to_delete);
         is_born
             && !order.is_recovering()
-            && !is_deleted
+            && !view.operator.is_deleting(group)
             && self
                 .name(group)
                 .is_some_and(|it| !placed.doomed.contains(it))
