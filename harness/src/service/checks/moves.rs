@@ -20,7 +20,7 @@ pub(super) struct Moves {
     paused_until: Time,
     /// The groups for which such a decision can have dropped a further voter. No host counts as spare for it.
     shrunk_in_pause: BTreeSet<u64>,
-    /// The lowest number of replicas that each group had in its policy before a call of `set_policy`. A running move keeps its target.
+    /// The lowest earlier policy of each group that has not reached its new one yet. A running move can still reach its old target.
     earlier_policies: BTreeMap<u64, usize>,
     /// The groups and the numbers of replicas in the policies that a removal can have missed.
     missed_policies: BTreeSet<(u64, usize)>,
@@ -72,19 +72,20 @@ impl Moves {
 
     /// Checks that a group gives up only a broken or lost voter. A lost one requires a move that drops another replica, a majority that
     /// remains, and no spare host.
-    pub(super) fn check_step(&self, view: View<'_, '_>, step: &Step<'_>) {
+    pub(super) fn check_step(&mut self, view: View<'_, '_>, step: &Step<'_>) {
         let (group, homes, after) = (step.group, &step.homes, &step.after.voters);
-        let recent = view
-            .operator
-            .placed
-            .policies_of(group, step.name)
-            .into_iter();
-        let policies = view.listings(group).map(|it| it.replicas);
-        let least = policies
-            .chain(recent.map(|(_, replicas)| replicas))
-            .chain(self.earlier_policies.get(&group).copied())
-            .min()
-            .unwrap_or(0);
+        let recent = view.operator.placed.policies_of(group, step.name);
+        let recent = || recent.iter().map(|&(_, replicas)| replicas);
+        let listed = view.listings(group).map(|it| it.replicas);
+        let earlier = self.earlier_policies.get(&group).copied();
+        let least = listed.chain(recent()).chain(earlier).min().unwrap_or(0);
+        if recent().all(|it| after.len() >= it)
+            && view
+                .listings(group)
+                .all(|it| it.target.len() >= after.len())
+        {
+            self.earlier_policies.remove(&group);
+        }
         let sound = Vec::from_iter(
             homes
                 .iter()

@@ -330,9 +330,15 @@ impl Replicas {
     }
 
     /// Checks that a change has not reduced the number of complete voters below the policy.
-    fn check_step(&self, view: View<'_, '_>, group: u64, before: &ConfState, after: &ConfState) {
+    fn check_step(
+        &mut self,
+        view: View<'_, '_>,
+        group: u64,
+        before: &ConfState,
+        after: &ConfState,
+    ) {
         let (cluster, operator) = (view.cluster, view.operator);
-        let name = self.name(group).map_or("", String::as_str);
+        let name = self.names.get(&group).map_or("", String::as_str);
         // An adopted group applies its earlier changes again when it is first opened.
         if operator.placed.recent_calls("adopt", name) > 0 {
             return;

@@ -182,7 +182,6 @@ pub(super) fn a_replacement_outlasts_a_change_of_the_leader(world: &mut World<'_
     );
 }
 
-/// The host that has lost its directory does not open a group again.
 /// The leader drops the new replica while it is cut off. The lost voter is still a member when that replica asks again.
 pub(super) fn a_silent_replacement_is_not_removed(world: &mut World<'_>) {
     let leader = world.calm();
@@ -211,6 +210,7 @@ pub(super) fn a_silent_replacement_is_not_removed(world: &mut World<'_>) {
     assert_eq!(result, Err(PlacementError::NotEnabled));
 }
 
+/// The host that has lost its directory does not open a group again.
 pub(super) fn an_incomplete_replacement_is_reported(world: &mut World<'_>) {
     let group = world.second_group();
     world.pass(SECOND);

@@ -62,7 +62,10 @@ impl<F: Files> Group<F> {
     pub fn candidate(&mut self, replica: HostId, member: Member) -> bool {
         let name = member.name.clone();
         self.peers.candidate(replica, member, self.now);
-        self.has_removed(replica, &name)
+        // The group drops a silent replacement, but takes it back while the lost voter does not answer.
+        let may_return =
+            || self.has_place(&name, &|id| self.answers(id)) && !planted!(ReplacementRemoved);
+        self.has_removed(replica, &name) && !may_return()
     }
 
     /// Returns whether this leader's group has removed a replica, and does not want it back.
@@ -73,7 +76,7 @@ impl<F: Files> Group<F> {
         let is_member = self.node.membership().contains(id);
         let was_member = self.past.known.contains_key(&host);
         let is_gone = was_member && !is_member;
-        self.node.role() == RoleKind::Leader && is_gone && !self.has_place(name)
+        self.node.role() == RoleKind::Leader && is_gone && !self.has_place(name, &|_| true)
     }
 
     /// Returns whether this replica is or was a member of the group, as far as it knows.
@@ -82,18 +85,20 @@ impl<F: Files> Group<F> {
         self.is_member() || self.past.known.contains_key(&me)
     }
 
-    /// Returns whether a wanted member with this name has no replica that takes part and answers. The group then takes back a
-    /// replacement that it has dropped for its silence.
-    fn has_place(&self, name: &str) -> bool {
+    /// Returns whether a wanted member with this name has no replica that takes part, among those that `counts` accepts.
+    fn has_place(&self, name: &str, counts: &dyn Fn(NodeId) -> bool) -> bool {
         let has_name = |id| self.takes_part(id) && self.name(id).is_some_and(|it| it == name);
-        let answers = |id| {
-            id == self.node.id()
-                || self.is_asleep()
-                || self.peers.is_there(id, self.now, MOMENT)
-                || planted!(ReplacementRemoved)
-        };
         let mut members = self.node.membership().members().into_iter();
-        self.members.wanted.contains(name) && !members.any(|id| has_name(id) && answers(id))
+        self.members.wanted.contains(name) && !members.any(|id| has_name(id) && counts(id))
+    }
+
+    /// Returns whether this leader has just heard a member, or sleeps together with it.
+    fn answers(&self, id: NodeId) -> bool {
+        match self.is_asleep() {
+            _ if id == self.node.id() => true,
+            true => self.supporters().contains(&id),
+            false => self.peers.is_there(id, self.now, MOMENT),
+        }
     }
 
     /// Records that the group has removed this replica. Drops all unfinished writes and reads, because this replica no longer
