@@ -80,18 +80,7 @@ impl Book {
         let (term, last) = (log.hard_state().current_term, id_at(log.last_index()));
         let (earlier_term, earlier_last) =
             self.replicas.insert(id, (term, last)).unwrap_or_default();
-        // A recovery of the cluster closes a group on all hosts that has no entries, and the operator opens it again.
-        let begins_again = || {
-            earlier_last.index == LogIndex::ZERO
-                && log.id().0 < CATALOG
-                && view
-                    .cluster
-                    .history
-                    .lock()
-                    .group(log.id().0)
-                    .is_recovering()
-        };
-        if term < earlier_term && !begins_again() {
+        if term < earlier_term && !may_begin_again(view, log.id().0, earlier_last) {
             return Err(format!(
                 "a destroyed replica opens again: {term:?} follows {earlier_term:?}"
             ));
@@ -141,6 +130,13 @@ impl Book {
         }
         Ok(())
     }
+}
+
+/// A recovery of the cluster closes a group on all hosts that has no entries, and the operator opens it again.
+fn may_begin_again(view: View<'_, '_>, group: u64, last: LogId) -> bool {
+    last.index == LogIndex::ZERO
+        && group < CATALOG
+        && view.cluster.history.lock().group(group).is_recovering()
 }
 
 /// The host must not learn of a fault through a read of the checks.
