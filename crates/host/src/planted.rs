@@ -43,6 +43,7 @@ pub(crate) enum Fault {
     ServiceBoundIgnored,
     ChosenDestroyed,
     GivenUpKept,
+    LateFounderFree,
     RivalsSucceed,
     RecoveryUnawaited,
     DeletionUnawaited,

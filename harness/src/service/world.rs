@@ -19,6 +19,7 @@ use almadia_host::Verification;
 
 pub(crate) use self::collisions::collide;
 pub(crate) use self::deceptions::{check_set_aside, cut_off};
+pub(crate) use self::delays::delay;
 pub(crate) use self::disasters::{begin_restore, stick_timers};
 pub(crate) use self::errands::{Tool, recover, restore};
 pub(crate) use self::random::run;

@@ -39,6 +39,7 @@ pub(super) const FAULTS: &[(&str, &str, Finder)] = &[
     // An acknowledged write stays.
     ("chosen-destroyed", "a late catalog destroys the copy that a recovery has chosen", Runs(PLACED_RECOVERY, 0)),
     ("given-up-kept", "replicas that a recovery has given up stay in their group", Runs(PLACEMENT, 0)),
+    ("late-founder-free", "a recovery does not hold the hosts that have yet to open a new catalog", Scenario("a_recovery_holds_the_late_voters_of_a_new_catalog")),
     ("rivals-succeed", "a recovery succeeds although a rival has come first", Scenario("only_one_of_two_rival_recoveries_succeeds")),
     ("recovery-unawaited", "a late member forwards calls to a lost leader after the recovery has returned", Scenario("a_recovery_waits_for_a_late_member")),
     ("deletion-unawaited", "a group answers after its deletion has returned", Runs(PLACEMENT, 0)),

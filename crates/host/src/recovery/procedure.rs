@@ -244,15 +244,17 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 term: next_era(case.era()),
                 hosts: BTreeSet::new(),
             });
-            for copy in case
-                .copies
-                .iter()
-                .filter(|it| self.survey.takes_part(it.host))
-            {
+            // Each host of a continued group must be held. The catalog can continue without entries, and its first voters may not have
+            // applied its creation yet. They have no copy then, but could later elect their own leader.
+            let is_on_all = group == CATALOG && !planted!(LateFounderFree);
+            let all = self.survey.inventories.keys().copied();
+            for host in all.filter(|&it| self.survey.takes_part(it)) {
+                let copy = case.copies.iter().find(|it| it.host == host);
+                let is_new = (is_on_all || copy.is_some()) && hosts.insert(host);
                 // A replica whose inventory shows another term gets the step again.
-                if hosts.insert(copy.host) || copy.era != *term {
+                if is_new || copy.is_some_and(|it| it.era != *term) {
                     let (term, action) = (*term, Action::Hold);
-                    steps.entry(copy.host).or_default().push(RecoveryStep {
+                    steps.entry(host).or_default().push(RecoveryStep {
                         group,
                         term,
                         action,

@@ -8,8 +8,8 @@ use super::placement::{begin_with_group, cast, recover_placed, use_group};
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, Signal, name};
 use crate::service::faults::Fault;
-use crate::service::operator::Operator;
-use crate::service::world::World;
+use crate::service::operator::{CATALOG, Operator};
+use crate::service::world::{World, delay};
 
 /// The term of the first recovery of a group.
 const ERA: u64 = 1_000_000_000;
@@ -139,4 +139,28 @@ pub(super) fn only_one_of_two_rival_recoveries_succeeds(world: &mut World<'_>) {
     world.wait_for_calls("complete");
     let results = calls.map(|it| it.take());
     assert_eq!(results.iter().flatten().flatten().count(), 1, "{results:?}");
+}
+
+/// Two of the three first voters of the catalog apply its creation only after a recovery. They must not elect their own leader.
+pub(super) fn a_recovery_holds_the_late_voters_of_a_new_catalog(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    let replicas = world.operator.placed.replicas.take();
+    world.calm();
+    (1..3).for_each(|at| delay(world, at, FIRST, 10 * SECOND));
+    world.operator.placed.replicas = replicas;
+    world.wait_until("no catalog begins", 3 * SECOND, |world| {
+        let mut hosts = world.cluster.running();
+        hosts.any(|it| it.1.engine.logged_groups().contains(&CATALOG))
+    });
+    delay(world, 0, FIRST, 6 * SECOND);
+    // No host applies the creation of this group. So the recovery drops it, and continues the first group and the catalog.
+    world.create_group();
+    world.pass(SECOND / 2);
+    world.operate(|operator, console| operator.recover(console, BTreeSet::new(), false));
+    world.pass(8 * SECOND);
+    assert!(world.status(0, FIRST).term > ERA, "nothing is recovered");
+    // The late hosts open the catalog while its only voter is down.
+    world.stop_for_long(0);
+    world.pass(10 * SECOND);
+    world.start(0);
 }

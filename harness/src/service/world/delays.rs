@@ -26,7 +26,7 @@ pub(super) fn cause_one(world: &mut World<'_>) {
 }
 
 /// Lets a machine apply nothing of a group for some time.
-pub(super) fn delay(world: &mut World<'_>, at: usize, group: u64, duration: Time) {
+pub(crate) fn delay(world: &mut World<'_>, at: usize, group: u64, duration: Time) {
     let until = world.now() + duration;
     world.cluster.note(format_args!(
         "{} is late in group {group} for {duration} µs",
