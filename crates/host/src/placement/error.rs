@@ -113,9 +113,9 @@ pub enum PlacementError {
         "the group {0:?} is being restored from a backup. Try again when the restore is complete"
     )]
     Restoring(String),
-    /// One group cannot be [recovered](crate::Admin::recover_group), because the cluster itself has no leader.
+    /// One group cannot be [recovered](crate::Admin::recover_group), because this host reaches no leader of the cluster itself.
     #[error(
-        "the cluster itself has no leader. Recover all groups (`almadiactl recover`, without --group)"
+        "the cluster itself has no leader, or this host cannot reach it. Try another host. If the majority is lost forever, recover all groups (`almadiactl recover`, without --group)"
     )]
     NoMajority,
     /// The [`Fence`](crate::Fence) of a split is outdated, or comes from another group or another host.

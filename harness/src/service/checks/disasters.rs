@@ -27,6 +27,8 @@ struct Survey {
     is_repeated: bool,
     /// Whether a host was about to join.
     has_newcomer: bool,
+    /// The machines with a permanent fault.
+    broken: Vec<usize>,
     layout: Layout,
     /// These two concern the recovery of a group.
     is_splitting: bool,
@@ -52,6 +54,7 @@ impl Disasters {
             time: view.cluster.now,
             is_repeated: causes.is_recovered,
             has_newcomer: view.cluster.running().any(|(at, _)| is_new(at)),
+            broken: view.faults.permanent().iter().map(|it| it.at).collect(),
             layout: layout(view),
             is_splitting: group.is_some_and(|it| is_splitting(view, it)),
             has_majority: group.is_some_and(|it| has_majority(view, replicas, it)),
@@ -165,6 +168,7 @@ impl Disasters {
             }
             PlacementError::NoMajority => {
                 has_disturbance(view, survey.time.saturating_sub(RECONNECTION_TIME))
+                    || survey.broken.contains(&at)
                     || !has_cluster_majority(view, causes, at)
             }
             _ => return Attempt::new("recover", at, name).check(view, causes, error),
