@@ -186,6 +186,10 @@ impl Transport {
 
     /// Records the features and the settings of a caller. The features that it reports about third hosts only fill gaps.
     fn note_features(&mut self, hello: &Hello) {
+        // The network can deliver a greeting of an earlier run late, and that run may have had another release.
+        if hello.start.count < self.starts.count(hello.from) {
+            return;
+        }
         self.terms.note(hello);
         let count = self.features.len();
         for &(id, features) in &hello.others {
@@ -199,7 +203,7 @@ impl Transport {
 
     /// Learns from a caller that asks for the greeting. During the bootstrap, it can be a host to greet in turn. Later, a greeting from
     /// the same cluster is a request to become a member.
-    fn was_greeted(&mut self, hello: &Hello) {
+    pub(super) fn was_greeted(&mut self, hello: &Hello) {
         let Some(address) = &hello.address else {
             return;
         };

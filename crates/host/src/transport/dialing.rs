@@ -15,7 +15,7 @@ use crate::tuning::MAX_OTHERS;
 
 impl Transport {
     /// Returns the first frame of a link that this host dials.
-    fn hello(&self, purpose: Purpose) -> Hello {
+    pub(super) fn hello(&self, purpose: Purpose) -> Hello {
         Hello {
             version: VERSION,
             from: self.identity().replica,

@@ -2,7 +2,7 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::net::{ConnectionId, NetEffect, NetEvent};
-use super::wire::{Frame, Sign};
+use super::wire::{Frame, Purpose, Sign};
 use super::{Transport, TransportEvent};
 use crate::log::GroupId;
 use crate::membership::{ClusterId, Features, HostFence, HostId, Member, Members};
@@ -182,6 +182,22 @@ fn a_host_gets_only_the_frames_that_it_knows() {
         pair.ends[1].send(pair.ids[0], Frame::Removed(GroupId(3)));
         assert_eq!(pair.send(&commands()), commands());
         assert_eq!(pair.send(&sign), expected);
+    }
+}
+
+#[test]
+fn a_late_greeting_of_an_earlier_run_changes_no_features() {
+    for (earlier, current) in [
+        (Features::NONE, Features::ALL),
+        (Features::ALL, Features::NONE),
+    ] {
+        let mut pair = Pair::new([1, 1], [current, Features::ALL]);
+        let mut late = pair.ends[0].hello(Purpose::Greet);
+        late.features = earlier;
+        pair.ends[0].start.count += 1;
+        assert_eq!(pair.send(&commands()), commands());
+        pair.ends[1].was_greeted(&late);
+        assert_eq!(pair.ends[1].features.get(&pair.ids[0]), Some(&current));
     }
 }
 
