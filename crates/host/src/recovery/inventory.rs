@@ -112,14 +112,17 @@ fn scan(
             Payload::Change(_) => None,
         });
         scan.splits.extend(splits);
+        // The Raft node can have applied a change whose names the state machine still lacks.
+        for entry in &entries {
+            if let Payload::Change(change) = &entry.payload {
+                scan.names.changed(change);
+            }
+        }
         for entry in entries.iter().filter(|it| it.id.index > after) {
             // A reset is the entry with which a recovery replaces the whole membership.
             members = match &entry.payload {
-                Payload::Change(change) => {
-                    scan.names.changed(change);
-                    // An impossible change has no effect.
-                    members.map(|it| it.changed(change).unwrap_or(it))
-                }
+                // An impossible change has no effect.
+                Payload::Change(change) => members.map(|it| it.changed(change).unwrap_or(it)),
                 Payload::Data(data) => match reset_in(data) {
                     Some(reset) => Membership::try_from(&reset.conf_state()).ok(),
                     None => continue,

@@ -164,3 +164,26 @@ pub(super) fn a_recovery_holds_the_late_voters_of_a_new_catalog(world: &mut Worl
     world.pass(10 * SECOND);
     world.start(0);
 }
+
+/// The Raft node of the remaining host has added a member, but its state machine has not learned the name yet.
+pub(super) fn a_late_host_recovers_without_a_new_member(world: &mut World<'_>) {
+    world.prepare_placement(3, 4, 3..=3);
+    world.begin_placement(3);
+    world.heal();
+    delay(world, 0, FIRST, 20 * SECOND);
+    world.operate(|operator, console| operator.begin_change(console, Some(3), None));
+    world.pass(5 * SECOND);
+    (1..4).for_each(|at| world.stop_for_long(at));
+    world.pass(3 * SECOND);
+    let lost = Vec::from_iter((1..4).map(name));
+    let names = lost.clone();
+    let planned = world.call_on(0, "complete", |it| async move {
+        it.plan_recovery(names)
+            .await
+            .map(|it| it.lost)
+            .map_err(|it| it.to_string())
+    });
+    world.wait_for_calls("complete");
+    assert_eq!(planned.take(), Some(Ok(lost)));
+    (1..4).for_each(|at| world.start(at));
+}
