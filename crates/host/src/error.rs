@@ -213,7 +213,7 @@ pub enum WriteError {
     /// The result of the command is lost or cannot be read. The command may have been applied.
     #[error("the command may have been applied: its result is lost. Read the state to find out")]
     ResultLost,
-    /// A later call has reversed this change of the members before it was complete.
+    /// A later call has reversed this change of the members before it was complete, or a placed group still needs a replaced member.
     #[error(
         "not applied: a later call has reversed this change of the members. `status` lists the members"
     )]

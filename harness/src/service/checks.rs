@@ -51,7 +51,8 @@ use self::causes::Causes;
 use self::disasters::Disasters;
 pub(crate) use self::endurance::shortfall;
 pub(crate) use self::healing::{
-    MAX_OFFSET, check_states, describe, illness, illness_of_residents, remembered_problem,
+    MAX_OFFSET, check_states, describe, illness, illness_of_residents, is_cramped_by_log,
+    remembered_problem,
 };
 use self::health::Health;
 use self::hosts::Hosts;

@@ -137,7 +137,7 @@ pub(crate) struct Operator {
     pub(crate) removed_lately: BTreeSet<usize>,
     /// The further groups on all hosts, and those that were deleted.
     pub(crate) groups: BTreeMap<u64, Group>,
-    pub(crate) deleted: BTreeSet<u64>,
+    pub(crate) deleted: BTreeMap<u64, Sort>,
     /// The last backup of each group on all hosts, and the state in it.
     pub(crate) backups: BTreeMap<u64, (Vec<u8>, Point)>,
     pub(crate) cluster_backup: Option<ClusterBackup>,
@@ -182,7 +182,7 @@ impl Operator {
             changes: Vec::new(),
             removed_lately: BTreeSet::new(),
             groups: BTreeMap::new(),
-            deleted: BTreeSet::new(),
+            deleted: BTreeMap::new(),
             backups: BTreeMap::new(),
             cluster_backup: None,
             placed: Placing::new(plan),
@@ -212,7 +212,8 @@ impl Operator {
 
     /// Returns whether the deletion of a group on all hosts has begun or has ended.
     pub(crate) fn is_deleting(&self, group: u64) -> bool {
-        self.deleted.contains(&group) || self.groups.get(&group).is_some_and(|it| it.is_to_delete)
+        self.deleted.contains_key(&group)
+            || self.groups.get(&group).is_some_and(|it| it.is_to_delete)
     }
 
     pub(crate) fn voters(&self) -> usize {

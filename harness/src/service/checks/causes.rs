@@ -104,6 +104,7 @@ impl Causes {
             && self.has_stayed(view, at)
             && !view.cluster.climate.has_old_software()
             && has_had_room(view, at)
+            && !is_handing_over(view, at)
             && is_undisturbed(view, judge)
             && is_undisturbed(view, at)
     }
@@ -165,7 +166,7 @@ impl Causes {
         let operator = view.operator;
         // The operator can close a further group on all hosts, or open it late.
         let may_be_closed = |title: &String| {
-            let mut further = operator.groups.keys().chain(&operator.deleted);
+            let mut further = operator.groups.keys().chain(operator.deleted.keys());
             further.any(|id| *title == format!("group {id}"))
         };
         let is_possible = match error {
@@ -197,6 +198,12 @@ impl Causes {
 pub(super) fn has_run(view: View<'_, '_>, at: usize) -> bool {
     let running = view.cluster.machines[at].running.as_ref();
     running.is_some_and(|it| it.started <= view.cluster.healed_at && !it.application.is_leaving)
+}
+
+/// Returns whether a host passes its leaderships on before it stops.
+fn is_handing_over(view: View<'_, '_>, at: usize) -> bool {
+    let running = view.cluster.machines[at].running.as_ref();
+    running.is_some_and(|it| it.calls.iter().any(|it| it.what.0 == "hand over"))
 }
 
 /// Returns whether a host has run all the time, and neither its machine nor its network has had a fault.

@@ -12,6 +12,15 @@ use crate::service::residents::RESIDENT;
 /// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the estimates of a leader, in milliseconds.
 pub(crate) const MAX_OFFSET: u64 = 1000 + 1000;
 
+/// Returns whether the limits are cramped, and writes wait for room in a log.
+pub(crate) fn is_cramped_by_log(view: View<'_, '_>) -> bool {
+    let hosts = view.cluster.running();
+    let mut problems = hosts
+        .filter_map(|(at, _)| view.handle(at, FIRST))
+        .flat_map(|it| it.status().problems);
+    view.cluster.climate.is_cramped && problems.any(|it| matches!(it, Problem::LogFull { .. }))
+}
+
 /// Returns something that has not healed yet.
 pub(crate) fn illness(view: View<'_, '_>) -> Option<String> {
     let (cluster, operator) = (view.cluster, view.operator);
@@ -199,7 +208,7 @@ fn of_host(view: View<'_, '_>, at: usize, status: &Status) -> Option<String> {
         file.ends_with(".kept") && !may_keep
             || operator
                 .deleted
-                .iter()
+                .keys()
                 .any(|id| file.starts_with(&format!("{id:016x}-")))
     };
     // Hosts forget the problems of connections only after some time. An alarm has reported a faulty encoding already.
@@ -294,7 +303,7 @@ pub(crate) fn describe(view: View<'_, '_>) -> String {
     let (mut lines, mut cause) = (Vec::new(), None);
     let groups = [
         view.operator.group_ids(),
-        Vec::from_iter(view.operator.deleted.clone()),
+        view.operator.deleted.keys().copied().collect(),
     ]
     .concat();
     for (at, host) in view.cluster.running() {

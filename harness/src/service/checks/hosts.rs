@@ -14,6 +14,9 @@ use crate::service::code::{PANIC, Upgrade};
 use crate::service::history::ADVICE;
 use crate::service::totals::Totals;
 
+/// The space in the log with which one group gets its replicas back: entries, also in the catalog, and their share of new files.
+const REPAIR_BYTES: u64 = 2048;
+
 #[derive(Default)]
 pub(crate) struct Hosts {
     /// The id of the cluster.
@@ -126,7 +129,11 @@ impl Hosts {
             // After a failed snapshot, writes leave little room for the changes of the members, which never wait.
             let is_crowded =
                 machine.unsaved_until > cluster.healed_at && view.operator.is_changing_members();
-            let changes = if is_crowded { limit / 4 } else { 0 };
+            let mut changes = if is_crowded { limit / 4 } else { 0 };
+            // After a recovery, all groups change their members at once.
+            if view.operator.has_begun_recovery && view.operator.is_changing_members() {
+                changes += running.engine.logged_groups().len() as u64 * REPAIR_BYTES;
+            }
             let allowed = (2 * limit + cluster.largest_command + changes)
                 .max(copies * running.first_log_bytes + limit / 2);
             assert!(

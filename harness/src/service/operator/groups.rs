@@ -223,9 +223,9 @@ impl Operator {
                     return;
                 }
                 console.record(Record::Deleted(at, result));
-                if result.is_ok() {
-                    operator.groups.remove(&group);
-                    console.totals().groups_deleted += u64::from(operator.deleted.insert(group));
+                if let Some(deleted) = result.ok().and_then(|()| operator.groups.remove(&group)) {
+                    operator.deleted.insert(group, deleted.sort);
+                    console.totals().groups_deleted += 1;
                 }
             })
         });

@@ -279,8 +279,12 @@ impl Operator {
             name(at)
         ));
         let change = self.changes.iter().find(|it| it.number == number);
+        // A group that lacks a replica can take the new host of a replacement. The old one then has to stay.
+        let is_kept = result == Err(WriteError::Cancelled)
+            && change.is_some_and(|it| it.add.is_some() && it.remove.is_some())
+            && self.members.len() < self.placed.most_replicas();
         let is_undone = change.is_some_and(|it| it.may_be_undone_with(result));
-        console.record(Record::Changed(at, result, is_undone));
+        console.record(Record::Changed(at, result, is_undone || is_kept));
         let Some(position) = self.changes.iter().position(|it| it.number == number) else {
             return;
         };
@@ -302,6 +306,10 @@ impl Operator {
                     .for_each(|it| console.put_into_service(it));
             }
             Err(WriteError::AlreadyMember) => return self.members.extend(change.add.take()),
+            Err(_) if is_kept && !is_undone => {
+                self.learners.extend(add.filter(|_| is_learner));
+                return self.members.extend(change.add.take());
+            }
             Err(_) => return,
         }
         self.learners

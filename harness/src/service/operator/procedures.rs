@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::host_engine::situation;
-use almadia_host::{OpenError, State, Status};
+use almadia_host::{OpenError, Problem, State, Status};
 
 use super::groups::Group;
 use super::recovery::Recovery;
@@ -125,7 +125,7 @@ impl Operator {
             .filter_map(|(id, it)| Some((*id, (Some(self.backups.remove(id)?.0), it.sort))));
         self.procedure = Some(Procedure::Restore(at, further.collect()));
         (self.members, self.learners, self.deleted) =
-            ([at].into(), BTreeSet::new(), BTreeSet::new());
+            ([at].into(), BTreeSet::new(), BTreeMap::new());
         self.cluster_backup = None;
         self.placed.begin_again();
     }
@@ -179,9 +179,11 @@ impl Operator {
     /// Returns whether the manual allows to empty a further directory.
     fn looks_complete(&self, console: &Console<'_, '_>) -> bool {
         let is_healthy = |it: &Status| {
+            // Only the end of an upgrade drops the entries that pile up, and the operator upgrades nothing meanwhile.
+            let is_harmless = |it| self.accepts(it) || matches!(it, &Problem::EntriesPileUp { .. });
             it.state == State::Running
                 && it.leader.is_some()
-                && it.problems.iter().all(|it| self.accepts(it))
+                && it.problems.iter().all(is_harmless)
                 && it.pending_changes.is_empty()
         };
         let statuses = self.statuses(|at, group| console.handle(at, group));

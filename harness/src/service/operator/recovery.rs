@@ -12,7 +12,6 @@ use super::procedures::Procedure;
 use super::{CATALOG, Operator, Rollout, Task, has_outside_cause};
 use crate::service::checks::Record;
 use crate::service::cluster::{Console, Errand, FIRST, SECOND, Signal, Time, name};
-use crate::service::code::Sort;
 
 /// The time for which excluded hosts run with their old directories, if the operator makes this mistake.
 const OLD_HOSTS_TIME: Time = 10 * SECOND;
@@ -502,17 +501,17 @@ impl Operator {
             group.is_to_delete |= group.founders.is_some();
         }
         // Only the lost hosts knew these deletions.
-        let undeleted = self.deleted.iter().filter(|&&id| has_data(id));
-        self.groups.extend(undeleted.map(|&id| {
+        let undeleted = self.deleted.iter().filter(|it| has_data(*it.0));
+        self.groups.extend(undeleted.map(|(&id, &sort)| {
             (
                 id,
                 Group {
                     is_to_delete: true,
-                    ..Group::new(Sort::Memory)
+                    ..Group::new(sort)
                 },
             )
         }));
-        self.deleted.retain(|&id| !has_data(id));
+        self.deleted.retain(|&id, _| !has_data(id));
         self.forget_backups();
         let placed = &mut self.placed;
         // The catalog may lack the last changes. The operator repeats no deletion, and no longer uses groups without data.

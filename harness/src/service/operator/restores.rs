@@ -2,7 +2,7 @@
 //!
 //! During the restore of a cluster, clients and scheduled jobs already reach its hosts. The operator can continue it on another host.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use almadia_host::{GroupBackup, PlacementError, PlacementReport, Policy};
@@ -79,7 +79,7 @@ impl Operator {
         self.learners = (0..size)
             .filter(|&it| it != at && self.dice.chance(250))
             .collect();
-        (self.deleted, self.rollout) = (BTreeSet::new(), Rollout::Forward);
+        (self.deleted, self.rollout) = (BTreeMap::new(), Rollout::Forward);
         self.forget_backups();
         self.placed.begin_again();
         self.procedure = Some(Procedure::RestoreCluster(Box::new(Restore {

@@ -141,5 +141,5 @@ pub(super) fn a_deletion_waits_for_a_host_that_opens_its_group(world: &mut World
     (0..2).for_each(|at| world.set_presence(at, id, Presence::Closed(FOREVER)));
     world.operator.broken = None;
     world.heal();
-    assert!(world.operator.deleted.contains(&id));
+    assert!(world.operator.deleted.contains_key(&id));
 }
