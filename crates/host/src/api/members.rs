@@ -149,7 +149,8 @@ impl Admin {
     /// # Errors
     ///
     /// If there is no member `old`, if `new` is already a member, if a later call reverses the change, or if this host stops or is
-    /// removed.
+    /// removed. A placed group that lacks a replica can need both hosts. Both then stay members, and the call returns
+    /// [`Cancelled`](WriteError::Cancelled).
     pub async fn replace_member(
         &self,
         old: impl Into<String>,

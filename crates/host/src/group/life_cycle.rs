@@ -40,13 +40,13 @@ use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Applier, GroupNews, StateSummary, Waiter};
-use crate::membership::{FIRST_GROUP, RESERVED, ReplicaKey};
+use crate::membership::{CATALOG, FIRST_GROUP, RESERVED, ReplicaKey};
 use crate::settings::Settings;
 use crate::small::SortedMap;
 use crate::status::State;
 use crate::status::problem::Problem;
 use crate::status::published::{GroupStatus, Published};
-use crate::storage::{Storage, Written};
+use crate::storage::{Storage, Written, read_hold};
 use crate::transport::Transport;
 use crate::tuning::{HAND_OVER_TICKS, LOADING_TICKS};
 
@@ -118,6 +118,11 @@ impl LifeCycle {
     ) -> Self {
         let logged = storage.logged_groups().into_iter();
         let stored = logged.filter(|&it| it > FIRST_GROUP && !planted!(GroupsUnlisted));
+        // A recovery can hold the catalog on a host that does not know of placement yet. A user must not open it as a group.
+        let is_only_held = |id: GroupId| {
+            id == CATALOG && !storage.has_entries(id) && read_hold(&storage.log(id)).is_some()
+        };
+        let stored = stored.filter(|&it| !is_only_held(it));
         published.groups.lock().extend(stored);
         Self {
             settings,

@@ -57,13 +57,11 @@ pub enum Verdict {
 impl Starts {
     /// Decides whether a replica can take part after this start. If so, records the start.
     pub fn admit(&mut self, replica: HostId, start: Start) -> Verdict {
-        if let Some(known) = self.0.get(&replica) {
-            if start == known.start {
-                return Verdict::Known;
-            }
-            if start.count <= known.start.count || start.last_write < known.last_write {
-                return Verdict::Outdated;
-            }
+        if self.is_last(replica, start) {
+            return Verdict::Known;
+        }
+        if self.is_outdated(replica, start) {
+            return Verdict::Outdated;
         }
         let known = Known {
             start,
@@ -72,6 +70,12 @@ impl Starts {
         };
         self.0.insert(replica, known);
         Verdict::New
+    }
+
+    /// Returns whether this is an earlier start than the known one, or that of an old copy of the directory.
+    pub(crate) fn is_outdated(&self, replica: HostId, start: Start) -> bool {
+        let known = self.0.get(&replica).filter(|it| it.start != start);
+        known.is_some_and(|it| start.count <= it.start.count || start.last_write < it.last_write)
     }
 
     /// Returns the number of starts that a replica has reported, or 0.

@@ -114,8 +114,13 @@ fn scan(
         scan.splits.extend(splits);
         // The Raft node can have applied a change whose names the state machine still lacks.
         for entry in &entries {
-            if let Payload::Change(change) = &entry.payload {
-                scan.names.changed(change);
+            match &entry.payload {
+                Payload::Change(change) => scan.names.changed(change),
+                Payload::Data(data) => {
+                    if let Some(census) = reset_in(data).and_then(|it| it.cluster) {
+                        scan.names.known.extend(census.hosts);
+                    }
+                }
             }
         }
         for entry in entries.iter().filter(|it| it.id.index > after) {

@@ -187,7 +187,7 @@ impl Transport {
     /// Records the features and the settings of a caller. The features that it reports about third hosts only fill gaps.
     fn note_features(&mut self, hello: &Hello) {
         // The network can deliver a greeting of an earlier run late, and that run may have had another release.
-        if hello.start.count < self.starts.count(hello.from) {
+        if self.starts.is_outdated(hello.from, hello.start) {
             return;
         }
         self.terms.note(hello);

@@ -159,6 +159,11 @@ pub(super) fn a_recovery_holds_the_late_voters_of_a_new_catalog(world: &mut Worl
     world.operate(|operator, console| operator.recover(console, BTreeSet::new(), false));
     world.pass(8 * SECOND);
     assert!(world.status(0, FIRST).term > ERA, "nothing is recovered");
+    world.stop_for_long(1);
+    world.start(1);
+    world.pass(SECOND / 10);
+    let listed = world.cluster.handle(1, FIRST).expect("it runs").groups();
+    assert!(!listed.contains(&CATALOG), "a user can open the catalog");
     // The late hosts open the catalog while its only voter is down.
     world.stop_for_long(0);
     world.pass(10 * SECOND);
