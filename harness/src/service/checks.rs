@@ -51,7 +51,7 @@ use self::causes::Causes;
 use self::disasters::Disasters;
 pub(crate) use self::endurance::shortfall;
 pub(crate) use self::healing::{
-    MAX_OFFSET, check_states, describe, illness, illness_of_residents, is_cramped_by_log,
+    MAX_OFFSET, check_states, describe, illness, illness_of_residents, is_newcomer_outrun,
     remembered_problem,
 };
 use self::health::Health;
@@ -375,6 +375,11 @@ impl Checks {
         (self.causes, self.replicas.moves) = (Causes::of_healed(view), Moves::default());
     }
 
+    pub(crate) fn check_log(&mut self, view: View<'_, '_>, at: usize, limit: u64) {
+        self.hosts
+            .check_log(view, &self.causes, at, limit, &mut self.totals);
+    }
+
     /// Reports what the state machines have noticed.
     pub(crate) fn check_history(&mut self, view: View<'_, '_>) {
         let mut facts = view.cluster.history.lock();
@@ -395,7 +400,7 @@ impl Checks {
             .running()
             .filter(|it| !self.recoveries.is_former(view, it.0))
         {
-            self.hosts.check(view, at, &mut self.totals);
+            self.hosts.check(view, &self.causes, at, &mut self.totals);
             self.replicas.note_planner(view, at);
         }
         self.replicas.check_all(view);

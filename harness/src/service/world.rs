@@ -244,7 +244,7 @@ impl<'a> World<'a> {
         while let Some(remaining) = remaining(self) {
             // Under a lasting overload of all hosts, a new replica stays behind. So few clients cause this only with cramped limits.
             let is_late = self.plan.has_steady_clients && self.now() + HEALING_TIME / 2 > limit;
-            if is_late && checks::is_cramped_by_log(self.view()) {
+            if is_late && checks::is_newcomer_outrun(self.view()) {
                 (self.plan.has_steady_clients, limit) = (false, self.now() + HEALING_TIME);
             }
             assert!(

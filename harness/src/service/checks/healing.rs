@@ -1,7 +1,7 @@
 //! The checks that everything heals when the faults end.
 
 use almadia_host::host_engine::{Agenda, CheckKind};
-use almadia_host::{Notice, Problem, Status};
+use almadia_host::{Notice, Problem, State, Status};
 
 use super::{View, running_replicas};
 use crate::service::cluster::{FIRST, Handle, MILLISECOND, SECOND, name};
@@ -12,13 +12,21 @@ use crate::service::residents::RESIDENT;
 /// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the estimates of a leader, in milliseconds.
 pub(crate) const MAX_OFFSET: u64 = 1000 + 1000;
 
-/// Returns whether the limits are cramped, and writes wait for room in a log.
-pub(crate) fn is_cramped_by_log(view: View<'_, '_>) -> bool {
+/// Returns whether a new host waits for its data, while the limits are cramped and most hosts have a full log.
+pub(crate) fn is_newcomer_outrun(view: View<'_, '_>) -> bool {
     let hosts = view.cluster.running();
-    let mut problems = hosts
-        .filter_map(|(at, _)| view.handle(at, FIRST))
-        .flat_map(|it| it.status().problems);
-    view.cluster.climate.is_cramped && problems.any(|it| matches!(it, Problem::LogFull { .. }))
+    let statuses =
+        Vec::from_iter(hosts.filter_map(|(at, _)| Some(view.handle(at, FIRST)?.status())));
+    let is_full = |it: &&Status| {
+        it.problems
+            .iter()
+            .any(|it| matches!(it, Problem::LogFull { .. }))
+    };
+    view.cluster.climate.is_cramped
+        && statuses
+            .iter()
+            .any(|it| matches!(it.state, State::Waiting(_)))
+        && 2 * statuses.iter().filter(is_full).count() > statuses.len()
 }
 
 /// Returns something that has not healed yet.

@@ -81,7 +81,13 @@ pub(super) fn check_giving_up(view: View<'_, '_>, at: usize, reason: &str) {
 }
 
 impl Hosts {
-    pub(super) fn check(&mut self, view: View<'_, '_>, at: usize, totals: &mut Totals) {
+    pub(super) fn check(
+        &mut self,
+        view: View<'_, '_>,
+        causes: &Causes,
+        at: usize,
+        totals: &mut Totals,
+    ) {
         check_engine(view, at);
         for group in view.operator.group_ids() {
             let Some(status) = view.handle(at, group).map(|it| it.status()) else {
@@ -94,7 +100,7 @@ impl Hosts {
             if group != FIRST {
                 continue;
             }
-            self.check_log(view, at, status.max_log_bytes, totals);
+            self.check_log(view, causes, at, status.max_log_bytes, totals);
             if !self.expects_alarms {
                 check_alarms(view, at, &status, self.diverged, totals);
             }
@@ -109,9 +115,10 @@ impl Hosts {
     }
 
     /// Checks that a log is below twice its limit plus one command, and that its format suits the other hosts.
-    pub(crate) fn check_log(
+    pub(super) fn check_log(
         &mut self,
         view: View<'_, '_>,
+        causes: &Causes,
         at: usize,
         limit: u64,
         totals: &mut Totals,
@@ -131,7 +138,7 @@ impl Hosts {
                 machine.unsaved_until > cluster.healed_at && view.operator.is_changing_members();
             let mut changes = if is_crowded { limit / 4 } else { 0 };
             // After a recovery, all groups change their members at once.
-            if view.operator.has_begun_recovery && view.operator.is_changing_members() {
+            if causes.is_recovered && view.operator.is_changing_members() {
                 changes += running.engine.logged_groups().len() as u64 * REPAIR_BYTES;
             }
             let allowed = (2 * limit + cluster.largest_command + changes)

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Waker};
 
-use almadia_host::host_engine::Key;
+use almadia_host::host_engine::{Key, ListedGroup};
 use almadia_host::{OpenError, ReplicaError};
 use bytes::Bytes;
 
@@ -217,6 +217,12 @@ impl<'c, 'a> Console<'c, 'a> {
 
     pub(crate) fn is_calling(&self, kind: &str) -> bool {
         self.0.is_calling(kind)
+    }
+
+    /// Returns what each copy of the catalog says about a placed group.
+    pub(crate) fn listings(&self, group: u64) -> impl Iterator<Item = ListedGroup> {
+        let hosts = self.0.running();
+        hosts.filter_map(move |(_, it)| it.engine.listed_group(group))
     }
 
     /// Returns the machines on which this call waits.

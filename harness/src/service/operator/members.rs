@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use almadia_host::host_engine::ListedGroup;
 use almadia_host::{State, Status, WriteError};
 
 use super::{Operator, Procedure, Task};
@@ -280,9 +281,19 @@ impl Operator {
         ));
         let change = self.changes.iter().find(|it| it.number == number);
         // A group that lacks a replica can take the new host of a replacement. The old one then has to stay.
+        let needs_both = |pair: (usize, usize), group: ListedGroup| {
+            let has = |at| group.target.contains(&name(at));
+            group.replicas > self.members.len() && has(pair.0) && has(pair.1)
+        };
+        let pair = change.and_then(|it| it.add.zip(it.remove));
+        let mut groups = self
+            .placed
+            .known
+            .keys()
+            .flat_map(|&id| console.listings(id));
         let is_kept = result == Err(WriteError::Cancelled)
-            && change.is_some_and(|it| it.add.is_some() && it.remove.is_some())
-            && self.members.len() < self.placed.most_replicas();
+            && pair.is_some_and(|pair| groups.any(|it| needs_both(pair, it)));
+        drop(groups);
         let is_undone = change.is_some_and(|it| it.may_be_undone_with(result));
         console.record(Record::Changed(at, result, is_undone || is_kept));
         let Some(position) = self.changes.iter().position(|it| it.number == number) else {

@@ -107,7 +107,7 @@ pub(super) fn an_unknown_member_does_not_lift_the_limit(world: &mut World<'_>) {
         // A host that falls behind would learn the features with a snapshot.
         world.fill_log(at, FIRST);
         let limit = world.status(at, FIRST).max_log_bytes;
-        world.check(|checks, view| checks.hosts.check_log(view, at, limit, &mut checks.totals));
+        world.check(|checks, view| checks.check_log(view, at, limit));
     }
 }
 
