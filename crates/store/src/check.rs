@@ -201,15 +201,23 @@ async fn read_behind(
     plan: &Plan,
     records: &Arc<Records>,
 ) -> Result<(), CheckError> {
-    let (nodes, dice) = (faults.clients(), SmallRng::seed_from_u64(plan.seed));
-    let mut client = Worker::new(
-        "first".to_owned(),
-        &nodes[1..3],
-        &plan.reads,
-        dice,
-        Arc::clone(records),
-    );
+    let nodes = faults.clients();
+    let worker = |nodes: &[String]| {
+        let dice = SmallRng::seed_from_u64(plan.seed);
+        Worker::new(
+            "first".to_owned(),
+            nodes,
+            &plan.reads,
+            dice,
+            Arc::clone(records),
+        )
+    };
+    let (mut probe, mut client) = (worker(&nodes[..1]), worker(&nodes[1..3]));
     faults.heal().await?;
+    // A node that has applied nothing yet answers no stale read.
+    let read = timeout(RECOVERY, probe.wait_for_read()).await;
+    read.map_err(|_| CheckError::Unwell("its first node answers no read".to_owned()))?
+        .map_err(CheckError::Nonsense)?;
     faults.isolate_first();
     let read = timeout(RECOVERY, client.read_behind(nodes[0].clone())).await;
     read.map_err(|_| CheckError::Unwell("it accepts no write without its first node".to_owned()))?

@@ -124,6 +124,12 @@ impl Worker {
         Ok(())
     }
 
+    /// Waits until a read of the first key is answered. The answer does not enter the history.
+    pub(super) async fn wait_for_read(&mut self) -> Result<(), String> {
+        let params = json!({ "key": key(0), "consistency": self.reads });
+        self.ask("get", &params).await.map(drop)
+    }
+
     /// Writes the first key, and then reads it on a node that cannot have this write. Only an answer enters the history.
     pub(super) async fn read_behind(&mut self, node: String) -> Result<(), String> {
         let records = Arc::clone(&self.records);
