@@ -181,7 +181,7 @@ impl ClusterView {
 
     /// Checks the name and the policy of a new group, and chooses its hosts, beginning with `first`. With `may_lack`, a minority of them
     /// can be lost members. Returns `Ok(None)` in place of an error about hosts while some have not reported their profiles.
-    fn first_hosts(
+    pub(super) fn first_hosts(
         &self,
         about: &Description,
         first: Option<HostId>,
@@ -202,7 +202,8 @@ impl ClusterView {
             Some(host) => Err(PlacementError::Member(self.name(host), UNUSABLE)),
             None => self.check_policy(&about.policy, usable.len()),
         };
-        if checked.is_err() && !self.has_profiles() {
+        // Right after `enable`, a short stall of its disk makes the only host unfit, and `has_profiles` does not wait for it.
+        if checked.is_err() && (!self.has_profiles() || self.catalog.head.profiles.is_empty()) {
             return Ok(None);
         }
         checked.map(|()| Some(self.choose_hosts(about, first, &usable)))

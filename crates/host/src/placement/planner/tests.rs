@@ -330,3 +330,20 @@ fn a_group_does_not_shrink_to_the_ends_of_a_cut() {
         );
     }
 }
+
+#[test]
+fn a_creation_waits_for_the_first_profile_of_an_unfit_host() {
+    let mut view = cluster("a", 0);
+    let about = Description {
+        name: "new".to_owned(),
+        kind: "kind".to_owned(),
+        policy: Policy::replicas(1),
+        origin: None,
+    };
+    view.health.unfit.insert(HostId(1));
+    let profiles = std::mem::take(&mut view.catalog.head.profiles);
+    assert!(matches!(view.first_hosts(&about, None, false), Ok(None)));
+    view.catalog.head.profiles = profiles;
+    let hosts = view.first_hosts(&about, None, false).unwrap();
+    assert_eq!(hosts, Some(vec![HostId(1)]));
+}
