@@ -203,7 +203,10 @@ impl Disk {
     pub(super) fn catalog(&self, open: Option<&Arc<dyn AnyReplica>>) -> Outcome {
         // A working catalog can remove entries after its state was copied, so this tries three times.
         let read = || self.read_catalog(open.cloned());
-        read().or_else(|_| read()).or_else(|_| read())
+        // Its log can also begin after a received snapshot that the state machine has yet to restore. Only the file then fits.
+        let from_file = |error| self.read_catalog(None).map_err(|_| error);
+        let copied = read().or_else(|_| read()).or_else(|_| read());
+        copied.or_else(from_file)
     }
 
     /// Restores a temporary catalog from the local state, replays the log into it, and returns its snapshot.
