@@ -215,7 +215,7 @@ pub enum WriteError {
     ResultLost,
     /// A later call has reversed this change of the members before it was complete, or a placed group still needs a replaced member.
     #[error(
-        "not applied: a later call has reversed this change of the members, or a placed group still needs the replaced member. The new one then stays too. `status` lists the members"
+        "not applied: a later call has reversed this change of the members, or the replaced member stays beside the new one because a placed group needs both. `status` lists the members"
     )]
     Cancelled,
     /// The cluster has no group with this id, or the id is that of the first group.

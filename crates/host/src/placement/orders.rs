@@ -202,8 +202,7 @@ impl ClusterView {
             Some(host) => Err(PlacementError::Member(self.name(host), UNUSABLE)),
             None => self.check_policy(&about.policy, usable.len()),
         };
-        // Right after `enable`, a short stall of its disk makes the only host unfit, and `has_profiles` does not wait for it.
-        if checked.is_err() && (!self.has_profiles() || self.catalog.head.profiles.is_empty()) {
+        if checked.is_err() && !self.has_profiles() {
             return Ok(None);
         }
         checked.map(|()| Some(self.choose_hosts(about, first, &usable)))

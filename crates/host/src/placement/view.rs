@@ -156,11 +156,12 @@ impl ClusterView {
         name.unwrap_or_else(|| format!("former host {host}"))
     }
 
-    /// Returns whether the catalog has members, and all healthy ones have reported their zones and their kinds.
+    /// Returns whether all healthy members, and at least one member, have reported their zones and their kinds.
+    /// Right after `enable`, a short stall of its disk can make the only host unhealthy.
     pub(crate) fn has_profiles(&self) -> bool {
-        let names = &self.catalog.head.roster.names;
+        let head = &self.catalog.head;
         let is_known = |&host: &HostId| !self.is_well(host) || self.profile(host).is_some();
-        !names.is_empty() && names.keys().all(is_known)
+        !head.profiles.is_empty() && head.roster.names.keys().all(is_known)
     }
 
     /// Returns whether a replica can take part in a move. The disk of a host keeps room for this even if it is full.
