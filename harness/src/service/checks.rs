@@ -39,7 +39,6 @@ mod restores;
 use self::backups::Moments;
 use std::collections::{BTreeMap, BTreeSet};
 
-use almadia_host::host_engine::ListedGroup;
 use almadia_host::{
     BackupError, ChecksumReport, OpenError, PlacementError, RecoveryError, Verification, WriteError,
 };
@@ -413,15 +412,11 @@ impl<'v> View<'v, '_> {
         self.cluster.handle(at, group)
     }
 
-    /// Returns a placed group as the catalog of each running host has it.
-    fn listings(self, group: u64) -> impl Iterator<Item = ListedGroup> {
-        let hosts = self.cluster.running();
-        hosts.filter_map(move |(_, it)| it.engine.listed_group(group))
-    }
-
     /// Returns whether a recovery has barred a placed group from a member for good.
     fn is_barred(self, group: u64, member: &String) -> bool {
-        self.listings(group).any(|it| it.barred.contains(member))
+        self.cluster
+            .listings(group)
+            .any(|it| it.barred.contains(member))
     }
 
     /// Returns the number of commands in the state machine of a group on a machine, if one is open.

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use almadia_host::host_engine::{NetEffect, NetEvent, WallClock};
+use almadia_host::host_engine::{ListedGroup, NetEffect, NetEvent, WallClock};
 
 pub(crate) use self::console::{Application, Console, Errand, Presence, Signal};
 pub(crate) use self::handle::{Either, Handle, PlacedHandle, backup_reader, either, wrapped};
@@ -195,9 +195,13 @@ impl<'a> Cluster<'a> {
 
     /// Returns whether a call of this kind waits on any machine.
     pub(crate) fn is_calling(&self, kind: &str) -> bool {
-        self.running()
-            .flat_map(|it| &it.1.calls)
-            .any(|it| it.what.0 == kind)
+        self.running().any(|it| it.1.is_calling(kind))
+    }
+
+    /// Returns a placed group as the catalog of each running host has it.
+    pub(crate) fn listings(&self, group: u64) -> impl Iterator<Item = ListedGroup> {
+        let hosts = self.running();
+        hosts.filter_map(move |(_, it)| it.engine.listed_group(group))
     }
 
     /// Returns the machine that leads the first group, if there is one.

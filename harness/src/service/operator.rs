@@ -6,7 +6,7 @@
 //! Four times a second, it [looks](Operator::look) at all hosts, follows the remedies of their problems, and continues its work. The world
 //! gives it new [`Task`]s. Some of them are ordinary mistakes.
 //!
-//! * `groups` opens, closes, deletes and backs up the groups on all hosts. `placed` manages the placed groups.
+//! * `groups` opens, closes, deletes and backs up the groups on all hosts. `placed` manages the placed groups, and `knowledge` remembers them.
 //! * `members` changes the members, and `rollout` installs software. `checkups` asks about whole hosts.
 //! * `procedures` contains the procedures that stop hosts or empty directories, with `recovery`, `backups` and `restores` for the whole cluster.
 
@@ -14,6 +14,7 @@ mod backups;
 mod balance;
 mod checkups;
 mod groups;
+mod knowledge;
 mod members;
 mod placed;
 mod procedures;
@@ -28,8 +29,8 @@ use almadia_host::{OpenError, Problem, State, Status};
 use self::backups::ClusterBackup;
 pub(crate) use self::checkups::{Listing, compare_all};
 pub(crate) use self::groups::Group;
+use self::knowledge::Placing;
 use self::members::Change;
-use self::placed::Placing;
 pub(crate) use self::placed::{CATALOG, find_adopted, find_placed};
 use self::procedures::Procedure;
 pub(crate) use self::rollout::Rollout;

@@ -216,7 +216,7 @@ impl Calls {
         let was_full = |it: &Machine| it.full_until.max(it.fails_until) > cluster.healed_at;
         let is_own_full = was_full(&cluster.machines[ticket.at]);
         // The disks of other hosts can end a write to a placed group, also before its adoption has returned.
-        let is_routed = placed.is_some() || view.listings(ticket.group).next().is_some();
+        let is_routed = placed.is_some() || view.cluster.listings(ticket.group).next().is_some();
         let has_filled = is_own_full || is_routed && cluster.machines.iter().any(was_full);
         let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
             || view.operator.sort_of(ticket.group).is_none();

@@ -203,7 +203,7 @@ pub(super) fn has_run(view: View<'_, '_>, at: usize) -> bool {
 /// Returns whether a host passes its leaderships on before it stops.
 fn is_handing_over(view: View<'_, '_>, at: usize) -> bool {
     let running = view.cluster.machines[at].running.as_ref();
-    running.is_some_and(|it| it.calls.iter().any(|it| it.what.0 == "hand over"))
+    running.is_some_and(|it| it.is_calling("hand over"))
 }
 
 /// Returns whether a host has run all the time, and neither its machine nor its network has had a fault.

@@ -200,7 +200,8 @@ impl Survey {
     /// Returns whether a group has come or gone or has got other members, or whether such a change runs.
     fn have_groups_changed(&self, view: View<'_, '_>) -> bool {
         let is_changing = |&(_, group): &(usize, u64)| {
-            view.listings(group)
+            view.cluster
+                .listings(group)
                 .any(|it| it.leaving > 0 || it.is_splitting)
         };
         self.layout != layout(view)
@@ -255,7 +256,7 @@ fn has_disturbance(view: View<'_, '_>, since: Time) -> bool {
 }
 
 fn is_splitting(view: View<'_, '_>, group: u64) -> bool {
-    view.listings(group).any(|it| it.is_splitting)
+    view.cluster.listings(group).any(|it| it.is_splitting)
 }
 
 /// Returns whether the hosts that are not listed have the data of a majority of a group. Its newest members count, and so do those

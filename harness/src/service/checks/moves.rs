@@ -76,11 +76,12 @@ impl Moves {
         let (group, homes, after) = (step.group, &step.homes, &step.after.voters);
         let recent = view.operator.placed.policies_of(group, step.name);
         let recent = || recent.iter().map(|&(_, replicas)| replicas);
-        let listed = view.listings(group).map(|it| it.replicas);
+        let listed = view.cluster.listings(group).map(|it| it.replicas);
         let earlier = self.earlier_policies.get(&group).copied();
         let least = listed.chain(recent()).chain(earlier).min().unwrap_or(0);
         if recent().all(|it| after.len() >= it)
             && view
+                .cluster
                 .listings(group)
                 .all(|it| it.target.len() >= after.len())
         {
@@ -98,7 +99,7 @@ impl Moves {
         let heard = sound.iter().filter(|&&&it| self.is_heard(view, it));
         assert!(
             after.len() >= heard.count().min(least)
-                && view.listings(group).any(|it| it.leaving > 1),
+                && view.cluster.listings(group).any(|it| it.leaving > 1),
             "a move has reduced the voters of group {group} on the machines {homes:?} to {after:?}"
         );
         assert!(
@@ -126,7 +127,7 @@ impl Moves {
     /// Records a call of `set_policy`. A removal that has already begun can miss it.
     pub(super) fn policy_begins(&mut self, view: View<'_, '_>, policy: (u64, usize)) {
         let (group, _) = policy;
-        let earlier = view.listings(group).map(|it| it.replicas);
+        let earlier = view.cluster.listings(group).map(|it| it.replicas);
         let least = earlier
             .chain(self.earlier_policies.get(&group).copied())
             .min();

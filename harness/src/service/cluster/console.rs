@@ -219,10 +219,8 @@ impl<'c, 'a> Console<'c, 'a> {
         self.0.is_calling(kind)
     }
 
-    /// Returns what each copy of the catalog says about a placed group.
     pub(crate) fn listings(&self, group: u64) -> impl Iterator<Item = ListedGroup> {
-        let hosts = self.0.running();
-        hosts.filter_map(move |(_, it)| it.engine.listed_group(group))
+        self.0.listings(group)
     }
 
     /// Returns the machines on which this call waits.

@@ -67,6 +67,13 @@ pub(crate) struct Running {
     pub(crate) first_log_bytes: u64,
 }
 
+impl Running {
+    /// Returns whether a call of this kind waits.
+    pub(crate) fn is_calling(&self, kind: &str) -> bool {
+        self.calls.iter().any(|it| it.what.0 == kind)
+    }
+}
+
 impl Cluster<'_> {
     /// Returns the settings that the shipped builder creates for a machine.
     pub(crate) fn settings(&mut self, at: usize) -> Settings {

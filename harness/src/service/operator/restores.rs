@@ -9,7 +9,8 @@ use almadia_host::{GroupBackup, PlacementError, PlacementReport, Policy};
 
 use super::backups::ClusterBackup;
 use super::groups::Group;
-use super::placed::{Known, on_success};
+use super::knowledge::Known;
+use super::placed::on_success;
 use super::procedures::Procedure;
 use super::{Operator, Rollout, Task};
 use crate::service::checks::{Attempt, Record};

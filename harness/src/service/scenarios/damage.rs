@@ -40,7 +40,7 @@ fn files(world: &World<'_>, at: usize, start: &str, end: &str) -> Vec<String> {
 }
 
 /// Returns the newest snapshot that is not provisional.
-fn snapshot(world: &World<'_>, at: usize, group: u64) -> Option<String> {
+pub(super) fn snapshot(world: &World<'_>, at: usize, group: u64) -> Option<String> {
     let names = files(world, at, &format!("{group:016x}-"), ".snapshot");
     names.into_iter().rfind(|it| it[34..].starts_with('0'))
 }

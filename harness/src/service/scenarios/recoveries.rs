@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use almadia_host::Policy;
 
-use super::placement::{begin_with_group, cast, recover_placed, use_group};
+use super::damage::snapshot;
+use super::placement::{
+    begin_with_group, cast, create_with_data, recover_placed, set_paused, use_group,
+};
 use crate::service::checks::{Record, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, Signal, name};
+use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, Signal, name};
 use crate::service::faults::Fault;
 use crate::service::operator::{CATALOG, Operator};
 use crate::service::world::{World, delay};
@@ -28,6 +31,19 @@ fn lose_two_replicas(world: &mut World<'_>) -> (u64, [usize; 3]) {
     hosts[..2].iter().for_each(|&at| world.stop_for_long(at));
     world.pass(5 * SECOND);
     (id, hosts)
+}
+
+/// Plans a recovery of the cluster, and returns the names that the plan gives up.
+fn plan_recovery(world: &mut World<'_>, at: usize, lost: &[usize]) -> Result<Vec<String>, String> {
+    let names = Vec::from_iter(lost.iter().copied().map(name));
+    let planned = world.call_on(
+        at,
+        "complete",
+        |it| async move { it.plan_recovery(names).await },
+    );
+    world.wait_for_calls("complete");
+    let plan = planned.take().expect("the call has returned");
+    plan.map(|it| it.lost).map_err(|it| it.to_string())
 }
 
 /// The recovery may already have chosen another replica. An election with a lost one would then give the group two leaders.
@@ -180,15 +196,37 @@ pub(super) fn a_late_host_recovers_without_a_new_member(world: &mut World<'_>) {
     world.pass(5 * SECOND);
     (1..4).for_each(|at| world.stop_for_long(at));
     world.pass(3 * SECOND);
-    let lost = Vec::from_iter((1..4).map(name));
-    let names = lost.clone();
-    let planned = world.call_on(0, "complete", |it| async move {
-        it.plan_recovery(names)
-            .await
-            .map(|it| it.lost)
-            .map_err(|it| it.to_string())
-    });
-    world.wait_for_calls("complete");
-    assert_eq!(planned.take(), Some(Ok(lost)));
+    let lost = [1, 2, 3];
+    assert_eq!(plan_recovery(world, 0, &lost), Ok(lost.map(name).into()));
     (1..4).for_each(|at| world.start(at));
+}
+
+/// The log of the catalog on the remaining host begins after a received snapshot, but its state machine still has an earlier state.
+pub(super) fn a_recovery_reads_a_catalog_that_awaits_its_restore(world: &mut World<'_>) {
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    let id = create_with_data(world);
+    world.heal();
+    world.cluster.network.isolate(1, FOREVER);
+    world.pass(5 * SECOND);
+    let earlier = snapshot(world, 1, CATALOG);
+    let mut snapshots = BTreeSet::new();
+    while snapshots.len() < 3 {
+        assert!(world.now() < 300 * SECOND, "the catalog has no snapshot");
+        (0..16).for_each(|it| set_paused(world, it % 2 == 0));
+        world.fill_log(0, id);
+        snapshots.extend(snapshot(world, 0, CATALOG));
+    }
+    delay(world, 1, CATALOG, 20 * SECOND);
+    world.cluster.network.isolate(1, 0);
+    world.wait_until("no snapshot arrives", 10 * SECOND, |world| {
+        snapshot(world, 1, CATALOG) != earlier
+    });
+    world.pass(SECOND);
+    let lost = [0, 2];
+    lost.into_iter().for_each(|at| world.stop_for_long(at));
+    world.pass(3 * SECOND);
+    assert_eq!(plan_recovery(world, 1, &lost), Ok(lost.map(name).into()));
+    lost.into_iter().for_each(|at| world.start(at));
 }

@@ -227,6 +227,7 @@ scenarios! {
     recoveries::a_recovery_keeps_the_other_copies: Placement, ALL;
     recoveries::a_recovery_holds_the_late_voters_of_a_new_catalog: Placement, BOTH;
     recoveries::a_late_host_recovers_without_a_new_member: Placement, BOTH;
+    recoveries::a_recovery_reads_a_catalog_that_awaits_its_restore: Placement, ALL;
     recoveries::a_backup_with_a_late_host_shows_one_moment: Placement, ALL;
     splits::a_lagging_parent_splits: Placement, ALL;
     splits::a_split_without_its_child_is_aborted: Placement, ALL;
