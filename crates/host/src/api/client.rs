@@ -217,7 +217,7 @@ impl Client {
         }
     }
 
-    /// Enables placement unless it is enabled already. After enabling it, waits until all running members have reported their zones and
+    /// Enables placement unless it is enabled already. After enabling it, waits until all healthy members have reported their zones and
     /// their kinds of state machines (their profiles) to the catalog.
     pub(super) async fn enable(&self) -> PlacementResult<()> {
         if self.is_enabled().await? {

@@ -416,7 +416,7 @@ impl<'a> RestoreJob<'a> {
         self.check_kinds(&client.host.kinds)?;
         client.enable().await?;
         client.read().await?;
-        // This waits until all running members have reported their zones and kinds. An unused catalog has never had a group.
+        // This waits until all healthy members have reported their zones and kinds. An unused catalog has never had a group.
         // A rebuilding one belongs to a new cluster that still lacks groups of its backup.
         let found = client.watch(|it| {
             it.view

@@ -42,7 +42,7 @@ pub fn look_ahead<M: Machine, F: Files>(
 ///
 /// # Errors
 ///
-/// If the log cannot be read, or the state machine fails.
+/// If the log cannot be read or does not continue the state, or if the state machine fails.
 pub fn replay<M: Machine, F: Files>(
     replica: &mut Replica<M>,
     log: &GroupLog<F>,
@@ -51,7 +51,12 @@ pub fn replay<M: Machine, F: Files>(
     for entries in entries_from(log, next.max(log.first_index())) {
         replica.apply(&[entries?], drop)?;
     }
-    Ok(())
+    // `apply` finds a gap only before an entry, and the log can be empty.
+    let (last, start) = (replica.last_applied(), log.begins_after());
+    match last.index < start.index {
+        true => Err(ReplicaError::Gap(last, start)),
+        false => Ok(()),
+    }
 }
 
 /// Writes the current state of a group into a snapshot file. Returns the changes that replace the log of the group with this
@@ -111,4 +116,19 @@ pub fn begin_with_state<M: Machine, F: Files>(
     batch.begin_after(log.id(), last);
     batch.set_hard_state(log.id(), hard_state_at(last, log));
     Ok(batch)
+}
+
+#[cfg(test)]
+#[test]
+fn an_empty_log_does_not_continue_an_earlier_state() {
+    use crate::log::{Directory, GroupId, Log, Options};
+    let (folder, id) = (tempfile::tempdir().unwrap(), GroupId(2));
+    let mut log = Log::open(Directory::open(folder.path()).unwrap(), Options::default()).unwrap();
+    let mut replica = Replica::new(crate::placement::machine::CatalogMachine::default());
+    replay(&mut replica, &log.group(id)).unwrap();
+    let mut batch = Batch::default();
+    batch.cut(id, LogId::new(1, 9));
+    log.write(&batch).unwrap();
+    let replayed = replay(&mut replica, &log.group(id));
+    assert!(matches!(replayed, Err(ReplicaError::Gap(..))));
 }

@@ -43,7 +43,7 @@ fn data(bytes: impl Into<Bytes>) -> Reply {
 }
 
 impl Disk {
-    /// Returns a copy of the state of an open replica, or else the last snapshot, each with its position.
+    /// Returns a state that the log continues, with its position: a copy from the open replica, or else the last snapshot.
     /// Returns `None` if there is neither, but the log still begins with the first entry.
     fn state(
         &self,
@@ -52,6 +52,10 @@ impl Disk {
     ) -> Result<Option<CopiedState>, Failure> {
         let (start, copy) = (self.log.other(id).begins_after(), open.map(|it| it.copy()));
         let error = match copy {
+            // The log begins after a received snapshot, which the state machine has yet to restore.
+            Some(Ok((position, _))) if position.last_included.index < start.index => {
+                io::Error::other(format!("group {id} is behind its log, and has no snapshot"))
+            }
             Some(Ok(copy)) => return Ok(Some(copy)),
             Some(Err(error)) => error,
             None => io::Error::other(format!("group {id} is closed, and has no snapshot")),
@@ -203,10 +207,7 @@ impl Disk {
     pub(super) fn catalog(&self, open: Option<&Arc<dyn AnyReplica>>) -> Outcome {
         // A working catalog can remove entries after its state was copied, so this tries three times.
         let read = || self.read_catalog(open.cloned());
-        // Its log can also begin after a received snapshot that the state machine has yet to restore. Only the file then fits.
-        let from_file = |error| self.read_catalog(None).map_err(|_| error);
-        let copied = read().or_else(|_| read()).or_else(|_| read());
-        copied.or_else(from_file)
+        read().or_else(|_| read()).or_else(|_| read())
     }
 
     /// Restores a temporary catalog from the local state, replays the log into it, and returns its snapshot.

@@ -256,6 +256,21 @@ pub(super) fn case_of(group: GroupId, hosts: &Inventories) -> GroupCase<'_> {
     }
 }
 
+/// Returns the hosts that can be first voters of the catalog. These are all members, if no copy names them.
+/// A catalog that has not opened yet gets them from the state machine of the first group, which does not answer during a change.
+pub(super) fn catalog_founders(hosts: &Inventories) -> BTreeSet<HostId> {
+    let (catalog, first) = (case_of(CATALOG, hosts), case_of(FIRST_GROUP, hosts));
+    let named = catalog.copies.iter().flat_map(|it| &it.first_voters);
+    let mut founders = Vec::from_iter(named.copied());
+    if founders.is_empty() {
+        for copy in first.copies {
+            founders.extend(&copy.first_voters);
+            founders.extend(copy.lineups.iter().flat_map(Lineup::members));
+        }
+    }
+    founders.into_iter().map(ReplicaId::member_host).collect()
+}
+
 /// Returns each group that the catalog or a remaining host knows, unless it is deleted.
 pub(super) fn cases<'a>(
     hosts: &'a Inventories,

@@ -12,7 +12,9 @@ use std::collections::BTreeSet;
 use almadia::LogIndex;
 use bytes::Bytes;
 
-use super::decision::{ChosenCopy, GroupCase, GroupFate, case_of, cases, decide, is_forgotten};
+use super::decision::{
+    ChosenCopy, GroupCase, GroupFate, case_of, cases, catalog_founders, decide, is_forgotten,
+};
 use super::plan::RecoveryPlan;
 use super::protocol::{Action, HostClient, RecoveryRequest, RecoveryStep, Reply, decode_entries};
 use super::survey::{Lost, RecoveryResult, Survey};
@@ -246,13 +248,14 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             });
             // Each host of a continued group must be held. The catalog can continue without entries, and its first voters may not have
             // applied its creation yet. They have no copy then, but could later elect their own leader.
-            let founders = case.copies.iter().flat_map(|it| &it.first_voters);
-            let founders = founders.filter(|_| group == CATALOG && !planted!(LateFounderFree));
+            let founders = match group == CATALOG && !planted!(LateFounderFree) {
+                true => catalog_founders(&self.survey.inventories),
+                false => BTreeSet::new(),
+            };
             let all = self.survey.inventories.keys().copied();
             for host in all.filter(|&it| self.survey.takes_part(it)) {
                 let copy = case.copies.iter().find(|it| it.host == host);
-                let is_founder = founders.clone().any(|it| it.member_host() == host);
-                let is_new = (is_founder || copy.is_some()) && hosts.insert(host);
+                let is_new = (founders.contains(&host) || copy.is_some()) && hosts.insert(host);
                 // A replica whose inventory shows another term gets the step again.
                 if is_new || copy.is_some_and(|it| it.era != *term) {
                     let (term, action) = (*term, Action::Hold);

@@ -1,13 +1,13 @@
 use std::collections::BTreeSet;
 
-use super::decision::{GroupFate, Inventories, cases, decide};
+use super::decision::{GroupFate, Inventories, cases, catalog_founders, decide};
 use super::procedure::plan;
 use super::protocol::{
     AddressedRequest, Failure, HostClient, Inventory, Lineup, Outcome, Reply, StoredReplica,
 };
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
-use crate::membership::{FIRST_GROUP, HostId, Member, ReplicaId, next_era};
+use crate::membership::{CATALOG, FIRST_GROUP, HostId, Member, ReplicaId, next_era};
 use crate::placement::{Amendment, Catalog, CatalogChange, Continuation, Description, Policy};
 use crate::runtime::block_on;
 use crate::storage::{EntryId, Reach};
@@ -256,4 +256,21 @@ fn a_host_that_waits_to_join_makes_no_plan() {
         plan_on(4, Reach::nothing(group)),
         Err(RecoveryError::Stopped)
     );
+}
+
+#[test]
+fn all_members_may_have_founded_a_catalog_that_names_no_voters() {
+    let founders = |named: &[u64]| {
+        let (mut first, mut catalog) = (copy(1, 2, 9), copy(1, 2, 0));
+        (first.reach.group, catalog.reach.group) = (FIRST_GROUP.0, CATALOG.0);
+        first.lineups[0].voters = [1, 2, 4].map(ReplicaId).to_vec();
+        catalog.first_voters = named.iter().copied().map(ReplicaId).collect();
+        let inventory = Inventory {
+            replicas: vec![first, catalog],
+            ..Inventory::default()
+        };
+        catalog_founders(&Inventories::from_iter([(HostId(1), inventory)]))
+    };
+    assert_eq!(founders(&[1, 2]), [1, 2].map(HostId).into());
+    assert_eq!(founders(&[]), [1, 2, 3, 4].map(HostId).into());
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use almadia_host::Policy;
+use almadia_host::{Policy, RecoveryPlan};
 
 use super::damage::snapshot;
 use super::placement::{
@@ -33,8 +33,7 @@ fn lose_two_replicas(world: &mut World<'_>) -> (u64, [usize; 3]) {
     (id, hosts)
 }
 
-/// Plans a recovery of the cluster, and returns the names that the plan gives up.
-fn plan_recovery(world: &mut World<'_>, at: usize, lost: &[usize]) -> Result<Vec<String>, String> {
+fn plan_recovery(world: &mut World<'_>, at: usize, lost: &[usize]) -> RecoveryPlan {
     let names = Vec::from_iter(lost.iter().copied().map(name));
     let planned = world.call_on(
         at,
@@ -43,7 +42,7 @@ fn plan_recovery(world: &mut World<'_>, at: usize, lost: &[usize]) -> Result<Vec
     );
     world.wait_for_calls("complete");
     let plan = planned.take().expect("the call has returned");
-    plan.map(|it| it.lost).map_err(|it| it.to_string())
+    plan.unwrap_or_else(|error| panic!("no recovery is planned: {error}"))
 }
 
 /// The recovery may already have chosen another replica. An election with a lost one would then give the group two leaders.
@@ -197,7 +196,7 @@ pub(super) fn a_late_host_recovers_without_a_new_member(world: &mut World<'_>) {
     (1..4).for_each(|at| world.stop_for_long(at));
     world.pass(3 * SECOND);
     let lost = [1, 2, 3];
-    assert_eq!(plan_recovery(world, 0, &lost), Ok(lost.map(name).into()));
+    assert_eq!(plan_recovery(world, 0, &lost).lost, lost.map(name));
     (1..4).for_each(|at| world.start(at));
 }
 
@@ -210,6 +209,10 @@ pub(super) fn a_recovery_reads_a_catalog_that_awaits_its_restore(world: &mut Wor
     world.heal();
     world.cluster.network.isolate(1, FOREVER);
     world.pass(5 * SECOND);
+    world.create_placed(0);
+    world.wait_for_calls("create");
+    let known = world.operator.placed.known.keys().next_back();
+    let later = *known.filter(|&&it| it != id).expect("the group is created");
     let earlier = snapshot(world, 1, CATALOG);
     let mut snapshots = BTreeSet::new();
     while snapshots.len() < 3 {
@@ -227,6 +230,8 @@ pub(super) fn a_recovery_reads_a_catalog_that_awaits_its_restore(world: &mut Wor
     let lost = [0, 2];
     lost.into_iter().for_each(|at| world.stop_for_long(at));
     world.pass(3 * SECOND);
-    assert_eq!(plan_recovery(world, 1, &lost), Ok(lost.map(name).into()));
+    let planned = plan_recovery(world, 1, &lost).groups;
+    let is_known = planned.iter().any(|it| it.id == later);
+    assert!(is_known, "the plan uses an outdated catalog: {planned:?}");
     lost.into_iter().for_each(|at| world.start(at));
 }
