@@ -107,6 +107,11 @@ impl Placing {
         self.origins.insert(name.to_owned(), origin);
     }
 
+    /// Returns the group from which a split or a restore has created this one.
+    pub(super) fn origin(&self, name: &str) -> Option<u64> {
+        self.origins.get(name).map(|it| it.0)
+    }
+
     /// Returns the recent policies that a group can have: its own, and those that it may have inherited.
     pub(crate) fn policies_of(&self, group: u64, name: &str) -> BTreeSet<(u64, usize)> {
         let own = self.recent_policies.iter().filter(|&&(id, _)| id == group);

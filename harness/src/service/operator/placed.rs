@@ -645,17 +645,33 @@ impl Operator {
                 operator.placed.expire_report(console.now());
                 match result {
                     Ok(()) => console.totals().groups_recovered += 1,
-                    Err(PlacementError::NoData(_)) => {
-                        operator.delete_placed(console, at, id, group)
-                    }
+                    Err(PlacementError::NoData(_)) => operator.delete_lost(console, at, id, group),
                     Err(PlacementError::Group(_, reason)) if reason.contains("only damaged") => {
-                        operator.delete_placed(console, at, id, group)
+                        operator.delete_lost(console, at, id, group)
                     }
                     // This host has come back with an empty directory.
                     Err(PlacementError::Member(member, _)) => {
                         operator.placed.lost.retain(|it| *it != member)
                     }
                     Err(_) => {}
+                }
+            })
+        });
+    }
+
+    /// Deletes a group without a usable copy. During a split, the refusal asks to recover the new group first, which can have no problem.
+    fn delete_lost(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64, group: String) {
+        self.delete_placed(console, at, id, group);
+        if !console.listings(id).any(|it| it.is_splitting) {
+            return;
+        }
+        ask(console, at, ("find child", id), |it| async move {
+            let groups = it.report().await.map(|it| it.groups).unwrap_or_default();
+            Signal::then(move |operator, console| {
+                let mut splitting = groups.iter().filter(|it| it.is_splitting);
+                let child = splitting.find(|it| operator.placed.origin(&it.name) == Some(id));
+                if let Some(child) = child {
+                    operator.recover_group(console, at, child.id, &child.name);
                 }
             })
         });

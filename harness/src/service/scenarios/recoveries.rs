@@ -190,14 +190,17 @@ pub(super) fn a_late_host_recovers_without_a_new_member(world: &mut World<'_>) {
     world.prepare_placement(3, 4, 3..=3);
     world.begin_placement(3);
     world.heal();
-    delay(world, 0, FIRST, 20 * SECOND);
+    // A late leader would not add the member in time.
+    let late = (world.calm() + 1) % 3;
+    delay(world, late, FIRST, 20 * SECOND);
     world.operate(|operator, console| operator.begin_change(console, Some(3), None));
     world.pass(5 * SECOND);
-    (1..4).for_each(|at| world.stop_for_long(at));
+    let lost = Vec::from_iter((0..4).filter(|&at| at != late));
+    lost.iter().for_each(|&at| world.stop_for_long(at));
     world.pass(3 * SECOND);
-    let lost = [1, 2, 3];
-    assert_eq!(plan_recovery(world, 0, &lost).lost, lost.map(name));
-    (1..4).for_each(|at| world.start(at));
+    let names = Vec::from_iter(lost.iter().copied().map(name));
+    assert_eq!(plan_recovery(world, late, &lost).lost, names);
+    lost.iter().for_each(|&at| world.start(at));
 }
 
 /// The log of the catalog on the remaining host begins after a received snapshot, but its state machine still has an earlier state.
