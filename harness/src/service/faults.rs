@@ -239,6 +239,8 @@ pub(crate) struct Faults {
     permanent: Vec<Hit>,
     /// The machines whose network has had a fault, each with the time from which its connections work again.
     reachable_from: BTreeMap<usize, Time>,
+    /// The machines with a permanent fault of the network. The end of the other faults limits their time in `reachable_from` too.
+    cut_for_good: Vec<usize>,
     /// Whether a fault other than the loss of the cluster has begun since the cluster has last healed.
     pub(crate) has_struck: bool,
     /// A machine, an earlier copy of its disk, and the number of the run before which the copy was taken.
@@ -253,6 +255,7 @@ impl Faults {
             active: Vec::new(),
             permanent: Vec::new(),
             reachable_from: BTreeMap::new(),
+            cut_for_good: Vec::new(),
             has_struck: false,
             old_copy: None,
         }
@@ -293,6 +296,7 @@ impl Faults {
         for at in machines {
             let from = self.reachable_from.entry(at).or_default();
             *from = (until + RECONNECTION_TIME).max(*from);
+            self.cut_for_good.extend((until >= FOREVER).then_some(at));
         }
     }
 
@@ -639,6 +643,8 @@ impl Faults {
 
     pub(crate) fn end_all(&mut self, cluster: &mut Cluster<'_>) {
         self.permanent.clear();
+        let cut = std::mem::take(&mut self.cut_for_good);
+        self.mark_unreachable(cut.into_iter(), cluster.now);
         self.end(cluster, Time::MAX);
     }
 

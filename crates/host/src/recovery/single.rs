@@ -62,6 +62,7 @@ pub(crate) async fn recover_group(
     if record.recovery_term() > 0 && !case.is_affected(&survey.inventories) {
         return Ok(());
     }
+    let is_empty = case.copies.iter().all(|it| it.reach.index == 0);
     check_hosts(&survey, &failures, &members, is_listed)?;
 
     let mut recovery = Recovery::of_group(survey, catalog).await?;
@@ -75,6 +76,10 @@ pub(crate) async fn recover_group(
             return Err(refuse(
                 "has only damaged copies. Keep the directories of their hosts, and restore a backup under another name",
             ));
+        }
+        // The hosts of the child run, but wait in vain for its first state, because the parent has no data.
+        Some(GroupFate::Unaffected) if record.parent().is_some() && is_empty => {
+            return Err(PlacementError::NoData(record.about.name));
         }
         Some(GroupFate::Unaffected) | None => {
             return Err(refuse(

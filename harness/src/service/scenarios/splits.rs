@@ -1,15 +1,16 @@
 //! The scenarios about splits: with slow hosts, with failing ones, and in a disaster.
 
-use almadia_host::{OpenError, Problem};
+use almadia_host::{OpenError, PlacementError, Policy, Problem};
 
+use super::damage::snapshot;
 use super::placement::{
-    begin_with_group, break_kinds, cast, recover_placed, restart, split_now, use_group,
+    begin_with_group, break_kinds, cast, recover_placed, restart, set_paused, split_now, use_group,
 };
 use super::sickness::hang;
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, name};
 use crate::service::code::{Defect, Hook, Mishap};
-use crate::service::faults::Fault;
+use crate::service::faults::{Fault, flip_bit};
 use crate::service::world::{World, recover};
 
 /// The host gets the first entry of the split in time, but copies its parent only after the last one.
@@ -64,6 +65,44 @@ pub(super) fn a_split_whose_copy_hangs_is_aborted(world: &mut World<'_>) {
     });
     assert_eq!(world.totals().splits_aborted, 1);
     use_group(world, 0, id);
+}
+
+/// The only host of both groups runs, so the child seems to have a majority. The errors must still lead to the deletion of both.
+pub(super) fn a_split_of_a_damaged_parent_can_be_given_up(world: &mut World<'_>) {
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    let id = begin_with_group(world, 4);
+    world.change_policy(0, id, Policy::replicas(1));
+    set_paused(world, false);
+    world.wait_until("the group does not shrink", 30 * SECOND, |world| {
+        running_replicas(&world.cluster, Some(id)).len() == 1
+    });
+    let at = running_replicas(&world.cluster, Some(id))[0].0;
+    let caller = (at + 1) % 4;
+    (0..2).for_each(|_| world.fill_log(at, id));
+    world.heal();
+    world.stop_for_long(at);
+    let file = snapshot(world, at, id).expect("the group has a snapshot");
+    flip_bit(&mut world.cluster, &mut world.dice, at, &file);
+    world.cluster.machines[at].is_damaged = true;
+    world.split_placed(caller, id);
+    world.pass(5 * SECOND);
+    world.start(at);
+    world.pass(20 * SECOND);
+
+    let parent = world.operator.placed.known[&id].name.clone();
+    let child = world.checks.calls.splits[0].name.clone();
+    let refused = recover_placed(world, caller, id, &[]);
+    assert!(matches!(refused, Err(PlacementError::Group(_, it)) if it.contains("only damaged")));
+    let group = child.clone();
+    let recovered = world.complete(
+        caller,
+        |it| async move { it.recover(&group, [""; 0]).await },
+    );
+    assert_eq!(recovered, Err(PlacementError::NoData(child.clone())));
+    delete(world, child);
+    world.operate(|operator, console| operator.delete_placed(console, caller, id, parent));
+    world.wait_for_calls("delete");
+    assert_eq!(world.totals().groups_deleted, 1);
 }
 
 /// Returns a parent, its child, and their hosts. Only the last one remains. It has the whole split in the log of the parent, but no copy.

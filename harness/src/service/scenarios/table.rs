@@ -231,6 +231,7 @@ scenarios! {
     recoveries::a_backup_with_a_late_host_shows_one_moment: Placement, ALL;
     splits::a_lagging_parent_splits: Placement, ALL;
     splits::a_split_without_its_child_is_aborted: Placement, ALL;
+    splits::a_split_of_a_damaged_parent_can_be_given_up: Placement, IN_MEMORY;
     splits::a_split_whose_copy_hangs_is_aborted: Placement, ALL;
     splits::a_parent_that_hangs_between_two_splits_is_reported: Placement, MEMORY;
     splits::the_survivor_of_a_split_has_both_halves: Placement, ALL;
