@@ -34,11 +34,13 @@ pub(crate) async fn recover_group(
     let is_listed = |host: &HostId| members.get(host).is_some_and(|it| lost.contains(it));
     let mut asked = Vec::from_iter(record.replicas.iter().copied().map(ReplicaId::host));
     asked.retain(|it| members.contains_key(it));
-    if let Some(parent) = record.parent() {
-        // Only the log of the parent can end the split.
-        if may_have_data(hosts, parent, &asked, is_listed).await? {
-            return Err(refuse("is being split off. Recover its parent first"));
-        }
+    let parent = match record.parent() {
+        Some(parent) => Some(data_of(hosts, parent, &asked, is_listed).await?),
+        None => None,
+    };
+    // Only the log of the parent can end the split.
+    if parent == Some(Data::MayExist) {
+        return Err(refuse("is being split off. Recover its parent first"));
     }
     let mut survey = Survey::new(hosts, Some(id));
     survey.require(vec![survey.hosts.me()]).await?;
@@ -62,11 +64,17 @@ pub(crate) async fn recover_group(
     if record.recovery_term() > 0 && !case.is_affected(&survey.inventories) {
         return Ok(());
     }
-    let is_empty = case.copies.iter().all(|it| it.reach.index == 0);
+    let unreadable = case.copies.iter().filter(|it| !it.is_readable());
+    let no_copy = GroupFate::NoCopy(unreadable.map(|it| it.host).collect());
     check_hosts(&survey, &failures, &members, is_listed)?;
 
     let mut recovery = Recovery::of_group(survey, catalog).await?;
-    match recovery.fates.get(&id) {
+    let fate = match recovery.fates.get(&id) {
+        // The empty replicas of the child are a majority, but wait in vain for their first state.
+        Some(GroupFate::Unaffected) if parent == Some(Data::Damaged) => Some(&no_copy),
+        fate => fate,
+    };
+    match fate {
         Some(GroupFate::Continues(_)) if is_old => return Err(PlacementError::NeedsUpgrade),
         Some(GroupFate::Continues(_)) => {}
         Some(GroupFate::NoCopy(damaged)) if damaged.iter().all(is_listed) => {
@@ -76,10 +84,6 @@ pub(crate) async fn recover_group(
             return Err(refuse(
                 "has only damaged copies. Keep the directories of their hosts, and restore a backup under another name",
             ));
-        }
-        // The hosts of the child run, but wait in vain for its first state, because the parent has no data.
-        Some(GroupFate::Unaffected) if record.parent().is_some() && is_empty => {
-            return Err(PlacementError::NoData(record.about.name));
         }
         Some(GroupFate::Unaffected) | None => {
             return Err(refuse(
@@ -91,18 +95,34 @@ pub(crate) async fn recover_group(
     Ok(recovery.finish().await?)
 }
 
-/// Returns whether one of these hosts has readable data of a group, or neither answers nor is listed as lost.
-async fn may_have_data(
+/// What some hosts have of a group.
+#[derive(Clone, Copy, PartialEq)]
+enum Data {
+    /// A host has readable data, or neither answers nor is listed as lost.
+    MayExist,
+    /// There is an unreadable copy, and all others are empty.
+    Damaged,
+    /// The copies are lost, or the group has not had an election yet.
+    Absent,
+}
+
+async fn data_of(
     hosts: &mut impl HostClient,
     group: GroupId,
     asked: &[HostId],
     is_listed: impl Fn(&HostId) -> bool,
-) -> Result<bool, RecoveryError> {
+) -> Result<Data, RecoveryError> {
     let mut survey = Survey::new(hosts, Some(group));
     survey.require(vec![survey.hosts.me()]).await?;
     let failures = survey.collect(asked.iter().copied()).await;
-    let mut copies = survey.inventories.values().flat_map(|it| &it.replicas);
-    Ok(!failures.keys().all(is_listed) || copies.any(StoredReplica::has_data))
+    let copies = || survey.inventories.values().flat_map(|it| &it.replicas);
+    if !failures.keys().all(is_listed) || copies().any(StoredReplica::has_data) {
+        return Ok(Data::MayExist);
+    }
+    Ok(match copies().all(StoredReplica::is_readable) {
+        true => Data::Absent,
+        false => Data::Damaged,
+    })
 }
 
 /// Compares the operator's list of lost hosts with the answers to the survey.

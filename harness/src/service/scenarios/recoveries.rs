@@ -233,8 +233,9 @@ pub(super) fn a_recovery_reads_a_catalog_that_awaits_its_restore(world: &mut Wor
     let lost = [0, 2];
     lost.into_iter().for_each(|at| world.stop_for_long(at));
     world.pass(3 * SECOND);
-    let planned = plan_recovery(world, 1, &lost).groups;
-    let is_known = planned.iter().any(|it| it.id == later);
-    assert!(is_known, "the plan uses an outdated catalog: {planned:?}");
+    let plan = plan_recovery(world, 1, &lost);
+    let is_known = plan.groups.iter().any(|it| it.id == later);
+    assert!(is_known, "the plan uses an outdated catalog: {plan:?}");
+    assert_eq!(plan.lost, lost.map(name));
     lost.into_iter().for_each(|at| world.start(at));
 }
