@@ -124,7 +124,7 @@ fn an_empty_log_does_not_continue_an_earlier_state() {
     use crate::log::{Directory, GroupId, Log, Options};
     let (folder, id) = (tempfile::tempdir().unwrap(), GroupId(2));
     let mut log = Log::open(Directory::open(folder.path()).unwrap(), Options::default()).unwrap();
-    let mut replica = Replica::new(crate::placement::machine::CatalogMachine::default());
+    let mut replica = Replica::new(());
     replay(&mut replica, &log.group(id)).unwrap();
     let mut batch = Batch::default();
     batch.cut(id, LogId::new(1, 9));
