@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::Problem;
 
-use super::placement::{begin_with_group, create_with_data, restart, set_paused};
+use super::placement::{begin_with_group, begin_with_small_logs, restart, set_paused};
 use super::upgrades::{begin, finish, install};
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SCRUB_RATE, SECOND, SMALL_LOG_BYTES, Time};
@@ -82,10 +82,7 @@ fn wait_for_health(world: &mut World<'_>, at: usize) {
 
 /// Returns a placed group with a replica on each of three hosts. All groups have a snapshot on host 1.
 fn begin_with_snapshots(world: &mut World<'_>) -> u64 {
-    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
-    world.prepare_placement(3, 3, 3..=3);
-    world.begin_placement(3);
-    let id = create_with_data(world);
+    let id = begin_with_small_logs(world);
     while !world.has_disk() && snapshot(world, 1, CATALOG).is_none() {
         assert!(world.now() < 300 * SECOND, "the catalog has no snapshot");
         (0..8).for_each(|_| world.create_placed(0));

@@ -10,7 +10,7 @@ use almadia_host::{PlacementError, Policy, Problem, WriteError};
 
 use super::steps::NEXT_COMMAND_PANICS;
 use crate::service::checks::{Record, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, name};
+use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, name};
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::Fault;
 use crate::service::world::World;
@@ -49,6 +49,14 @@ pub(super) fn create_with_data(world: &mut World<'_>) -> u64 {
         .expect("the group is created");
     use_group(world, 0, id);
     id
+}
+
+/// Returns a group with a replica on each of three hosts, whose logs have a low limit.
+pub(super) fn begin_with_small_logs(world: &mut World<'_>) -> u64 {
+    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    create_with_data(world)
 }
 
 pub(super) fn set_paused(world: &mut World<'_>, is_paused: bool) {

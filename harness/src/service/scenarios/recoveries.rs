@@ -6,10 +6,10 @@ use almadia_host::{Policy, RecoveryPlan};
 
 use super::damage::snapshot;
 use super::placement::{
-    begin_with_group, cast, create_with_data, recover_placed, set_paused, use_group,
+    begin_with_group, begin_with_small_logs, cast, recover_placed, set_paused, use_group,
 };
 use crate::service::checks::{Record, running_replicas};
-use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, Signal, name};
+use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, Signal, name};
 use crate::service::faults::Fault;
 use crate::service::operator::{CATALOG, Operator};
 use crate::service::world::{World, delay};
@@ -35,13 +35,7 @@ fn lose_two_replicas(world: &mut World<'_>) -> (u64, [usize; 3]) {
 
 fn plan_recovery(world: &mut World<'_>, at: usize, lost: &[usize]) -> RecoveryPlan {
     let names = Vec::from_iter(lost.iter().copied().map(name));
-    let planned = world.call_on(
-        at,
-        "complete",
-        |it| async move { it.plan_recovery(names).await },
-    );
-    world.wait_for_calls("complete");
-    let plan = planned.take().expect("the call has returned");
+    let plan = world.complete_on(at, |it| async move { it.plan_recovery(names).await });
     plan.unwrap_or_else(|error| panic!("no recovery is planned: {error}"))
 }
 
@@ -205,10 +199,7 @@ pub(super) fn a_late_host_recovers_without_a_new_member(world: &mut World<'_>) {
 
 /// The log of the catalog on the remaining host begins after a received snapshot, but its state machine still has an earlier state.
 pub(super) fn a_recovery_reads_a_catalog_that_awaits_its_restore(world: &mut World<'_>) {
-    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
-    world.prepare_placement(3, 3, 3..=3);
-    world.begin_placement(3);
-    let id = create_with_data(world);
+    let id = begin_with_small_logs(world);
     world.heal();
     world.cluster.network.isolate(1, FOREVER);
     world.pass(5 * SECOND);

@@ -3,7 +3,8 @@
 use almadia_host::{Policy, Problem};
 
 use super::placement::{
-    begin_with_group, cast, create_with_data, leader_of, restart, set_paused, use_group,
+    begin_with_group, begin_with_small_logs, cast, create_with_data, leader_of, restart,
+    set_paused, use_group,
 };
 use crate::service::checks::{describe, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, name};
@@ -249,10 +250,7 @@ fn delete_now(world: &mut World<'_>, id: u64) {
 
 /// The disks fill when the logs have reached their limit, so these cannot shrink.
 pub(super) fn a_group_is_deleted_while_all_logs_are_full(world: &mut World<'_>) {
-    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
-    world.prepare_placement(3, 3, 3..=3);
-    world.begin_placement(3);
-    let id = create_with_data(world);
+    let id = begin_with_small_logs(world);
     world.heal();
     for machine in &mut world.cluster.machines {
         machine.add_defect(Defect::new(Hook::Snapshot, Mishap::Fails, FOREVER));
