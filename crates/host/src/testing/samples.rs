@@ -1,4 +1,4 @@
-//! Compares the messages and the stored values of this code with the bytes of the last release, in `tests/samples`.
+//! Compares the messages and the stored values of this code with the bytes of the releases, in `tests/samples`.
 //!
 //! A line there has the name of a format, and then `bytes` with a sample in hexadecimal, or `type` with a description.
 
@@ -47,8 +47,8 @@ const HOST_ID: &str = " type ReplicaId(1)";
 
 static LINES: LazyLock<String> = LazyLock::new(|| {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
-    let files =
-        ["c0cd8d3b.txt", "added.txt"].map(|it| fs::read_to_string(folder.join(it)).unwrap());
+    let files = ["c0cd8d3b.txt", "220a3bf7.txt", "added.txt"]
+        .map(|it| fs::read_to_string(folder.join(it)).unwrap());
     RENAMED
         .iter()
         .fold(files.concat(), |lines, (format, old, new)| {
