@@ -171,7 +171,7 @@ pub enum OpenError {
     BlankAddresses,
     /// [`compatible_with`](crate::HostBuilder::compatible_with) names no release to which a cluster can be downgraded.
     #[error(
-        "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"c0cd8d3b\". To allow a downgrade to an earlier release, do not upgrade the last member"
+        "a cluster cannot stay compatible with {0:?}. Set `compatible_with` to \"0.1.3\" or \"0.1.2\". To allow a downgrade to an earlier release, do not upgrade the last member"
     )]
     UnknownRelease(String),
 }

@@ -47,6 +47,8 @@ pub(crate) enum Fault {
     RivalsSucceed,
     RecoveryUnawaited,
     DeletionUnawaited,
+    NameFreedEarly,
+    RecoveredServesEarly,
     DeletedReopens,
     RestoreServesEarly,
     FenceTerm,

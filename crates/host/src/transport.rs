@@ -418,6 +418,7 @@ impl Transport {
     pub(crate) fn send_snapshot(&mut self, key: ReplicaKey, message: Message, last_child: GroupId) {
         self.offer(OutgoingSnapshot {
             key,
+            host: self.host_of(message.to),
             message,
             last_child,
             stream: None,
@@ -435,6 +436,7 @@ impl Transport {
         let (id, is_new) = self.sending.streams.open(key.group, &message, capture);
         self.offer(OutgoingSnapshot {
             key,
+            host: self.host_of(message.to),
             message,
             last_child: GroupId::NONE,
             stream: Some(id),

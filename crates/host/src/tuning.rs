@@ -520,6 +520,9 @@ pub(crate) const RENEWAL_TICKS: u64 = 120 * ELECTION_TICKS;
 /// A roll call waits for this number of ticks for the answers of all hosts.
 pub(crate) const SURVEY_TICKS: u64 = 2 * ELECTION_TICKS;
 
+/// Within this time, the leader of the catalog asks the hosts of a retirement, and commits its end.
+pub(crate) const RETIREMENT_TICKS: u64 = SURVEY_TICKS + ELECTION_TICKS;
+
 /// A host stores the last writes of the others at least this often, so that it knows an old copy after its own restart.
 pub(crate) const STARTS_TICKS: u64 = 3 * ELECTION_TICKS;
 

@@ -1,7 +1,7 @@
 //! The world holds the parts of a run together, and lets the time pass.
 //!
 //! One step lets one thing happen in the cluster. The world then passes the [`Signal`]s of the cluster on: observations go to the
-//! checks, and results of calls to the operator. `random`, `endurance`, `disasters`, `deceptions`, `delays` and `collisions` decide when clients
+//! checks, and results of calls to the operator. `random`, `endurance`, `disasters`, `deceptions`, `delays`, `names` and `collisions` decide when clients
 //! call, faults begin and the operator gets tasks. `overlaps` counts which of them meet.
 //! `errands` runs the programs that prepare a directory.
 
@@ -11,6 +11,7 @@ mod delays;
 mod disasters;
 mod endurance;
 mod errands;
+mod names;
 mod overlaps;
 mod random;
 mod readiness;

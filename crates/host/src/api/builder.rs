@@ -223,12 +223,13 @@ impl HostBuilder {
     }
 
     /// Keeps the stored data of the cluster readable for an earlier release of this crate, so that you can upgrade all hosts and still go
-    /// back. The only name is `c0cd8d3b`. Set it on every host: it counts only while such a host is a member.
+    /// back. The names are `0.1.3` and `0.1.2`, or their commits `220a3bf7` and `c0cd8d3b`. Set it on every host: it counts only while such a host is a member.
     /// To end the upgrade, restart the hosts without it.
     ///
     /// Without the setting, the upgrade ends as soon as all members run this release. The cluster then admits no earlier one, and the
-    /// setting causes [`Problem::UpgradeEnded`](crate::Problem::UpgradeEnded). Until then, replicas cannot refuse a
-    /// [call](Replicated::call_once) that has waited for longer than its key is kept.
+    /// setting causes [`Problem::UpgradeEnded`](crate::Problem::UpgradeEnded). Until then, only the call of
+    /// [`delete`](crate::Placement::delete) waits for a deleted group, and other users of its name do not. With `0.1.2`, replicas also
+    /// cannot refuse a [call](Replicated::call_once) that has waited for longer than its key is kept.
     pub fn compatible_with(mut self, release: impl AsRef<str>) -> Self {
         self.settings.compatible_with = Some(release.as_ref().trim().to_lowercase());
         self

@@ -19,14 +19,15 @@ use super::replicated::Replicated;
 use super::timeout::within;
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Machine};
-use crate::membership::{CATALOG, ReplicaId};
+use crate::membership::{CATALOG, HostId, ReplicaId};
 use crate::placement::{
-    Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
+    Description, GroupInfo, GroupOrder, Order, Outlook, Placeable, PlacementError, PlacementReport,
     PlacementRequest, Policy, Record, RestoreOrigin,
 };
 use crate::recovery::recover_group;
 use crate::status::Status;
 use crate::status::published::{GroupStatus, Published};
+use crate::tuning::RETIREMENT_TICKS;
 
 /// The handle for *placed* groups: groups that live on a few hosts each. The cluster opens, moves, repairs and balances them by itself.
 ///
@@ -270,9 +271,17 @@ impl Placement {
             if !self.0.try_read().await? && self.find(name).await.is_err() {
                 self.0.read().await?;
             }
+            self.await_deletion(name).await?;
             self.find(name).await
         };
         self.0.in_time(find).await
+    }
+
+    /// Waits while the group with this name is deleted, but may still serve calls. Until then, no call may say that it is gone.
+    async fn await_deletion(&self, name: &str) -> PlacementResult<()> {
+        let name = name.to_owned();
+        let is_over = move |it: &Outlook<'_>| (!it.view.catalog.is_stopping(&name)).then_some(());
+        self.0.watch(is_over).await
     }
 
     /// Returns the id and the kind of a group from the local copy of the catalog, which can be stale.
@@ -325,42 +334,57 @@ impl Placement {
         self.order(Order::Group(name.to_owned(), None, order)).await
     }
 
-    /// Deletes a group. Its name can be used again at once. Each host ends the calls and removes the data as soon as it learns of this.
+    /// Deletes a group. Each host ends the calls and removes the data as soon as it learns of this.
     ///
-    /// The call waits for up to two election timeouts, until the hosts of the group no longer serve it. **Hosts that are cut off or far behind can still
-    /// acknowledge calls to the old group**, if they have a majority of its replicas. Stop them before you use the name again.
+    /// The call waits for up to two election timeouts, until the hosts of the group no longer serve it. The name stays taken until then, even if
+    /// this call times out: on all hosts, the calls wait that create, find or delete a group with this name.
+    ///
+    /// **Hosts that are cut off or far behind can still acknowledge calls to the old group**, if they have a majority of its replicas. Stop them
+    /// before you use the name again.
     ///
     /// # Errors
     ///
     /// If there is no such group, or if it takes part in a split.
     pub async fn delete(&self, name: &str) -> Result<(), PlacementError> {
         let delete = async {
+            match self.delete_in_catalog(name).await {
+                Ok((id, hosts)) => {
+                    self.0
+                        .ask(|it| PlacementRequest::Retire(id, hosts, it))
+                        .await
+                }
+                // An earlier attempt or another caller has deleted it.
+                Err(error @ PlacementError::NoSuchGroup(_)) => {
+                    self.await_deletion(name).await?;
+                    Err(error)
+                }
+                Err(error) => Err(error),
+            }
+        };
+        self.0.in_time(delete).await
+    }
+
+    /// Commits the deletion of the group that has this name now. Returns its id, and the hosts that have to stop it.
+    async fn delete_in_catalog(&self, name: &str) -> PlacementResult<(GroupId, Vec<HostId>)> {
+        let mut chosen = None;
+        loop {
             self.0.read().await?;
             let own = name.to_owned();
             let found = self.0.watch(move |it| {
                 let catalog = &it.view.catalog;
-                // A group that is being adopted can still have a replica on any host, so it counts as having no known hosts.
-                let placed = catalog.named(&own).filter(|it| !it.1.is_adopting);
-                let placed = placed.map(|(id, it)| {
-                    (
-                        id,
-                        it.replicas.iter().copied().map(ReplicaId::host).collect(),
-                    )
-                });
-                Some((placed, catalog.members().keys().copied().collect()))
+                // For an unknown name, `find` supplies the error.
+                let found = catalog.named(&own).map_or_else(|| it.view.find(&own), Ok);
+                Some(found.map(|(id, record)| (id, record.epoch, catalog.hosts_to_retire(record))))
             });
-            let (placed, all) = found.await?;
-            let id = self
-                .0
-                .order(Order::Group(name.to_owned(), None, GroupOrder::Delete))
-                .await?;
-            // `Retire` waits until these hosts no longer serve the group. If its hosts are unknown, it waits for all members.
-            let hosts = placed.filter(|it| it.0 == id).map_or(all, |it| it.1);
-            self.0
-                .ask(|it| PlacementRequest::Retire(id, hosts, it))
-                .await
-        };
-        self.0.in_time(delete).await
+            let (id, epoch, hosts) = found.await??;
+            // A retry must spare a group that another caller has created with this name meanwhile.
+            let chosen = *chosen.get_or_insert(id);
+            let order = Order::Group(name.to_owned(), Some(chosen), GroupOrder::Delete(epoch));
+            let attempt = self.0.attempt(|it| PlacementRequest::Order(order, it));
+            if attempt.await?.is_some() {
+                return Ok((id, hosts));
+            }
+        }
     }
 
     /// Changes the policy of a group. The planner then adds, removes or moves replicas.
@@ -558,52 +582,72 @@ impl Placement {
     /// Until the group is complete again, a host that comes back keeps its old replica for a further recovery, unless it gets a new one.
     ///
     /// **Lost hosts that reach each other can acknowledge writes until they learn of the recovery.** The group lacks these writes too.
-    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside). At its end, the call waits until the running members have confirmed the
-    /// recovery: for about two election timeouts at most, or until its own timeout. A member that lags can still forward calls to the lost hosts.
+    /// Each host [sets such a replica aside](crate::Notice::WritesSetAside). The group serves calls, and this call returns, only when the running
+    /// members have confirmed the recovery, or after about two election timeouts. A member that lags can still forward calls to the lost hosts.
     ///
     /// # Errors
     ///
     /// If the group can continue without a recovery, if no replica is left, or if one of its hosts neither answers nor is in `lost`.
-    /// After [`Stopped`](PlacementError::Stopped), the recovery can be complete. Repeat the call on another host.
+    /// After [`Stopped`](PlacementError::Stopped) or [`TimedOut`](PlacementError::TimedOut), the recovery can be complete. Repeat the call.
     pub async fn recover(
         &self,
         name: &str,
         lost: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<(), PlacementError> {
         let lost: BTreeSet<String> = lost.into_iter().map(Into::into).collect();
-        let mut is_complete = false;
+        let mut ignores_timeout = false;
         let recover = async {
             self.0.read().await?;
-            let name = name.to_owned();
+            let own = name.to_owned();
             // The recovery gets a copy of the catalog with only this group. For an unknown name, `find` supplies the error.
             let found = self.0.watch(move |it| {
                 Some(
                     it.view
                         .catalog
-                        .named(&name)
-                        .map_or_else(|| it.view.find(&name), Ok)
+                        .named(&own)
+                        .map_or_else(|| it.view.find(&own), Ok)
                         .map(|(id, _)| (id, it.view.catalog.with_only(id))),
                 )
             });
             let (id, catalog) = found.await??;
             recover_group(&mut self.0.clone(), catalog, &lost).await?;
-            is_complete = true;
             planted!(RecoveryUnawaited => return Ok(()));
-            // No fence stops the lost replicas of a single group, so each member has to stop using them. A rival can have done the
-            // recovery, which this copy of the catalog may still lack.
+            let has_retirement = self.0.watch(|it| Some(it.view.records_retirements)).await?;
+            // Without a retirement in the catalog, each retry would begin the wait again, and a short timeout could never succeed.
+            ignores_timeout = !has_retirement;
+            // A rival can have done the recovery, which this copy of the catalog may still lack.
             self.0.try_read().await?;
-            let members = self
-                .0
-                .watch(|it| Some(it.view.catalog.members().keys().copied().collect()));
-            let members = members.await?;
-            self.0
-                .ask(|it| PlacementRequest::Retire(id, members, it))
-                .await
+            if has_retirement {
+                self.await_retirement(name).await
+            } else {
+                self.retire_on_all_members(id).await
+            }
         };
         match self.0.in_time(recover).await {
-            Err(PlacementError::TimedOut) if is_complete => Ok(()),
+            Err(PlacementError::TimedOut) if ignores_timeout => Ok(()),
             result => result,
         }
+    }
+
+    /// Waits until the catalog has ended the retirement of a recovered group. The wait also ends if the catalog loses its leader.
+    async fn await_retirement(&self, name: &str) -> PlacementResult<()> {
+        let name = name.to_owned();
+        let has_ended = self.0.watch(move |it| {
+            let is_pending = it.view.catalog.retirements.contains_key(&name);
+            (!is_pending || it.waited > RETIREMENT_TICKS).then_some(())
+        });
+        has_ended.await
+    }
+
+    /// Waits until no running member uses the dropped replicas of a group.
+    async fn retire_on_all_members(&self, id: GroupId) -> PlacementResult<()> {
+        let members = self
+            .0
+            .watch(|it| Some(it.view.catalog.members().keys().copied().collect()));
+        let members = members.await?;
+        self.0
+            .ask(|it| PlacementRequest::Retire(id, members, it))
+            .await
     }
 
     /// Returns where each group lives, which groups lack replicas, and each move with its reason and its progress.

@@ -15,7 +15,7 @@ use crate::error::recovery::RecoveryError;
 use crate::machine::Machine;
 use crate::membership::HostId;
 use crate::node::event::CallerRequest;
-use crate::placement::{Amendment, Order, PlacementError};
+use crate::placement::{Amendment, Continuation, Order, PlacementError, PlacementRequest};
 use crate::recovery::offline::{self, RecoveredGroup};
 use crate::recovery::plan::RecoveryPlan;
 use crate::recovery::{self, AddressedRequest, Failure, HostClient, Outcome, RecoveryCall};
@@ -135,6 +135,21 @@ impl Admin {
     }
 }
 
+impl Client {
+    /// Waits until the host of the chosen replica knows the retirement of a recovered group, if it has one. That replica will lead, and
+    /// would otherwise serve calls too early.
+    async fn inform_survivor(&self, group: &Continuation) -> Result<(), PlacementError> {
+        let (Some(survivor), Some(_)) = (group.target.first(), group.kept) else {
+            return Ok(());
+        };
+        if !self.watch(|it| Some(it.view.records_retirements)).await? {
+            return Ok(());
+        }
+        self.ask(|it| PlacementRequest::Retire(group.id, vec![survivor.host()], it))
+            .await
+    }
+}
+
 impl HostClient for Client {
     fn me(&self) -> HostId {
         self.host.published.hosts.lock().replica
@@ -163,9 +178,19 @@ impl HostClient for Client {
     /// Fails with `Superseded` if a concurrent recovery has come first for one of them.
     async fn amend(&mut self, amendment: Amendment) -> Result<(), RecoveryError> {
         let groups = amendment.groups.clone();
-        self.order(Order::Amend(amendment))
+        // Only the recovery of one group names the entry that it has kept.
+        let order = if groups.iter().any(|it| it.kept.is_some()) {
+            Order::AmendUnfenced(amendment)
+        } else {
+            Order::Amend(amendment)
+        };
+        self.order(order)
             .await
             .map_err(|_| RecoveryError::Stopped)?;
+        for group in &groups {
+            let informed = self.inform_survivor(group).await;
+            informed.map_err(|_| RecoveryError::Stopped)?;
+        }
         // `follows` checks that a record has the term and the voter that this recovery has chosen. A deleted group does not count.
         let has_won = self.watch(move |it| {
             let catalog = &it.view.catalog;

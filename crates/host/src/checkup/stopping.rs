@@ -16,7 +16,7 @@ use crate::error::WriteError;
 use crate::group::{GroupsView, RunningGroup};
 use crate::jobs::reply;
 use crate::log::GroupId;
-use crate::membership::{Cuts, HostId, Liveness, ReplicaId};
+use crate::membership::{Cuts, HostId, Liveness, ReplicaId, known_host};
 use crate::placement::Catalog;
 use crate::small::SortedMap;
 use crate::status::problem::Label;
@@ -236,13 +236,13 @@ struct Attendance<'a> {
 }
 
 impl Roll {
-    /// Returns the name of the member that has a replica. The id contains the host in one of two ways, for groups on all hosts or placed
-    /// ones.
+    fn host_of(&self, replica: ReplicaId) -> HostId {
+        known_host(replica, |it| self.members.contains_key(it))
+    }
+
+    /// Returns the name of the member that has a replica.
     fn name(&self, replica: ReplicaId) -> Option<&String> {
-        let members = &self.members;
-        members
-            .get(&replica.member_host())
-            .or(members.get(&replica.host()))
+        self.members.get(&self.host_of(replica))
     }
 
     fn names(&self, replicas: impl Iterator<Item = ReplicaId>) -> Vec<String> {
@@ -286,7 +286,7 @@ impl Roll {
             // `half` is one voter set of a joint configuration. It fails if no remaining voter reaches a majority across the partial
             // partitions.
             let lacks_majority = |half: &Vec<ReplicaId>| {
-                let remaining = || half.iter().filter(remains).map(|it| it.host());
+                let remaining = || half.iter().filter(remains).map(|&it| self.host_of(it));
                 let reached = |it| remaining().count() - self.cuts.misses(it, remaining());
                 !half.is_empty() && remaining().all(|it| reached(it) <= half.len() / 2)
             };

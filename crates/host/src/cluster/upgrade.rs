@@ -15,6 +15,20 @@ use crate::status::published::Published;
 use crate::storage::{Storage, Written};
 use crate::transport::Transport;
 
+/// Returns the formats that a member allows now. A silent member may be going back, so it allows none.
+fn allowed_by(
+    host: HostId,
+    hosts: &Liveness,
+    storage: &Storage,
+    transport: &Transport,
+) -> Features {
+    if host == storage.me() || hosts.is_alive(host) {
+        transport.allowed_formats(host)
+    } else {
+        Features::NONE
+    }
+}
+
 /// Returns the members that delay the end of the upgrade, because they are silent or do not allow the new formats. Empty after the
 /// upgrade.
 pub(crate) fn awaited(
@@ -26,20 +40,18 @@ pub(crate) fn awaited(
     if storage.about.formats.has(Features::FORMATS) {
         return Vec::new();
     }
-    // A silent member may be going back.
-    let runs = |it: HostId| it == storage.me() || hosts.is_alive(it);
     let mut members = groups.member_ids();
-    members.retain(|&it| !runs(it) || !transport.allows(it, Features::FORMATS));
+    members.retain(|&it| !allowed_by(it, hosts, storage, transport).has(Features::FORMATS));
     members
 }
 
-/// The term in which this host has last appended the record.
+/// The term in which this host has last appended the record, and the formats in it.
 #[derive(Default)]
-pub(crate) struct UpgradeRecord(Option<Term>);
+pub(crate) struct UpgradeRecord(Option<(Term, Features)>);
 
 impl UpgradeRecord {
-    /// Appends the entry that enables the new formats, if this host leads the first group and no member is awaited. It does so once in a
-    /// term, and again if an unsafe recovery has lost the entry.
+    /// Appends the entry that enables the formats which all members allow, if this host leads the first group. These can be the formats
+    /// of an earlier release. It appends the same entry once in a term, and again if an unsafe recovery has lost it.
     pub(crate) fn propose(
         &mut self,
         groups: &mut Groups,
@@ -47,13 +59,26 @@ impl UpgradeRecord {
         storage: &Storage,
         transport: &Transport,
     ) {
-        let is_due = !groups.wanted().roles().formats.has(Features::FORMATS)
-            && groups
-                .first()
-                .is_some_and(|it| it.is_leader() && it.is_current() && Some(it.term()) != self.0)
-            && awaited(groups, hosts, storage, transport).is_empty();
-        if let Some(first) = is_due.then(|| groups.touch(FIRST_GROUP)).flatten() {
-            self.0 = first.begin_formats(Features::FORMATS).then(|| first.term());
+        let recorded = groups.wanted().roles().formats;
+        let leader = groups
+            .first()
+            .filter(|it| it.is_leader() && it.is_current());
+        let Some(term) = leader.map(|it| it.term()) else {
+            return;
+        };
+        if recorded.has(Features::FORMATS) {
+            return;
+        }
+        let allowed = groups
+            .member_ids()
+            .into_iter()
+            .map(|it| allowed_by(it, hosts, storage, transport))
+            .fold(Features::FORMATS, Features::shared_with);
+        if recorded.has(allowed) || self.0 == Some((term, allowed)) {
+            return;
+        }
+        if let Some(first) = groups.touch(FIRST_GROUP) {
+            self.0 = first.begin_formats(allowed).then_some((term, allowed));
         }
     }
 }
@@ -68,7 +93,7 @@ pub(crate) fn follow(
     // The set only grows. It is persisted in the directory whenever it changes.
     let formats = storage.about.formats.with(groups.wanted().roles().formats);
     if formats != std::mem::replace(&mut storage.about.formats, formats) {
-        tracing::info!("the cluster uses the formats of this release, and admits no earlier one");
+        tracing::info!("the cluster uses newer formats, and admits no release without them");
         storage.store_about(Written::Nothing);
     }
     let (known, members) = (groups.wanted().members.known.keys(), groups.member_ids());

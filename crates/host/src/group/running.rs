@@ -30,7 +30,7 @@ use crate::flow::Backlog;
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Applier, Caller, Delivery, Reader, SaveReason, Waiter, answer};
-use crate::membership::{CATALOG, Cuts, HostId, ReplicaKey};
+use crate::membership::{CATALOG, Cuts, ReplicaKey};
 use crate::service::Checks;
 use crate::situations::situation;
 use crate::small::{Rare, SortedMap};
@@ -344,7 +344,8 @@ impl RunningGroup {
                 Some(_) if caller.is_closed() => {}
                 Some(replica) => {
                     // Across a cut, this host would never learn of its success, and the new leader would hand over again and again.
-                    if cuts.misses(self.replica_id().host(), [HostId::of_node(replica)]) == 0 {
+                    let own = self.raft.host_of(self.raft.node().id());
+                    if cuts.misses(own, [self.raft.host_of(replica)]) == 0 {
                         self.raft.transfer_leader(replica);
                     }
                     self.transfers.push((name, caller, since));

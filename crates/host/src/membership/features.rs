@@ -56,14 +56,23 @@ impl Features {
     pub(crate) const FLOW: Self = Self(2097152);
     /// The requests and the entries of transactions.
     pub(crate) const TRANSACTIONS: Self = Self(4194304);
+    /// The commands of the catalog that begin and end retirements, and these in its snapshots.
+    pub(crate) const RETIREMENTS: Self = Self(8388608);
     /// The stored formats that begin only with the record that ends an upgrade.
-    pub(crate) const FORMATS: Self = Self::BOUNDS.with(Self::TRANSACTIONS);
+    pub(crate) const FORMATS: Self = Self::FORMATS_OF_0_1_3.with(Self::RETIREMENTS);
+    const FORMATS_OF_0_1_3: Self = Self::BOUNDS.with(Self::TRANSACTIONS);
     /// All features of this release.
-    pub const ALL: Self = Self(8388607);
+    pub const ALL: Self = Self(16777215);
     /// The features of the first release.
     pub const NONE: Self = Self(0);
-    /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f and c0cd8d3b.
-    pub const RELEASED: [Self; 4] = [Self::NONE, Self(127), Self(4095), Self(1048575)];
+    /// The features of each release that lacks some: the commits 2f2ccf8, 9f77f3f, 39292e2f, c0cd8d3b and 220a3bf7.
+    pub const RELEASED: [Self; 5] = [
+        Self::NONE,
+        Self(127),
+        Self(4095),
+        Self(1048575),
+        Self(8388607),
+    ];
 
     /// Returns these features without the balance by size and by load, for the simulator.
     #[must_use]
@@ -72,10 +81,14 @@ impl Features {
     }
 
     /// Returns the [formats](Self::FORMATS) that the release with this name reads. Earlier releases cannot be chosen, because hosts do not
-    /// wait for a record before they use the features that those lack. A release is named by its commit. Returns `None` for any other
-    /// name.
+    /// wait for a record before they use the features that those lack. A release is named by its version or by its commit. Returns `None`
+    /// for any other name.
     pub(crate) fn formats_of(release: &str) -> Option<Self> {
-        (release == "c0cd8d3b").then_some(Self::NONE)
+        match release {
+            "0.1.2" | "c0cd8d3b" => Some(Self::NONE),
+            "0.1.3" | "220a3bf7" => Some(Self::FORMATS_OF_0_1_3),
+            _ => None,
+        }
     }
 
     pub(crate) const fn is_empty(&self) -> bool {

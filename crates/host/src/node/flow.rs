@@ -18,7 +18,7 @@ use crate::jobs::reply;
 use crate::journal::LogLine;
 
 use crate::machine::{Caller, WRITE_BYTES};
-use crate::membership::{FIRST_GROUP, Features, HostId};
+use crate::membership::{FIRST_GROUP, Features};
 use crate::settings::Settings;
 use crate::status::problem::Bottleneck;
 use crate::tuning::ELECTION_TICKS;
@@ -85,14 +85,7 @@ impl Outlet<Destination, CallerWrite> for Destinations<'_> {
                 let group = groups
                     .get(to.group())
                     .filter(|it| target.is_none_or(|key| it.key() == key))?;
-                // The id of a placed replica contains that of its host. In other groups, both ids are equal.
-                let leader = group.leader().map(|it| {
-                    if group.is_placed() {
-                        HostId::of_node(it)
-                    } else {
-                        HostId::of_member(it)
-                    }
-                });
+                let leader = group.leader().map(|it| group.host_of(it));
                 Some(GroupState {
                     leader,
                     oldest: group.write_numbers()?.start,

@@ -147,11 +147,11 @@ impl Engine {
             }
             PlacementRequest::Watch(watcher) => catalog.watch(watcher, now, groups),
             // Members with an earlier release do not know the field `kept`, so the result of the recovery omits it.
-            PlacementRequest::Order(Order::Amend(mut amendment), caller)
+            PlacementRequest::Order(Order::AmendUnfenced(mut amendment), caller)
                 if !groups.all_members_have(Features::KEPT_ENTRY, &self.transport) =>
             {
                 amendment.groups.iter_mut().for_each(|it| it.kept = None);
-                catalog.order(Order::Amend(amendment), caller);
+                catalog.order(Order::AmendUnfenced(amendment), caller);
             }
             PlacementRequest::Order(Order::Balance(_), caller)
                 if !may_weigh(catalog, groups, &self.transport) =>
@@ -202,6 +202,9 @@ impl Engine {
     /// Begins a read of the replica of a placed group on this host, without routing it to another host.
     pub(super) fn read_local(&mut self, read: LocalRead) {
         let (parts, groups) = (&mut self.placement, &mut self.groups);
+        if parts.retirements.delays_calls(read.group, &parts.catalog) {
+            return read.retry_later();
+        }
         // Only a fenced read counts as load. Other local reads would not move with the leader.
         parts
             .meter
@@ -239,6 +242,11 @@ impl Engine {
         }
         match relay {
             Relay::Calls(replica, commands, questions) => {
+                if parts.retirements.delays_calls(id, &parts.catalog)
+                    && server.delay((from, id, replica), reconciler, groups)
+                {
+                    return;
+                }
                 let reads = questions.iter().filter(|it| it.1.is_query()).count();
                 parts.meter.count_reads(id, reads, groups);
                 let calls = (commands, questions);
@@ -307,6 +315,12 @@ impl Engine {
                 .coordinator
                 .record_changed(id, &placement.catalog, self.groups.now());
         }
+        let now = self.groups.now();
+        placement.retirements.follow(&mut placement.catalog, now);
+        // The hosts that have called meanwhile learn of the leader.
+        for id in placement.retirements.resumed.drain(..) {
+            (placement.server).dismiss(id, &self.groups, &mut placement.outbox);
+        }
         while let Some((host, id, relay)) = placement.outbox.pop_front() {
             let me = self.storage.me();
             let Some(to) = host.non_zero().filter(|_| host != me) else {
@@ -335,6 +349,7 @@ impl Engine {
             storage,
         };
         reconciler.review(local);
+        parts.retirements.lead(local, &self.neighbors.hosts);
         parts
             .retirements
             .advance(local, reconciler, &self.transport, &mut parts.outbox);
@@ -396,7 +411,7 @@ impl Engine {
             // These four ticks mainly enforce the timeouts of their requests.
             parts.server.tick(groups, &mut parts.outbox);
             parts.transactions.tick(groups);
-            parts.retirements.tick(now);
+            parts.retirements.tick(groups);
             parts
                 .surveys
                 .tick(&parts.reconciler, groups, &mut parts.outbox);

@@ -178,6 +178,8 @@ impl Engine {
                 &mut self.transport,
                 &self.reporter.published,
             );
+            let formats = self.storage.about.formats;
+            self.placement.catalog.use_formats(formats);
             if self.groups.wanted().roles().has_placement {
                 self.placement.catalog.enable(&mut self.storage);
             }

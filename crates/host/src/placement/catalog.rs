@@ -7,6 +7,7 @@
 
 mod amendment;
 mod reservations;
+mod retirements;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::amendment::{Amendment, Orphan};
 pub(crate) use self::reservations::{Reservation, ReservationPurpose};
+pub(crate) use self::retirements::Retirement;
 
 use super::record::{BackupTicket, Description, Record, Seed, hosts_of};
 use super::trailing::serialize_trailing;
@@ -246,6 +248,36 @@ pub(crate) enum CatalogChange {
     Weigh(Vec<GroupWeight>),
     /// Turns balancing on or off.
     Balance(bool),
+    /// Deletes a group if it has this epoch, and begins a [`Retirement`], which keeps its name.
+    DeleteAndRetire(GroupId, u64),
+    /// Like `Amend`, for single groups. Each gets a [`Retirement`], during which it serves no call.
+    AmendAndRetire(Amendment),
+    /// Ends the retirement of this name that began after this index.
+    Retired(String, u64),
+}
+
+impl CatalogChange {
+    /// Returns whether the command gives a group a name for which `condition` holds, or reserves one.
+    pub(super) fn takes_name(&self, condition: impl Fn(&String) -> bool) -> bool {
+        match self {
+            Self::Create(about, ..) | Self::Adopt(about, ..) | Self::Restore(about, ..) => {
+                condition(&about.name)
+            }
+            Self::Group(.., GroupChange::Split(name, _)) => condition(name),
+            Self::Reserve(names) => names.iter().any(|(name, _)| condition(name)),
+            Self::Roster(_)
+            | Self::Register(..)
+            | Self::Pause(_)
+            | Self::Group(..)
+            | Self::Amend(_)
+            | Self::Abandon
+            | Self::Weigh(_)
+            | Self::Balance(_)
+            | Self::DeleteAndRetire(..)
+            | Self::AmendAndRetire(_)
+            | Self::Retired(..) => false,
+        }
+    }
 }
 
 /// The replicas of a group on all hosts that becomes a placed group.
@@ -299,6 +331,9 @@ pub(crate) struct Catalog {
     pub(crate) reserved: BTreeMap<String, Reservation>,
     /// Like `changed`, for the reservations.
     pub(super) changed_names: Vec<String>,
+    pub(crate) retirements: BTreeMap<String, Retirement>,
+    /// Like `changed`, for the retirements.
+    pub(super) changed_retirements: Vec<String>,
     /// The children of the last splits that their parents have given up. Only the copy of the engine has them, and no snapshot.
     pub(crate) aborted: BTreeSet<GroupId>,
 }
@@ -417,6 +452,9 @@ impl Catalog {
     /// Applies a command. Returns the id of the group that it has created or changed, or 0. For `Abandon`, it returns the number of ended
     /// reservations. Returns `None` if the command is no longer valid.
     pub(crate) fn apply(&mut self, change: CatalogChange) -> Option<u64> {
+        if self.awaits_retirement(&change) {
+            return None;
+        }
         let head = &mut self.head;
         let stays = |&host: &HostId| head.roster.stays(host);
         match change {
@@ -434,6 +472,9 @@ impl Catalog {
                 head.raise_versions();
             }
             CatalogChange::Amend(amendment) => self.amend(amendment),
+            CatalogChange::AmendAndRetire(amendment) => self.amend_and_retire(amendment),
+            CatalogChange::DeleteAndRetire(id, epoch) => return self.delete_and_retire(id, epoch),
+            CatalogChange::Retired(name, began_after) => self.end_retirement(name, began_after)?,
             CatalogChange::Reserve(names) => self.reserve(names)?,
             CatalogChange::Abandon => return Some(self.abandon()),
             CatalogChange::Pause(is_paused) => head.is_paused = is_paused,
@@ -460,19 +501,12 @@ impl Catalog {
                     .inspect(|&id| self.begin_restored(id))
                     .map(|id| id.0);
             }
-            CatalogChange::Adopt(
-                about,
-                id,
-                Adoption {
-                    founders,
-                    voters,
-                    target,
-                },
-            ) => {
-                voters.iter().chain(&target).all(stays).then_some(())?;
-                let mut record = Record::new(about, &voters, true)?;
-                record.founders = founders;
-                record.retarget(&target, MoveReason::Operator)?;
+            CatalogChange::Adopt(about, id, adoption) => {
+                let mut hosts = adoption.voters.iter().chain(&adoption.target);
+                hosts.all(stays).then_some(())?;
+                let mut record = Record::new(about, &adoption.voters, true)?;
+                record.founders = adoption.founders;
+                record.retarget(&adoption.target, MoveReason::Operator)?;
                 return self.add(Some(id), record).map(|id| id.0);
             }
             CatalogChange::Group(id, epoch, change) => {

@@ -34,7 +34,7 @@ use crate::jobs::reply;
 use crate::journal::Journal;
 use crate::log::GroupId;
 use crate::machine::{Beginning, SharedReplica};
-use crate::membership::{CATALOG, HostId, Members, NamesChange, ReplicaId};
+use crate::membership::{CATALOG, Features, HostId, Members, NamesChange, ReplicaId};
 use crate::status::problem::Problem;
 use crate::status::published::Published;
 use crate::storage::{Storage, Written, read_acted, write_acted};
@@ -93,7 +93,10 @@ impl CatalogCopy {
             published.enable_placement();
         }
         Self {
-            view: ClusterView::default(),
+            view: ClusterView {
+                records_retirements: storage.about.formats.has(Features::RETIREMENTS),
+                ..ClusterView::default()
+            },
             versions: BTreeMap::new(),
             published,
             is_running: false,
@@ -180,6 +183,11 @@ impl CatalogCopy {
             self.published.enable_placement();
             self.store_acted(Written::Nothing, storage);
         }
+    }
+
+    /// Uses the commands of the stored formats that the cluster has begun.
+    pub(crate) const fn use_formats(&mut self, formats: Features) {
+        self.view.records_retirements = formats.has(Features::RETIREMENTS);
     }
 
     /// Writes the current index of the catalog to the WAL, so that this host never acts on an older catalog after a restart. `written` is
@@ -318,10 +326,18 @@ impl CatalogCopy {
         );
     }
 
+    /// Proposes the end of the retirement of a name that began after this index.
+    pub(super) fn end_retirement(&mut self, name: String, began_after: u64) {
+        self.add(CatalogChange::Retired(name, began_after), None, None);
+    }
+
     /// Turns the call of a user into a command, and proposes it. If the call has to wait, the caller receives `Ok(None)` and retries.
     pub(crate) fn order(&mut self, order: Order, caller: Orderer) {
         match self.view.decide(order) {
             Ok(Some(CatalogChange::Group(.., GroupChange::Split(..)))) if self.delays_splits => {
+                reply(caller, Ok(None))
+            }
+            Ok(Some(change)) if self.catalog().awaits_retirement(&change) => {
                 reply(caller, Ok(None))
             }
             Ok(Some(change)) => self.add(change, None, Some(caller)),

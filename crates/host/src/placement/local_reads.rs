@@ -26,6 +26,11 @@ pub(crate) struct LocalRead {
 }
 
 impl LocalRead {
+    /// Makes the caller ask again at the next tick.
+    pub(crate) fn retry_later(self) {
+        reply(self.finder, Ok(None));
+    }
+
     /// Starts the read on the local replica, and sends that replica to `finder`. `host` is this host. If the read needs the leader and
     /// this host does not lead, the error names the probable leader. Any other read has to retry if a voter belongs here but is not open
     /// yet, and otherwise fails without a replica.

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{Catalog, CatalogChange, GroupChange, Head, Reservation};
+use super::catalog::{Catalog, CatalogChange, GroupChange, Head, Reservation, Retirement};
 use super::record::Record;
 use crate::log::GroupId;
 use crate::machine::{Command, StateMachine};
@@ -46,15 +46,17 @@ pub(crate) struct Updates {
     head: Option<Head>,
     pub(super) records: BTreeMap<GroupId, Option<Arc<Record>>>,
     reserved: BTreeMap<String, Option<Reservation>>,
+    retirements: BTreeMap<String, Option<Retirement>>,
     aborted: Vec<GroupId>,
 }
 
-/// The content of a snapshot. Without reservations, it has the format of earlier releases.
+/// The content of a snapshot. Without reservations and retirements, it has the format of earlier releases.
 #[derive(Deserialize)]
 struct StoredCatalog(
     Head,
     BTreeMap<GroupId, Arc<Record>>,
     #[serde(default)] BTreeMap<String, Reservation>,
+    #[serde(default)] BTreeMap<String, Retirement>,
 );
 
 /// Returns the keys whose values differ, each with its new value, or with `None` if it was removed.
@@ -87,6 +89,9 @@ impl Updates {
         for (name, reservation) in self.reserved {
             catalog.set_reservation(name, reservation);
         }
+        for (name, retirement) in self.retirements {
+            catalog.set_retirement(name, retirement);
+        }
     }
 }
 
@@ -108,6 +113,10 @@ impl CatalogMachine {
         for name in catalog.changed_names.drain(..) {
             let reservation = catalog.reserved.get(&name).copied();
             updates.reserved.insert(name, reservation);
+        }
+        for name in catalog.changed_retirements.drain(..) {
+            let retirement = catalog.retirements.get(&name).cloned();
+            updates.retirements.insert(name, retirement);
         }
     }
 }
@@ -137,11 +146,15 @@ impl StateMachine for CatalogMachine {
             head,
             records,
             reserved,
+            retirements,
             ..
         } = &self.catalog;
-        let bytes = match reserved.is_empty() {
-            true => encode(&(head, records)),
-            false => encode(&(head, records, reserved)),
+        let bytes = if !retirements.is_empty() {
+            encode(&(head, records, reserved, retirements))
+        } else if !reserved.is_empty() {
+            encode(&(head, records, reserved))
+        } else {
+            encode(&(head, records))
         };
         Ok(Box::new(Cursor::new(bytes)))
     }
@@ -150,13 +163,14 @@ impl StateMachine for CatalogMachine {
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let StoredCatalog(head, records, reserved) =
+        let StoredCatalog(head, records, reserved, retirements) =
             decode(&bytes).ok_or(io::ErrorKind::Unsupported)?;
         let updates = Updates {
             aborted: Vec::new(),
             head: Some(head),
             records: differences(&self.catalog.records, &records),
             reserved: differences(&self.catalog.reserved, &reserved),
+            retirements: differences(&self.catalog.retirements, &retirements),
         };
         updates.apply_to(&mut self.catalog);
         self.publish();
@@ -175,10 +189,11 @@ pub(crate) fn restore_catalog(mut snapshot: &[u8]) -> Option<Catalog> {
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    let snapshot = |StoredCatalog(head, records, reserved): &StoredCatalog| {
+    let snapshot = |StoredCatalog(head, records, reserved, retirements): &StoredCatalog| {
         let (mut machine, mut bytes) = (CatalogMachine::default(), Vec::new());
         machine.catalog.head = head.clone();
         (machine.catalog.records, machine.catalog.reserved) = (records.clone(), reserved.clone());
+        machine.catalog.retirements = retirements.clone();
         machine.snapshot().unwrap().read_to_end(&mut bytes).unwrap();
         bytes
     };

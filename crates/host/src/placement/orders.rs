@@ -33,7 +33,10 @@ pub(crate) enum Order {
     Adopt(Description, GroupId, Vec<ReplicaId>, Vec<HostId>),
     Pause(bool),
     Balance(bool),
+    /// Records the recovery of a cluster, which has fenced the lost hosts.
     Amend(Amendment),
+    /// Records the recovery of one group, whose lost hosts can come back.
+    AmendUnfenced(Amendment),
     /// A command that a restore has chosen.
     Decided(CatalogChange),
     /// Changes the group with this name. With an id, a later group with the same name does not count.
@@ -42,7 +45,8 @@ pub(crate) enum Order {
 
 #[derive(Clone)]
 pub(crate) enum GroupOrder {
-    Delete,
+    /// Deletes the group if its record still has this epoch, from which the caller knows its hosts.
+    Delete(u64),
     Policy(Policy),
     /// Moves a replica from the first member to the second one.
     Move(String, String),
@@ -130,7 +134,12 @@ impl ClusterView {
                     )
                 })
             }
-            Order::Amend(amendment) => Some(CatalogChange::Amend(amendment)),
+            Order::AmendUnfenced(amendment) if self.records_retirements => {
+                Some(CatalogChange::AmendAndRetire(amendment))
+            }
+            Order::Amend(amendment) | Order::AmendUnfenced(amendment) => {
+                Some(CatalogChange::Amend(amendment))
+            }
             Order::Pause(is_paused) => Some(CatalogChange::Pause(is_paused)),
             Order::Balance(is_on) => Some(CatalogChange::Balance(is_on)),
             Order::Group(name, known, order) => {
@@ -144,13 +153,17 @@ impl ClusterView {
                 let unfinished = self
                     .catalog
                     .named(&name)
-                    .filter(|_| is_kept && matches!(order, GroupOrder::Delete));
+                    .filter(|_| is_kept && matches!(order, GroupOrder::Delete(_)));
                 let (id, record) = unfinished.map_or_else(|| self.find(&name), Ok)?;
                 if known.is_some_and(|it| it != id) {
                     return Err(PlacementError::NoSuchGroup(name));
                 }
-                self.decide_for(record, order)?
-                    .map(|it| CatalogChange::Group(id, Some(record.epoch), it))
+                self.decide_for(record, order)?.map(|change| {
+                    if self.records_retirements && matches!(change, GroupChange::Delete) {
+                        return CatalogChange::DeleteAndRetire(id, record.epoch);
+                    }
+                    CatalogChange::Group(id, Some(record.epoch), change)
+                })
             }
         })
     }
@@ -232,12 +245,12 @@ impl ClusterView {
     ) -> Result<Option<GroupChange>, PlacementError> {
         let refuse = |reason| Err(PlacementError::Group(record.about.name.clone(), reason));
         Ok(match order {
-            GroupOrder::Delete if record.child.is_some() => {
+            GroupOrder::Delete(_) if record.child.is_some() => {
                 let reason = "is being split. Try again afterwards. If it has no copy, recover the new group first, which may have its data";
                 return refuse(reason);
             }
             // The parent may already have decided to drop its half. If it works, it ends the split by itself.
-            GroupOrder::Delete
+            GroupOrder::Delete(_)
                 if record
                     .parent()
                     .and_then(|it| self.catalog.get(it))
@@ -245,7 +258,7 @@ impl ClusterView {
             {
                 return refuse("is being split off. Try again afterwards");
             }
-            GroupOrder::Delete => Some(GroupChange::Delete),
+            GroupOrder::Delete(epoch) => (epoch == record.epoch).then_some(GroupChange::Delete),
             GroupOrder::Policy(policy) => {
                 let mut hosts = hosts_of(record.target());
                 hosts.retain(|&it| self.catalog.head.roster.stays(it));

@@ -1,8 +1,16 @@
 //! The wait for the hosts after the catalog has dropped replicas at once: by a deletion, or by the recovery of one group. Without it, these
 //! replicas could acknowledge a call that is meant for a new group with their name, or for the recovered group.
 //!
-//! A host answers when it has this catalog durably, and runs no dropped replica. It then routes no new call to one, and a restart would not open
-//! one again. This needs no work of the group's state machine.
+//! 1. The command that drops the replicas begins a *retirement* in the catalog. Meanwhile, no group takes the name of a deleted one, and a
+//!    recovered group serves no call.
+//! 2. The leader of the catalog asks the hosts. A host answers when it has this catalog durably, and runs no dropped replica. It then routes
+//!    no new call to one, and a restart would not open one again. This needs no work of the group's state machine.
+//! 3. When all have answered, or have had `SURVEY_TICKS` for it, the leader commits the end of the retirement.
+//!
+//! A new leader of the catalog repeats the second step. Until an upgrade has ended, the catalog has no retirements, and only the caller asks.
+
+use std::collections::BTreeMap;
+use std::mem;
 
 use tokio::sync::oneshot::Sender;
 
@@ -11,14 +19,15 @@ use super::reconciler::{Local, Reconciler};
 use super::relay::{Relay, RelayOutbox, Ticket};
 use crate::clock::Tick;
 use crate::cluster::roll_calls::RollCalls;
+use crate::group::GroupsView;
 use crate::jobs::reply;
 use crate::journal::LogLine;
 use crate::log::GroupId;
-use crate::membership::{Features, HostId, Liveness};
+use crate::membership::{CATALOG, Features, HostId, Liveness};
 use crate::small::SortedMap;
 use crate::storage::Storage;
 use crate::transport::Transport;
-use crate::tuning::SURVEY_TICKS;
+use crate::tuning::{RETIREMENT_TICKS, SURVEY_TICKS};
 
 const UNCONFIRMED: &str =
     "a member has not confirmed a deletion or a recovery, and can still use the old replicas";
@@ -27,14 +36,36 @@ const UNCONFIRMED: &str =
 pub(crate) struct Retirements {
     /// The requests of this host, each with the group and the index of the catalog. `RollCalls` tracks their answers, retries and
     /// timeouts.
-    calls: RollCalls<(GroupId, u64), (), (GroupId, Sender<()>)>,
+    calls: RollCalls<(GroupId, u64), (), (GroupId, Waiter)>,
     /// The requests for this host, each with its group and the tick of its arrival.
-    asked: SortedMap<Retirement, (GroupId, Tick)>,
+    asked: SortedMap<RetireRequest, (GroupId, Tick)>,
+    /// The retirements in the copy of the catalog, by their names.
+    pending: BTreeMap<String, PendingRetirement>,
+    /// The names whose hosts this host has to ask, if it leads the catalog.
+    due: Vec<String>,
+    /// The recovered groups that may serve calls again, since the engine has last taken this list.
+    pub(crate) resumed: Vec<GroupId>,
+}
+
+/// What waits for the answers of the hosts.
+enum Waiter {
+    Caller(Sender<()>),
+    /// The retirement of this name that began after this index.
+    Catalog(String, u64),
+}
+
+struct PendingRetirement {
+    group: GroupId,
+    /// The tick at which this host has learned of it.
+    since: Tick,
+    /// Whether a recovered group has to wait. That ends in time even without a leader of the catalog, which no group needs to work.
+    delays_calls: bool,
+    next_request: Tick,
 }
 
 /// A request to stop using the dropped replicas of a group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Retirement {
+struct RetireRequest {
     /// The catalog has dropped them before this index.
     index: u64,
     from: HostId,
@@ -50,16 +81,88 @@ impl Retirements {
         liveness: &Liveness,
         storage: &Storage,
     ) {
-        // A host that has long been silent is not asked, because it would only delay the caller until the timeout.
+        planted!(DeletionUnawaited => hosts.clear());
+        self.ask(
+            id,
+            hosts,
+            Waiter::Caller(caller),
+            catalog,
+            liveness,
+            storage,
+        );
+    }
+
+    fn ask(
+        &mut self,
+        id: GroupId,
+        mut hosts: Vec<HostId>,
+        waiter: Waiter,
+        catalog: &CatalogCopy,
+        liveness: &Liveness,
+        storage: &Storage,
+    ) {
+        // A host that has long been silent is not asked, because it would only delay the waiter until the timeout.
         let may_answer = |it| liveness.is_alive(it) || liveness.silence(it) <= 2 * SURVEY_TICKS;
         hosts.retain(|&it| it == storage.me() || it.non_zero().is_some_and(may_answer));
-        planted!(DeletionUnawaited => hosts.clear());
         let questions = hosts
             .into_iter()
             .map(|it| (it, (id, catalog.catalog().index())));
         // The number of this start of the host keeps the request ids apart from those of earlier processes.
         self.calls
-            .begin(storage.about.starts, questions, (id, caller));
+            .begin(storage.about.starts, questions, (id, waiter));
+    }
+
+    /// Returns whether a recovered group must not serve calls yet. Its callers would take it for the only one.
+    pub(crate) fn delays_calls(&self, id: GroupId, catalog: &CatalogCopy) -> bool {
+        if self.pending.is_empty() {
+            return false;
+        }
+        let record = catalog.record(id);
+        let pending = record.and_then(|it| self.pending.get(&it.about.name));
+        pending.is_some_and(|it| it.group == id && it.delays_calls)
+    }
+
+    /// Takes the retirements that have begun or ended in the copy of the catalog.
+    pub(crate) fn follow(&mut self, catalog: &mut CatalogCopy, now: Tick) {
+        for name in mem::take(&mut catalog.view.catalog.changed_retirements) {
+            let ended = self.pending.remove(&name);
+            let delayed = ended.filter(|it| it.delays_calls);
+            self.resumed.extend(delayed.map(|it| it.group));
+            if let Some(retirement) = catalog.catalog().retirements.get(&name) {
+                let pending = PendingRetirement {
+                    group: retirement.group,
+                    since: now,
+                    delays_calls: catalog.record(retirement.group).is_some(),
+                    next_request: now,
+                };
+                self.pending.insert(name.clone(), pending);
+                self.due.push(name);
+            }
+        }
+    }
+
+    /// Asks the hosts of the due retirements, if this host leads the catalog.
+    pub(crate) fn lead(&mut self, local: &Local<'_>, liveness: &Liveness) {
+        let due = mem::take(&mut self.due);
+        if due.is_empty() || !local.catalog.is_usable() {
+            return;
+        }
+        if !local.groups.get(CATALOG).is_some_and(|it| it.is_leader()) {
+            return;
+        }
+        let now = local.groups.now();
+        for name in due {
+            let pending = self.pending.get_mut(&name);
+            let pending = pending.filter(|it| now >= it.next_request);
+            let retirement = local.catalog.catalog().retirements.get(&name);
+            if let Some((pending, retirement)) = pending.zip(retirement) {
+                // A recovery of the catalog can lose the command that ends the retirement.
+                pending.next_request = now + 2 * RETIREMENT_TICKS;
+                let (id, hosts) = (retirement.group, retirement.hosts.clone());
+                let waiter = Waiter::Catalog(name, retirement.began_after);
+                self.ask(id, hosts, waiter, local.catalog, liveness, local.storage);
+            }
+        }
     }
 
     /// Stores the request of a host to confirm that this host no longer uses such replicas. `advance` answers it.
@@ -70,7 +173,7 @@ impl Retirements {
         now: Tick,
     ) {
         self.asked.insert(
-            Retirement {
+            RetireRequest {
                 index,
                 from,
                 ticket,
@@ -79,15 +182,27 @@ impl Retirements {
         );
     }
 
-    /// Records that a host has confirmed the request `ticket`. `advance` answers the caller when all hosts have.
+    /// Records that a host has confirmed the request `ticket`. `advance` ends the wait when all hosts have.
     pub(crate) fn answered(&mut self, ticket: Ticket) {
         self.calls.receive(ticket, (), |_| true);
     }
 
     /// Retries or ends the unanswered requests of this host, and drops the received ones whose senders have stopped waiting.
-    pub(crate) fn tick(&mut self, now: Tick) {
+    /// A new leader of the catalog continues the retirements.
+    pub(crate) fn tick(&mut self, groups: &GroupsView) {
+        let now = groups.now();
+        let leads = groups.get(CATALOG).is_some_and(|it| it.is_leader());
         self.calls.tick();
         self.asked.retain(|_, it| now - it.1 <= SURVEY_TICKS);
+        for (name, pending) in &mut self.pending {
+            if pending.delays_calls && now - pending.since > RETIREMENT_TICKS {
+                pending.delays_calls = false;
+                self.resumed.push(pending.group);
+            }
+            if leads && now >= pending.next_request {
+                self.due.push(name.clone());
+            }
+        }
     }
 
     /// Sends the requests of this host, and answers its callers. Confirms each received request if no dropped replica runs or can return
@@ -105,14 +220,17 @@ impl Retirements {
                 outbox.push_back((host, id, Relay::Retire(ticket, index)));
             }
         }
-        while let Some(((id, caller), responses)) = self.calls.next_result() {
+        while let Some(((id, waiter), responses)) = self.calls.next_result() {
             for late in responses.iter().filter(|it| !it.is_complete) {
                 let line = LogLine::warn(UNCONFIRMED).group(id).host(late.host);
                 local.storage.journal.record(line);
             }
-            reply(caller, ());
+            match waiter {
+                Waiter::Caller(caller) => reply(caller, ()),
+                Waiter::Catalog(name, after) => local.catalog.end_retirement(name, after),
+            }
         }
-        let Some(&Retirement { index: first, .. }) = self.asked.keys().next() else {
+        let Some(&RetireRequest { index: first, .. }) = self.asked.keys().next() else {
             return;
         };
         // `secure` starts to persist the index of the local catalog, and returns the durable one. No restart acts on an older catalog.
@@ -121,7 +239,7 @@ impl Retirements {
             .secure(self.asked.keys().map(|it| it.index), local.storage);
         if first <= durable {
             self.asked.retain(
-                |&Retirement {
+                |&RetireRequest {
                      index,
                      from,
                      ticket,

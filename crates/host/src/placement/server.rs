@@ -174,6 +174,38 @@ pub(crate) fn send_results(
 }
 
 impl Server {
+    /// Remembers a host that has called the local replica of a group, so that `dismiss` informs it.
+    fn note_guest(
+        &mut self,
+        (from, id, replica): (HostId, GroupId, ReplicaId),
+        groups: &GroupsView,
+    ) {
+        let guests = self.guests.get_or_insert_with(id, || Guests {
+            term: leading_term(id, groups),
+            ..Guests::default()
+        });
+        guests.replica = replica;
+        grow_map(&mut guests.hosts, from).insert(from, groups.now());
+    }
+
+    /// Drops the calls of the host `from` to a leader that must not serve yet. When it may, `dismiss` makes that host send them again.
+    /// Returns false if the replica does not lead, so that `serve` has to refuse the calls.
+    pub(crate) fn delay(
+        &mut self,
+        (from, id, replica): (HostId, GroupId, ReplicaId),
+        reconciler: &Reconciler,
+        groups: &GroupsView,
+    ) -> bool {
+        let is_own = reconciler
+            .mark_of(id)
+            .is_some_and(|it| it.replica == replica);
+        let leads = is_own && leading_term(id, groups).is_some();
+        if leads {
+            self.note_guest((from, id, replica), groups);
+        }
+        leads
+    }
+
     /// Serves [`Relay::Calls`] of the host `from` for a replica of a group. Returns the requests of transactions, if it leads.
     /// A message without calls only asks for the leader. A replica that does not lead answers any other message with `Dropped`. The
     /// leader proposes the commands, and starts one linearizable read for the questions, which `answer` continues.
@@ -188,12 +220,7 @@ impl Server {
         let mark = reconciler.mark_of(id).filter(|it| it.replica == replica);
         let term = mark.and_then(|_| leading_term(id, groups));
         if mark.is_some() {
-            let guests = self.guests.get_or_insert_with(id, || Guests {
-                term,
-                ..Guests::default()
-            });
-            guests.replica = replica;
-            grow_map(&mut guests.hosts, from).insert(from, groups.now());
+            self.note_guest((from, id, replica), groups);
         }
         if commands.is_empty() && questions.is_empty() {
             outbox.extend(term.map(|_| (from, id, Relay::Leads(replica))));

@@ -25,6 +25,8 @@ pub(crate) struct ClusterView {
     pub(crate) health: PlacementHealth,
     /// The decisions of this host that the catalog does not contain yet.
     pub(super) planned: Loads,
+    /// Whether all members can store retirements in the catalog, because the upgrade has ended.
+    pub(crate) records_retirements: bool,
 }
 
 impl ClusterView {
@@ -34,6 +36,7 @@ impl ClusterView {
             catalog: self.catalog.shared(),
             health: self.health.clone(),
             planned: self.planned.clone(),
+            ..*self
         }
     }
 
@@ -43,6 +46,7 @@ impl ClusterView {
             catalog: self.catalog.with_only(group),
             health: self.health.clone(),
             planned: Loads::default(),
+            ..*self
         }
     }
 

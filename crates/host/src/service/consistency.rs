@@ -551,7 +551,7 @@ impl Checks {
     pub(crate) fn receive(
         &mut self,
         (from, note): (NodeId, &[u8]),
-        members: &Membership,
+        (members, is_placed): (&Membership, bool),
         (tick, is_busy): (Tick, bool),
         note_clock: impl FnOnce(u64),
     ) -> Option<DecodedCheck> {
@@ -562,7 +562,8 @@ impl Checks {
         match decoded.ok()? {
             Note::Report(report) => {
                 note_clock(report.clock);
-                let is_foreign = report.mistakes(from) || report.mistakes(self.me);
+                // In other groups, the whole id names the host, so equal low bits mean nothing.
+                let is_foreign = is_placed && (report.mistakes(from) || report.mistakes(self.me));
                 // `situation` returns its condition, and records the case for tests. `planted!` is false except in fault-injection
                 // builds.
                 if situation("a standing concerns another replica", is_foreign)

@@ -34,6 +34,8 @@ use crate::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIM
 /// A snapshot that has to be sent.
 pub(super) struct OutgoingSnapshot {
     pub(super) key: ReplicaKey,
+    /// The host of the receiver.
+    pub(super) host: HostId,
     pub(super) message: Message,
     pub(super) last_child: GroupId,
     /// The id of the stream, unless the snapshot has a file.
@@ -41,10 +43,6 @@ pub(super) struct OutgoingSnapshot {
 }
 
 impl OutgoingSnapshot {
-    fn host(&self) -> HostId {
-        HostId::of_node(self.message.to)
-    }
-
     /// Returns the first bytes of the transfer: the `InstallSnapshot` message and the size. The state follows separately, so the `data`
     /// field of the message carries `last_child`, the id of the last group that was split off.
     fn header(&self, size: u64) -> BytesMut {
@@ -244,7 +242,7 @@ impl Sending {
         let is_for_other = self
             .waiting
             .front()
-            .is_some_and(|it| !stalled.contains(&it.host()));
+            .is_some_and(|it| !stalled.contains(&it.host));
         let spared = if is_for_other { stalled.len() } else { 0 };
         (self.transfers.len() - spared < MAX_SENDING).then(|| self.waiting.pop_front())?
     }
@@ -254,7 +252,7 @@ impl Sending {
     fn stalled_hosts(&self) -> Vec<HostId> {
         let all = self.transfers.values();
         let stalled = all.filter(|it| it.standstill.1 > TRANSFER_CONFIRM_TIMEOUT);
-        stalled.map(|it| it.offer.host()).collect()
+        stalled.map(|it| it.offer.host).collect()
     }
 
     /// Registers a transfer whose link is being dialed. It has no timeout yet, because the handshake has its own.
@@ -458,7 +456,7 @@ impl Sending {
         let stalled = self.stalled_hosts();
         if !stalled.is_empty() {
             let waiting = self.waiting.make_contiguous();
-            sort_by_key(waiting, |it| stalled.contains(&it.host()));
+            sort_by_key(waiting, |it| stalled.contains(&it.host));
         }
         self.continue_all(connections);
     }
@@ -468,12 +466,12 @@ impl Sending {
         let count = self
             .transfers
             .values()
-            .filter(|it| it.offer.host() == host)
+            .filter(|it| it.offer.host == host)
             .count() as u64;
         for transfer in self
             .transfers
             .values_mut()
-            .filter(|it| it.offer.host() == host)
+            .filter(|it| it.offer.host == host)
         {
             let earned =
                 bytes.map(|it| (it / count).max(self.piece_bytes.div_ceil(MAX_PIECE_TICKS)) as i64);

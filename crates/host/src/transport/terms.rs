@@ -66,13 +66,13 @@ impl AllTerms {
 }
 
 impl Transport {
-    /// Returns whether a host has told this process that the cluster may begin these formats.
-    pub(crate) fn allows(&self, host: HostId, formats: Features) -> bool {
+    /// Returns the formats that the cluster may begin, as far as a host has informed this process.
+    pub(crate) fn allowed_formats(&self, host: HostId) -> Features {
         let terms = match host {
             id if id == self.identity().replica => Some(&self.terms.own),
             id => self.terms.others.get(&id),
         };
-        terms.is_some_and(|it| it.formats.has(formats))
+        terms.map_or(Features::NONE, |it| it.formats)
     }
 
     /// Refuses hosts that lack these storage formats from now on, except the `removed` ones.

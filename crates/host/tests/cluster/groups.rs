@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use almadia_host::{FirstMember, OpenError, Replicated, WriteError};
+use almadia_host::{Divergence, FirstMember, OpenError, Replicated, WriteError};
 use tempfile::TempDir;
 
 use super::{Counter, builder, open, sockets, wait_until};
@@ -303,4 +303,24 @@ fn hosts_begin_with_a_state_that_all_of_them_have() {
     // From now on, the state comes from the directory.
     let hosts = [0, 1, 2].map(|at| found(at, 0));
     assert_eq!(hosts[2].write_blocking("x"), Ok(22));
+}
+
+/// Only in a placed group do the low 54 bits of an id name its host.
+#[test]
+fn members_whose_ids_have_equal_low_bits_are_compared() {
+    let (sockets, addresses) = sockets(3);
+    let directories = [(); 3].map(|()| TempDir::new().unwrap());
+    let ids = [1, 1 + (1 << 54), 1 + (1 << 60)];
+    let members = [0, 1, 2].map(|at| FirstMember {
+        replica: ids[at],
+        name: at.to_string(),
+        address: addresses[at].clone(),
+    });
+    let hosts = [0, 1, 2].map(|at| {
+        let host = builder(directories[at].path(), &sockets[at], &addresses);
+        let host = host.name(at.to_string()).on_divergence(Divergence::Report);
+        host.found(77, ids[at], &members, Counter(0)).unwrap()
+    });
+    assert_eq!(hosts[0].write_blocking("x"), Ok(1));
+    wait_until(|| pollster::block_on(hosts[0].verify()).is_ok_and(|it| it.is_confirmed()));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use almadia_host::host_engine::Backup;
 use almadia_host::{
     Admin, BackupError, BackupSummary, CallError, Fence, GroupReport, HostVerification,
-    LeadershipEvents, NotReady, OpenError, Placed, Placement, PlacementError, ReadError,
+    LeadershipEvents, NotReady, OpenError, Placed, Placement, PlacementError, Policy, ReadError,
     RecoveryError, RecoveryPlan, Replicated, Status, StopCheck, Verification, Watch, WriteError,
 };
 use bytes::Bytes;
@@ -188,6 +188,21 @@ impl Handle {
 }
 
 impl PlacedHandle {
+    pub(crate) async fn create(
+        placement: &Placement,
+        name: &str,
+        sort: Sort,
+        policy: Policy,
+    ) -> Result<Self, PlacementError> {
+        let kind = sort.kind();
+        match sort {
+            Sort::Disk => placement.create(kind, name, policy).await.map(Self::Disk),
+            Sort::Memory | Sort::Service => {
+                placement.create(kind, name, policy).await.map(Self::Memory)
+            }
+        }
+    }
+
     forward! {
         fn id() -> u64;
         fn name() -> &str;

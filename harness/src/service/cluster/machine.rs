@@ -139,6 +139,15 @@ impl Climate {
         }
     }
 
+    /// Returns the value of `compatible_with` that lets a host with the old software join.
+    pub(super) fn old_release(&self) -> &'static str {
+        if self.old_features == Features::RELEASED[4] {
+            "0.1.3"
+        } else {
+            "0.1.2"
+        }
+    }
+
     /// Returns whether the hosts begin with any earlier release of the library.
     pub(crate) fn lacks_features(&self) -> bool {
         self.old_features != Features::ALL

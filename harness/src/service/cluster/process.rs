@@ -98,7 +98,7 @@ impl Cluster<'_> {
             builder = builder.hold_version(self.program_of(false).version());
         }
         if machine.is_compatible && machine.is_new {
-            builder = builder.compatible_with("c0cd8d3b");
+            builder = builder.compatible_with(climate.old_release());
         }
         if climate.may_poll {
             builder = builder.polling(true);

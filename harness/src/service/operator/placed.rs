@@ -291,16 +291,7 @@ impl Operator {
         policy: Policy,
     ) {
         ask(console, at, ("create", 0), |it| async move {
-            let created = match sort {
-                Sort::Disk => it
-                    .create(sort.kind(), &name, policy)
-                    .await
-                    .map(Either::Disk),
-                Sort::Memory | Sort::Service => it
-                    .create(sort.kind(), &name, policy)
-                    .await
-                    .map(Either::Memory),
-            };
+            let created = PlacedHandle::create(&it, &name, sort, policy).await;
             on_success(
                 Attempt::new("create", at, &name),
                 created,

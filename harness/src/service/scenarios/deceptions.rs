@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::{Notice, Policy, Problem};
 
 use super::placement::{
-    begin_recovery, begin_with_group, cast, end_recovery, recover_placed, restart, set_paused,
-    split_now, use_group,
+    RecoveryResult, begin_recovery, begin_with_group, cast, end_recovery, recover_placed, restart,
+    set_paused, split_now, use_group,
 };
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SECOND};
@@ -260,28 +260,33 @@ pub(super) fn a_recovery_returns_when_the_members_have_confirmed_it(world: &mut 
     check_set_aside(world);
 }
 
-/// The late member has no replica, and is the only remaining host that reaches the lost ones. It learns of the recovery a second later.
-pub(super) fn a_recovery_waits_for_a_late_member(world: &mut World<'_>) {
-    let (id, late) = (begin_with_group(world, 5), 4);
+/// The member with this number has no replica, and is the only remaining host that reaches the lost ones.
+const LATE: usize = 4;
+
+/// Begins the recovery of a group on the first machine. The late member learns of it a second after the catalog.
+fn recover_beside_late_member(world: &mut World<'_>) -> (u64, RecoveryResult) {
+    let id = begin_with_group(world, 5);
     let [leader, follower, _] = cast(world, id);
     cut_off(world, &[leader, follower].into());
     for at in [leader, follower] {
         let cuts = &mut world.cluster.network.cut_until;
-        (cuts[at][late], cuts[late][at]) = (0, 0);
+        (cuts[at][LATE], cuts[LATE][at]) = (0, 0);
     }
     world.pass(5 * SECOND);
-    world.read(late, id);
+    world.read(LATE, id);
     world.wait_for_calls("read");
     let defect = Defect::new(Hook::Apply, Mishap::Hangs, FOREVER);
-    world.cluster.machines[late].add_defect(Defect {
+    world.cluster.machines[LATE].add_defect(Defect {
         group: Some(CATALOG),
         ..defect
     });
     let recovered = begin_recovery(world, 0, id, &[leader, follower]);
     wait_for_amendment(world, id);
-    world.cluster.machines[late].broken_until = world.now() + SECOND;
-    assert_eq!(end_recovery(world, 0, id, &recovered), Ok(()));
-    use_group(world, late, id);
+    world.cluster.machines[LATE].broken_until = world.now() + SECOND;
+    (id, recovered)
+}
+
+fn check_that_no_lost_leader_has_a_write(world: &mut World<'_>) {
     set_paused(world, false);
     world.heal();
     check_set_aside(world);
@@ -290,6 +295,26 @@ pub(super) fn a_recovery_waits_for_a_late_member(world: &mut World<'_>) {
         0,
         "a lost leader has got a write"
     );
+}
+
+pub(super) fn a_recovery_waits_for_a_late_member(world: &mut World<'_>) {
+    let (id, recovered) = recover_beside_late_member(world);
+    assert_eq!(end_recovery(world, 0, id, &recovered), Ok(()));
+    use_group(world, LATE, id);
+    check_that_no_lost_leader_has_a_write(world);
+}
+
+/// The clients do not wait for the call of the operator. They continue as soon as the group has answered once.
+pub(super) fn a_recovered_group_waits_for_a_late_member(world: &mut World<'_>) {
+    let (id, recovered) = recover_beside_late_member(world);
+    world.write(0, id, 0);
+    let limit = world.now() + 30 * SECOND;
+    while world.is_calling("write") {
+        assert!(world.step(limit), "the recovered group does not answer");
+    }
+    use_group(world, LATE, id);
+    assert_eq!(end_recovery(world, 0, id, &recovered), Ok(()));
+    check_that_no_lost_leader_has_a_write(world);
 }
 
 pub(super) fn a_plan_names_the_hosts_that_came_back_empty(world: &mut World<'_>) {

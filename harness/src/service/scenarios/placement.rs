@@ -136,13 +136,15 @@ pub(super) fn recover_placed(
     end_recovery(world, at, id, &result)
 }
 
-/// Returns the place for the result of the call.
+/// The place for the result of a running recovery.
+pub(super) type RecoveryResult = Rc<Cell<Option<Result<(), PlacementError>>>>;
+
 pub(super) fn begin_recovery(
     world: &mut World<'_>,
     at: usize,
     id: u64,
     lost: &[usize],
-) -> Rc<Cell<Option<Result<(), PlacementError>>>> {
+) -> RecoveryResult {
     let group = world.operator.placed.known[&id].name.clone();
     let lost: BTreeSet<String> = lost.iter().copied().map(name).collect();
     world.operator.placed.lost.clone_from(&lost);

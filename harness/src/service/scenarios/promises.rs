@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use almadia_host::host_engine::Features;
-use almadia_host::{HostBuilder, Notice, PlacementError, Problem};
+use almadia_host::{HostBuilder, Notice, PlacementError, Policy, Problem};
 
-use super::placement::{begin_with_group, restart, set_paused, use_group};
+use super::placement::{begin_with_group, create_with_data, restart, set_paused, use_group};
 use super::upgrades::install;
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND};
+use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND, Time};
 use crate::service::code::{COPY, Skew};
-use crate::service::operator::{Group, Operator, Rollout};
-use crate::service::world::World;
+use crate::service::operator::{CATALOG, Group, Operator, Rollout};
+use crate::service::world::{World, delay};
 
 pub(super) fn the_operator_ends_an_upgrade(world: &mut World<'_>) {
     let hold: fn(HostBuilder) -> HostBuilder = |it| it.compatible_with("c0cd8d3b");
@@ -52,6 +52,97 @@ pub(super) fn the_operator_ends_an_upgrade(world: &mut World<'_>) {
     world.pass(5 * SECOND);
     assert!(world.is_calling("write"), "an earlier release is admitted");
     install(world, 2, true);
+}
+
+/// The hosts come from 0.1.2, and stay compatible with 0.1.3. They then need the formats of that release, but no later ones.
+pub(super) fn an_upgrade_can_end_with_the_formats_of_the_last_release(world: &mut World<'_>) {
+    let climate = &mut world.cluster.climate;
+    climate.begin_with_release(Features::RELEASED[3]);
+    world.operator.rollout = Rollout::Manual;
+    world.cluster.machines[2].adjust = |it| it.compatible_with("0.1.3");
+    world.calm();
+    (0..3).for_each(|at| install(world, at, true));
+    world.pass(5 * SECOND);
+    assert!(!world.status(0, FIRST).has_ended_upgrade);
+
+    install(world, 2, false);
+    world.write(2, FIRST, 0);
+    world.pass(5 * SECOND);
+    assert!(world.is_calling("write"), "0.1.2 is admitted");
+    world.cluster.climate.old_features = Features::RELEASED[4];
+    install(world, 2, false);
+    use_group(world, 2, FIRST);
+
+    world.cluster.machines[2].adjust = |it| it;
+    install(world, 2, true);
+    world.wait_until("the upgrade does not end", 10 * SECOND, |it| {
+        it.status(0, FIRST).has_ended_upgrade
+    });
+}
+
+/// Deletes a group, and drops the call as soon as the catalog has committed this. Returns its name.
+fn begin_deletion(world: &mut World<'_>, at: usize, id: u64) -> String {
+    let group = world.operator.placed.known[&id].name.clone();
+    world.operate(|operator, console| operator.delete_placed(console, at, id, group.clone()));
+    let limit = world.now() + 10 * SECOND;
+    let is_listed = |world: &World<'_>| {
+        let host = world.cluster.machines[at].running.as_ref();
+        host.is_some_and(|it| it.engine.listed_group(id).is_some())
+    };
+    while is_listed(world) {
+        assert!(world.step(limit), "the group is not deleted");
+    }
+    world.operate(|_, console| console.give_up(at, &["delete"]));
+    world.operator.placed.known.remove(&id);
+    group
+}
+
+/// Creates a group with a name that was used before, and returns the time that this takes.
+fn create_again(world: &mut World<'_>, at: usize, group: String) -> Time {
+    let (start, sort) = (world.now(), world.plan.sorts[0]);
+    let created = world.complete(at, |placement| async move {
+        PlacedHandle::create(&placement, &group, sort, Policy::replicas(1)).await
+    });
+    let created = created.expect("the name becomes free");
+    world.operate(|operator, console| operator.remember(console, &created, sort));
+    world.now() - start
+}
+
+fn catalog_leader(world: &World<'_>) -> usize {
+    let mut hosts = world.cluster.running();
+    let leader = hosts.find(|(_, it)| it.engine.is_planner_paused().is_some());
+    leader.expect("the catalog has a leader").0
+}
+
+/// The old leader stops while it waits for a late host. It has also made the call.
+pub(super) fn a_new_leader_of_the_catalog_frees_a_name(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    world.heal();
+    let id = create_with_data(world);
+    let leader = catalog_leader(world);
+    let (late, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    delay(world, late, CATALOG, 2 * SECOND);
+    let group = begin_deletion(world, leader, id);
+    world.stop_for_long(leader);
+    create_again(world, other, group);
+    assert_eq!(running_replicas(&world.cluster, Some(id)).len(), 0);
+    world.start(leader);
+}
+
+pub(super) fn a_silent_host_delays_a_name_only_briefly(world: &mut World<'_>) {
+    world.prepare_placement(3, 3, 3..=3);
+    world.begin_placement(3);
+    world.heal();
+    let id = create_with_data(world);
+    let leader = catalog_leader(world);
+    let silent = (leader + 1) % 3;
+    world.stop_for_long(silent);
+    let group = begin_deletion(world, leader, id);
+    let waited = create_again(world, (leader + 2) % 3, group);
+    let expected = 3 * SECOND / 2..3 * SECOND;
+    assert!(expected.contains(&waited), "the name takes {waited} µs");
+    world.start(silent);
 }
 
 pub(super) fn a_lease_is_not_used_beside_shorter_timeouts(world: &mut World<'_>) {

@@ -171,7 +171,7 @@ impl World<'_> {
     }
 
     /// Like [`complete_on`](Self::complete_on), for a call of placement.
-    pub(super) fn complete<T: 'static, F: Future<Output = T> + 'static>(
+    pub(crate) fn complete<T: 'static, F: Future<Output = T> + 'static>(
         &mut self,
         at: usize,
         call: impl FnOnce(Placement) -> F,

@@ -147,6 +147,7 @@ scenarios! {
     deceptions::a_replaced_replica_without_further_writes_leaves_no_file: Placement, BOTH;
     deceptions::a_recovery_returns_when_the_members_have_confirmed_it: Placement, BOTH;
     deceptions::a_recovery_waits_for_a_late_member: Placement, BOTH;
+    deceptions::a_recovered_group_waits_for_a_late_member: Placement, BOTH;
     deceptions::a_plan_names_the_hosts_that_came_back_empty: Services(Upgrade::None), MEMORY;
     deceptions::a_stalled_snapshot_tests_its_path: Placement, BOTH;
     deceptions::a_replaced_replica_is_compared_with_no_other: Placement, SERVICE;
@@ -286,6 +287,9 @@ scenarios! {
     promises::a_lease_is_not_used_beside_shorter_timeouts: Hosts(3), BOTH;
     promises::a_restored_group_applies_new_writes: Hosts(1), IN_MEMORY;
     promises::a_restored_group_is_found_only_when_it_is_durable: Placement, IN_MEMORY;
+    promises::a_new_leader_of_the_catalog_frees_a_name: Placement, MEMORY;
+    promises::a_silent_host_delays_a_name_only_briefly: Placement, MEMORY;
+    promises::an_upgrade_can_end_with_the_formats_of_the_last_release: Hosts(3), MEMORY;
     promises::a_deleted_group_does_not_open_after_a_rollback: Hosts(3), MEMORY;
     recoveries::only_one_of_two_rival_recoveries_succeeds: Placement, BOTH;
     keys::keys_are_kept_for_their_time: Services(Upgrade::None), SERVICE;

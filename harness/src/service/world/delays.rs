@@ -2,16 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use almadia_host::Policy;
-
 use super::World;
 use super::disasters::draw_majority;
+use super::names::reuse_name;
 use super::random::{is_stable, load};
 use crate::service::checks::running_replicas;
-use crate::service::cluster::{FIRST, FOREVER, SECOND, Signal, Time, name};
+use crate::service::cluster::{FIRST, FOREVER, SECOND, Time, name};
 use crate::service::code::{Defect, Hook, Mishap};
 use crate::service::faults::Fault;
-use crate::service::operator::{CATALOG, Operator, Task, find_placed};
+use crate::service::operator::Task;
 
 pub(super) fn cause_one(world: &mut World<'_>) {
     if !world.operator.placed.is_enabled || world.operator.members.len() < 2 || !is_stable(world) {
@@ -71,65 +70,6 @@ fn adopt_beside_late_host(world: &mut World<'_>) {
         world.pass(SECOND / 8);
     }
     load(world, SECOND);
-}
-
-/// The delays are shorter than the time for which a deletion waits.
-fn reuse_name(world: &mut World<'_>) {
-    let (members, sort) = (world.operator.members.clone(), world.plan.sorts[0]);
-    let (group, Some(at)) = (
-        format!("group {}", world.cluster.next_number()),
-        world.any_member(),
-    ) else {
-        return;
-    };
-    let policy = Policy::replicas(world.plan.replicas.map_or(1, |it| it.0));
-    for _ in 0..2 {
-        world.operate(|_, console| {
-            Operator::create_named(console, at, (sort, group.clone()), policy.clone())
-        });
-        world.wait_for_calls("create");
-        let Some((&id, _)) = world
-            .operator
-            .placed
-            .known
-            .iter()
-            .find(|it| it.1.name == group)
-        else {
-            return;
-        };
-        // Each host finds the group by its name, and keeps the handle.
-        members.iter().for_each(|&at| world.read(at, id));
-        world.wait_for_calls("read");
-        let find = |&at: &usize| {
-            Some((
-                at,
-                world.operate(|operator, console| find_placed(operator, console, at, id))?,
-            ))
-        };
-        let handles = Vec::from_iter(members.iter().filter_map(find));
-        for &other in members.iter().filter(|&&it| it != at) {
-            let duration = world.dice.below(SECOND / 2);
-            delay(world, other, CATALOG, duration);
-        }
-        world.operate(|operator, console| operator.delete_placed(console, at, id, group.clone()));
-        let limit = world.now() + 30 * SECOND;
-        while world.is_calling("delete") && world.step(limit) {}
-        if world.operator.placed.known.contains_key(&id) {
-            return;
-        }
-        for (at, handle) in handles {
-            world.cluster.call(at, ("read", id), async move {
-                if let Ok(handle) = handle.await {
-                    assert!(
-                        handle.query(None).await.is_err(),
-                        "a deleted group answers on {}",
-                        name(at)
-                    );
-                }
-                Signal::Nothing
-            });
-        }
-    }
 }
 
 /// Stops a host until the planner has replaced its replicas. Returns a majority without which one of these is the last copy of its group,

@@ -15,7 +15,7 @@ use crate::group::running::RunningGroup;
 use crate::jobs::TypedJob;
 use crate::log::GroupId;
 use crate::machine::SaveReason;
-use crate::membership::HostId;
+use crate::membership::{HostId, ReplicaId, known_host};
 use crate::small::SortedMap;
 use crate::snapshots::DiskSpace;
 use crate::storage::Storage;
@@ -97,9 +97,8 @@ impl Large {
 /// Returns the largest allowance that a majority has. `saving` contains the hosts that have reported theirs.
 fn allowance_of_majority(members: &Membership, saving: &SortedMap<HostId, PeerSave>) -> u64 {
     let of = |id| {
-        saving
-            .get(&HostId::of_node(id))
-            .map_or(u64::MAX, |it| it.allowance)
+        let host = known_host(ReplicaId::of(id), |it| saving.contains_key(it));
+        saving.get(&host).map_or(u64::MAX, |it| it.allowance)
     };
     let all = saving.values().map(|it| it.allowance).chain([u64::MAX]);
     let possible = all.filter(|&it| members.has_quorum(|id| of(id) >= it));

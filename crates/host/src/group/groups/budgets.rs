@@ -11,7 +11,7 @@ use crate::clock::Tick;
 use crate::flow::{Priority, Sender};
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
-use crate::membership::{CATALOG, FIRST_GROUP, Features, HostId, Liveness};
+use crate::membership::{CATALOG, FIRST_GROUP, Features, Liveness};
 use crate::small::SortedMap;
 use crate::transport::Transport;
 use crate::tuning::{ELECTION_TICKS, FUTILE_REPEAT_TICKS, REPEAT_TICKS};
@@ -155,7 +155,7 @@ impl Budgets {
             };
             if is_futile && progress.match_index() < group.last_entry().index {
                 *spares_all.get_or_insert(true) &= repetition == Some(0)
-                    && transport.all_have(&[HostId::of_node(to)], Features::FLOW);
+                    && transport.all_have(&[transport.host_of(to)], Features::FLOW);
             }
             let fetched = fetched
                 .iter()

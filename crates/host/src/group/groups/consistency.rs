@@ -163,6 +163,7 @@ impl Groups {
             // A peer has answered, so the backoff of the own reports is reset. The note can also carry the clock of its sender.
             checks.ask_soon();
             let note_clock = |clock| self.clocks.note(host, clock, self.view.instant);
+            let members = (members, group.raft.is_placed());
             if let Some(check) = checks.receive((from, note), members, (tick, is_busy), note_clock)
             {
                 let key = group.applier.key;

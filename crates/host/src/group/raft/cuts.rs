@@ -6,7 +6,7 @@ use almadia::NodeId;
 
 use super::Group;
 use crate::log::Files;
-use crate::membership::{HostId, Liveness};
+use crate::membership::Liveness;
 
 impl<F: Files> Group<F> {
     /// Returns the number of replicas that `leader` could not reach because of partial partitions. Replicas that are leaving do not
@@ -19,7 +19,7 @@ impl<F: Files> Group<F> {
         let staying = members.filter(|&it| self.stays(it));
         hosts
             .cuts()
-            .misses(HostId::of_node(leader), staying.map(HostId::of_node))
+            .misses(self.host_of(leader), staying.map(|it| self.host_of(it)))
     }
 
     /// Returns whether a replica belongs to the wanted members, and so is not about to be removed.

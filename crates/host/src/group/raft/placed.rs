@@ -87,6 +87,15 @@ impl<F: Files> Group<F> {
         self.split().map_or(GroupId::NONE, Split::last_child)
     }
 
+    /// Returns the host of a replica of this group. In a group on all hosts, both have the same id, which can use all 64 bits.
+    pub(crate) fn host_of(&self, replica: NodeId) -> HostId {
+        if self.is_placed() {
+            HostId::of_node(replica)
+        } else {
+            HostId::of_member(replica)
+        }
+    }
+
     /// Returns the id of the replica that this group has on a host. If a placed group has several there, this is the leader or else the
     /// lowest id. If it has none, this is the id of the host itself.
     pub(crate) fn replica_on(&self, host: HostId) -> NodeId {

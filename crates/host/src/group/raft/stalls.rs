@@ -9,7 +9,7 @@ use super::Group;
 use crate::clock::Tick;
 use crate::journal::LogLine;
 use crate::log::Files;
-use crate::membership::{HostId, Liveness};
+use crate::membership::Liveness;
 use crate::situations::situation;
 use crate::tuning::ELECTION_TICKS;
 
@@ -72,8 +72,8 @@ impl<F: Files> Group<F> {
     /// Returns whether a majority without this leader answers and is healthy. One of these replicas has all committed entries.
     fn can_others_work(&self, hosts: &Liveness) -> bool {
         // A replica that only a partial partition (a cut) separates from this leader runs, and answers the others.
-        let me = HostId::of_node(self.node.id());
-        let is_behind_cut = |id: NodeId| hosts.cuts().misses(me, [HostId::of_node(id)]) > 0;
+        let me = self.host_of(self.node.id());
+        let is_behind_cut = |id: NodeId| hosts.cuts().misses(me, [self.host_of(id)]) > 0;
         let works = |&&id: &&NodeId| self.can_take_over(id) || is_behind_cut(id);
         let membership = self.node.membership();
         [membership.incoming(), membership.outgoing()]

@@ -163,6 +163,11 @@ impl RunningGroup {
         self.raft.is_placed()
     }
 
+    /// Returns the host of a replica of this group.
+    pub(crate) fn host_of(&self, replica: NodeId) -> HostId {
+        self.raft.host_of(replica)
+    }
+
     /// Returns whether this replica would know even after a crash that the group has reached a target. A target is the set of voters that
     /// the catalog wants.
     pub(crate) fn has_reached(&self, target: &Target) -> bool {

@@ -42,7 +42,12 @@ fn members() -> Membership {
 
 fn deliver(from: &mut Checks, to: &mut Checks) -> Option<DecodedCheck> {
     let (_, note) = from.outbox.pop().expect("there is a note");
-    to.receive((from.me, &note), &members(), (Tick::START, false), drop)
+    to.receive(
+        (from.me, &note),
+        (&members(), false),
+        (Tick::START, false),
+        drop,
+    )
 }
 
 #[test]
@@ -133,9 +138,14 @@ fn settle([leader, follower]: &mut [Checks; 2], tick: Tick) -> bool {
     let Some((_, digest)) = follower.outbox.pop() else {
         return false;
     };
-    leader.receive((follower.me, &digest), &members(), (tick, true), drop);
+    leader.receive(
+        (follower.me, &digest),
+        (&members(), false),
+        (tick, true),
+        drop,
+    );
     for (_, note) in leader.outbox.drain(..) {
-        follower.receive((leader.me, &note), &members(), (tick, false), drop);
+        follower.receive((leader.me, &note), (&members(), false), (tick, false), drop);
     }
     true
 }

@@ -1,0 +1,164 @@
+//! The state that outlasts a deletion or the recovery of one group, until the dropped replicas have stopped.
+//!
+//! Invariant: no group takes a name that has a retirement. The command that drops the replicas also
+//! begins the retirement, so no other command can come between them, and no caller has to stay.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Amendment, Catalog, CatalogChange, GroupChange};
+use crate::log::GroupId;
+use crate::membership::HostId;
+use crate::placement::record::{Record, hosts_of};
+
+/// The hosts that may still use replicas which the catalog has dropped.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Retirement {
+    pub(crate) group: GroupId,
+    pub(crate) hosts: Vec<HostId>,
+    /// The index of the catalog before the retirement. It tells two retirements of one name apart.
+    pub(crate) began_after: u64,
+}
+
+impl Catalog {
+    /// Returns whether a command would take a name whose old group may still serve calls.
+    pub(in crate::placement) fn awaits_retirement(&self, change: &CatalogChange) -> bool {
+        change.takes_name(|name| self.retirements.contains_key(name))
+    }
+
+    /// Returns whether the group with this name is deleted, but may still serve calls.
+    pub(crate) fn is_stopping(&self, name: &str) -> bool {
+        self.retirements.contains_key(name) && !self.names.contains_key(name)
+    }
+
+    /// Returns the hosts that have to stop a group if it is deleted now.
+    pub(crate) fn hosts_to_retire(&self, record: &Record) -> Vec<HostId> {
+        // An adopted group begins on all hosts, and a recovery has dropped replicas on any of them.
+        if record.is_adopting || self.retirements.contains_key(&record.about.name) {
+            return self.members().keys().copied().collect();
+        }
+        hosts_of(&record.replicas)
+    }
+
+    /// Sets or ends the retirement of a name, and lists the name as changed.
+    pub(in crate::placement) fn set_retirement(
+        &mut self,
+        name: String,
+        retirement: Option<Retirement>,
+    ) {
+        match retirement {
+            Some(retirement) => self.retirements.insert(name.clone(), retirement),
+            None => self.retirements.remove(&name),
+        };
+        self.changed_retirements.push(name);
+    }
+
+    fn begin_retirement(&mut self, name: String, group: GroupId, hosts: Vec<HostId>) {
+        let retirement = Retirement {
+            group,
+            hosts,
+            began_after: self.head.index,
+        };
+        self.set_retirement(name, Some(retirement));
+    }
+
+    /// Deletes a group, and keeps its name. Returns `None` if the deletion is refused.
+    pub(super) fn delete_and_retire(&mut self, id: GroupId, epoch: u64) -> Option<u64> {
+        let record = self.get(id)?;
+        let (name, hosts) = (record.about.name.clone(), self.hosts_to_retire(record));
+        let delete = CatalogChange::Group(id, Some(epoch), GroupChange::Delete);
+        let result = self.apply(delete)?;
+        planted!(NameFreedEarly => return Some(result));
+        self.begin_retirement(name, id, hosts);
+        Some(result)
+    }
+
+    /// Records the recovery of single groups. The lost hosts are not fenced, so any member can still
+    /// route calls to them.
+    pub(super) fn amend_and_retire(&mut self, amendment: Amendment) {
+        let mut recovered = Vec::from_iter(amendment.groups.iter().map(|it| (it.id, it.term)));
+        let is_new = |id, term| self.get(id).is_some_and(|it| it.recovery_term() < term);
+        recovered.retain(|&(id, term)| is_new(id, term));
+        self.amend(amendment);
+        planted!(RecoveredServesEarly => return);
+        for (id, _) in recovered {
+            if let Some(name) = self.get(id).map(|it| it.about.name.clone()) {
+                self.begin_retirement(name, id, self.members().keys().copied().collect());
+            }
+        }
+    }
+
+    /// Ends a retirement. Returns `None` if the name has none, or a later one.
+    pub(super) fn end_retirement(&mut self, name: String, began_after: u64) -> Option<()> {
+        let current = self.retirements.get(&name)?;
+        (current.began_after == began_after).then(|| self.set_retirement(name, None))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Roster, RosterVersion};
+    use super::*;
+    use crate::machine::StateMachine;
+    use crate::placement::machine::{CatalogMachine, restore_catalog};
+    use crate::placement::{Description, Policy, Reservation, ReservationPurpose, RestoreOrigin};
+
+    fn create() -> CatalogChange {
+        let about = Description {
+            name: "a".to_owned(),
+            kind: "kind".to_owned(),
+            policy: Policy::replicas(1),
+            origin: None,
+        };
+        CatalogChange::Create(about, vec![HostId(1)], None)
+    }
+
+    /// Creates and deletes the group "a", and returns the command that frees its name.
+    fn create_and_delete(catalog: &mut Catalog) -> CatalogChange {
+        let id = GroupId(catalog.apply(create()).unwrap());
+        catalog.head.index += 1;
+        let delete = CatalogChange::DeleteAndRetire(id, 0);
+        assert_eq!(catalog.apply(delete), Some(id.0));
+        CatalogChange::Retired("a".to_owned(), catalog.retirements["a"].began_after)
+    }
+
+    fn with_one_host() -> Catalog {
+        let roster = Roster {
+            version: RosterVersion {
+                cluster: 1,
+                index: 1,
+            },
+            names: [(HostId(1), "1".to_owned())].into(),
+            ..Roster::default()
+        };
+        let mut catalog = Catalog::default();
+        catalog.apply(CatalogChange::Roster(roster)).unwrap();
+        catalog
+    }
+
+    #[test]
+    fn a_name_stays_taken_across_a_snapshot_until_its_group_has_stopped() {
+        let mut machine = CatalogMachine::default();
+        machine.catalog = with_one_host();
+        let retired = create_and_delete(&mut machine.catalog);
+        let mut snapshot = Vec::new();
+        std::io::copy(&mut machine.snapshot().unwrap(), &mut snapshot).unwrap();
+        let mut catalog = restore_catalog(&snapshot).unwrap();
+
+        let reservation = Reservation::new(RestoreOrigin::INERT, 0, ReservationPurpose::Copy);
+        let reserve = CatalogChange::Reserve(vec![("a".to_owned(), reservation)]);
+        assert_eq!(catalog.apply(reserve), None);
+        assert_eq!(catalog.apply(create()), None);
+        catalog.apply(retired).unwrap();
+        assert!(catalog.apply(create()).is_some());
+    }
+
+    #[test]
+    fn a_late_confirmation_does_not_free_the_name_of_a_later_group() {
+        let mut catalog = with_one_host();
+        let first = create_and_delete(&mut catalog);
+        catalog.apply(first.clone()).unwrap();
+        create_and_delete(&mut catalog);
+        assert_eq!(catalog.apply(first), None);
+        assert_eq!(catalog.apply(create()), None);
+    }
+}

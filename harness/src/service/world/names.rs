@@ -1,0 +1,130 @@
+//! The part of a random run in which a name passes from one group to the next.
+//!
+//! The clients on all hosts keep the handle that they have found by the name, and most hosts learn
+//! late of the deletion. The operator's call can time out, and a second operator can race for the
+//! name. As soon as any call has shown that the old group is gone, no kept handle may reach it.
+
+use almadia_host::{PlacementError, Policy};
+
+use super::World;
+use super::delays::delay;
+use crate::service::cluster::{FIRST, MILLISECOND, PlacedHandle, SECOND, Signal, name};
+use crate::service::code::Sort;
+use crate::service::operator::{CATALOG, Operator};
+
+/// The group that the operators create again and again.
+#[derive(Clone)]
+struct Wanted {
+    name: String,
+    sort: Sort,
+    policy: Policy,
+}
+
+pub(super) fn reuse_name(world: &mut World<'_>) {
+    let wanted = Wanted {
+        name: format!("group {}", world.cluster.next_number()),
+        sort: world.plan.sorts[0],
+        policy: Policy::replicas(world.plan.replicas.map_or(1, |(least, _)| least)),
+    };
+    for _ in 0..3 {
+        let (Some(at), Some(other)) = (world.any_member(), world.any_member()) else {
+            return;
+        };
+        if id_of(world, &wanted).is_none() {
+            let Wanted { name, sort, policy } = wanted.clone();
+            world.operate(|_, console| Operator::create_named(console, at, (sort, name), policy));
+            world.wait_for_calls("create");
+        }
+        let Some(id) = id_of(world, &wanted) else {
+            return;
+        };
+        world.operator.placed.deleted.remove(&wanted.name);
+        replace(world, id, &wanted, [at, other]);
+    }
+}
+
+fn id_of(world: &World<'_>, wanted: &Wanted) -> Option<u64> {
+    let mut known = world.operator.placed.known.iter();
+    let (&id, _) = known.find(|(_, it)| it.name == wanted.name)?;
+    Some(id)
+}
+
+/// Deletes a group on the machine `at`. A retry and the second operator use the machine `other`.
+fn replace(world: &mut World<'_>, id: u64, wanted: &Wanted, [at, other]: [usize; 2]) {
+    let members = world.operator.members.clone();
+    members.iter().for_each(|&at| world.read(at, id));
+    world.wait_for_calls("read");
+    // The delays are shorter than the time for which a deletion waits.
+    for &late in members.iter().filter(|it| ![at, other].contains(it)) {
+        let duration = world.dice.below(SECOND / 2);
+        delay(world, late, CATALOG, duration);
+    }
+    // Until an upgrade has ended, the manual promises only that the first call waits.
+    let has_ended_upgrade = |&at: &usize| {
+        let host = world.cluster.handle(at, FIRST);
+        host.is_some_and(|it| it.status().has_ended_upgrade)
+    };
+    let may_race = members.iter().all(has_ended_upgrade);
+    let times_out = may_race && world.dice.chance(500);
+    let has_rival = may_race && world.dice.chance(600);
+
+    delete(world, at, id, wanted);
+    if times_out {
+        let timeout = world.dice.below(100 * MILLISECOND);
+        world.pass(timeout);
+        world.operate(|_, console| console.give_up(at, &["delete"]));
+    }
+    let successor = has_rival.then(|| take_name(world, other, wanted)).flatten();
+    if successor.is_none() {
+        if times_out {
+            delete(world, other, id, wanted);
+        }
+        let limit = world.now() + 30 * SECOND;
+        while world.is_calling("delete") {
+            assert!(world.step(limit), "`delete` does not return");
+        }
+    }
+    members.iter().for_each(|&at| call_deleted(world, at, id));
+    world.wait_for_calls("delete");
+    world.operator.placed.known.remove(&id);
+    if let Some(group) = successor {
+        world.operator.placed.deleted.remove(&wanted.name);
+        world.operate(|operator, console| operator.remember(console, &group, wanted.sort));
+    }
+}
+
+fn delete(world: &mut World<'_>, at: usize, id: u64, wanted: &Wanted) {
+    world.operate(|operator, console| operator.delete_placed(console, at, id, wanted.name.clone()));
+}
+
+/// The second operator tries to create the group until it succeeds, or until no deletion runs.
+fn take_name(world: &mut World<'_>, at: usize, wanted: &Wanted) -> Option<PlacedHandle> {
+    loop {
+        let is_last = !world.is_calling("delete");
+        let Wanted { name, sort, policy } = wanted.clone();
+        let created = world.complete(at, |placement| async move {
+            PlacedHandle::create(&placement, &name, sort, policy).await
+        });
+        match created {
+            Ok(group) => return Some(group),
+            Err(PlacementError::Exists(_)) if !is_last => world.pass(MILLISECOND),
+            Err(PlacementError::Exists(_)) => return None,
+            // The late hosts can count as unusable.
+            Err(PlacementError::Replicas { .. }) => return None,
+            Err(error) => panic!("the second operator cannot take a name: {error}"),
+        }
+    }
+}
+
+/// Calls a deleted group through the handle that the clients on a machine have kept.
+fn call_deleted(world: &mut World<'_>, at: usize, id: u64) {
+    let kept =
+        world.operate(|_, console| console.application(at)?.placed.borrow().get(&id).cloned());
+    if let Some(handle) = kept {
+        world.cluster.call(at, ("read", id), async move {
+            let answer = handle.query(None).await;
+            assert!(answer.is_err(), "a deleted group answers on {}", name(at));
+            Signal::Nothing
+        });
+    }
+}
