@@ -50,7 +50,7 @@ pub(crate) struct Options {
     /// nodes or on none.
     #[arg(long)]
     pub(crate) lease_reads: bool,
-    /// Allow a downgrade to this release (`c0cd8d3b`), also after all nodes are upgraded. Set this option on all nodes.
+    /// Allow a downgrade to this release (`0.1.3` or `0.1.2`), also after all nodes are upgraded. Set this option on all nodes.
     #[arg(long, value_name = "RELEASE")]
     compatible_with: Option<String>,
     /// Accepted for old scripts, but ignored. The size of the log is limited in bytes: see `--max-log-bytes`.

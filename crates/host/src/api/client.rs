@@ -175,6 +175,18 @@ impl Client {
         race(async { self.read().await.map(|()| true) }, gives_up).await
     }
 
+    /// Returns whether the next deletions and recoveries of this host begin a retirement in the catalog. The first group records when they
+    /// do, and other hosts can have applied that earlier. A cluster whose first group does not work must still be able to delete groups.
+    pub(super) async fn records_retirements(&self) -> PlacementResult<bool> {
+        let is_recorded = || self.watch(|it| Some(it.view.records_retirements));
+        if is_recorded().await? {
+            return Ok(true);
+        }
+        let gives_up = self.watch(|it| (it.waited > ELECTION_TICKS).then_some(()));
+        drop(race(self.read_first_group(), gives_up).await);
+        is_recorded().await
+    }
+
     /// Asks the hosts about one placed group, or about all if `of` is the catalog, and builds the report.
     /// `is_current` is the result of `try_read`: whether the local copy of the catalog is known to be up to date.
     pub(super) async fn report(

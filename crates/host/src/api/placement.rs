@@ -271,7 +271,6 @@ impl Placement {
             if !self.0.try_read().await? && self.find(name).await.is_err() {
                 self.0.read().await?;
             }
-            self.await_deletion(name).await?;
             self.find(name).await
         };
         self.0.in_time(find).await
@@ -284,11 +283,13 @@ impl Placement {
         self.0.watch(is_over).await
     }
 
-    /// Returns the id and the kind of a group from the local copy of the catalog, which can be stale.
+    /// Returns the id and the kind of a group from the local copy of the catalog, which can be stale. Waits for a deletion to end.
     async fn find(&self, name: &str) -> PlacementResult<(GroupId, String)> {
         let name = name.to_owned();
         let found = self.0.watch(move |it| {
-            // `find_serving` fails for an unknown name, and for a group that is being restored.
+            if it.view.catalog.is_stopping(&name) {
+                return None;
+            }
             let found = it.view.find_serving(&name);
             Some(found.map(|(id, record)| (id, record.about.kind.clone())))
         });
@@ -337,7 +338,7 @@ impl Placement {
     /// Deletes a group. Each host ends the calls and removes the data as soon as it learns of this.
     ///
     /// The call waits for up to two election timeouts, until the hosts of the group no longer serve it. The name stays taken until then, even if
-    /// this call times out: on all hosts, the calls wait that create, find or delete a group with this name.
+    /// this call times out: on all hosts, the calls wait that create or delete a group with this name, and so does [`group`](Self::group).
     ///
     /// **Hosts that are cut off or far behind can still acknowledge calls to the old group**, if they have a majority of its replicas. Stop them
     /// before you use the name again.
@@ -366,6 +367,7 @@ impl Placement {
 
     /// Commits the deletion of the group that has this name now. Returns its id, and the hosts that have to stop it.
     async fn delete_in_catalog(&self, name: &str) -> PlacementResult<(GroupId, Vec<HostId>)> {
+        self.0.records_retirements().await?;
         let mut chosen = None;
         loop {
             self.0.read().await?;
@@ -597,6 +599,7 @@ impl Placement {
         let lost: BTreeSet<String> = lost.into_iter().map(Into::into).collect();
         let mut ignores_timeout = false;
         let recover = async {
+            let has_retirement = self.0.records_retirements().await?;
             self.0.read().await?;
             let own = name.to_owned();
             // The recovery gets a copy of the catalog with only this group. For an unknown name, `find` supplies the error.
@@ -612,16 +615,14 @@ impl Placement {
             let (id, catalog) = found.await??;
             recover_group(&mut self.0.clone(), catalog, &lost).await?;
             planted!(RecoveryUnawaited => return Ok(()));
-            let has_retirement = self.0.watch(|it| Some(it.view.records_retirements)).await?;
             // Without a retirement in the catalog, each retry would begin the wait again, and a short timeout could never succeed.
             ignores_timeout = !has_retirement;
             // A rival can have done the recovery, which this copy of the catalog may still lack.
             self.0.try_read().await?;
-            if has_retirement {
-                self.await_retirement(name).await
-            } else {
-                self.retire_on_all_members(id).await
+            if has_retirement && self.await_retirement(name).await? {
+                return Ok(());
             }
+            self.retire_on_all_members(id).await
         };
         match self.0.in_time(recover).await {
             Err(PlacementError::TimedOut) if ignores_timeout => Ok(()),
@@ -629,12 +630,12 @@ impl Placement {
         }
     }
 
-    /// Waits until the catalog has ended the retirement of a recovered group. The wait also ends if the catalog loses its leader.
-    async fn await_retirement(&self, name: &str) -> PlacementResult<()> {
+    /// Waits until the catalog has ended the retirement of a recovered group. Returns false if that takes too long, as without a leader.
+    async fn await_retirement(&self, name: &str) -> PlacementResult<bool> {
         let name = name.to_owned();
         let has_ended = self.0.watch(move |it| {
-            let is_pending = it.view.catalog.retirements.contains_key(&name);
-            (!is_pending || it.waited > RETIREMENT_TICKS).then_some(())
+            let has_ended = !it.view.catalog.retirements.contains_key(&name);
+            (has_ended || it.waited > RETIREMENT_TICKS).then_some(has_ended)
         });
         has_ended.await
     }

@@ -43,8 +43,8 @@ pub(crate) struct Cuts(BTreeSet<(HostId, HostId)>);
 
 impl Cuts {
     pub(crate) fn new(pairs: impl IntoIterator<Item = (HostId, HostId)>) -> Self {
-        let hosts = pairs.into_iter().map(|it| (it.0.masked(), it.1.masked()));
-        Self(hosts.flat_map(|it| [it, (it.1, it.0)]).collect())
+        let both_orders = |(first, second)| [(first, second), (second, first)];
+        Self(pairs.into_iter().flat_map(both_orders).collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -61,7 +61,7 @@ impl Cuts {
 
     /// Returns the number of the `others` that a host cannot reach.
     pub(crate) fn misses(&self, host: HostId, others: impl IntoIterator<Item = HostId>) -> usize {
-        let is_cut = |&it: &HostId| self.0.contains(&(host.masked(), it.masked()));
+        let is_cut = |&it: &HostId| self.0.contains(&(host, it));
         others.into_iter().filter(is_cut).count()
     }
 }

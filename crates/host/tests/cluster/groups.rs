@@ -4,6 +4,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use almadia_host::{Divergence, FirstMember, OpenError, Replicated, WriteError};
+use pollster::block_on;
 use tempfile::TempDir;
 
 use super::{Counter, builder, open, sockets, wait_until};
@@ -305,12 +306,9 @@ fn hosts_begin_with_a_state_that_all_of_them_have() {
     assert_eq!(hosts[2].write_blocking("x"), Ok(22));
 }
 
-/// Only in a placed group do the low 54 bits of an id name its host.
-#[test]
-fn members_whose_ids_have_equal_low_bits_are_compared() {
+/// Founds a cluster whose members have these ids, and the names "0" to "2".
+fn found_with_ids(ids: [u64; 3], directories: &[TempDir; 3]) -> [Replicated<Counter>; 3] {
     let (sockets, addresses) = sockets(3);
-    let directories = [(); 3].map(|()| TempDir::new().unwrap());
-    let ids = [1, 1 + (1 << 54), 1 + (1 << 60)];
     let members = [0, 1, 2].map(|at| FirstMember {
         replica: ids[at],
         name: at.to_string(),
@@ -322,5 +320,27 @@ fn members_whose_ids_have_equal_low_bits_are_compared() {
         host.found(77, ids[at], &members, Counter(0)).unwrap()
     });
     assert_eq!(hosts[0].write_blocking("x"), Ok(1));
-    wait_until(|| pollster::block_on(hosts[0].verify()).is_ok_and(|it| it.is_confirmed()));
+    hosts
+}
+
+/// Only in a placed group do the low 54 bits of an id name its host.
+#[test]
+fn members_whose_ids_have_equal_low_bits_are_compared() {
+    let directories = [(); 3].map(|()| TempDir::new().unwrap());
+    let hosts = found_with_ids([1, 1 + (1 << 54), 1 + (1 << 60)], &directories);
+    wait_until(|| block_on(hosts[0].verify()).is_ok_and(|it| it.is_confirmed()));
+}
+
+#[test]
+fn a_member_with_the_highest_id_recovers_its_cluster() {
+    let directories = [(); 3].map(|()| TempDir::new().unwrap());
+    let [survivor, second, third] = found_with_ids([u64::MAX, 1, 2], &directories);
+    drop((second, third));
+    let admin = survivor.admin();
+    wait_until(|| {
+        let plan = block_on(admin.plan_recovery(["1", "2"]));
+        plan.is_ok_and(|it| block_on(admin.apply_recovery(it)).is_ok())
+    });
+    let survivor = survivor.with_timeout(Duration::from_secs(30));
+    assert_eq!(survivor.write_blocking("x"), Ok(2));
 }

@@ -50,7 +50,12 @@ impl<F: Files> Group<F> {
     pub(crate) fn append_recovered(&mut self, entries: AppendEntries) -> Result<(), Halted> {
         let (to, term) = (self.node.id(), self.node.current_term());
         // No replica has this id, and the transport drops the answer.
-        let from = ReplicaId::of(to).host().replica(ROUTE).node().unwrap_or(to);
+        let own_host = ReplicaId::of(to).host();
+        // A cluster without placement can have been founded with the first of these ids.
+        let mut senders = [ROUTE, ROUTE - 1]
+            .into_iter()
+            .filter_map(|it| own_host.replica(it).node());
+        let from = senders.find(|&it| it != to).unwrap_or(to);
         let body = Body::AppendEntries(entries);
         self.wake();
         // The caller checks the log afterwards.

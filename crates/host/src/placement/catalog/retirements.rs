@@ -20,9 +20,19 @@ pub(crate) struct Retirement {
 }
 
 impl Catalog {
-    /// Returns whether a command would take a name whose old group may still serve calls.
+    /// Returns whether a command would let a new group serve calls that dropped replicas may still serve too.
     pub(in crate::placement) fn awaits_retirement(&self, change: &CatalogChange) -> bool {
-        change.takes_name(|name| self.retirements.contains_key(name))
+        let is_retiring = |name: &String| self.retirements.contains_key(name);
+        // The child of a split takes over keys of its parent.
+        if let CatalogChange::Group(parent, _, GroupChange::Split(..)) = change {
+            if self
+                .get(*parent)
+                .is_some_and(|it| is_retiring(&it.about.name))
+            {
+                return true;
+            }
+        }
+        change.takes_name(is_retiring)
     }
 
     /// Returns whether the group with this name is deleted, but may still serve calls.
@@ -150,6 +160,18 @@ mod tests {
         assert_eq!(catalog.apply(create()), None);
         catalog.apply(retired).unwrap();
         assert!(catalog.apply(create()).is_some());
+    }
+
+    #[test]
+    fn a_recovered_group_splits_only_after_its_retirement() {
+        let mut catalog = with_one_host();
+        let id = GroupId(catalog.apply(create()).unwrap());
+        catalog.begin_retirement("a".to_owned(), id, vec![HostId(1)]);
+        let split = GroupChange::Split("b".to_owned(), Default::default());
+        let split = CatalogChange::Group(id, None, split);
+        assert_eq!(catalog.apply(split.clone()), None);
+        catalog.end_retirement("a".to_owned(), 0).unwrap();
+        assert!(catalog.apply(split).is_some());
     }
 
     #[test]
