@@ -207,6 +207,10 @@ impl HostBuilder {
     /// Sets how long a group keeps the key of a [`call_once`](Replicated::call_once) of this host. Default: 10 minutes.
     ///
     /// The monotonic clock of the leader measures this time, so a wrong wall clock has no effect. A change of the leader can prolong it.
+    ///
+    /// Choose far more time than a call takes, because a slower call can end with
+    /// [`KeyForgotten`](crate::CallError::KeyForgotten). The time is rounded down to milliseconds.
+    /// With zero, `call_once` never has this error, but a retry can be applied again at once.
     pub const fn keep_keys(mut self, time: Duration) -> Self {
         self.settings.key_limits.0 = time;
         self

@@ -49,8 +49,11 @@ impl Host {
         // A command can need far more memory than its encoding.
         drop(command);
         let first = earlier.unwrap_or_else(Instant::now);
+        // A bound protects a call for as long as keys are kept. If they are not kept at all, the
+        // horizon is always the present, and the replicas would refuse each new key.
+        let needs_bound = key.keep_milliseconds > 0 || earlier.is_some();
         let send = async move {
-            if !self.has_bounds().await {
+            if !(needs_bound && self.has_bounds().await) {
                 let result = write(call).await?;
                 // The replicas have not looked for the key, so this refusal says nothing about the earlier attempt.
                 // `REFUSED` means that the command needs a later version of the service.

@@ -76,7 +76,7 @@ impl<S: Service> ServiceHandle<S> {
     /// The key is a request id of the client, with 1 to 1,024 bytes. [`keep_keys`](HostBuilder::keep_keys) sets how long it is kept.
     /// If the call waits for about as long as the group keeps its keys, the replicas can refuse it with [`CallError::KeyForgotten`].
     /// That includes time without a leader. This protection begins at the latest with [`has_ended_upgrade`](crate::Status::has_ended_upgrade),
-    /// which also a new cluster reaches only when all members run.
+    /// which also a new cluster reaches only when all members run. With a `keep_keys` of zero, there is no such protection, and no such error.
     ///
     /// # Errors
     ///

@@ -3,7 +3,7 @@
 use std::io::{self, Cursor, Read};
 use std::sync::{Arc, Barrier};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use almadia_host::{
     Bytes, CallError, Command, Context, DiskStateMachine, OnDisk, OpenError, Placeable, Placed,
@@ -196,6 +196,15 @@ impl Service for Sum {
     }
 }
 
+impl Placeable for Sum {
+    type Question = ();
+    type Answer = u64;
+
+    fn answer(&self, (): ()) -> u64 {
+        self.0
+    }
+}
+
 #[test]
 fn a_retry_behind_a_burst_is_not_applied_again() {
     let root = TempDir::new().unwrap();
@@ -223,6 +232,38 @@ fn a_retry_behind_a_burst_is_not_applied_again() {
     );
     thread::sleep(Duration::from_secs(1));
     assert_eq!(block_on(host.call_once("later", 0)), Ok(1));
+}
+
+#[test]
+fn a_host_that_keeps_no_keys_refuses_no_first_attempt() {
+    let root = TempDir::new().unwrap();
+    // Keys are kept for whole milliseconds.
+    for (name, time) in [("zero", 0), ("short", 999)] {
+        let builder = alone(root.path().join(name)).keep_keys(Duration::from_micros(time));
+        let host = builder.kind("sum", |_| Served::new(Sum(0)));
+        let host = host.serve(Sum(0)).unwrap();
+        wait_until(|| host.status().has_ended_upgrade);
+        let placement = host.placement();
+        block_on(placement.enable()).unwrap();
+        let placed: Placed<Served<Sum>> =
+            block_on(placement.create("sum", "sum", Policy::replicas(1))).unwrap();
+        // A horizon would begin at the first call with a key, which is later than its bound.
+        assert_eq!(block_on(host.call(0)), Ok(0));
+        assert_eq!(block_on(placed.call(0)), Ok(0));
+        for round in 0..10 {
+            thread::sleep(Duration::from_millis(5));
+            let [key, strict] = ["key", "strict"].map(|it| format!("{it} {round}"));
+            assert_eq!(block_on(host.call_once(&key, 1)), Ok(2 * round + 1));
+            let reply = block_on(host.call_once_strict(strict, 1));
+            assert_eq!(reply, Ok(2 * round + 2));
+            assert_eq!(block_on(placed.call_once(&key, 1)), Ok(round + 1));
+        }
+        // The caller knows of an earlier attempt, which the group cannot detect.
+        let again = block_on(host.call_again("key 9", 1, Instant::now()));
+        assert_eq!(again, Err(CallError::KeyForgotten));
+        let again = block_on(placed.call_again("key 9", 1, Instant::now()));
+        assert_eq!(again, Err(CallError::KeyForgotten));
+    }
 }
 
 #[test]
