@@ -104,6 +104,12 @@ pub trait File: Send + Sync + 'static {
     /// If there is not enough space.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
 
+    /// Returns whether the file has less disk space than its size, as after a sparse copy. The
+    /// default returns false.
+    fn is_sparse(&self) -> bool {
+        false
+    }
+
     /// Makes all earlier writes to this file durable.
     ///
     /// # Errors
@@ -223,6 +229,10 @@ impl File for AnyFile {
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         self.0.allocate(bytes)
+    }
+
+    fn is_sparse(&self) -> bool {
+        self.0.is_sparse()
     }
 
     fn sync(&self) -> io::Result<()> {

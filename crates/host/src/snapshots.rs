@@ -84,7 +84,7 @@ impl<F: Files> Snapshots<F> {
     pub(crate) fn open_with(files: F, random: u64, sync_bytes: u64) -> io::Result<Self> {
         let mut complete = BTreeSet::new();
         for name in files.names()? {
-            if name.ends_with(INCOMPLETE) {
+            if name.ends_with(INCOMPLETE) || reserve::is_sparse(&files, &name) {
                 remove_if_exists(&files, &name)?;
             } else if name.ends_with(COMPLETE) {
                 complete.insert(name);

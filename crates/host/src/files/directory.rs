@@ -3,8 +3,7 @@
 //! The directory is held by its descriptor. So it stays the same if the process changes its working directory, or if the
 //! directory is renamed.
 
-use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
@@ -199,6 +198,12 @@ impl File for fs::File {
             File::write_at(self, &zeros[..length], start)?;
         }
         Ok(())
+    }
+
+    fn is_sparse(&self) -> bool {
+        // The unit of `blocks` is the same on all file systems.
+        let metadata = self.metadata();
+        metadata.is_ok_and(|it| it.blocks().saturating_mul(512) < it.len())
     }
 
     fn sync(&self) -> io::Result<()> {

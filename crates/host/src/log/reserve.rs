@@ -68,10 +68,12 @@ impl<F: Files> Log<F> {
     }
 
     /// Checks whether an earlier process has left a complete reserve file. Stores the result in `has_reserve`.
+    /// A sparse copy has the size of the reserve, but not its space.
     pub(super) fn find_reserve(&mut self) -> io::Result<()> {
-        let is_there = self.files.names()?.iter().any(|name| name == RESERVE);
-        self.has_reserve =
-            is_there && self.files.open(RESERVE)?.size_bytes()? == self.reserve_bytes();
+        if self.files.names()?.iter().any(|name| name == RESERVE) {
+            let file = self.files.open(RESERVE)?;
+            self.has_reserve = file.size_bytes()? == self.reserve_bytes() && !file.is_sparse();
+        }
         Ok(())
     }
 

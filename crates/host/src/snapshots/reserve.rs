@@ -11,6 +11,12 @@ use crate::log::{File, Files};
 /// Unlike the spare file, this one is removed only for a snapshot that helps to free the disk.
 const RESERVE: &str = "catalog-reserve";
 
+/// Returns whether this file is a reserve without its space, as after a sparse copy. A start
+/// removes it, so that it is created again when it is needed.
+pub(super) fn is_sparse(files: &impl Files, name: &str) -> bool {
+    name == RESERVE && files.open(name).is_ok_and(|it| it.is_sparse())
+}
+
 impl<F: Files> Snapshots<F> {
     /// Returns the size of a file in bytes, or 0 if it is missing or unreadable.
     fn size_of(&self, name: &str) -> u64 {

@@ -1,6 +1,7 @@
 //! A host notices lost data, and names the file.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use almadia_host::{OpenError, State};
@@ -110,4 +111,25 @@ fn a_backup_is_not_restored_beside_a_running_cluster() {
     };
     let _first = restore(0).unwrap();
     assert!(matches!(restore(1), Err(OpenError::OtherCluster { .. })));
+}
+
+#[test]
+fn the_reserves_of_a_sparse_copy_get_their_space_again() {
+    let directory = TempDir::new().unwrap();
+    let paths = ["reserve", "catalog-reserve"].map(|it| directory.path().join(it));
+    let has_space = |path: &Path| fs::metadata(path).is_ok_and(|it| it.blocks() * 512 >= it.len());
+    drop(alone(&directory).open(Counter::default()).unwrap());
+    if !has_space(&paths[0]) {
+        return almadia_processes::skip("this file system reserves no space");
+    }
+    let size = fs::metadata(&paths[0]).unwrap().len();
+    for path in &paths {
+        fs::File::create(path).unwrap().set_len(size).unwrap();
+        assert!(!has_space(path));
+    }
+    assert_eq!(error_of(directory.path()), None);
+    assert!(has_space(&paths[0]));
+    assert_eq!(fs::metadata(&paths[0]).unwrap().len(), size);
+    // The host creates this one when its disk is nearly full, but only if it is missing.
+    assert!(!paths[1].exists());
 }
