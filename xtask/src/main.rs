@@ -108,7 +108,7 @@ upgrade
 Builds the released versions of almadia-host below target/upgrade. Upgrades a cluster of each under
 load, with placed groups, moves, backups and a rollback, and checks that each write is applied once.
 
-  --only COMMIT   only 39292e2f or c0cd8d3b
+  --only COMMIT   only 39292e2f, c0cd8d3b or 220a3bf7
 ";
 
 const COMMANDS: [&str; 10] = [

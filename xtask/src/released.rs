@@ -41,7 +41,15 @@ const ALL_PARTS: &[(Part, &str)] = &[
     (Part::Store, "crates/store"),
 ];
 
-const RELEASES: [Release; 5] = [
+const ALL_HELPERS: &[&str] = &[
+    "benches/etcd",
+    "proto/oracle",
+    "crates/store/format-1",
+    "crates/store/front",
+    "tests/processes",
+];
+
+const RELEASES: [Release; 6] = [
     Release {
         commit: "875fdeafdaf1",
         parts: &[
@@ -97,14 +105,14 @@ const RELEASES: [Release; 5] = [
     Release {
         commit: "c0cd8d3b781b",
         parts: ALL_PARTS,
-        helpers: &[
-            "benches/etcd",
-            "proto/oracle",
-            "crates/store/format-1",
-            "crates/store/front",
-            "tests/processes",
-        ],
+        helpers: ALL_HELPERS,
         exceptions: &[exceptions::OF_C0CD8D3, exceptions::OF_TEXTS],
+    },
+    Release {
+        commit: "220a3bf7ed93",
+        parts: ALL_PARTS,
+        helpers: ALL_HELPERS,
+        exceptions: &[exceptions::OF_220A3BF, exceptions::OF_TEXTS],
     },
 ];
 

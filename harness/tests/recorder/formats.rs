@@ -60,6 +60,12 @@ fn a_recording_of_format_6_is_replayed() {
     check_recording(6);
 }
 
+/// Commit 220a3bf7 has written it.
+#[test]
+fn a_recording_of_format_7_is_replayed() {
+    check_recording(7);
+}
+
 /// Commit 39292e2f has written it. The node wins an election and applies a membership change with `drive`.
 #[test]
 fn the_earlier_rules_are_translated_only_for_earlier_formats() {

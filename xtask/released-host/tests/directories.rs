@@ -1,7 +1,8 @@
 //! The directories of the hosts of a released commit: the current host opens them, and continues to work on them.
 //!
-//! Those of commit 2f2ccf8 have five groups, those of commit 9f77f3f have services in placed groups, and those of commit
-//! c0cd8d3b have key ranges on the disk. A running cluster of the first two commits is upgraded one host at a time.
+//! Those of commit 2f2ccf8 have five groups, those of 9f77f3f have services in placed groups, those
+//! of c0cd8d3b have key ranges on the disk, and those of 220a3bf7 have transactions and the bounds
+//! of keys. A running cluster of the first two commits is upgraded one host at a time.
 
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -129,14 +130,27 @@ fn unpack(name: &str) -> TempDir {
     directory
 }
 
+/// Lets a program with all its hosts check an archive. Returns its verdict.
+fn check(archive: &str, program: &str, port: u16) -> String {
+    let directory = unpack(archive);
+    wait_for_ports(port);
+    let mut command = Command::new(program);
+    let program = Dialogue::start(command.arg("check").arg(directory.path())).unwrap();
+    program.receive(2 * PATIENCE).expect("the check succeeds")
+}
+
 #[test]
 fn released_ranges_and_their_backup_keep_all_fenced_writes() {
-    let directory = unpack("ranges-format-1");
-    wait_for_ports(22700);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ranges-format-1"));
-    let program = Dialogue::start(command.arg("check").arg(directory.path())).unwrap();
-    let line = program.receive(2 * PATIENCE).expect("the check succeeds");
+    let program = env!("CARGO_BIN_EXE_ranges-format-1");
+    let line = check("ranges-format-1", program, 22700);
     assert!(line.contains("have all fenced writes"), "{line}");
+}
+
+#[test]
+fn released_transactions_and_their_backup_keep_all_writes_and_keys() {
+    let program = env!("CARGO_BIN_EXE_transactions-format-1");
+    let line = check("transactions-format-1", program, 22800);
+    assert!(line.contains("have all transactions and keys"), "{line}");
 }
 
 #[test]

@@ -80,6 +80,13 @@ const fn test(part: Part, name: &'static str, reason: &'static str) -> Exception
     }
 }
 
+/// The exceptions among the tests of commit 220a3bf7.
+pub(super) const OF_220A3BF: &[Exception] = &[Exception {
+    part: Part::Core,
+    scope: Scope::File("tests/duties.rs"),
+    reason: DOCUMENTATION,
+}];
+
 /// The exceptions among the tests of commit c0cd8d3b.
 #[rustfmt::skip]
 pub(super) const OF_C0CD8D3: &[Exception] = &[
