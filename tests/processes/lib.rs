@@ -110,3 +110,37 @@ pub fn skip(reason: &str) {
     // The test runner would hide `eprintln!`.
     drop(writeln!(io::stderr(), "skipped: {reason}"));
 }
+
+/// Returns whether this process has its own mounts. Otherwise runs the test with this full name
+/// in such a process, or skips it. So no other test sees these mounts, and they end with the test.
+#[track_caller]
+pub fn is_in_own_namespace(test: &str) -> bool {
+    const MARK: &str = "ALMADIA_OWN_MOUNTS";
+    if env::var_os(MARK).is_some() {
+        return true;
+    }
+    let again = Command::new("unshare")
+        .args(["--mount", "--propagation", "private"])
+        .arg(env::current_exe().expect("a running test has a path"))
+        .args(["--exact", test, "--include-ignored", "--nocapture"])
+        .env(MARK, "1")
+        .output();
+    let again = match again {
+        Ok(again) => again,
+        Err(error) => {
+            skip(&format!("there is no `unshare`: {error}"));
+            return false;
+        }
+    };
+    let [output, errors] = [&again.stdout, &again.stderr].map(|it| String::from_utf8_lossy(it));
+    print!("{output}");
+    if again.status.success() {
+        assert!(output.contains(" 1 passed"), "{test} is not found");
+        let reasons = errors.lines().filter_map(|it| it.strip_prefix("skipped: "));
+        reasons.for_each(skip);
+    } else {
+        assert!(errors.starts_with("unshare:"), "{errors}");
+        skip(&errors);
+    }
+    false
+}

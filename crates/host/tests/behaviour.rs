@@ -5,5 +5,7 @@
 mod cluster;
 mod engine;
 mod log;
+#[cfg(target_os = "linux")]
+mod power;
 mod simulation;
 mod situations;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use almadia_processes::skip;
+use almadia_processes::{is_in_own_namespace, skip};
 use almadia_store::client::{CallError, Client};
 use almadia_store::processes::Processes;
 use nix::sys::statvfs::statvfs;
@@ -111,36 +111,9 @@ impl Drop for SmallDisk {
     }
 }
 
-/// What is mounted here is mounted for this test alone: it is run once more in a namespace of its own.
-fn is_in_own_namespace(test: &str) -> bool {
-    const MARK: &str = "ALMADIA_STORE_OWN_MOUNTS";
-    if std::env::var_os(MARK).is_some() {
-        return true;
-    }
-    let again = Command::new("unshare")
-        .args(["--mount", "--propagation", "private"])
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", &format!("full_disk::{test}"), "--nocapture"])
-        .env(MARK, "1")
-        .output();
-    match again {
-        Ok(again) if !again.status.success() => {
-            let said = String::from_utf8_lossy(&again.stderr);
-            assert!(said.contains("unshare:"), "{said}");
-            skip(&said);
-        }
-        Ok(again) => {
-            let said = String::from_utf8_lossy(&again.stdout);
-            assert!(said.contains(" 1 passed"), "the test is not found: {said}");
-        }
-        Err(error) => skip(&format!("there is no `unshare`: {error}")),
-    }
-    false
-}
-
 #[tokio::test]
 async fn writes_go_on_when_there_is_room_again() {
-    if !is_in_own_namespace("writes_go_on_when_there_is_room_again") {
+    if !is_in_own_namespace("full_disk::writes_go_on_when_there_is_room_again") {
         return;
     }
     let dir = TempDir::new().unwrap();
@@ -206,7 +179,7 @@ async fn writes_go_on_when_there_is_room_again() {
 /// The node has no reserve here, so it accepts writes until its state does not fit on the disk.
 #[tokio::test]
 async fn writes_wait_until_the_state_can_be_written() {
-    if !is_in_own_namespace("writes_wait_until_the_state_can_be_written") {
+    if !is_in_own_namespace("full_disk::writes_wait_until_the_state_can_be_written") {
         return;
     }
     let dir = TempDir::new().unwrap();
@@ -248,7 +221,8 @@ async fn writes_wait_until_the_state_can_be_written() {
 /// Commit 2f2ccf8 can leave such a directory: a large log, commands after the last checkpoint, no reserve, and no free byte.
 #[tokio::test]
 async fn a_node_whose_log_has_filled_the_disk_recovers_at_its_start() {
-    if !is_in_own_namespace("a_node_whose_log_has_filled_the_disk_recovers_at_its_start") {
+    if !is_in_own_namespace("full_disk::a_node_whose_log_has_filled_the_disk_recovers_at_its_start")
+    {
         return;
     }
     let dir = TempDir::new().unwrap();
@@ -293,7 +267,9 @@ async fn applied(client: &mut Client) -> u64 {
 
 #[tokio::test]
 async fn one_full_disk_among_three_stops_nobody_and_its_node_catches_up() {
-    if !is_in_own_namespace("one_full_disk_among_three_stops_nobody_and_its_node_catches_up") {
+    if !is_in_own_namespace(
+        "full_disk::one_full_disk_among_three_stops_nobody_and_its_node_catches_up",
+    ) {
         return;
     }
     let dir = TempDir::new().unwrap();
