@@ -317,3 +317,33 @@ fn b33_a_heartbeat_beyond_the_log_is_an_error_with_an_answer() {
     assert_eq!(stored_terms(network.node(2)), [1, 1]);
     assert_eq!(network.node(2).commit_index(), index(2));
 }
+
+/// Deviation D4: the leader cannot distinguish the second rejection from the answer to its probe.
+#[test]
+fn two_outdated_rejections_cost_a_snapshot_that_the_peer_does_not_install() {
+    let mut node = leader(1, 3, &[1, 1, 1]);
+    tell(&mut node, 2, 2, accepted(4));
+    node.storage_mut()
+        .save_snapshot(snapshot((2, 4), 3))
+        .unwrap();
+    node.storage_mut().compact(index(4)).unwrap();
+    let match_index = |node: &Node| node.progress(id(2)).unwrap().match_index();
+
+    let first = tell(&mut node, 2, 2, rejected(4, (1, 1)));
+    assert_eq!(first.appends_to(2)[0].prev_log, LogId::new(2, 4));
+    assert_eq!(match_index(&node), index(4));
+    let second = tell(&mut node, 2, 2, rejected(4, (1, 1)));
+    let [needless] = second.snapshots_to(2).try_into().expect("one snapshot");
+    assert!(match_index(&node) < index(4));
+    assert_eq!(node.commit_index(), index(4));
+
+    let mut peer = follower(2, 3, &[1, 1, 1, 2]);
+    let answers = tell(&mut peer, 1, 2, Body::InstallSnapshot(Box::new(needless)));
+    assert_eq!(stored_terms(&peer), [1, 1, 1, 2]);
+    for answer in answers.messages {
+        node.step(answer).unwrap();
+    }
+    assert_eq!(match_index(&node), index(4));
+    propose(&mut node, "next");
+    assert_eq!(settle(&mut node).appends_to(2)[0].entries.len(), 1);
+}
