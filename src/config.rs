@@ -195,8 +195,23 @@ pub struct Config {
     /// The log can begin with a snapshot that is newer than this entry. This happens if the node was stopped
     /// after it had stored the snapshot, but before it had restored the state machine from it.
     /// [`RawNode::drive`](crate::RawNode::drive) restores this snapshot first. If you use
-    /// [`RawNode::ready`](crate::RawNode::ready), restore the snapshot before you start the node.
+    /// [`RawNode::ready`](crate::RawNode::ready), restore the snapshot before you start the node,
+    /// and pass its last entry here: see [`halt_if_behind_log`](Self::halt_if_behind_log).
     pub(crate) applied: LogId,
+    /// Whether [`RawNode::ready`](crate::RawNode::ready) stops the node if
+    /// [`applied`](Self::applied) is before the start of the log. Default: false.
+    ///
+    /// The node cannot return compacted entries, so a state machine that lacks them stays wrong.
+    /// The first call of `ready` reports
+    /// [`Event::StateMachineBehindLog`](crate::Event::StateMachineBehindLog). By default, it then
+    /// continues after the compacted entries, because a program may have restored the snapshot
+    /// without setting `applied`. With this setting, it returns [`Halted`](crate::Halted) instead
+    /// of any work. Enable it if your program always sets `applied`.
+    ///
+    /// The setting has no effect on a witness, or if a newer snapshot from the leader has already
+    /// arrived. It also has none with [`RawNode::drive`](crate::RawNode::drive), which restores
+    /// the snapshot itself.
+    pub(crate) halt_if_behind_log: bool,
     /// The seed of all random choices. Default: 0.
     ///
     /// The node combines the seed with its id, so all nodes of a group can have the same seed. The same
@@ -267,6 +282,7 @@ impl Config {
                 skip_commit_broadcast: false,
                 max_tail_bytes: 16 << 20,
                 applied: LogId::ZERO,
+                halt_if_behind_log: false,
                 seed: 0,
                 witness: false,
                 membership_from_log: false,
@@ -457,6 +473,11 @@ impl ConfigBuilder {
         /// and load both at each start. A wrong value makes the state machine skip entries or apply
         /// them twice.
         applied: LogId,
+        /// Sets whether `ready` stops the node if [`applied`](Self::applied) is before the start of
+        /// the log. Default: false, so the node only warns.
+        ///
+        /// Nodes can have different values. [`Config::halt_if_behind_log`] has the details.
+        halt_if_behind_log: bool,
         /// Sets the seed of all random choices. Default: 0.
         ///
         /// Nodes can have the same value, because each node combines the seed with its id. Do not pass the id

@@ -133,6 +133,19 @@ pub enum Event<'a> {
         /// The peer.
         peer: NodeId,
     },
+    /// [`Config::applied`](crate::Config::applied) is before the start of the log, so
+    /// [`RawNode::ready`](crate::RawNode::ready) cannot return the entries between them.
+    ///
+    /// Restore the snapshot of the log before you start the node, and set `applied` to its last
+    /// entry. If your program has restored it, only the setting is wrong. Otherwise the state
+    /// machine skips these entries, unless
+    /// [`Config::halt_if_behind_log`](crate::Config::halt_if_behind_log) stops the node.
+    StateMachineBehindLog {
+        /// The index of `Config::applied`.
+        applied: LogIndex,
+        /// The last entry that was removed from the log.
+        compacted: LogIndex,
+    },
 }
 
 /// A receiver for the events of a node. It must return quickly, because the node waits for it.

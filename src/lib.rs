@@ -86,7 +86,8 @@
 //!
 //! `drive` waits for the disk. To write in the background, call [`RawNode::ready`] instead:
 //!
-//! 1. Do the work in the returned [`Ready`], in the documented order.
+//! 1. Do the work in the returned [`Ready`]. Its documentation lists the parts that must wait for
+//!    the write. Committed entries and reads are not among them.
 //! 2. When all of this work is done, call [`RawNode::advance`]. Alternatively, report each part when it
 //!    is done, with [`RawNode::persisted`] and [`RawNode::applied`].
 //!
@@ -105,8 +106,8 @@
 //! | the log is compacted | a snapshot that covers the removed entries, and a hard state whose commit index covers them |
 //!
 //! The last rule is always your task, because your program compacts the log. [`RawNode::drive`] follows
-//! all other rules. To follow them with [`RawNode::ready`], do the work of each [`Ready`] in order, and
-//! acknowledge only finished work.
+//! all other rules. With [`RawNode::ready`], you delay only `messages_after_persist`, the restore of
+//! a snapshot, and the report of the write. For the other rules, the node withholds the work itself.
 //!
 //! There is one exception to the rule for applied entries. If [`Config::max_apply_unpersisted_entries`]
 //! is above 0, [`RawNode::ready`] also returns committed entries that this node has not persisted yet.

@@ -428,7 +428,8 @@ impl<S: Storage> RawNode<S> {
     ///
     /// # Errors
     ///
-    /// Returns [`Halted`] if the storage fails or has failed before.
+    /// Returns [`Halted`] if the storage fails or has failed before. With
+    /// [`Config::halt_if_behind_log`], also returns it if the state machine lacks compacted entries.
     pub fn ready(&mut self) -> Result<Option<Box<Ready>>, Halted> {
         if self.quiet.has_no_ready && !self.has_ready() {
             return Ok(None);
@@ -482,6 +483,7 @@ impl<S: Storage> RawNode<S> {
     /// Reports that the writes of the `Ready` with this number, and of all earlier ones, are durable.
     ///
     /// Call this only after the fsync, if the `Ready` needs one. The node counts on these writes in elections and commits.
+    /// A `Ready` without a write is no exception: its number also reports the earlier writes.
     ///
     /// # Errors
     ///
@@ -492,6 +494,9 @@ impl<S: Storage> RawNode<S> {
 
     /// Reports that the state machine has applied all entries up to this index, or was restored from a
     /// snapshot that ends there.
+    ///
+    /// You can report entries before the write of their `Ready` is durable. A snapshot needs
+    /// [`persisted`](Self::persisted) first.
     ///
     /// You need not report the same index twice, but it does no harm. There is one exception: a snapshot can
     /// set the state machine back to an older state, if the state machine was ahead of the log. Then `ready`

@@ -22,30 +22,118 @@ use crate::types::{HardState, LogIndex};
 /// A program that waits for each write need not process a `Ready` itself. It can call
 /// [`RawNode::drive`](crate::RawNode::drive), which does all of this work in the right order.
 ///
-/// Do the work in this order:
+/// # The write
 ///
-/// 1. Send [`messages`](Self::messages). The disk can work at the same time.
-/// 2. Persist [`snapshot`](Self::snapshot), [`entries`](Self::entries) and
-///    [`hard_state`](Self::hard_state) as one atomic write. After a crash, the disk must contain all of
-///    the write or nothing. If [`must_sync`](Self::must_sync) is set, end the write with an fsync.
-/// 3. When this write and the writes of all earlier `Ready`s are durable, send
-///    [`messages_after_persist`](Self::messages_after_persist).
-/// 4. If there is a `snapshot`, restore the state machine from it. The log must already contain it durably.
-/// 5. Apply [`committed_entries`](Self::committed_entries) in order. Pass the membership changes among them
-///    to [`RawNode::apply_conf_change`](crate::RawNode::apply_conf_change).
-/// 6. Answer the [`read_states`](Self::read_states) whose index is applied. Keep the other read states
-///    until their index is applied too.
-/// 7. Process the [`transfer_outcomes`](Self::transfer_outcomes), and
-///    [`snapshot_wanted`](Self::snapshot_wanted).
-/// 8. Return the `Ready` with [`RawNode::advance`](crate::RawNode::advance).
+/// Persist [`snapshot`](Self::snapshot), [`entries`](Self::entries) and
+/// [`hard_state`](Self::hard_state) as one atomic write. After a crash, the disk must contain all
+/// of the write or nothing. If [`must_sync`](Self::must_sync) is set, end the write with an fsync.
 ///
-/// Each `Ready` has a higher [`number`](Self::number) than the previous one. The data of all `Ready`s must
-/// reach the disk in the order of these numbers. Otherwise, a crash could lose an earlier write, but keep a
-/// later one.
+/// Each `Ready` has a higher [`number`](Self::number) than the previous one. The data of all
+/// `Ready`s must reach the disk in the order of these numbers. Otherwise, a crash could lose an
+/// earlier write, but keep a later one.
 ///
-/// If your program writes in the background, continue to call [`RawNode::ready`](crate::RawNode::ready)
-/// during the writes. Instead of `advance`, call [`RawNode::persisted`](crate::RawNode::persisted) and
-/// [`RawNode::applied`](crate::RawNode::applied) when the work is done.
+/// # Work that must wait for the write
+///
+/// This work waits until all writes with `must_sync` are durable, of this `Ready` and of all
+/// earlier ones. So it can have to wait even if this `Ready` contains no write.
+///
+/// | work | reason |
+/// |---|---|
+/// | Send [`messages_after_persist`](Self::messages_after_persist). | They promise a vote or entries, which a crash must not undo. |
+/// | Call [`persisted`](crate::RawNode::persisted) or [`advance`](crate::RawNode::advance). | The node then counts its own vote and its own copy of the entries. It also expects to find the entries in the [`Storage`](crate::Storage). |
+/// | Restore the state machine from `snapshot`. | The log must already contain it durably. Otherwise a crash can leave a state machine that is ahead of its log, and the node does not start. |
+///
+/// # Work that need not wait
+///
+/// This work waits for no write, neither of this `Ready` nor of an earlier one. It is safe to do it
+/// later. But with background writes, waiting adds the time of an fsync or more to each request.
+///
+/// | work | reason |
+/// |---|---|
+/// | Send [`messages`](Self::messages). | They promise nothing that is not durable. A leader can send entries while it writes them, because it counts its own copy only afterwards. |
+/// | Apply [`committed_entries`](Self::committed_entries), answer their clients, and call [`applied`](crate::RawNode::applied). | They are durable on a quorum. The node withholds each entry until its own disk has what a restart needs: see below. |
+/// | Pass the membership changes among them to [`apply_conf_change`](crate::RawNode::apply_conf_change). | The node withholds a change until a commit index that covers it is durable. |
+/// | Answer [`read_states`](Self::read_states). | A read depends only on the state machine. Keep each read until its index is applied. |
+/// | Process [`transfer_outcomes`](Self::transfer_outcomes). | They only report a result. |
+/// | Create the snapshot for [`snapshot_wanted`](Self::snapshot_wanted). | It contains only applied entries. This does not allow you to compact the log: see below. |
+///
+/// The state machine still works in the order of the `Ready`s. Restore a snapshot only after the
+/// entries of earlier `Ready`s, and report it with `applied` only after `persisted`. The node
+/// returns no further entries to apply until you have reported the snapshot.
+///
+/// # Restarts
+///
+/// The state machine can become durable before the write of the same `Ready`. A crash then leaves
+/// it ahead of the stored commit index. This is safe: the node has withheld each entry until the
+/// entry and the term of its commit were durable. At the next start, the node takes the commit
+/// index from [`Config::applied`](crate::Config::applied).
+///
+/// With [`Config::max_apply_unpersisted_entries`](crate::Config::max_apply_unpersisted_entries),
+/// the node also returns entries that are not durable on this node, but never such a membership
+/// change. The rules above stay the same. But a crash can leave the state machine ahead of the log,
+/// and the node then starts only if the setting is still above 0.
+///
+/// A node does not start from a log that begins after the stored commit index. So an applied entry
+/// is not always ready for compaction: see [`needed_log_start`](crate::RawNode::needed_log_start).
+///
+/// A crash between the write of a snapshot and its restore leaves the state machine behind the
+/// start of the log. Restore that snapshot before you start the node: see
+/// [`Config::halt_if_behind_log`](crate::Config::halt_if_behind_log).
+///
+/// # Run loops
+///
+/// A loop that waits for each write does all work of one `Ready`, and then returns it with
+/// `advance`.
+///
+/// A loop that writes in the background continues to call [`ready`](crate::RawNode::ready) during
+/// the writes. It calls `persisted` and `applied` instead of `advance`. A `Ready` without
+/// `must_sync` needs no call of `persisted`. This loop has the quickest allowed order:
+///
+/// ```
+/// # use std::collections::VecDeque;
+/// # use almadia::{MemStorage, Message, Payload, RawNode, Ready, Snapshot};
+/// # fn send(_: &mut Vec<Message>) {}
+/// # fn begin_write(_: &Ready) {}
+/// # fn restore(_: &Snapshot) {}
+/// # fn apply<T>(_: &almadia::Entry, _: Option<T>) {}
+/// # fn process_results(_: &mut Ready) {}
+/// # fn answer_applied_reads() {}
+/// /// Call this after inputs, and after each fsync. The writes up to the `Ready` with the number
+/// /// `durable` are on the disk, and the storage returns them.
+/// fn work(
+///     node: &mut RawNode<MemStorage>,
+///     waiting: &mut VecDeque<Box<Ready>>,
+///     durable: u64,
+/// ) -> Result<(), Box<dyn std::error::Error>> {
+///     // A `Ready` without `must_sync` waits only for those before it.
+///     let finished = waiting.iter().take_while(|it| it.number <= durable || !it.must_sync);
+///     for mut ready in waiting.drain(..finished.count()) {
+///         node.persisted(ready.number)?;
+///         send(&mut ready.messages_after_persist);
+///         if let Some(snapshot) = &ready.snapshot {
+///             restore(snapshot);
+///             node.applied(snapshot.last_included.index)?;
+///         }
+///         node.recycle(ready);
+///     }
+///     while let Some(mut ready) = node.ready()? {
+///         send(&mut ready.messages);
+///         begin_write(&ready); // Queues `snapshot`, `entries` and `hard_state` for the disk.
+///         for entry in ready.committed_entries.iter().flatten() {
+///             let membership = match &entry.payload {
+///                 Payload::Data(_) => None,
+///                 Payload::Change(change) => node.apply_conf_change(change).ok(),
+///             };
+///             apply(entry, membership);
+///             node.applied(entry.index())?;
+///         }
+///         process_results(&mut ready); // `read_states`, `transfer_outcomes`, `snapshot_wanted`
+///         waiting.push_back(ready);
+///     }
+///     answer_applied_reads();
+///     Ok(())
+/// }
+/// ```
 #[derive(Debug)]
 #[must_use = "a `Ready` contains work that you must do; if you drop it, the node can lose data"]
 pub struct Ready {
@@ -54,7 +142,8 @@ pub struct Ready {
     pub number: u64,
     /// Messages to send immediately, in this order.
     pub messages: Vec<Message>,
-    /// A snapshot from the leader. Replaces the stored log and the state of the state machine.
+    /// A snapshot from the leader. Replaces the stored log and, when this write is durable, the
+    /// state of the state machine.
     pub snapshot: Option<Box<Snapshot>>,
     /// Entries to write to the log, as runs of consecutive entries. They replace the existing entries from
     /// the first new index on.
@@ -72,7 +161,8 @@ pub struct Ready {
     pub must_sync: bool,
     /// Messages to send when the writes of this `Ready` and of all earlier ones are durable.
     pub messages_after_persist: Vec<Message>,
-    /// Entries to apply in order, as runs of consecutive entries. Empty if there is a `snapshot`.
+    /// Entries to apply in order, as runs of consecutive entries. They need not wait for any write.
+    /// Empty if there is a `snapshot`.
     pub committed_entries: Vec<Entries>,
     /// The results of reads that were requested by [`RawNode::read_index`](crate::RawNode::read_index) or
     /// [`RawNode::lease_read`](crate::RawNode::lease_read), in the order in which they became available.
@@ -84,7 +174,8 @@ pub struct Ready {
     /// [`Storage::snapshot`](crate::Storage::snapshot) has none.
     ///
     /// Create a snapshot of the applied state, and make it available through that method. The node asks
-    /// the storage again when the peer answers a heartbeat.
+    /// the storage again when the peer answers a heartbeat. So you can ignore the request while the
+    /// stored log lacks the last applied entry, or while you write a received snapshot.
     pub snapshot_wanted: Option<LogIndex>,
     /// The index that the state machine reaches when `committed_entries` are applied or `snapshot` is
     /// restored. `None` if this batch contains neither.

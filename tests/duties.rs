@@ -23,6 +23,7 @@ const PLACES: &[(u32, &str, &str, &str)] = &[
     (6, "raw_node.rs", "pub fn request_snapshot(", "serve no reads and create no snapshot"),
     (7, "raw_node.rs", "pub fn persisted(", "only after the fsync"),
     (7, "ready.rs", "pub struct Ready ", "must already contain it durably"),
+    (7, "ready.rs", "pub struct Ready ", "waits until all writes with `must_sync` are durable"),
     (8, "raw_node.rs", "pub fn storage_mut(", "Compact only applied entries"),
     (8, "raw_node.rs", "pub fn new(", "has all compacted entries"),
     (9, "raw_node.rs", "pub fn new(", "An id belongs to one disk"),

@@ -95,3 +95,9 @@ fn a_store_keeps_the_room_that_its_log_uses_and_no_more() {
     let burst = grow_and_cut(20 * MANY);
     assert!(burst.bytes_current < 300_000, "{burst:?}");
 }
+
+/// Each node has a copy of its settings, so they count for each idle group.
+#[test]
+fn the_settings_stay_small() {
+    assert!(size_of::<almadia::Config>() <= 144);
+}

@@ -137,6 +137,14 @@ fn neglected_duties_are_records() {
         &Event::SnapshotNotReported { peer: id(2) },
         "WARN message=report_snapshot was not called for a snapshot node=1 peer=2",
     );
+    assert_record(
+        &Event::StateMachineBehindLog {
+            applied: LogIndex(4),
+            compacted: LogIndex(10),
+        },
+        "WARN message=the log begins after Config::applied; restore its snapshot before the start, and \
+         set Config::applied node=1 applied=4 compacted=10",
+    );
 }
 
 #[test]

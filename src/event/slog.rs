@@ -12,7 +12,7 @@ use crate::types::NodeId;
 /// | level | events |
 /// |---|---|
 /// | `error` | the node has stopped, or the run loop has skipped a `Ready` |
-/// | `warn` | a message was rejected, a leader has lost its quorum, a peer has lost an entry, or a required call is missing |
+/// | `warn` | a message was rejected, a leader has lost its quorum, a peer has lost an entry, the state machine is behind the log, or a required call is missing |
 /// | `info` | all others |
 ///
 /// Each line has the key `node`, and some lines have the key `term`.
@@ -96,6 +96,10 @@ impl Observer for SlogObserver {
                 warn!(
                     log, "report_snapshot was not called for the snapshot to node {}", peer; "node" => node
                 );
+            }
+            Event::StateMachineBehindLog { applied, compacted } => {
+                warn!(log, "Config::applied is entry {}, but the log begins after entry {}; restore its \
+                    snapshot before the start, and set Config::applied", applied, compacted; "node" => node);
             }
         }
     }

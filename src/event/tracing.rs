@@ -13,7 +13,7 @@ use crate::types::NodeId;
 /// | level | events |
 /// |---|---|
 /// | `ERROR` | the node has stopped, or the run loop has skipped a `Ready` |
-/// | `WARN` | a message was rejected, a leader has lost its quorum, a peer has lost an entry, or a required call is missing |
+/// | `WARN` | a message was rejected, a leader has lost its quorum, a peer has lost an entry, the state machine is behind the log, or a required call is missing |
 /// | `INFO` | all others |
 ///
 /// The target of each record is `almadia`, so you can filter the records with `almadia=warn`. Each
@@ -109,6 +109,12 @@ impl Observer for TracingObserver {
             Event::SnapshotNotReported { peer } => {
                 let text = "report_snapshot was not called for a snapshot";
                 record!(warn, peer = peer.get(), "{text}");
+            }
+            Event::StateMachineBehindLog { applied, compacted } => {
+                let (applied, compacted) = (applied.0, compacted.0);
+                let text = "the log begins after Config::applied; restore its snapshot before the \
+                            start, and set Config::applied";
+                record!(warn, applied, compacted, "{text}");
             }
         }
     }

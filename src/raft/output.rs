@@ -166,12 +166,32 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Leaves two tasks to the embedder, because it calls `ready`. Only `drive` does them itself. First,
-    /// moves all reads that wait for their index into the next `Ready`: the embedder waits for the
-    /// index. Second, forgets that the snapshot at the start of the log must be restored. The embedder
-    /// must have restored it before it started the node.
-    fn hand_out_kept_reads(&mut self) {
+    /// Reports a state machine that is behind the start of the log, once. Only `drive` restores the
+    /// snapshot of the log. An embedder that calls `ready` must have done so before the start, but
+    /// may not have set `Config::applied`. So this is an error only on request.
+    #[cold]
+    fn check_start_of_log(&mut self) -> Result<(), StorageError> {
         self.unapplied.forget_snapshot_of_log();
+        if self.log.is_installing_snapshot() {
+            // A newer snapshot has arrived since the start, and replaces the state.
+            return Ok(());
+        }
+        self.tell(&Event::StateMachineBehindLog {
+            applied: self.config.applied.index,
+            compacted: self.log.last_applied(),
+        });
+        if self.config.halt_if_behind_log {
+            return Err(StorageError::Contract(
+                "the log begins after Config::applied; restore its snapshot before the start, and \
+                 set Config::applied",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Moves all reads that wait for their index into the next `Ready`. Only `drive` keeps them: an
+    /// embedder that calls `ready` waits for the index itself.
+    fn hand_out_kept_reads(&mut self) {
         let mut reads = self.unapplied.take_reads(|_, _| true);
         reads.append(&mut self.next_ready().read_states);
         self.next_ready().read_states = reads;
@@ -210,6 +230,11 @@ impl<S: Storage> Raft<S> {
             }
         }
         if self.core.unapplied.is_any() {
+            if self.core.unapplied.awaits_snapshot_of_log() {
+                if let Err(error) = self.core.check_start_of_log() {
+                    return self.finish(Err(error));
+                }
+            }
             self.core.hand_out_kept_reads();
         }
         let has_work = self.core.has_work();

@@ -49,8 +49,8 @@ struct Waiting {
     /// [`RawNode::drive`](crate::RawNode::drive).
     reads: Vec<(ReadState, u32)>,
     /// Whether the state machine is older than the snapshot at the start of the log. This happens if the
-    /// node stops before it has restored that snapshot. Used only by
-    /// [`RawNode::drive`](crate::RawNode::drive).
+    /// node stops before it has restored that snapshot. [`RawNode::drive`](crate::RawNode::drive)
+    /// then restores it, and [`RawNode::ready`](crate::RawNode::ready) reports the gap.
     is_older_than_log: bool,
 }
 

@@ -339,6 +339,14 @@ fn the_snapshot_of_the_log_is_restored_at_the_start() {
 
 /// A log that was compacted as far as `keep_log_from` allows can be opened after a crash at any time.
 #[test]
+fn drive_does_not_halt_for_a_snapshot_that_it_can_restore() {
+    let log = MemStorage::with_snapshot(snapshot((1, 10), 3));
+    let mut node = open(settings(1).halt_if_behind_log(true), log);
+    assert_eq!(driven(&mut node).calls, ["restore"]);
+    assert!(node.ready().unwrap().is_none());
+}
+
+#[test]
 fn a_log_that_was_compacted_as_allowed_can_be_opened() {
     /// Compacts whenever it may, and notes what a crash would leave.
     #[derive(Default)]

@@ -7,5 +7,7 @@ mod changes;
 mod drive;
 mod duties;
 mod elections;
+mod order;
 mod snapshots;
+mod starts;
 mod world;

@@ -62,6 +62,7 @@ impl<'a> Reader<'a> {
             "membership_from_log" => 4,
             "campaign_delay_ticks" | "lead_until_replaced" => 5,
             "sync_commit_of_changes" | "empty_repeated_probes" => 7,
+            "halt_if_behind_log" => 8,
             _ => 1,
         };
         self.1 >= added_in

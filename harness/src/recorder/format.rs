@@ -36,7 +36,10 @@ const MAGIC: [u8; 8] = *b"almadiaR";
 /// | 5 | the settings `campaign_delay_ticks` and `lead_until_replaced`, and the calls from `campaign_as` on |
 /// | 6 | other rules and fields of the node: see `earlier.rs` |
 /// | 7 | the settings `sync_commit_of_changes` and `empty_repeated_probes`, the call `set_budget`, and more requests for commit indexes |
-pub(super) const VERSION: u32 = 7;
+/// | 8 | the setting `halt_if_behind_log` |
+pub(super) const VERSION: u32 = 8;
+/// The first format whose nodes follow the current rules.
+pub(super) const CURRENT_RULES_SINCE: u32 = 7;
 
 /// Returns the header of a recording.
 pub(super) fn header() -> [u8; 12] {

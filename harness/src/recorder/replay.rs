@@ -222,7 +222,7 @@ impl<S: Storage + Clone> Replay<S> {
     #[doc(hidden)]
     #[must_use]
     pub const fn has_earlier_rules(&self) -> bool {
-        self.recording.version < super::format::VERSION
+        self.recording.version < super::format::CURRENT_RULES_SINCE
     }
 
     /// Returns the number and the text of the next step, without replaying it. For the command `replay`.

@@ -328,6 +328,9 @@ impl What {
             Event::SnapshotNotReported { peer } => note(format!(
                 "report_snapshot was not called for the snapshot to node {peer}"
             )),
+            Event::StateMachineBehindLog { applied, compacted } => note(format!(
+                "has applied entry {applied}, but its log begins after entry {compacted}"
+            )),
             _ => note(format!("{event:?}")),
         }
     }

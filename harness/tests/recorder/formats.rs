@@ -2,7 +2,7 @@
 
 use almadia::Term;
 
-use super::{End, Recording, replay};
+use super::{End, Recording, Replay, replay};
 
 /// A node of version 0.1.0 of which every call was made.
 const FORMAT_1: &[u8] = include_bytes!("format-1.recording");
@@ -60,10 +60,15 @@ fn a_recording_of_format_6_is_replayed() {
     check_recording(6);
 }
 
-/// Commit 220a3bf7 has written it.
+/// Commit 220a3bf7 has written it, in a random run.
 #[test]
-fn a_recording_of_format_7_is_replayed() {
+fn a_recording_of_format_7_is_replayed_with_the_current_rules() {
     check_recording(7);
+    let recording = &include_bytes!("format-7.recording")[..];
+    let mut replay: Replay = Replay::new(Recording::open(recording).expect("a known format"));
+    assert!(!replay.has_earlier_rules());
+    replay.next_step().expect("the node starts");
+    assert!(!replay.node().unwrap().config().halt_if_behind_log());
 }
 
 /// Commit 39292e2f has written it. The node wins an election and applies a membership change with `drive`.

@@ -285,4 +285,5 @@ coded_config!(
     lead_until_replaced,
     sync_commit_of_changes,
     empty_repeated_probes,
+    halt_if_behind_log,
 );
