@@ -144,6 +144,10 @@ pub enum MachineAction {
     CompactUnneeded,
     /// Like `Start`, but with an empty state machine, if `RawNode::drive` can restore it from the snapshot of the log.
     StartEmpty,
+    /// From now on, the run loop uses the quickest order that `Ready` allows. It applies committed
+    /// entries before the write of their `Ready`, and restores a snapshot as soon as it is durable.
+    /// It reports only the writes that need an fsync. Has no effect on `RawNode::drive`.
+    UseQuickestOrder,
 }
 
 /// A request of a user or an operator to a node.

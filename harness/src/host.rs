@@ -96,6 +96,8 @@ pub(crate) struct Host<E: Embedder> {
     /// The duty that the run loop omits on purpose, if there is one. The tests check that such an omission
     /// is detected.
     pub(crate) omits: Option<Duty>,
+    /// Whether the run loop does each part of a `Ready` as early as the contract allows.
+    pub(crate) has_quickest_order: bool,
     /// Whether the machine is a witness.
     pub(crate) is_witness: bool,
     /// Whether the node builds its membership from the log.
@@ -326,6 +328,7 @@ impl<E: Embedder> Host<E> {
             is_lost: false,
             has_joined: false,
             omits: None,
+            has_quickest_order: false,
             is_witness: false,
             replays_members: false,
             lead_until_replaced: false,
@@ -354,6 +357,7 @@ impl<E: Embedder> Host<E> {
             has_joined: true,
             replays_members: self.replays_members,
             prefers_drive: self.prefers_drive,
+            has_quickest_order: self.has_quickest_order,
             ..Self::new(id, &ConfState::default(), &machine, self.recording)
         }
     }

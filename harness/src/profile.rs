@@ -18,6 +18,9 @@ use crate::disk::EmbedderFault;
 use crate::host::Settings;
 use crate::node::Embedding;
 
+/// The name of the profiles that [`Profile::anything`] returns.
+const ANYTHING: &str = "anything";
+
 /// The membership changes of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Membership {
@@ -320,7 +323,7 @@ impl Profile {
     #[must_use]
     pub fn anything(seed: u64) -> Self {
         let mut dice = Dice::new(seed ^ 0xa11);
-        let mut profile = Self::faulty("anything", 1 + dice.below(7));
+        let mut profile = Self::faulty(ANYTHING, 1 + dice.below(7));
         let mut mix = |permille, mixed: fn(Self) -> Self| {
             if dice.chance(permille) {
                 profile = mixed(profile);

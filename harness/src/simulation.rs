@@ -217,6 +217,11 @@ impl<'a, E: Embedder> Simulation<'a, E> {
                 self.act(MachineAction::Omit(Duty::ApplyChangeFirst).at(self.id(at)));
             }
         }
+        if self.profile.has_quickest_order(self.scenario.seed) {
+            for at in 0..self.cluster.hosts.len() {
+                self.act(MachineAction::UseQuickestOrder.at(self.id(at)));
+            }
+        }
         if self.profile.is_steered() {
             self.choose_succession();
         }

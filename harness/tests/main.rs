@@ -26,6 +26,7 @@ mod pages;
 mod play;
 #[path = "../src/raft_rs/common.rs"]
 mod raft_rs_common;
+mod ready_order;
 mod recorder;
 mod rolling_upgrade;
 mod scenarios;

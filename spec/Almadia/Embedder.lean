@@ -13,7 +13,7 @@ These are the only premises of the theorems. They are built into the definitions
 6. A state machine and its snapshots contain exactly what its node has handed out, up to some entry (`Node.restart`,
    `Rule.sendSnapshot`).
 7. The embedder reports a write, sends the messages that wait for it, and restores its snapshot only when it is
-   durable. So the rules can read `Node.disk`.
+   durable. So the rules can read `Node.disk`. Entries that are handed out wait for no write (`Rule.apply`).
 8. The embedder compacts only entries that are applied and within the stored commit index (`Rule.compact`). At a start,
    the state machine has at least these (`snapshotIsRestored`).
 9. An id belongs to one node with one disk, and is never reused (`Cluster.node`). Neither is an incarnation (`tokenIsNew`).

@@ -14,7 +14,7 @@ use crate::disk::{EmbedderFault, Write};
 use crate::duty::Duty;
 use crate::embedder::Embedder;
 use crate::host::{ApplyJob, DiskMode};
-use crate::node::{Batch, Node, Refusal};
+use crate::node::{Batch, Kind, Node, Refusal};
 use crate::spec::NodeTrace;
 use crate::state_machine::StateMachine;
 use crate::trace::{SnapshotStage, What};
@@ -312,6 +312,9 @@ impl<E: Embedder> Cluster<E> {
         if host.mode == DiskMode::Synchronous {
             host.busy = Some(batch);
         }
+        if host.has_quickest_order {
+            self.apply_all(at);
+        }
         if self.is_instant && !self.hosts[at].disk.is_stalled {
             while self.complete_write(at) {}
             self.apply_all(at);
@@ -408,12 +411,18 @@ impl<E: Embedder> Cluster<E> {
             self.observe(at);
             return self.expect(at, "advance", result);
         }
-        let Some(node) = self.hosts[at].node.as_mut() else {
+        let host = &mut self.hosts[at];
+        let is_quickest = host.has_quickest_order;
+        let needs_report = write.must_sync || !is_quickest || host.kind != Kind::Almadia;
+        let Some(node) = host.node.as_mut().filter(|_| needs_report) else {
             return;
         };
         let result = node.persisted(write.number);
         self.observe(at);
         self.expect(at, "persisted", result);
+        if is_quickest {
+            self.apply_all(at);
+        }
     }
 
     // --- The state machine ---

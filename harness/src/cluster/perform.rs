@@ -106,6 +106,7 @@ impl<E: Embedder> Cluster<E> {
             MachineAction::StartEmpty => self.start_empty(at),
             MachineAction::CompactUnneeded => self.compact_unneeded(at),
             MachineAction::ApplyChangesEarly => self.hosts[at].sync_commit_of_changes = false,
+            MachineAction::UseQuickestOrder => self.hosts[at].has_quickest_order = true,
             MachineAction::Omit(duty) => self.omit_at(at, duty),
             MachineAction::LoseCommit => self.lose_commit_at(at),
             MachineAction::LoseDisk => self.lose_disk_at(at),

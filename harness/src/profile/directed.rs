@@ -2,11 +2,12 @@
 //!
 //! Owns their rates. `simulation/directed.rs` has their actions.
 
-use super::{Calls, Membership, Profile};
+use super::{ANYTHING, Calls, Membership, Profile};
 
 const REELECTIONS: &str = "reelections";
 const UNNEEDED_ENTRIES: &str = "unneeded-entries";
 const EMPTY_STARTS: &str = "empty-starts";
+const QUICKEST: &str = "quickest";
 
 impl Profile {
     /// Returns the profiles for these situations:
@@ -16,6 +17,8 @@ impl Profile {
     /// * `reelections`: acknowledgements arrive when their receiver leads a later term.
     /// * `unneeded-entries`: logs are compacted as far as `RawNode::needed_log_start` allows.
     /// * `empty-starts`: `RawNode::drive` starts with a state machine that is behind the snapshot of its log.
+    /// * `quickest`: run loops use the quickest order that `Ready` allows, and state machines often
+    ///   become durable before the log.
     #[must_use]
     pub fn directed() -> Vec<Self> {
         let changing = |name, voters, membership| Self {
@@ -30,7 +33,7 @@ impl Profile {
             compact: 100,
             ..changing(name, voters, membership)
         };
-        vec![
+        let mut all = vec![
             hiding("dead-ends", 2, Membership::OneStep),
             hiding("dead-ends-joint", 2, Membership::Joint),
             hiding("dead-ends-bare", 2, Membership::Joint).bare(),
@@ -65,7 +68,37 @@ impl Profile {
             changing(EMPTY_STARTS, 3, Membership::Joint)
                 .synchronous()
                 .crashing(),
+        ];
+        all.extend(Self::quickest());
+        all
+    }
+
+    fn quickest() -> [Self; 5] {
+        let of = |name| Self {
+            save: 700,
+            stall: 20,
+            ..Self::faulty(name, 3).asynchronous().crashing()
+        };
+        [
+            of(QUICKEST).compacting().requesting_snapshots(),
+            of("quickest-changes").changing(Membership::Joint),
+            of("quickest-unpersisted")
+                .changing(Membership::OneStep)
+                .applying_unpersisted(),
+            of("quickest-reads")
+                .bare()
+                .reading()
+                .transferring()
+                .crashing(),
+            of("quickest-synchronous")
+                .changing(Membership::Joint)
+                .synchronous(),
         ]
+    }
+
+    /// Returns whether the run of this seed uses the quickest order that `Ready` allows.
+    pub(crate) fn has_quickest_order(&self, seed: u64) -> bool {
+        self.name.starts_with(QUICKEST) || self.name == ANYTHING && seed % 2 == 1
     }
 
     /// Returns the rate of checks for dead ends.
