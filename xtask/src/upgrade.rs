@@ -17,22 +17,8 @@ use crate::{program, released};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-/// Until when a cluster can return to a release.
-#[derive(Clone, Copy, PartialEq)]
-enum Downgrade {
-    /// While one member runs it.
-    WithOldMember,
-    /// While `compatible_with` names it.
-    WithSetting,
-    /// At any time, because it knows all stored formats.
-    Always,
-}
-
-const RELEASES: [(&str, Downgrade); 3] = [
-    ("39292e2f", Downgrade::WithOldMember),
-    ("c0cd8d3b", Downgrade::WithSetting),
-    ("220a3bf7", Downgrade::Always),
-];
+/// Each release, and whether `compatible_with` accepts it.
+const RELEASES: [(&str, bool); 3] = [("39292e2f", false), ("c0cd8d3b", true), ("220a3bf7", true)];
 
 pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
     if !RELEASES.iter().any(|it| it.0.contains(only)) {
@@ -41,7 +27,7 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
     let root = &root.canonicalize()?;
     let folder = Workspace::read(root)?.target.join("upgrade");
     let new = build(root, &folder, "current", root)?;
-    for (release, downgrade) in RELEASES.into_iter().filter(|it| it.0.contains(only)) {
+    for (release, has_setting) in RELEASES.into_iter().filter(|it| it.0.contains(only)) {
         let (sources, data) = (folder.join(release), folder.join("data"));
         if !sources.exists() {
             released::unpack(root, release, &folder.join("incomplete"))?;
@@ -49,7 +35,7 @@ pub(crate) fn run(root: &Path, only: &str) -> Outcome<()> {
         }
         let old = build(root, &folder, release, &sources)?;
         let writes = Cluster::run(&data, &old, |it| {
-            upgrade(it, [&old, &new], release, downgrade)
+            upgrade(it, [&old, &new], has_setting.then_some(release))
         })
         .map_err(|error| {
             format!(
@@ -97,16 +83,10 @@ tokio = {{ version = "1", features = ["macros", "rt"] }}
     )
 }
 
-fn upgrade(
-    cluster: &Cluster,
-    [old, new]: [&Path; 2],
-    release: &str,
-    downgrade: Downgrade,
-) -> Outcome<()> {
+fn upgrade(cluster: &Cluster, [old, new]: [&Path; 2], setting: Option<&str>) -> Outcome<()> {
     let last = HOSTS - 1;
-    let setting = (downgrade == Downgrade::WithSetting).then_some(release);
     let move_replica = |at| cluster.ask(at, "move").map(drop);
-    if downgrade == Downgrade::WithOldMember {
+    if setting.is_none() {
         // Beside these releases, members must not change.
         cluster.ask_until(0, "rests", |it| it == true)?;
         cluster.ask(0, "pause")?;
@@ -115,15 +95,14 @@ fn upgrade(
     cluster.replace(0..last, new, setting)?;
     cluster.check_backup(0, last)?;
     cluster.check_backup(last, 0)?;
-    if downgrade != Downgrade::WithOldMember {
+    if setting.is_some() {
         move_replica(last)?;
-        println!("the last one follows");
+        println!("the last one follows, with `compatible_with`");
         cluster.replace(last..HOSTS, new, setting)?;
         move_replica(0)?;
     }
     let saved = cluster.back_up(0)?;
-    let has_all_formats = downgrade == Downgrade::Always;
-    cluster.ask_until(0, "status", |it| it["has_ended_upgrade"] == has_all_formats)?;
+    cluster.ask_until(0, "status", |it| it["has_ended_upgrade"] == false)?;
 
     println!("all hosts go back");
     cluster.replace(0..HOSTS, old, None)?;
@@ -138,15 +117,10 @@ fn upgrade(
     move_replica(0)?;
     cluster.check_backup(0, last)?;
 
-    if has_all_formats {
-        println!("one host goes back afterwards");
-        cluster.replace(last..HOSTS, old, None)?;
-    } else {
-        println!("one host tries to go back too late");
-        cluster.start(last, old, None)?;
-        if cluster.ask_once(last, "read").is_ok() {
-            return Err("the cluster has admitted the old release".into());
-        }
+    println!("one host tries to go back too late");
+    cluster.start(last, old, None)?;
+    if cluster.ask_once(last, "read").is_ok() {
+        return Err("the cluster has admitted the old release".into());
     }
     cluster.replace(last..HOSTS, new, None)
 }

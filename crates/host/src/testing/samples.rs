@@ -81,6 +81,21 @@ fn require(mut lines: BTreeSet<String>) {
     );
 }
 
+/// Returns whether the description of a type has all fields of an `old` one, in the same places.
+fn extends(new: &str, old: &str) -> bool {
+    // A tuple has only a length: `Name(3)`.
+    fn tuple(shape: &str) -> Option<(&str, usize)> {
+        let (name, length) = shape.strip_suffix(')')?.split_once('(')?;
+        Some((name, length.parse().ok()?))
+    }
+    match (tuple(new), tuple(old)) {
+        (Some((name, length)), Some((old_name, old_length))) => {
+            name == old_name && length >= old_length
+        }
+        _ => new.starts_with(old),
+    }
+}
+
 /// Checks that each recorded sample is decoded and encoded without a change, and that each variant and each field has a sample.
 pub(crate) fn pin<T: DeserializeOwned>(
     name: &str,
@@ -101,7 +116,7 @@ pub(crate) fn pin<T: DeserializeOwned>(
     let (values, shapes) = examples::of::<T>();
     for old in recorded(&format!("{name} type ")) {
         assert!(
-            shapes.iter().any(|it| it.starts_with(old)),
+            shapes.iter().any(|it| extends(it, old)),
             "{name} has lost `{old}`. Add new fields at the end"
         );
     }
