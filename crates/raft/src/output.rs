@@ -131,7 +131,7 @@ impl Output {
         let next = self.returned.insert(next);
         let snapshot = match next.snapshot.as_deref() {
             Some(it) => {
-                raft.outgoing.snapshot = Some(Box::new(it.clone()));
+                raft.raft_log.taken_snapshot = Some(Box::new(it.clone()));
                 RareSnapshot::Received(Box::new(convert::snapshot(it.clone())))
             }
             None => RareSnapshot::default(),
@@ -154,7 +154,7 @@ impl Output {
     #[cold]
     fn drop_compacted<T: Storage>(&mut self, raft: &mut Raft<T>) {
         let skipped = self.committed.front().and_then(Entries::last_id);
-        if skipped.is_some_and(|it| it.index.0 < raft.raft_log.first_index()) {
+        if skipped.is_some_and(|it| it.index.0 < raft.raft_log.first_stored_index()) {
             self.committed.clear();
             raft.skipped_change = None;
         }
@@ -305,7 +305,7 @@ impl Output {
         applied: Option<u64>,
     ) -> LightReady {
         let returned = self.returned.take();
-        raft.outgoing.snapshot = None;
+        raft.forget_stored_snapshot();
         let applied = applied.filter(|&index| raft.is_news(index, true));
         self.vote = None;
         let is_plain = self.committed.is_empty() && !self.is_combined;
@@ -375,7 +375,7 @@ impl Output {
         next: Box<almadia::Ready>,
         raft: &mut Raft<T>,
     ) -> LightReady {
-        raft.held.add(next);
+        raft.hold(next);
         let has_vote = raft.held.has_vote;
         let Some(mut held) = raft
             .held
@@ -406,7 +406,7 @@ impl Output {
             self.hard_states.written();
         }
         if snapshot.is_some() {
-            raft.outgoing.snapshot = None;
+            raft.forget_stored_snapshot();
             raft.discard_views();
         }
         returned

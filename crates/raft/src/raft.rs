@@ -248,7 +248,7 @@ impl<T: Storage> Raft<T> {
 
     #[cold]
     fn skip_to_first_entry(&mut self) {
-        let removed = almadia::LogIndex(self.raft_log.first_index().saturating_sub(1));
+        let removed = almadia::LogIndex(self.raft_log.first_stored_index().saturating_sub(1));
         if let Some(index) = self.peek(|node| node.skip_committed(removed)) {
             // The node counts this index as returned, so it does not refuse it.
             drop(self.call(|node| node.applied(index)));
@@ -260,8 +260,16 @@ impl<T: Storage> Raft<T> {
         self.skip_compacted();
         if let Some(mut next) = self.peek(held::next) {
             self.end_reads(&mut next.read_states);
-            self.held.add(next);
+            self.hold(next);
         }
+    }
+
+    /// Keeps this output for the next `Ready`.
+    pub(crate) fn hold(&mut self, next: Box<almadia::Ready>) {
+        if next.snapshot.is_some() {
+            self.raft_log.taken_snapshot.clone_from(&next.snapshot);
+        }
+        self.held.add(next);
     }
 
     /// Copies the state of the `almadia` node into the public fields.

@@ -39,6 +39,8 @@ pub struct RaftLog<T: Storage> {
     /// the leader. [`last_index`](Self::last_index) already counts them.
     pub(crate) queued: u64,
     pub(crate) queued_term: u64,
+    /// The last snapshot in the output of the `almadia` node, until the application has stored it.
+    pub(crate) taken_snapshot: Option<Box<almadia::Snapshot>>,
 }
 
 impl<T: Storage> fmt::Display for RaftLog<T> {
@@ -72,6 +74,7 @@ impl<T: Storage> RaftLog<T> {
             node,
             queued: 0,
             queued_term: 0,
+            taken_snapshot: None,
         }
     }
 
@@ -101,15 +104,36 @@ impl<T: Storage> RaftLog<T> {
         }
     }
 
-    /// Returns the index of the first entry that is still in the log.
+    /// Returns the index of the first entry that is still in the log. A received snapshot replaces
+    /// the earlier entries at once, even if the application has not stored it yet.
     ///
     /// # Panics
     ///
     /// If the storage fails.
     #[must_use]
     pub fn first_index(&self) -> u64 {
+        self.after_snapshot()
+            .unwrap_or_else(|| self.first_stored_index())
+    }
+
+    /// Like [`first_index`](Self::first_index), but ignores a snapshot that is not stored yet.
+    pub(crate) fn first_stored_index(&self) -> u64 {
         let first = self.store.first_index();
         first.unwrap_or_else(|error| panic!("the storage has failed: {error}"))
+    }
+
+    fn try_first_index(&self) -> Result<u64> {
+        self.after_snapshot()
+            .map_or_else(|| self.store.first_index(), Ok)
+    }
+
+    fn after_snapshot(&self) -> Option<u64> {
+        Some(self.unstored_snapshot()?.last_included.index.0 + 1)
+    }
+
+    /// Returns the received snapshot that the application has not stored yet, if there is one.
+    pub(crate) fn unstored_snapshot(&self) -> Option<&almadia::Snapshot> {
+        self.node.next_snapshot().or(self.taken_snapshot.as_deref())
     }
 
     /// Returns the index of the last entry that the application has reported as applied.
@@ -129,7 +153,7 @@ impl<T: Storage> RaftLog<T> {
             let is_queued = idx <= last + self.queued;
             return Ok(if is_queued { self.last_term() } else { 0 });
         }
-        if idx + 1 < self.store.first_index()? {
+        if idx + 1 < self.try_first_index()? {
             return Ok(0);
         }
         match self.node.term(LogIndex(idx)) {
@@ -187,7 +211,7 @@ impl<T: Storage> RaftLog<T> {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
-        if low < self.store.first_index()? {
+        if low < self.try_first_index()? {
             return Err(StorageError::Compacted.into());
         }
         let (max_size, mut recent) = (max_size.into(), self.node.entries_in_memory().peekable());
@@ -272,12 +296,18 @@ impl<T: Storage> RaftLog<T> {
         entries.unwrap_or_else(|error| panic!("the storage has failed: {error}"))
     }
 
-    /// Returns a snapshot of the storage for the node `to`.
+    /// Returns a snapshot for the node `to`: a received one that is not stored yet, if it reaches
+    /// `request_index`, and otherwise one of the storage.
     ///
     /// # Errors
     ///
     /// Returns the errors of [`Storage::snapshot`].
     pub fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        self.store.snapshot(request_index, to)
+        match self.unstored_snapshot() {
+            Some(it) if it.last_included.index.0 >= request_index => {
+                Ok(convert::snapshot(it.clone()))
+            }
+            Some(_) | None => self.store.snapshot(request_index, to),
+        }
     }
 }

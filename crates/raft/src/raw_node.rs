@@ -77,6 +77,7 @@ impl<T: Storage> RawNode<T> {
     ///
     /// Returns an error if a setting is invalid, if the storage cannot be read, or if data in the storage is missing. Also if
     /// [`Config::applied`] is above the stored commit index, while the log ends in an earlier term than the stored one.
+    /// With such a log, a commit index beyond its end counts as the index before its first entry.
     pub fn new(config: &Config, store: T, logger: &Logger) -> Result<Self> {
         config.validate()?;
         let Start {
@@ -209,6 +210,9 @@ impl<T: Storage> RawNode<T> {
     /// * [`advance_apply`](Self::advance_apply) and [`advance_apply_to`](Self::advance_apply_to) reject the change immediately.
     /// * [`advance`](Self::advance) does not reject the change in the first call after you have received it. So you can still
     ///   apply the change after this call. The second call rejects it, and so does the next tick, campaign or proposed change.
+    ///
+    /// Never pass a change whose index is below `raft_log.first_index()`, because a snapshot has
+    /// replaced it. The call can undo later changes, and the node can then form a second quorum.
     ///
     /// # Errors
     ///

@@ -9,6 +9,7 @@ use almadia::{MessageKind, NodeId, SnapshotStatus, StepError};
 use crate::convert;
 use crate::eraftpb::{Message, MessageType};
 use crate::errors::{Error, Result};
+use crate::hard_state::limit_commit;
 use crate::raft::{INVALID_ID, Raft, StateRole};
 use crate::storage::Storage;
 
@@ -63,6 +64,9 @@ impl<T: Storage> Raft<T> {
         if self.state != StateRole::Leader {
             self.note_answer(message);
         }
+        if kind == MessageType::MsgAppend {
+            limit_commit(message, &self.raft_log);
+        }
         let (from, term) = (message.from, message.term);
         if !self.step_native(message)? {
             return Ok(());
@@ -116,9 +120,11 @@ impl<T: Storage> Raft<T> {
         }
         self.adopt_settings();
         // The `almadia` node would campaign after the change, when the leader may have given up the transfer.
+        // But a leader that loses its vote has stepped down, and does not ask again.
         if kind == MessageType::MsgTimeoutNow
             && message.term <= self.term
             && self.has_unapplied_change()
+            && self.stays_voter(message.from)
         {
             return Ok(true);
         }

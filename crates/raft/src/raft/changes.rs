@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use almadia::{LogIndex, Membership, MembershipChange, MembershipError};
+use almadia::{LogIndex, Membership, MembershipChange, MembershipError, NodeId, Payload};
 
 use super::{Raft, StateRole};
 use crate::codec::ConfChangeI;
@@ -89,7 +89,9 @@ impl<T: Storage> Raft<T> {
             return;
         };
         let earlier = match self.changes.overtaking.take() {
-            Some(previous) if self.raft_log.first_index() <= previous.index => previous.earlier,
+            Some(previous) if self.raft_log.first_stored_index() <= previous.index => {
+                previous.earlier
+            }
             Some(_) | None => node.membership().clone(),
         };
         self.finish_changes(index);
@@ -167,7 +169,7 @@ impl<T: Storage> Raft<T> {
             .iter()
             .rposition(|it| it.is(called))
             .filter(|&it| waiting[it].index <= snapshot.index)?;
-        if self.raft_log.first_index() <= snapshot.index {
+        if self.raft_log.first_stored_index() <= snapshot.index {
             waiting.remove(position);
             return Some(
                 snapshot
@@ -215,14 +217,31 @@ impl<T: Storage> Raft<T> {
 
     /// Returns whether a committed membership change follows the entries that the application has reported as applied.
     pub(crate) fn has_unapplied_change(&self) -> bool {
+        let is_change = |it: &Entry| it.get_entry_type() != EntryType::EntryNormal;
+        self.unapplied_entries().iter().any(is_change)
+    }
+
+    /// Returns whether the node `id` is a voter after the unapplied changes, if none is rejected.
+    pub(crate) fn stays_voter(&self, id: u64) -> bool {
+        let mut members = self.raft_log.node.membership().clone();
+        let entries = self.unapplied_entries().into_iter();
+        for entry in entries.flat_map(convert::entry_to_native) {
+            if let Payload::Change(change) = entry.payload {
+                members = members.changed(&change).unwrap_or(members);
+            }
+        }
+        NodeId::new(id).is_some_and(|id| members.is_voter(id))
+    }
+
+    fn unapplied_entries(&self) -> Vec<Entry> {
         let log = &self.raft_log;
         let first = (log.applied.max(self.changes.applied) + 1).max(log.first_index());
+        if first > log.committed {
+            return Vec::new();
+        }
         let context = GetEntriesContext::empty(false);
-        let is_change = |it: &Entry| it.get_entry_type() != EntryType::EntryNormal;
-        first <= log.committed
-            && log
-                .slice(first, log.committed + 1, None, context)
-                .is_ok_and(|it| it.iter().any(is_change))
+        let entries = log.slice(first, log.committed + 1, None, context);
+        entries.unwrap_or_default()
     }
 
     /// Reports the entry of the last applied change as applied, so that this node can campaign. Some applications report entries

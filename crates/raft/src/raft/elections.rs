@@ -143,7 +143,7 @@ impl<T: Storage> Raft<T> {
     /// stored commit index. The node could not search these for membership changes.
     fn prepare_election(&mut self) {
         self.report_applied_change();
-        let removed = LogIndex(self.raft_log.first_index().saturating_sub(1));
+        let removed = LogIndex(self.raft_log.first_stored_index().saturating_sub(1));
         if removed > self.raft_log.node.commit_index() {
             self.call(|node| node.commit_removed(removed));
             self.skip_compacted();

@@ -35,8 +35,6 @@ pub(crate) struct Outgoing {
     pub(crate) outbox: Outbox,
     /// Whether a message in `outbox` has to wait for the writes of the next `Ready`.
     pub(crate) waits: bool,
-    /// The snapshot in the last `Ready`, until the application has stored it.
-    pub(crate) snapshot: Option<Box<almadia::Snapshot>>,
     pub(super) view: OnceLock<Box<View>>,
 }
 
@@ -65,12 +63,18 @@ impl<T: Storage> Raft<T> {
     /// Returns the received snapshot that the application has not stored yet, if there is one.
     #[must_use]
     pub fn snap(&self) -> Option<&Snapshot> {
-        let held = self.held.ready.as_ref();
-        let snapshot = (self.raft_log.node.next_snapshot())
-            .or(held.and_then(|it| it.snapshot.as_deref()))
-            .or(self.outgoing.snapshot.as_deref())?;
+        let snapshot = self.raft_log.unstored_snapshot()?;
         let converted = || convert::snapshot(snapshot.clone());
         Some(self.view().snapshot.get_or_init(converted))
+    }
+
+    /// Notes that the application has written the last `Ready`. A later snapshot may be held.
+    #[inline]
+    pub(crate) fn forget_stored_snapshot(&mut self) {
+        if self.raft_log.taken_snapshot.is_some() {
+            let held = self.held.ready.as_ref();
+            self.raft_log.taken_snapshot = held.and_then(|it| it.snapshot.clone());
+        }
     }
 
     fn view(&self) -> &View {

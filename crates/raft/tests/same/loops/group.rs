@@ -15,6 +15,10 @@ pub(super) struct Disk {
     /// The state machine: the last applied index, and the first byte of each command.
     pub(super) applied: u64,
     pub(super) commands: String,
+    /// Whether each append has one entry, as with `Config::default()`.
+    pub(super) has_small_messages: bool,
+    /// Whether the program stores a commit index only as part of `Ready::hs`.
+    pub(super) skips_light_commit: bool,
 }
 
 impl Disk {
@@ -113,7 +117,7 @@ impl Node {
             election_tick: 10,
             min_election_tick: 10_000,
             max_election_tick: 10_001,
-            max_size_per_msg: 1 << 20,
+            max_size_per_msg: if disk.has_small_messages { 0 } else { 1 << 20 },
             ..Config::default()
         };
         let raw = RawNode::new(
@@ -205,7 +209,8 @@ impl Node {
             } else {
                 self.raw.advance(ready)
             };
-            if let Some(commit) = light.commit_index() {
+            let is_stored = !self.disk().skips_light_commit;
+            if let Some(commit) = light.commit_index().filter(|_| is_stored) {
                 self.disk().hard.commit = commit;
             }
             self.sent.extend(light.take_messages());
@@ -270,6 +275,11 @@ pub(super) struct Group {
 impl Group {
     /// Starts the voters from 1 to `count`. Node 1 leads.
     pub(super) fn new(count: u64) -> Self {
+        Self::with(count, &Disk::default())
+    }
+
+    /// Like [`new`](Self::new), with the settings of this disk.
+    pub(super) fn with(count: u64, disk: &Disk) -> Self {
         let mut group = Self {
             nodes: BTreeMap::new(),
             apart: vec![],
@@ -279,7 +289,7 @@ impl Group {
                 id,
                 Disk {
                     members: ConfState::from((1..=count, [])),
-                    ..Disk::default()
+                    ..disk.clone()
                 },
             );
         }

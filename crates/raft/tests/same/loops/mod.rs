@@ -1,6 +1,8 @@
 //! Run loops for raft 0.7 that act on the values that their node shows. `almadia-raft-master` runs these tests too.
 
+mod elections;
 mod group;
+mod overtaken;
 mod reports;
 mod starts;
 use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};

@@ -175,3 +175,43 @@ fn a_group_has_a_leader_after_an_applied_removal_has_lost_its_commit_index() {
         assert!(group.at(2).leads());
     }
 }
+
+/// Node 1 has outdated entries, and catches up with a leader that is two terms ahead. It stops
+/// after any pass of its loop. With a snapshot, the later entries can arrive in the same `Ready`.
+fn stop_while_catching_up(settings: &Disk, compacts: bool, rounds_per_pass: usize) {
+    let mut group = Group::with(3, settings);
+    group.apart = vec![1];
+    group.put(1, "abcdef");
+    group.campaign(2);
+    group.put(2, "w");
+    if compacts {
+        group.at(3).compact();
+    }
+    group.put(2, "xyz");
+    group.campaign(3);
+    group.apart.clear();
+    group.at(1).is_manual = true;
+    for _ in 0..20 {
+        group.tick(rounds_per_pass);
+        while group.at(1).pass() {
+            let disk = group.at(1).disk().clone();
+            assert_eq!(group.at(1).raw.raft.raft_log.committed, disk.applied);
+            assert_eq!(Node::start(1, disk).err(), None);
+        }
+    }
+    assert_eq!(group.at(1).disk().commands, "wxyz");
+}
+
+#[test]
+fn a_follower_that_replaces_entries_starts_after_each_complete_pass() {
+    for number in 0..16 {
+        let [has_small_messages, skips_light_commit, compacts, is_slow] =
+            [1, 2, 4, 8].map(|bit| number & bit != 0);
+        let settings = Disk {
+            has_small_messages,
+            skips_light_commit,
+            ..Disk::default()
+        };
+        stop_while_catching_up(&settings, compacts, if is_slow { 3 } else { 1 });
+    }
+}
