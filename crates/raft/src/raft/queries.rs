@@ -67,10 +67,11 @@ impl<T: Storage> Raft<T> {
         self.raft_log.mut_store()
     }
 
-    /// Returns whether a membership change is in progress.
+    /// Returns whether a membership change is in progress on this leader.
     #[must_use]
     pub fn has_pending_conf(&self) -> bool {
-        self.raft_log.node.has_pending_conf_change()
+        (self.state == StateRole::Leader || self.elections.has_claim)
+            && self.raft_log.node.has_pending_conf_change()
             || self.elections.has_claim && self.has_unapplied_change()
             || self.proposals.has_queued_change()
             || self.lead.changes_from > self.raft_log.applied

@@ -4,6 +4,9 @@
 //! runs it three times: with raft 0.7.0, with this crate, and with both in one cluster. These runs have equal crashes and repairs.
 //! A fourth run has only this crate, all crashes, and no repair.
 //!
+//! In the second run, each node has a twin of raft 0.7.0. All their getters are compared after each
+//! call, and `differences.rs` has the table of the intended differences.
+//!
 //! `ALMADIA_RAFT_SEEDS` and `ALMADIA_RAFT_FIRST` set the number of seeds and the first one. `ALMADIA_RAFT_TRACE` prints the nodes after each
 //! operation.
 //!
@@ -16,6 +19,8 @@
 //! * 24: an operator that acts on `recent_active`
 
 pub(crate) mod choices;
+mod differences;
+pub(crate) mod shown;
 pub(crate) mod world;
 
 use std::cell::Cell;
@@ -23,6 +28,7 @@ use std::collections::BTreeMap;
 use std::{env, panic, thread};
 
 use self::choices::{Choices, Storing, Weather};
+use self::world::twins::{COMPARED, COUNTS, NOT_COMPARED};
 use self::world::{Crates, Failure, OUTDATED_QUORUM, run};
 
 thread_local! {
@@ -30,8 +36,15 @@ thread_local! {
     static IS_QUIET: Cell<bool> = const { Cell::new(false) };
 }
 
+/// The default number of seeds. Twins are slow without optimization, so only the first seeds of a
+/// run up to this length have them. In a longer run, all seeds do.
+const SHORT_RUN: u64 = 400;
+const TWINS_IN_SHORT_RUN: u64 = 50;
+
+const SAME: &str = "the same";
+
 /// Returns how the comparison has ended, or the difference.
-fn compare(seed: u64) -> Result<&'static str, String> {
+fn compare(seed: u64, has_twins: bool) -> Result<&'static str, String> {
     let choices = Choices::of(seed);
     let expected = match run(seed, choices, Crates::Theirs) {
         Ok(result) => result,
@@ -40,11 +53,13 @@ fn compare(seed: u64) -> Result<&'static str, String> {
             return Ok("raft 0.7.0 ends without equal replicas");
         }
     };
-    for (crates, is_unrepaired) in [
-        (Crates::Ours, false),
-        (Crates::Ours, true),
-        (Crates::Both, false),
-    ] {
+    let mut end = SAME;
+    let ours = if has_twins {
+        Crates::Twins
+    } else {
+        Crates::Ours
+    };
+    for (crates, is_unrepaired) in [(ours, false), (Crates::Ours, true), (Crates::Both, false)] {
         let choices = Choices {
             is_unrepaired,
             ..choices
@@ -57,19 +72,22 @@ fn compare(seed: u64) -> Result<&'static str, String> {
             }
             Ok(result) => format!("{result:?}\nin place of\n{expected:?}"),
             Err(Failure::TheirPanic(_)) => {
-                return Ok("the same, but raft 0.7.0 panics in the mixed cluster");
+                return Ok("excused: raft 0.7.0 panics in the mixed cluster");
             }
             Err(Failure::TheirStall) => {
-                return Ok("the same, but two nodes of raft 0.7.0 stall in the mixed cluster");
+                return Ok("excused: two nodes of raft 0.7.0 stall in the mixed cluster");
             }
-            Err(Failure::LostChange) => continue,
+            Err(Failure::LostChange) => {
+                end = "excused: a stall after the commit of a change is lost";
+                continue;
+            }
             Err(Failure::Other(text)) => text,
         };
         return Err(format!(
             "seed {seed}, {crates:?}: {difference}\n{choices:?}"
         ));
     }
-    Ok("the same")
+    Ok(end)
 }
 
 fn number(variable: &str, default: u64) -> u64 {
@@ -100,13 +118,13 @@ fn a_leader_sends_a_snapshot_of_entries_that_it_has_never_returned() {
     const SEED: u64 = 11_476;
     let choices = Choices::of(SEED);
     assert!(choices.catches_up_at_start && choices.compacts);
-    assert_eq!(compare(SEED), Ok("the same"));
+    assert_eq!(compare(SEED, true), Ok(SAME));
 }
 
 /// The program applies and removes entries whose commit a loss of power has undone.
 #[test]
 fn a_voter_campaigns_although_its_log_begins_after_its_commit_index() {
-    assert_eq!(compare(12_747), Ok("the same"));
+    assert_eq!(compare(12_747, true), Ok(SAME));
 }
 
 #[test]
@@ -136,7 +154,7 @@ fn both_crates_stall_after_the_commit_of_an_addition_is_lost() {
 fn generated_programs_do_the_same() {
     let (first, count) = (
         number("ALMADIA_RAFT_FIRST", 0),
-        number("ALMADIA_RAFT_SEEDS", 400),
+        number("ALMADIA_RAFT_SEEDS", SHORT_RUN),
     );
     let hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -153,26 +171,38 @@ fn generated_programs_do_the_same() {
                 eprintln!("seed {seed}")
             }
         };
-        seeds.inspect(progress).map(compare).collect::<Vec<_>>()
+        let compare = |seed| compare(seed, count > SHORT_RUN || seed < first + TWINS_IN_SHORT_RUN);
+        let ends: Vec<_> = seeds.inspect(progress).map(compare).collect();
+        (ends, COUNTS.take())
     };
     let results: Vec<_> = thread::scope(|scope| {
         let all: Vec<_> = (0..threads)
             .map(|it| scope.spawn(move || work(it)))
             .collect();
-        all.into_iter().flat_map(|it| it.join().unwrap()).collect()
+        all.into_iter().map(|it| it.join().unwrap()).collect()
     });
     let (mut counts, mut differences) = (BTreeMap::<_, u64>::new(), Vec::new());
-    for result in results {
-        match result {
-            Ok(end) => *counts.entry(end).or_default() += 1,
-            Err(difference) => differences.push(difference),
+    let mut calls = BTreeMap::<_, u64>::new();
+    for (ends, counted) in results {
+        for end in ends {
+            match end {
+                Ok(end) => *counts.entry(end).or_default() += 1,
+                Err(difference) => differences.push(difference),
+            }
+        }
+        for (what, number) in counted {
+            *calls.entry(what).or_default() += number;
         }
     }
-    println!("{} differences, {counts:#?}", differences.len());
+    println!("{} differences, {counts:#?}\n{calls:#?}", differences.len());
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));
-    let same = counts.get("the same").copied().unwrap_or(0);
+    let same = counts.get(SAME).copied().unwrap_or(0);
     assert!(
         count < 100 || same > count * 2 / 3,
         "too few programs work with raft 0.7.0"
+    );
+    assert!(
+        count < 100 || calls[COMPARED] > 3 * calls[NOT_COMPARED],
+        "the intended differences hide too many calls"
     );
 }

@@ -6,6 +6,8 @@ pub(crate) use prost::Message as Codec;
 #[cfg(any(feature = "protobuf-codec", not(feature = "prost-codec")))]
 pub(crate) use protobuf::Message as Codec;
 
+type Ids = std::collections::HashSet<u64>;
+
 #[path = "disk.rs"]
 mod disk;
 #[path = "fetching.rs"]

@@ -3,6 +3,9 @@
 pub(crate) use protobuf::Message as Codec;
 pub(crate) use raft_rs as raft;
 
+/// raft 0.7.0 does not export the hasher of its sets.
+type Ids<S> = std::collections::HashSet<u64, S>;
+
 #[path = "disk.rs"]
 mod disk;
 #[path = "fetching.rs"]

@@ -2,6 +2,8 @@
 
 #[path = "program/decisions.rs"]
 mod decisions;
+#[path = "program/getters.rs"]
+mod getters;
 #[path = "program/restarts.rs"]
 mod restarts;
 
@@ -18,6 +20,7 @@ use super::raft::prelude::*;
 use super::raft::{CAMPAIGN_ELECTION, CAMPAIGN_PRE_ELECTION, CAMPAIGN_TRANSFER, Error, StateRole};
 use super::storage::{Disk, Log};
 use crate::generated::choices::{Choices, First, Reading, Sending};
+use crate::generated::shown::{Shown, Trace};
 use crate::generated::world::{Crash, Election, Members, Process, Steering, View};
 use crate::{Change, Mail, Style};
 
@@ -54,6 +57,7 @@ struct Program {
     synced_commit: u64,
     /// The last membership change that any run has applied.
     reached_change: u64,
+    trace: Trace,
 }
 
 fn is_change(entry: &Entry) -> bool {
@@ -129,6 +133,7 @@ pub(crate) fn start(
         restored: None,
         synced_commit,
         reached_change: 0,
+        trace: Trace::default(),
     };
     program.apply_first_members();
     Box::new(program)
@@ -180,20 +185,22 @@ fn open(id: u64, choices: Choices, disk: Disk, applied: u64) -> Result<RawNode<D
 impl Program {
     fn apply_first_members(&mut self) {
         if self.node.store().machine.members.voters.is_empty() {
-            for &id in &self.to_apply {
-                let members = self
-                    .node
-                    .apply_conf_change(&single(ConfChangeType::AddNode, id));
+            for id in self.to_apply.clone() {
+                let members = self.apply_single(&single(ConfChangeType::AddNode, id));
                 self.node.mut_store().machine.members = members.unwrap();
             }
         }
     }
 
+    fn apply_single(&mut self, change: &ConfChange) -> Option<ConfState> {
+        self.call("apply_conf_change", |it| it.apply_conf_change(change).ok())
+    }
+
     fn apply_change(&mut self, entry: &Entry) {
-        if decisions::is_rejected(entry) {
+        if !is_change(entry) || decisions::is_rejected(entry) {
             return;
         }
-        if let Some(members) = apply_change(&mut self.node, entry) {
+        if let Some(members) = self.call("apply_conf_change", |it| apply_change(it, entry)) {
             decisions::check_effect(entry, &members);
             self.reached_change = self.reached_change.max(entry.index);
             self.node.mut_store().machine.members = members;
@@ -222,22 +229,22 @@ impl Program {
     /// The other threads finish their work.
     fn hear_from_threads(&mut self, messages: &mut Vec<Message>) {
         if let Some((number, waiting, _)) = self.unpersisted.take() {
-            self.node.on_persist_ready(number);
+            self.call("on_persist_ready", |it| it.on_persist_ready(number));
             messages.extend(waiting);
         }
         if self.choices.applies_nothing && self.node.snap().is_none() {
-            drop(self.node.apply_conf_change(&ConfChange::default()));
+            self.apply_single(&ConfChange::default());
         }
         if self.is_stalled {
             return;
         }
         if let Some(index) = self.restored.take() {
-            self.node.advance_apply_to(index);
+            self.call("advance_apply", |it| it.advance_apply_to(index));
         }
         if let Some(last) = self.unapplied.last().map(|it| it.index) {
             let entries = take(&mut self.unapplied);
             self.apply(entries);
-            self.node.advance_apply_to(last);
+            self.call("advance_apply", |it| it.advance_apply_to(last));
         }
     }
 
@@ -349,14 +356,14 @@ impl Program {
     fn take_ready(&mut self) -> Ready {
         let raft = &self.node.raft;
         if self.choices.sending != Sending::Counted {
-            return self.node.ready();
+            return self.call("ready", RawNode::ready);
         }
         let counts = (
             raft.msgs.len(),
             raft.read_states.len(),
             raft.snap().is_some(),
         );
-        let ready = self.node.ready();
+        let ready = self.call("ready", RawNode::ready);
         let messages = ready.messages().iter().chain(ready.persisted_messages());
         // Only raft 0.7 shows a message with a snapshot in advance.
         if messages
@@ -388,12 +395,12 @@ impl Program {
         let mut light = match self.choices.style {
             Style::Plain => {
                 self.apply(take(&mut committed));
-                self.node.advance(ready)
+                self.call("advance", |it| it.advance(ready))
             }
-            Style::AdvanceFirst => self.node.advance(ready),
+            Style::AdvanceFirst => self.call("advance", |it| it.advance(ready)),
             Style::ApplyLater => {
                 self.unapplied.append(&mut committed);
-                self.node.advance_append(ready)
+                self.call("advance", |it| it.advance_append(ready))
             }
             Style::PersistLater => {
                 return self.persist_later(ready, committed, persisted, messages);
@@ -416,7 +423,7 @@ impl Program {
         self.apply(light.take_committed_entries());
         self.check_commit_index(shown);
         if self.choices.reports_applied {
-            self.node.advance_apply();
+            self.call("advance_apply", RawNode::advance_apply);
         }
     }
 
@@ -428,7 +435,7 @@ impl Program {
         messages: &mut Vec<Message>,
     ) {
         let (number, has_snapshot) = (ready.number(), !ready.snapshot().is_empty());
-        self.node.advance_append_async(ready);
+        self.call("advance_append_async", |it| it.advance_append_async(ready));
         self.unapplied.extend(committed);
         let waiting = self.unpersisted.get_or_insert_default();
         waiting.0 = number;
@@ -451,16 +458,15 @@ impl Process for Program {
                 range.start + (raft.id * 5 + raft.term * 3) as usize % range.len(),
             );
         }
-        self.node.tick();
+        self.call("tick", RawNode::tick);
     }
 
     fn lead(&mut self, may_force: bool) {
-        let raft = &mut self.node.raft;
-        if may_force && self.choices.forces_leader && raft.promotable() {
-            raft.become_candidate();
-            raft.become_leader();
+        if may_force && self.choices.forces_leader && self.node.raft.promotable() {
+            self.call("become_candidate", |it| it.raft.become_candidate());
+            self.call("become_leader", |it| it.raft.become_leader());
         } else {
-            self.node.campaign().unwrap();
+            self.call("campaign", RawNode::campaign).unwrap();
         }
     }
 
@@ -499,7 +505,7 @@ impl Process for Program {
     }
 
     fn transfer(&mut self, to: u64) {
-        self.node.transfer_leader(to);
+        self.call("transfer_leader", |it| it.transfer_leader(to));
     }
 
     fn steer(&mut self, steering: Steering) {
@@ -551,6 +557,7 @@ impl Process for Program {
             Steering::Commit => {}
             Steering::Stall(is_stalled) => self.is_stalled = is_stalled,
         }
+        self.call(steering.name(), |_| ());
     }
 
     fn inactive(&self) -> Vec<u64> {
@@ -578,8 +585,9 @@ impl Process for Program {
             return;
         }
         let was_candidate = self.node.raft.state == StateRole::Candidate;
+        let name = getters::name_of(&message, &self.node.raft);
         let had_snapshot = self.node.snap().is_some();
-        let result = self.node.step(message);
+        let result = self.call(name, |it| it.step(message));
         if !had_snapshot {
             self.check_members_of_snapshot();
         }
@@ -601,7 +609,7 @@ impl Process for Program {
         } else {
             SnapshotStatus::Failure
         };
-        self.node.report_snapshot(to, status);
+        self.call("report_snapshot", |it| it.report_snapshot(to, status));
     }
 
     fn compact(&mut self) {
@@ -613,6 +621,7 @@ impl Process for Program {
                 *durable = disk.log.clone();
             }
         }
+        self.call("compact", |_| ());
     }
 
     fn plan_crash(&mut self, crash: Option<Crash>) {
@@ -634,8 +643,9 @@ impl Process for Program {
         {
             messages.append(&mut raft.msgs);
         }
-        for _ in 0..if self.choices.loops { 1000 } else { 1 } {
-            if !self.node.has_ready() {
+        let passes = self.trace.passes;
+        for _ in 0..passes.unwrap_or(if self.choices.loops { 1000 } else { 1 }) {
+            if passes.is_none() && !self.node.has_ready() {
                 break;
             }
             self.process(&mut messages);
@@ -682,5 +692,23 @@ impl Process for Program {
             learners: members.learners.iter().copied().collect(),
             outgoing: members.voters_outgoing.iter().copied().collect(),
         }
+    }
+
+    fn trace(&mut self) -> &mut Trace {
+        &mut self.trace
+    }
+
+    fn show(&mut self) -> Shown {
+        getters::show(&mut self.node)
+    }
+
+    fn disk(&self) -> [u64; 4] {
+        let (log, state) = (&self.node.store().log, &self.node.store().log.hard_state);
+        [
+            state.term,
+            state.vote,
+            state.commit,
+            log.snapshot.get_metadata().index,
+        ]
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct Disk {
     pub(super) log: Log,
     pub(super) machine: Machine,
     choices: Choices,
-    requests: Cell<u64>,
+    pub(super) requests: Cell<u64>,
     /// The number of calls of `entries`.
     pub(super) fetches: Cell<u64>,
 }

@@ -3,13 +3,16 @@
 mod crashes;
 mod snapshots;
 mod steering;
+pub(super) mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub(crate) use self::crashes::Crash;
 pub(crate) use self::steering::{Election, Steering};
+use self::twins::Twins;
 use super::choices::{Changes, Choices, Dice, First, HUGE_BYTES, Joiner, Weather};
+use super::shown::{Shown, Trace};
 use crate::{Change, Mail, ours, theirs};
 
 /// The number of operations in a run.
@@ -48,6 +51,10 @@ pub(crate) trait Process {
     fn take_applied(&mut self) -> Vec<(u64, u64)>;
     fn view(&self) -> View<'_>;
     fn members(&self) -> Members;
+    fn trace(&mut self) -> &mut Trace;
+    fn show(&mut self) -> Shown;
+    /// Returns the stored hard state, and the index of the stored snapshot.
+    fn disk(&self) -> [u64; 4];
 }
 
 #[derive(Debug)]
@@ -88,6 +95,8 @@ pub(super) enum Crates {
     /// Like `Theirs`, but an outdated quorum ends the run even if it does no harm.
     TheirsStrictly,
     Ours,
+    /// Like `Ours`, but each node is compared with a twin of raft 0.7.0 after each call.
+    Twins,
     Both,
 }
 
@@ -109,6 +118,7 @@ struct World {
     /// The nodes that use raft 0.7.0, as bits.
     theirs: u64,
     is_strict: bool,
+    has_twins: bool,
     /// The node that was called last.
     called: Option<u64>,
     nodes: BTreeMap<u64, Box<dyn Process>>,
@@ -159,13 +169,15 @@ fn run_steps(
 ) -> Result<End, Failure> {
     let theirs = match crates {
         Crates::Theirs | Crates::TheirsStrictly => u64::MAX,
-        Crates::Ours => 0,
+        Crates::Ours | Crates::Twins => 0,
         Crates::Both => 0x5555_5555 << (seed / 7 % 2),
     };
     let mut world = World {
         choices,
         theirs,
         is_strict: matches!(crates, Crates::TheirsStrictly),
+        // To read such commands after each call would take minutes.
+        has_twins: matches!(crates, Crates::Twins) && choices.command_bytes != HUGE_BYTES,
         called: None,
         nodes: BTreeMap::new(),
         mails: Vec::new(),
@@ -244,8 +256,12 @@ impl World {
         } else {
             ours::program::start
         };
-        self.nodes
-            .insert(id, start(id, self.choices, voters, is_founder));
+        let mut node = start(id, self.choices, voters, is_founder);
+        if self.has_twins {
+            let twin = theirs::program::start(id, self.choices, voters, is_founder);
+            node = Box::new(Twins::new(self.choices, [node, twin]));
+        }
+        self.nodes.insert(id, node);
     }
 
     const fn is_theirs(&self, id: u64) -> bool {

@@ -215,3 +215,26 @@ fn a_follower_that_replaces_entries_starts_after_each_complete_pass() {
         stop_while_catching_up(&settings, compacts, if is_slow { 3 } else { 1 });
     }
 }
+
+/// Node 3 stores the hard state of a new leader, and crashes before it has stored the entries. It
+/// cannot tell this from a crash in a snapshot. raft 0.7.0 panics here.
+#[test]
+fn the_remedy_for_a_refused_start_lets_the_node_catch_up() {
+    let mut group = Group::new(3);
+    group.put(1, "a");
+    group.apart = vec![3];
+    group.campaign(2);
+    group.put(2, "b");
+    let mut disk = group.at(3).disk().clone();
+    group.apart.clear();
+    group.tick(3);
+    disk.hard = group.at(3).disk().hard.clone();
+    let error = Node::start(3, disk.clone()).err().unwrap();
+    assert!(error.to_string().contains("may be outdated"), "{error}");
+    disk.hard.commit = disk.applied;
+    group.start(3, disk);
+    // A new leader forgets the acknowledgements that this node would not have sent.
+    group.campaign(1);
+    group.tick(3);
+    assert_eq!(group.at(3).disk().commands, "ab");
+}

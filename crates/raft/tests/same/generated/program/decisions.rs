@@ -55,7 +55,9 @@ impl Program {
             term as u8,
             voters,
         ];
-        let is_accepted = propose(&mut self.node, context.clone()).is_ok();
+        let is_accepted = self
+            .call("propose", |it| propose(it, context.clone()))
+            .is_ok();
         if is_accepted && leads {
             self.callbacks.insert((index, term), context);
         }

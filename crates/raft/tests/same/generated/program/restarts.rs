@@ -119,6 +119,7 @@ impl Program {
             false => disk.machine.applied,
         };
         self.node = open(self.node.raft.id, self.choices, disk, applied)?;
+        self.call("new", |_| ());
         let commit = self.node.raft.raft_log.committed;
         let term = self.node.store().term(commit).ok();
         self.applied.extend(
@@ -142,7 +143,7 @@ impl Program {
         self.compact();
         // Without a report, raft 0.7 would look for the removed entries in its next election.
         if !self.choices.forgets_term {
-            self.node.advance_apply_to(committed);
+            self.call("advance_apply", |it| it.advance_apply_to(committed));
         }
     }
 }

@@ -33,6 +33,24 @@ pub(crate) enum Steering {
     Stall(bool),
 }
 
+impl Steering {
+    /// Returns the name of the call or of the field.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Campaign(_) => "Raft::campaign",
+            Self::AbortTransfer => "abort_leader_transfer",
+            Self::ClearTransferee => "lead_transferee",
+            Self::ExpireLease => "election_elapsed",
+            Self::ForgetAnswers => "recent_active",
+            Self::Probe(_) => "become_probe",
+            Self::DropPriority => "set_priority",
+            Self::Read(_) => "read_index",
+            Self::Commit => "committed",
+            Self::Stall(_) => "nothing",
+        }
+    }
+}
+
 /// The number of rounds in which a message and its answer arrive, with any run loop. It is below all election timeouts.
 pub(super) const ROUND_TRIP: usize = 9;
 
