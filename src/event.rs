@@ -157,9 +157,9 @@ pub trait Observer: Send + Sync {
 /// The observer of a node, if it has one. Clones of a node share the observer, and comparisons of nodes
 /// ignore it.
 #[derive(Clone, Default)]
-pub(crate) struct Observing(Option<Box<Arc<dyn Observer>>>);
+pub(crate) struct ObserverHandle(Option<Box<Arc<dyn Observer>>>);
 
-impl Observing {
+impl ObserverHandle {
     /// Stores this observer in a box. So a node without an observer is smaller: it reserves only one
     /// word for the box, instead of two words for the `Arc`.
     pub(crate) fn by(observer: Arc<dyn Observer>) -> Self {
@@ -175,7 +175,7 @@ impl Observing {
     }
 }
 
-impl fmt::Debug for Observing {
+impl fmt::Debug for ObserverHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.0.is_some() {
             "observed"
@@ -185,14 +185,14 @@ impl fmt::Debug for Observing {
     }
 }
 
-impl PartialEq for Observing {
+impl PartialEq for ObserverHandle {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Observing {}
+impl Eq for ObserverHandle {}
 
-impl Hash for Observing {
+impl Hash for ObserverHandle {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }

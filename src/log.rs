@@ -16,7 +16,7 @@ use core::mem::take;
 
 use bytes::Bytes;
 
-pub(crate) use self::changes::Search;
+pub(crate) use self::changes::ChangeSearch;
 pub(crate) use self::fetch::Fetched;
 use self::incoming::Incoming;
 use self::tail::Tail;

@@ -44,14 +44,14 @@ impl Outstanding {
 
     /// Returns the last index of the oldest piece.
     pub(crate) fn oldest(&self) -> Option<LogIndex> {
-        self.pieces().next().map(|(last, _)| last)
+        self.chunks().next().map(|(last, _)| last)
     }
 
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    fn pieces(&self) -> impl Iterator<Item = (LogIndex, u64)> {
+    fn chunks(&self) -> impl Iterator<Item = (LogIndex, u64)> {
         let older = self.older.iter().flat_map(|older| &older.0).copied();
         let newest = Some((self.newest, self.newest_bytes)).filter(|_| !self.is_empty());
         older.chain(newest)
@@ -110,13 +110,13 @@ impl Outstanding {
 
 impl fmt::Debug for Outstanding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.pieces()).finish()
+        f.debug_list().entries(self.chunks()).finish()
     }
 }
 
 impl PartialEq for Outstanding {
     fn eq(&self, other: &Self) -> bool {
-        self.pieces().eq(other.pieces())
+        self.chunks().eq(other.chunks())
     }
 }
 
@@ -124,6 +124,6 @@ impl Eq for Outstanding {}
 
 impl Hash for Outstanding {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.pieces().for_each(|piece| piece.hash(state));
+        self.chunks().for_each(|chunk| chunk.hash(state));
     }
 }

@@ -6,43 +6,43 @@
 
 mod acknowledge;
 mod adapter;
-mod backlog;
+mod adaptive_timeout;
 mod candidate;
 mod clock;
 mod commands;
+mod commit_query;
 mod core;
-mod door;
 mod drive;
 mod durability;
 mod explain;
+mod fast_path;
 mod follower;
-mod inquiry;
 mod invariants;
 mod leader;
 mod output;
-mod patience;
+mod pending_changes;
 mod preview;
 mod read_index;
 mod reconfigure;
 mod replication;
-mod steady;
 mod transfer;
 mod unapplied;
+mod validation;
 mod votes;
 mod witness;
 
 use ::core::cmp::Ordering;
 use alloc::boxed::Box;
 
-use self::backlog::Backlog;
 pub(crate) use self::candidate::{Candidate, PreCandidate};
-pub(crate) use self::core::{Core, SnapshotWish};
+pub(crate) use self::core::{Core, SnapshotRequest};
+pub(crate) use self::fast_path::FastPath;
 pub(crate) use self::follower::Follower;
 pub(crate) use self::leader::Leader;
-pub(crate) use self::steady::Steady;
+use self::pending_changes::PendingChanges;
 use crate::config::Config;
 use crate::error::{CampaignError, Halted, StartError, StepError};
-use crate::event::{Event, Observing};
+use crate::event::{Event, ObserverHandle};
 use crate::message::{AppendEntriesResponse, Body, Message, RequestVote, VoteResponse};
 use crate::quorum::Tally;
 use crate::raw_node::ElectionKind;
@@ -103,7 +103,7 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn open(
         config: Config,
         storage: S,
-        observer: Observing,
+        observer: ObserverHandle,
     ) -> Result<Self, StartError> {
         let core = Core::open(config, storage, observer)?;
         Ok(Self {
@@ -124,17 +124,17 @@ impl<S: Storage> Raft<S> {
 
     /// Processes a message from a peer. Takes entries, proposals and tokens out of the message instead of
     /// copying them.
-    pub(crate) fn step(&mut self, message: &mut Message) -> Result<Steady, StepError> {
+    pub(crate) fn step(&mut self, message: &mut Message) -> Result<FastPath, StepError> {
         self.core.check_running()?;
-        match self.step_steadily(message) {
-            Ok(Steady::No) => self.step_in_general(message).map(|()| Steady::No),
-            Ok(steady) => Ok(steady),
+        match self.step_fast_path(message) {
+            Ok(FastPath::NotTaken) => self.step_slow_path(message).map(|()| FastPath::NotTaken),
+            Ok(fast_path) => Ok(fast_path),
             Err(error) => Err(self.core.halt(error).into()),
         }
     }
 
     /// Processes a message that the fast path in `steady.rs` does not handle.
-    pub(crate) fn step_in_general(&mut self, message: &mut Message) -> Result<(), StepError> {
+    pub(crate) fn step_slow_path(&mut self, message: &mut Message) -> Result<(), StepError> {
         let result = self.take(message);
         if let Err(error) = &result {
             self.refused(message, error);
@@ -147,12 +147,12 @@ impl<S: Storage> Raft<S> {
         if let StepError::Halted(halted) = error {
             self.core.halt(halted.error.clone());
         } else {
-            self.core.tell(&Event::MessageRefused { from, kind, error });
+            self.core.emit(&Event::MessageRefused { from, kind, error });
         }
     }
 
     fn take(&mut self, message: &mut Message) -> Result<(), StepError> {
-        door::check(&self.core, message)?;
+        validation::check(&self.core, message)?;
         self.learn_commit(message)?;
         self.core.note_delay(message);
         self.receive(message)
@@ -168,11 +168,11 @@ impl<S: Storage> Raft<S> {
         } = message;
         // The term of a request to the leader does not matter. (raft-rs forwards a transfer request with a
         // term.)
-        let is_wish = matches!(
+        let is_request_to_leader = matches!(
             body,
             Body::Propose(_) | Body::ReadIndex(_) | Body::TransferLeader { .. }
         );
-        let is_for_role = is_wish
+        let is_for_role = is_request_to_leader
             || match term.cmp(&self.core.current_term) {
                 Ordering::Less => {
                     self.answer_outdated(from, body)?;
@@ -358,9 +358,9 @@ impl<S: Storage> Raft<S> {
                 // This node must not campaign now, and tries again after the next timeout. It also forgets
                 // its leader, which was silent for an election timeout: candidates may need this node's vote.
                 Err(refusal) => {
-                    self.core.tell(&Event::CampaignRefused(&refusal));
+                    self.core.emit(&Event::CampaignRefused(&refusal));
                     self.become_follower(self.core.current_term, None);
-                    self.core.inquire_without_campaign(&refusal)
+                    self.core.query_commit_without_campaign(&refusal)
                 }
             },
             Next::TakeOver => self.take_over(),
@@ -380,14 +380,14 @@ impl<S: Storage> Raft<S> {
 
     /// Starts an election if this node is allowed to campaign (Raft 5.2).
     fn try_campaign(&mut self, kind: ElectionKind) -> Result<(), CampaignError> {
-        let backlog = self.plan_campaign()?;
-        self.start_campaign(kind, backlog)
+        let pending_changes = self.plan_campaign()?;
+        self.start_campaign(kind, pending_changes)
     }
 
     fn start_campaign(
         &mut self,
         kind: ElectionKind,
-        backlog: Option<Box<Backlog>>,
+        pending_changes: Option<Box<PendingChanges>>,
     ) -> Result<(), CampaignError> {
         // The voters would ignore a lease that they have confirmed, even if this node has confirmed none.
         if kind == ElectionKind::Forced && self.core.config.lease_reads {
@@ -397,7 +397,7 @@ impl<S: Storage> Raft<S> {
         if ticks > 0 {
             return Err(CampaignError::BoundByLease { ticks });
         }
-        self.core.backlog = backlog;
+        self.core.pending_changes = pending_changes;
         let result = match kind {
             ElectionKind::PreVote => self.become_pre_candidate(),
             ElectionKind::Vote => self.become_candidate(false),
@@ -413,8 +413,8 @@ impl<S: Storage> Raft<S> {
     /// If this node must first apply a membership change or restore a snapshot, it campaigns afterwards.
     fn take_over(&mut self) -> Result<(), StorageError> {
         match self.plan_campaign() {
-            Ok(backlog) => {
-                self.core.backlog = backlog;
+            Ok(pending_changes) => {
+                self.core.pending_changes = pending_changes;
                 self.become_candidate(true)
             }
             Err(CampaignError::Halted(halted)) => Err(halted.error),
@@ -476,10 +476,10 @@ impl<S: Storage> Raft<S> {
         if in_new_term {
             self.core.current_term = term;
             self.core.voted_for = None;
-            self.core.snapshot_wish.ask_anew();
+            self.core.snapshot_request.ask_again();
         }
         self.core.log.seal();
-        self.core.backlog = None;
+        self.core.pending_changes = None;
         if !still_waits {
             self.core.restart_election_clock();
         }
@@ -500,9 +500,9 @@ impl<S: Storage> Raft<S> {
     fn become_candidate(&mut self, leadership_transfer: bool) -> Result<(), StorageError> {
         self.core.current_term = self.core.current_term.next();
         self.core.voted_for = Some(self.core.id());
-        self.core.snapshot_wish.ask_anew();
+        self.core.snapshot_request.ask_again();
         self.core.restart_election_clock();
-        self.core.patience.begin_wait();
+        self.core.adaptive_timeout.begin_wait();
         let candidate = Candidate::start(&mut self.core, leadership_transfer)?;
         self.set_role(Role::Candidate(candidate), true);
         Ok(())
@@ -514,10 +514,12 @@ impl<S: Storage> Raft<S> {
             "a leader's own vote must be durable"
         );
         let waited = self.core.election_elapsed;
-        self.core.patience.begin_to_lead(waited, &self.core.config);
+        self.core
+            .adaptive_timeout
+            .begin_to_lead(waited, &self.core.config);
         self.core.heard_from_leader();
-        self.core.search = None;
-        self.core.snapshot_wish = SnapshotWish::None;
+        self.core.change_search = None;
+        self.core.snapshot_request = SnapshotRequest::None;
         let votes = match &self.role {
             Role::Candidate(candidate) => candidate.tally().clone(),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Leader(_) => Tally::default(),
@@ -535,7 +537,7 @@ impl<S: Storage> Raft<S> {
         let role = self.role.kind();
         if in_new_term || role != before {
             let term = self.core.current_term;
-            self.core.tell(&Event::RoleChanged { role, term });
+            self.core.emit(&Event::RoleChanged { role, term });
         }
     }
 }

@@ -24,11 +24,11 @@ use crate::error::{
     AcknowledgeError, ChangeError, DriveError, Halted, ProposeError, ReadError,
     RequestSnapshotError, StartError, StepError,
 };
-use crate::event::{Observer, Observing};
+use crate::event::{Observer, ObserverHandle};
 use crate::membership::{ConfState, MembershipChange};
 use crate::message::Message;
 use crate::quiet::Quiet;
-use crate::raft::{Raft, Steady};
+use crate::raft::{FastPath, Raft};
 use crate::ready::Ready;
 use crate::storage::{Purpose, Storage};
 use crate::types::{LogId, LogIndex};
@@ -70,7 +70,7 @@ impl<S: Storage> RawNode<S> {
     /// [`StartError`] for the remedies.
     pub fn new(config: Config, storage: S) -> Result<Self, StartError> {
         Ok(Self {
-            raft: Raft::open(config, storage, Observing::default())?,
+            raft: Raft::open(config, storage, ObserverHandle::default())?,
             quiet: Quiet::NONE,
         })
     }
@@ -86,7 +86,7 @@ impl<S: Storage> RawNode<S> {
         observer: Arc<dyn Observer>,
     ) -> Result<Self, StartError> {
         Ok(Self {
-            raft: Raft::open(config, storage, Observing::by(observer))?,
+            raft: Raft::open(config, storage, ObserverHandle::by(observer))?,
             quiet: Quiet::NONE,
         })
     }
@@ -206,11 +206,11 @@ impl<S: Storage> RawNode<S> {
     /// [`StepError::into_reply`] if there is one, and continue.
     pub fn step(&mut self, mut message: Message) -> Result<(), StepError> {
         let before = self.quiet;
-        let steady = self.active().step(&mut message)?;
-        if steady == Steady::NoNews {
+        let fast_path = self.active().step(&mut message)?;
+        if fast_path == FastPath::NoNewWork {
             self.quiet = before.interrupted();
         }
-        if steady != Steady::No {
+        if fast_path != FastPath::NotTaken {
             // The message owns no memory now. A normal drop would check this, which takes longer than
             // the rest of this function.
             forget(message);
@@ -222,7 +222,7 @@ impl<S: Storage> RawNode<S> {
     #[doc(hidden)]
     pub fn step_in_full(&mut self, mut message: Message) -> Result<(), StepError> {
         self.raft.core.check_running()?;
-        self.active().step_in_general(&mut message)
+        self.active().step_slow_path(&mut message)
     }
 
     // --- Commands ---

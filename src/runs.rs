@@ -251,10 +251,10 @@ impl Runs {
                 return (last.next(), entries.size_bytes());
             }
         }
-        self.read_pieces(first, last, max_bytes, out)
+        self.read_chunks(first, last, max_bytes, out)
     }
 
-    fn read_pieces(
+    fn read_chunks(
         &self,
         first: LogIndex,
         last: LogIndex,
@@ -267,13 +267,13 @@ impl Runs {
                 break;
             };
             let budget = max_bytes.saturating_sub(bytes);
-            let piece = run.part(next, last.next(), budget);
-            if piece.size_bytes() > budget && !out.is_empty() {
+            let chunk = run.part(next, last.next(), budget);
+            if chunk.size_bytes() > budget && !out.is_empty() {
                 break;
             }
-            next = next + piece.count();
-            bytes = bytes.saturating_add(piece.size_bytes());
-            out.push(piece);
+            next = next + chunk.count();
+            bytes = bytes.saturating_add(chunk.size_bytes());
+            out.push(chunk);
         }
         (next, bytes)
     }
@@ -292,9 +292,9 @@ impl Runs {
         if run.next() == self.next || first + fits.count() < run.next() {
             return fits;
         }
-        let mut pieces = Vec::new();
-        self.read(first, self.next.previous(), max_bytes, &mut pieces);
-        Entries::joined(&pieces)
+        let mut chunks = Vec::new();
+        self.read(first, self.next.previous(), max_bytes, &mut chunks);
+        Entries::joined(&chunks)
     }
 
     /// Returns the last index of the run that contains the entry at `index`.

@@ -13,7 +13,7 @@ use crate::types::{HardState, LogIndex};
 
 /// The mark that replaces data which a witness does not store. An entry without its payload has this
 /// mark as its context. A snapshot without its content has this mark as its data.
-const MARK: &[u8] = b"almadia: witness";
+const MARKER: &[u8] = b"almadia: witness";
 
 /// The highest bit of a stored commit index. A witness sets this bit to mark its hard state. Real
 /// indexes never contain the bit, because they are at most [`LogIndex::MAX`]. If all bits of a stored
@@ -22,14 +22,14 @@ const WITNESS_BIT: u64 = !LogIndex::MAX.0;
 
 /// Returns whether this payload and this context mark an entry whose payload was removed for a witness.
 #[inline]
-pub(crate) fn is_mark(payload: &Payload, context: &Bytes) -> bool {
+pub(crate) fn is_marker(payload: &Payload, context: &Bytes) -> bool {
     // Most contexts have a different length.
-    context.len() == MARK.len() && has_mark(payload, context)
+    context.len() == MARKER.len() && has_marker(payload, context)
 }
 
 #[inline(never)]
-fn has_mark(payload: &Payload, context: &Bytes) -> bool {
-    matches!(payload, Payload::Data(data) if data.is_empty()) && *context == MARK
+fn has_marker(payload: &Payload, context: &Bytes) -> bool {
+    matches!(payload, Payload::Data(data) if data.is_empty()) && *context == MARKER
 }
 
 impl Entry {
@@ -39,7 +39,7 @@ impl Entry {
     #[must_use]
     #[inline]
     pub fn is_payload_removed(&self) -> bool {
-        is_mark(&self.payload, &self.context)
+        is_marker(&self.payload, &self.context)
     }
 
     /// Returns whether this entry contains data that a witness does not store: a command or a context.
@@ -59,7 +59,7 @@ impl Entry {
         Self {
             id: self.id,
             payload: Payload::Data(Bytes::new()),
-            context: Bytes::from_static(MARK),
+            context: Bytes::from_static(MARKER),
         }
     }
 }
@@ -82,14 +82,14 @@ impl Snapshot {
     /// Removes the content of the state machine from this snapshot, because a witness does not store
     /// it. Keeps the position and the membership.
     pub fn remove_data(&mut self) {
-        self.data = Bytes::from_static(MARK);
+        self.data = Bytes::from_static(MARKER);
     }
 
     /// Returns whether the content of the state machine was removed from this snapshot. A witness
     /// stores only such snapshots.
     #[must_use]
     pub fn is_data_removed(&self) -> bool {
-        self.data == MARK
+        self.data == MARKER
     }
 }
 
@@ -149,7 +149,7 @@ impl HardState {
     }
 
     /// Returns this hard state without the mark of a witness in its commit index.
-    pub(crate) const fn without_mark(mut self) -> Self {
+    pub(crate) const fn without_marker(mut self) -> Self {
         self.commit_index = self.committed();
         self
     }

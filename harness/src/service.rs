@@ -51,6 +51,7 @@
 // * `checks` reads everything, and changes nothing. `history` is the order of the commands on which it relies.
 // * `world` holds these parts together, and makes the random runs. `scenarios` contains the runs with fixed steps.
 // * `totals` and `pairs` count what has happened. `bootstrap` tests only how hosts form a cluster.
+mod background_clients;
 mod bootstrap;
 mod checks;
 mod clients;
@@ -61,7 +62,6 @@ mod history;
 mod operator;
 mod pairs;
 mod plan;
-mod residents;
 mod scenarios;
 mod totals;
 mod transactions;

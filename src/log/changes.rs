@@ -14,7 +14,7 @@ use crate::types::{LogId, LogIndex};
 /// A search for the changes that are neither committed nor applied. It can be continued, because a `Storage`
 /// that reads in the background may never have all entries at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Search {
+pub(crate) struct ChangeSearch {
     /// The last entry that was read.
     through: LogId,
     /// The changes with their indexes, in the order of the log.
@@ -47,11 +47,14 @@ impl<S: Storage> Log<S> {
 
     /// Searches as far as `Storage` can return the entries now. Continues an `earlier` search, unless its
     /// entries were replaced.
-    pub(crate) fn search_changes(&self, earlier: Option<&Search>) -> Result<Search, StorageError> {
+    pub(crate) fn search_changes(
+        &self,
+        earlier: Option<&ChangeSearch>,
+    ) -> Result<ChangeSearch, StorageError> {
         let settled = self.commit_index.max(self.last_applied);
         let mut search = match earlier {
             Some(earlier) if self.holds(earlier.through)? => earlier.clone(),
-            Some(_) | None => Search::default(),
+            Some(_) | None => ChangeSearch::default(),
         };
         search.changes.retain(|&(index, _)| index > settled);
         loop {

@@ -137,11 +137,11 @@ impl<S: Storage> Log<S> {
                 if stored.last_id().map(|id| id.index) == Some(before_tail) =>
             {
                 let room = max_bytes.saturating_sub(stored.size_bytes());
-                let mut pieces = Vec::from([stored]);
+                let mut chunks = Vec::from([stored]);
                 self.tail
                     .sealed()
-                    .read(self.tail.first(), self.last.index, room, &mut pieces);
-                Ok(Fetched::Entries(Entries::joined(&pieces)))
+                    .read(self.tail.first(), self.last.index, room, &mut chunks);
+                Ok(Fetched::Entries(Entries::joined(&chunks)))
             }
             fetched @ (Fetched::Entries(_) | Fetched::Compacted | Fetched::NotYet) => Ok(fetched),
         }

@@ -36,7 +36,7 @@ impl<S: Storage> Core<S> {
     pub(super) fn restored_through(&mut self, index: LogIndex) {
         if let Some(membership) = self.unapplied.restored(index) {
             self.membership = membership;
-            self.tell(&Event::MembershipChanged(&self.membership));
+            self.emit(&Event::MembershipChanged(&self.membership));
         }
     }
 
@@ -110,7 +110,7 @@ impl<S: Storage> Raft<S> {
         if self.core.durability.awaits_earlier(number)
             || applies_to.is_some_and(|index| self.core.log.awaits_earlier(index))
         {
-            self.core.tell(&Event::ReadySkipped { number });
+            self.core.emit(&Event::ReadySkipped { number });
         }
     }
 
@@ -188,8 +188,8 @@ impl<S: Storage> Raft<S> {
         self.core.log.applied_to(index);
         let next = match &mut self.role {
             Role::Leader(leader) => {
-                if self.core.backlog.is_some() {
-                    self.core.shorten_backlog();
+                if self.core.pending_changes.is_some() {
+                    self.core.drop_applied_changes();
                     leader.commit(&mut self.core);
                 }
                 leader.leave_joint_if_due(&mut self.core);

@@ -116,7 +116,7 @@ impl Candidate {
         if own < (request.last_log, request.priority, from) {
             self.tie = Tie::Closed;
         } else if self.tie == Tie::Open {
-            let wait = core.patience.wait_for_rival(&core.config);
+            let wait = core.adaptive_timeout.wait_for_rival(&core.config);
             self.tie = Tie::RetryAt(core.election_elapsed.saturating_add(wait));
         }
     }
@@ -138,7 +138,8 @@ impl Candidate {
         if core.ticks_until_election(self.retry_at()) > 0 {
             return Next::Stay;
         }
-        core.patience.time_out(core.current_term, &core.config);
+        core.adaptive_timeout
+            .time_out(core.current_term, &core.config);
         try_again(core)
     }
 

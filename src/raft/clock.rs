@@ -7,9 +7,9 @@
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
-use super::backlog::Retry;
+use super::adaptive_timeout::AdaptiveTimeout;
 use super::core::Core;
-use super::patience::Patience;
+use super::pending_changes::CampaignRetry;
 use super::{Next, Raft, Role};
 use crate::config::Config;
 use crate::error::{Halted, ReadDropped};
@@ -108,7 +108,7 @@ impl<S: Storage> Raft<S> {
     /// Returns whether this node takes part in no further election, because the write of its vote is slow.
     /// Otherwise candidates could add writes faster than the disk completes them.
     pub(super) fn is_busy_voting(&self) -> bool {
-        self.clock_is_held() && self.core.patience.is_write_slow(&self.core.config)
+        self.clock_is_held() && self.core.adaptive_timeout.is_write_slow(&self.core.config)
     }
 
     /// Sets the clock and the election timeout, which then also holds after a split vote. Returns false if the
@@ -131,7 +131,9 @@ impl<S: Storage> Raft<S> {
     fn hold_clock(&mut self, ticks: u32) -> bool {
         let is_held = self.clock_is_held();
         if is_held {
-            self.core.patience.wait_for_disk(ticks, &self.core.config);
+            self.core
+                .adaptive_timeout
+                .wait_for_disk(ticks, &self.core.config);
             self.core.restart_clock();
         }
         is_held
@@ -157,7 +159,7 @@ impl<S: Storage> Core<S> {
             self.end_read(context, Err(ReadDropped::TimedOut));
         }
         if let Some(index) = self.unapplied.skip(1) {
-            self.tell(&Event::ChangeOverdue { index });
+            self.emit(&Event::ChangeOverdue { index });
         }
         if self.unapplied.has_reads() {
             for read in self.unapplied.take_reads(|_, ticks_left| ticks_left == 0) {
@@ -165,7 +167,7 @@ impl<S: Storage> Core<S> {
             }
         }
         let outcome = self.transfers.tick();
-        self.tell_of_transfer(outcome);
+        self.emit_transfer_event(outcome);
     }
 
     /// Returns the number of ticks until the next work that does not depend on the role.
@@ -248,7 +250,7 @@ impl<S: Storage> Core<S> {
     /// timeouts as the original.
     pub(crate) fn restart_election_clock(&mut self) {
         self.restart_clock();
-        self.retry = Retry::AfterFetch;
+        self.retry = CampaignRetry::AfterFetch;
         let Config {
             election_timeout_ticks: low,
             max_election_timeout_ticks: high,
@@ -272,16 +274,18 @@ impl<S: Storage> Core<S> {
     /// range of timeouts has too few values to end a series of split votes.
     #[cold]
     fn extended_timeout(&self) -> u32 {
-        let extension = self.patience.extension(self.draw(u64::MAX), &self.config);
+        let extension = self
+            .adaptive_timeout
+            .extension(self.draw(u64::MAX), &self.config);
         self.randomized_election_timeout.saturating_add(extension)
     }
 
     /// `retry_at` can end the timeout early after a split vote, unless the disks are slow (Deviation D16).
     pub(super) fn ticks_until_election(&self, retry_at: Option<u32>) -> u32 {
-        if self.retry == Retry::AtNextTick && self.vote_is_durable() {
+        if self.retry == CampaignRetry::AtNextTick && self.vote_is_durable() {
             return 0;
         }
-        let timeout = match (self.patience.has_evidence(), retry_at) {
+        let timeout = match (self.adaptive_timeout.has_evidence(), retry_at) {
             (true, _) => self.extended_timeout(),
             (false, Some(time)) => self.randomized_election_timeout.min(time),
             (false, None) => self.randomized_election_timeout,
@@ -297,11 +301,11 @@ impl<S: Storage> Core<S> {
     }
 
     /// Returns to the usual timeouts when the leader has committed an entry, so that a failover is fast.
-    pub(super) fn end_patience(&mut self) -> Result<(), StorageError> {
-        if self.patience.has_evidence()
+    pub(super) fn reset_adaptive_timeout(&mut self) -> Result<(), StorageError> {
+        if self.adaptive_timeout.has_evidence()
             && self.log.term(self.log.commit_index())? == Some(self.current_term)
         {
-            self.patience = Patience::default();
+            self.adaptive_timeout = AdaptiveTimeout::default();
         }
         Ok(())
     }
@@ -315,7 +319,8 @@ impl<S: Storage> Core<S> {
                     if match_index > self.log.commit_index()
             );
         if has_waited {
-            self.patience.note_answer(message.term, &self.config);
+            self.adaptive_timeout
+                .note_answer(message.term, &self.config);
         }
         let is_recent =
             message.term == self.current_term || message.term.next() == self.current_term;
@@ -323,7 +328,7 @@ impl<S: Storage> Core<S> {
             && is_recent
             && self.voted_for == Some(self.id())
         {
-            self.patience.note_rival();
+            self.adaptive_timeout.note_rival();
         }
     }
 

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{Raft, Role, SnapshotWish};
+use super::{Raft, Role, SnapshotRequest};
 use crate::entry::Payload;
 use crate::error::{CampaignError, ProposeError, ReadError, RequestSnapshotError, TransferError};
 use crate::message::Body;
@@ -180,8 +180,8 @@ impl<S: Storage> Raft<S> {
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => None,
         };
         let leader = leader.ok_or(RequestSnapshotError::NoLeader)?;
-        if self.core.snapshot_wish == SnapshotWish::None {
-            self.core.snapshot_wish = SnapshotWish::Waiting;
+        if self.core.snapshot_request == SnapshotRequest::None {
+            self.core.snapshot_request = SnapshotRequest::Waiting;
         }
         self.core.ask_for_snapshot(leader);
         Ok(())
@@ -230,8 +230,8 @@ impl<S: Storage> Raft<S> {
     /// Changes the commit groups. If a leader can commit more entries with the new groups, it does so
     /// immediately.
     pub(crate) fn change_groups(&mut self, change: impl FnOnce(&mut CommitGroups)) {
-        let traits = self.core.traits.get_or_insert_default();
-        change(&mut traits.groups);
+        let attributes = self.core.attributes.get_or_insert_default();
+        change(&mut attributes.groups);
         match &mut self.role {
             Role::Leader(leader) if self.core.halted.is_none() => leader.commit(&mut self.core),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {}

@@ -8,19 +8,19 @@ use ::core::mem::take;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use super::backlog::{Backlog, Retry};
+use super::adaptive_timeout::AdaptiveTimeout;
 use super::durability::{Durability, Vote};
-use super::patience::Patience;
+use super::pending_changes::{CampaignRetry, PendingChanges};
 use super::read_index::Reads;
 use super::transfer::Transfers;
 use super::unapplied::Unapplied;
-use super::witness::{Traits, check_role};
+use super::witness::{MemberAttributes, check_role};
 use crate::buffer::push_made;
 use crate::config::Config;
 use crate::entry::{Entries, Snapshot};
 use crate::error::{Halted, StartError};
-use crate::event::{Event, Observing};
-use crate::log::{Log, Search};
+use crate::event::{Event, ObserverHandle};
+use crate::log::{ChangeSearch, Log};
 use crate::membership::Membership;
 use crate::message::{
     AppendEntries, AppendEntriesResponse, Body, Heartbeat, HeartbeatResponse, Message,
@@ -32,7 +32,7 @@ use crate::types::{HardState, LogId, LogIndex, NodeId, Term};
 /// Whether this node wants a snapshot from the leader, and has asked for it. A node wants a snapshot to join
 /// its group, or because the embedder has requested one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum SnapshotWish {
+pub(crate) enum SnapshotRequest {
     None,
     /// The node wants a snapshot, but has not asked the leader of the current term.
     Waiting,
@@ -41,7 +41,7 @@ pub(crate) enum SnapshotWish {
     Asked(LogIndex),
 }
 
-impl SnapshotWish {
+impl SnapshotRequest {
     /// Returns the index that the requested snapshot must contain, if the node has asked the current leader.
     const fn asked(self) -> Option<LogIndex> {
         match self {
@@ -51,7 +51,7 @@ impl SnapshotWish {
     }
 
     /// Makes the node ask for the snapshot again, because the leader of the new term has no request yet.
-    pub(super) const fn ask_anew(&mut self) {
+    pub(super) const fn ask_again(&mut self) {
         if let Self::Asked(_) = self {
             *self = Self::Waiting;
         }
@@ -64,12 +64,12 @@ pub(crate) struct Core<S> {
     pub(crate) log: Log<S>,
     pub(crate) membership: Membership,
     /// Further memberships that a candidate or a new leader must respect. Usually there are none.
-    pub(super) backlog: Option<Box<Backlog>>,
+    pub(super) pending_changes: Option<Box<PendingChanges>>,
     /// The progress of the search for a backlog, until there is a leader.
-    pub(super) search: Option<Box<Search>>,
-    pub(super) retry: Retry,
+    pub(super) change_search: Option<Box<ChangeSearch>>,
+    pub(super) retry: CampaignRetry,
     /// The commit group of each member, and the known witnesses, if the embedder has reported any.
-    pub(crate) traits: Option<Box<Traits>>,
+    pub(crate) attributes: Option<Box<MemberAttributes>>,
     /// Membership changes, snapshots and reads that wait until the embedder has applied entries or
     /// restored a snapshot.
     pub(crate) unapplied: Unapplied,
@@ -89,25 +89,25 @@ pub(crate) struct Core<S> {
     /// Elections that timed out since this node heard from a leader, and inquiries about the commit index. Each
     /// one changes the next timeout.
     pub(crate) failed_rounds: u32,
-    pub(super) patience: Patience,
+    pub(super) adaptive_timeout: AdaptiveTimeout,
     /// After a message from a leader, this node refuses its vote to candidates of lower priority for some
     /// time. This period ends when `election_elapsed` reaches this value.
     pub(super) priorities_count_until: u32,
     pub(crate) reads: Reads,
     pub(crate) transfers: Transfers,
-    pub(crate) snapshot_wish: SnapshotWish,
+    pub(crate) snapshot_request: SnapshotRequest,
     pub(crate) halted: Option<Box<Halted>>,
     /// Whether `drive` is running. If this is still `true` when the embedder calls the node again, a method
     /// of the embedder's `Duties` has panicked.
     pub(super) is_driving: bool,
-    pub(super) observer: Observing,
+    pub(super) observer: ObserverHandle,
 }
 
 impl<S: Storage> Core<S> {
     pub(crate) fn open(
         config: Config,
         storage: S,
-        observer: Observing,
+        observer: ObserverHandle,
     ) -> Result<Self, StartError> {
         let initial = storage.initial_state()?;
         let (hard_state, handed_out) = check_role(&config, initial.hard_state, &storage)?;
@@ -116,10 +116,10 @@ impl<S: Storage> Core<S> {
         }
         let membership = Membership::try_from(&initial.conf_state)?;
         // A node without a membership joins the group through a snapshot, which contains the membership.
-        let snapshot_wish = if membership.is_empty() && !config.membership_from_log {
-            SnapshotWish::Waiting
+        let snapshot_request = if membership.is_empty() && !config.membership_from_log {
+            SnapshotRequest::Waiting
         } else {
-            SnapshotWish::None
+            SnapshotRequest::None
         };
         let may_apply_unpersisted = config.max_apply_unpersisted_entries > 0;
         let log = Log::open(
@@ -136,10 +136,10 @@ impl<S: Storage> Core<S> {
             config,
             log,
             membership,
-            backlog: None,
-            search: None,
-            retry: Retry::AfterFetch,
-            traits: None,
+            pending_changes: None,
+            change_search: None,
+            retry: CampaignRetry::AfterFetch,
+            attributes: None,
             unapplied: Unapplied::default(),
             current_term: hard_state.current_term,
             voted_for: hard_state.voted_for,
@@ -150,11 +150,11 @@ impl<S: Storage> Core<S> {
             election_elapsed: 0,
             randomized_election_timeout: 0,
             failed_rounds: 0,
-            patience: Patience::default(),
+            adaptive_timeout: AdaptiveTimeout::default(),
             priorities_count_until: 0,
             reads,
             transfers: Transfers::default(),
-            snapshot_wish,
+            snapshot_request,
             halted: None,
             is_driving: false,
             observer,
@@ -192,7 +192,7 @@ impl<S: Storage> Core<S> {
     /// Stops the node permanently. Returns the first error that stopped it.
     pub(crate) fn halt(&mut self, error: StorageError) -> Halted {
         if self.halted.is_none() {
-            self.tell(&Event::Halted(&Halted {
+            self.emit(&Event::Halted(&Halted {
                 error: error.clone(),
             }));
         }
@@ -203,7 +203,7 @@ impl<S: Storage> Core<S> {
     }
 
     /// Passes an event to the observer, if there is one.
-    pub(super) fn tell(&self, event: &Event<'_>) {
+    pub(super) fn emit(&self, event: &Event<'_>) {
         self.observer.on_event(self.id(), event);
     }
 
@@ -218,13 +218,13 @@ impl<S: Storage> Core<S> {
     /// the result of a leadership transfer, reports this result.
     pub(super) fn leader_found(&mut self, leader: NodeId) {
         let term = self.current_term;
-        self.search = None;
-        self.retry = Retry::AfterFetch;
-        if !self.patience.has_evidence() {
-            self.patience = Patience::default();
+        self.change_search = None;
+        self.retry = CampaignRetry::AfterFetch;
+        if !self.adaptive_timeout.has_evidence() {
+            self.adaptive_timeout = AdaptiveTimeout::default();
         }
         self.forget_lost_leader(|_| true);
-        self.tell(&Event::LeaderFound { leader, term });
+        self.emit(&Event::LeaderFound { leader, term });
         self.settle_transfer(leader);
         self.forward_reads(leader);
     }
@@ -289,7 +289,7 @@ impl<S: Storage> Core<S> {
         if self.config.witness {
             entries.remove_payloads();
         }
-        if let Some(limit) = self.snapshot_wish.asked() {
+        if let Some(limit) = self.snapshot_request.asked() {
             let room = usize::try_from(limit.since(prev.index)).unwrap_or(usize::MAX);
             if entries.len() > room || prev.index > limit {
                 // The leader has not received the request. Otherwise it would send no entries.
@@ -338,7 +338,7 @@ impl<S: Storage> Core<S> {
     ) -> Result<(), StorageError> {
         if let Some(kept) = self.log.append_from_leader(entries)? {
             self.durability.truncated_to(kept);
-            self.tell(&Event::LogTruncated { kept });
+            self.emit(&Event::LogTruncated { kept });
         }
         // Entries after `last_new` may differ from the leader's, so they are not committed (Figure 2).
         self.log.commit_to(leader_commit.min(last_new.index));
@@ -370,7 +370,7 @@ impl<S: Storage> Core<S> {
         let last = snapshot.last_included;
         let commit = self.log.commit_index();
         let is_requested = self
-            .snapshot_wish
+            .snapshot_request
             .asked()
             .is_some_and(|request_index| last.index >= request_index);
         if is_requested && last.index >= self.log.last_index() {
@@ -392,11 +392,11 @@ impl<S: Storage> Core<S> {
             snapshot.remove_data();
         }
         let last = snapshot.last_included;
-        self.snapshot_wish = SnapshotWish::None;
+        self.snapshot_request = SnapshotRequest::None;
         self.durability.truncated_to(self.log.commit_index());
         self.log.restore(snapshot);
         let last_included = last;
-        self.tell(&Event::SnapshotAccepted { last_included });
+        self.emit(&Event::SnapshotAccepted { last_included });
         self.unapplied.await_restored(last.index, membership);
         // The embedder need not report this index again. But the node may have started with other members.
         if self.log.last_applied() == last.index {
@@ -413,10 +413,10 @@ impl<S: Storage> Core<S> {
     /// from older terms (Raft 5.4.2). Otherwise the leader might never have a suitable snapshot, because a
     /// snapshot contains only committed entries.
     pub(super) fn ask_for_snapshot(&mut self, leader: NodeId) {
-        match self.snapshot_wish {
-            SnapshotWish::None => {}
-            SnapshotWish::Waiting => self.ask_for_snapshot_from(leader, self.log.last_index()),
-            SnapshotWish::Asked(index) => self.ask_for_snapshot_from(leader, index),
+        match self.snapshot_request {
+            SnapshotRequest::None => {}
+            SnapshotRequest::Waiting => self.ask_for_snapshot_from(leader, self.log.last_index()),
+            SnapshotRequest::Asked(index) => self.ask_for_snapshot_from(leader, index),
         }
     }
 
@@ -426,7 +426,7 @@ impl<S: Storage> Core<S> {
             return;
         }
         let request_index = request_index.max(LogIndex::ZERO.next());
-        self.snapshot_wish = SnapshotWish::Asked(request_index);
+        self.snapshot_request = SnapshotRequest::Asked(request_index);
         let requested = AppendEntriesResponse::SnapshotRequested {
             last_log,
             commit_index: self.log.commit_index(),

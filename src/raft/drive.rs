@@ -271,7 +271,7 @@ impl<S: Storage> Core<S> {
         let (mut snapshot, mut log_through) = (None, None);
         if must_sync || commit_changed {
             if let Some(hard_state) = hard_state {
-                self.handed_out = hard_state.without_mark();
+                self.handed_out = hard_state.without_marker();
             }
             if must_sync {
                 snapshot = self.log.take_snapshot();

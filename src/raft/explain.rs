@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 
 use super::leader::Leader;
-use super::{Core, Raft, Role, SnapshotWish};
+use super::{Core, Raft, Role, SnapshotRequest};
 use crate::explain::{Behind, NoLeader, NotCommitting, Paused, Votes};
 use crate::progress::{Progress, ProgressState};
 use crate::quorum::Tally;
@@ -56,7 +56,7 @@ impl<S: Storage> Raft<S> {
         let needed = index.max(leader.term_start);
         let behind = leader.behind(core, needed);
         let has_quorum = core.membership.quorum_index(acknowledged) >= needed;
-        Some(if has_quorum && core.backlog.is_none() {
+        Some(if has_quorum && core.pending_changes.is_none() {
             NotCommitting::OneGroupOnly
         } else if index < leader.term_start {
             let term_start = leader.term_start;
@@ -80,7 +80,7 @@ impl<S: Storage> Raft<S> {
         };
         // The node needs ticks if a timeout or a waiting request depends on them.
         let needs_time = self.core.config.lease_reads
-            || self.core.snapshot_wish != SnapshotWish::None
+            || self.core.snapshot_request != SnapshotRequest::None
             || self.core.ticks_until_action() < u32::MAX;
         let is_running = self.core.halted.is_none();
         is_running && all_applied && role_rests && !needs_time && !self.has_ready()

@@ -4,7 +4,7 @@
 //! replicates its log.
 
 use super::core::Core;
-use super::{Next, door};
+use super::{Next, validation};
 use crate::error::{ProposeError, ReadError, StepError, TransferError};
 use crate::message::Body;
 use crate::storage::Storage;
@@ -41,7 +41,8 @@ impl Follower {
         if core.ticks_until_election(self.retry_at) > 0 {
             return Next::Stay;
         }
-        core.patience.time_out(core.current_term, &core.config);
+        core.adaptive_timeout
+            .time_out(core.current_term, &core.config);
         core.lose_leader(self.leader);
         Next::Campaign
     }
@@ -61,11 +62,11 @@ impl Follower {
             Body::Heartbeat(heartbeat) => {
                 self.hear(core, from)?;
                 core.on_heartbeat(from, heartbeat);
-                core.end_patience()?;
+                core.reset_adaptive_timeout()?;
                 core.ask_for_snapshot(from);
             }
             Body::InstallSnapshot(snapshot) => {
-                let membership = door::check_snapshot(core, core.current_term, snapshot)?;
+                let membership = validation::check_snapshot(core, core.current_term, snapshot)?;
                 self.hear(core, from)?;
                 core.on_install_snapshot(from, snapshot, membership)?;
             }

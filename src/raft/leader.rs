@@ -17,7 +17,7 @@ use super::Next;
 use super::core::Core;
 use super::read_index::Rounds;
 use super::transfer::{Target, Transfer};
-use super::witness::Traits;
+use super::witness::MemberAttributes;
 use crate::entry::{Entry, Payload};
 use crate::error::{ProposeError, StepError};
 use crate::event::Event;
@@ -27,7 +27,7 @@ use crate::progress::{Progress, ProgressState};
 use crate::quorum::{GroupedIndex, Tally};
 use crate::storage::{Storage, StorageError};
 use crate::types::{LogId, LogIndex, NodeId, Term};
-use crate::witness::is_mark;
+use crate::witness::is_marker;
 
 /// Up to this number of peers, a linear search by id is faster than a binary search. The processor cannot
 /// predict the branches of a binary search.
@@ -128,16 +128,16 @@ impl Leader {
             self.find_peers_behind(core)?;
             for (peer, progress) in &mut self.peers {
                 if progress.is_report_overdue() {
-                    core.tell(&Event::SnapshotNotReported { peer: *peer });
+                    core.emit(&Event::SnapshotNotReported { peer: *peer });
                 }
             }
             let has_quorum = self.check_quorum(core);
             let may_lead =
                 has_quorum || !(core.config.check_quorum || self.has_outdated_members(core)?);
-            if !core.patience.keeps_leading(may_lead, &core.config) {
+            if !core.adaptive_timeout.keeps_leading(may_lead, &core.config) {
                 let term = core.current_term;
-                core.patience.time_out(term, &core.config);
-                core.tell(&Event::QuorumLost { term });
+                core.adaptive_timeout.time_out(term, &core.config);
+                core.emit(&Event::QuorumLost { term });
                 return Ok(Next::StepDown);
             }
         }
@@ -277,7 +277,7 @@ impl Leader {
                 progress.heard_of_commit(commit_index);
                 let acknowledged = progress.match_index;
                 if progress.rejected(prev_index, agree_at_most) {
-                    core.tell(&Event::AcknowledgedEntryLost {
+                    core.emit(&Event::AcknowledgedEntryLost {
                         peer: from,
                         acknowledged,
                     });
@@ -362,16 +362,22 @@ impl Leader {
                 Some(_) | None => self.acknowledged(core, voter),
             }
         };
-        match &core.traits {
-            Some(traits) if traits.groups.are_in_force => self.grouped_index(core, traits).index,
+        match &core.attributes {
+            Some(attributes) if attributes.groups.are_in_force => {
+                self.grouped_index(core, attributes).index
+            }
             Some(_) | None => core.membership.quorum_index(acknowledged),
         }
     }
 
     /// Returns the last index that the leader may commit according to the rules of group commit.
-    fn grouped_index<S: Storage>(&self, core: &Core<S>, traits: &Traits) -> GroupedIndex {
+    fn grouped_index<S: Storage>(
+        &self,
+        core: &Core<S>,
+        attributes: &MemberAttributes,
+    ) -> GroupedIndex {
         let acknowledged = |voter| self.acknowledged(core, voter);
-        let group = |voter| traits.group(voter, core.id());
+        let group = |voter| attributes.group(voter, core.id());
         core.membership.grouped_index(acknowledged, group)
     }
 
@@ -379,12 +385,12 @@ impl Leader {
     /// if group commit is disabled. Also returns `None` before the first commit in this term, because the
     /// leader does not know yet which entries its peers have stored.
     pub(super) fn is_commit_grouped<S: Storage>(&self, core: &Core<S>) -> Option<bool> {
-        let traits = core.traits.as_ref();
-        let traits = traits.filter(|it| it.groups.are_in_force)?;
+        let attributes = core.attributes.as_ref();
+        let attributes = attributes.filter(|it| it.groups.are_in_force)?;
         if !self.has_committed_in_term(core) {
             return None;
         }
-        let grouped = self.grouped_index(core, traits);
+        let grouped = self.grouped_index(core, attributes);
         Some(grouped.spans_groups && grouped.index >= core.log.commit_index())
     }
 
@@ -394,7 +400,10 @@ impl Leader {
         core: &mut Core<S>,
         proposals: Vec<Proposal>,
     ) -> Result<(), ProposeError> {
-        if proposals.iter().any(|it| is_mark(&it.payload, &it.context)) {
+        if proposals
+            .iter()
+            .any(|it| is_marker(&it.payload, &it.context))
+        {
             return Err(ProposeError::ReservedContext);
         }
         let sizes = proposals.iter().map(|it| (&it.payload, it.size_bytes()));
@@ -418,7 +427,7 @@ impl Leader {
         payload: &mut Payload,
         context: &mut Bytes,
     ) -> Result<LogId, ProposeError> {
-        if is_mark(payload, context) {
+        if is_marker(payload, context) {
             return Err(ProposeError::ReservedContext);
         }
         let bytes = Entry::size_bytes_of(payload, context);

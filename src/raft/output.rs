@@ -136,7 +136,7 @@ impl<S: Storage> Core<S> {
         let commit_changed = self.commit_is_news();
         if must_sync_hard_state || commit_changed {
             let hard_state = self.hard_state_to_store();
-            self.handed_out = hard_state.without_mark();
+            self.handed_out = hard_state.without_marker();
             ready.hard_state = Some(hard_state);
         }
         if must_sync_hard_state || snapshot_index.is_some() || log_through.is_some() {
@@ -176,7 +176,7 @@ impl<S: Storage> Core<S> {
             // A newer snapshot has arrived since the start, and replaces the state.
             return Ok(());
         }
-        self.tell(&Event::StateMachineBehindLog {
+        self.emit(&Event::StateMachineBehindLog {
             applied: self.config.applied.index,
             compacted: self.log.last_applied(),
         });
@@ -198,10 +198,10 @@ impl<S: Storage> Core<S> {
     }
 
     pub(super) fn report_transfer(&self, outcome: &TransferOutcome) {
-        self.tell(&Event::TransferEnded(outcome));
+        self.emit(&Event::TransferEnded(outcome));
     }
 
-    fn tell_of_transfers(&self, ready: &Ready) {
+    fn emit_transfer_events(&self, ready: &Ready) {
         ready
             .transfer_outcomes
             .iter()
@@ -259,7 +259,7 @@ impl<S: Storage> Raft<S> {
             }
         }
         if !ready.transfer_outcomes.is_empty() {
-            self.core.tell_of_transfers(&ready);
+            self.core.emit_transfer_events(&ready);
         }
         Ok(Some(ready))
     }

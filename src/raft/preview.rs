@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use super::Raft;
 use super::core::Core;
 use crate::error::Halted;
-use crate::event::Observing;
+use crate::event::ObserverHandle;
 use crate::ready::{Origin, Ready};
 use crate::storage::Storage;
 
@@ -20,10 +20,10 @@ impl<S: Storage> Raft<S> {
                 config: core.config.clone(),
                 log: core.log.for_preview(storage),
                 membership: core.membership.clone(),
-                backlog: core.backlog.clone(),
-                search: core.search.clone(),
+                pending_changes: core.pending_changes.clone(),
+                change_search: core.change_search.clone(),
                 retry: core.retry,
-                traits: core.traits.clone(),
+                attributes: core.attributes.clone(),
                 unapplied: core.unapplied.clone(),
                 current_term: core.current_term,
                 voted_for: core.voted_for,
@@ -34,14 +34,14 @@ impl<S: Storage> Raft<S> {
                 election_elapsed: core.election_elapsed,
                 randomized_election_timeout: core.randomized_election_timeout,
                 failed_rounds: core.failed_rounds,
-                patience: core.patience.clone(),
+                adaptive_timeout: core.adaptive_timeout.clone(),
                 priorities_count_until: core.priorities_count_until,
                 reads: core.reads.clone(),
                 transfers: core.transfers.clone(),
-                snapshot_wish: core.snapshot_wish,
+                snapshot_request: core.snapshot_request,
                 halted: core.halted.clone(),
                 is_driving: core.is_driving,
-                observer: Observing::default(),
+                observer: ObserverHandle::default(),
             },
         };
         let mut ready = copy.ready()?;

@@ -360,8 +360,8 @@ impl Leader {
 
     pub(super) fn reads_are_due<S: Storage>(&self, core: &Core<S>) -> bool {
         let rounds = &self.rounds;
-        let somebody_waits = !rounds.waiting.is_empty() || core.reads.newest() > rounds.own_asked;
-        somebody_waits && self.has_committed_in_term(core)
+        let has_waiting_read = !rounds.waiting.is_empty() || core.reads.newest() > rounds.own_asked;
+        has_waiting_read && self.has_committed_in_term(core)
     }
 
     /// Starts a round of heartbeats for all waiting reads. Returns the number of the round, which the next
@@ -463,8 +463,9 @@ impl Leader {
             return;
         };
         // The quorums of a leader with a backlog may be outdated.
-        let confirmed =
-            |&(number, _): &(u64, u64)| core.backlog.is_none() && self.is_confirmed(core, number);
+        let confirmed = |&(number, _): &(u64, u64)| {
+            core.pending_changes.is_none() && self.is_confirmed(core, number)
+        };
         while let Some((_, sent)) = pop_front_if(&mut lease.sent, confirmed) {
             lease.acknowledged = Some(sent);
         }

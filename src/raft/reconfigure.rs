@@ -61,14 +61,14 @@ impl<S: Storage> Raft<S> {
         let keeps_voters = earlier.incoming() == self.core.membership.incoming()
             && earlier.outgoing() == self.core.membership.outgoing();
         self.core
-            .tell(&Event::MembershipChanged(&self.core.membership));
+            .emit(&Event::MembershipChanged(&self.core.membership));
         let is_voter = self.core.membership.is_voter(self.core.id());
         let next = match &mut self.role {
             Role::Leader(leader) => leader.membership_changed(&mut self.core)?,
             // A node without a vote must end its campaign (Thesis 4.2.2, Deviation D6). A backlog is valid only
             // for the voters with which the campaign began.
             Role::PreCandidate(_) | Role::Candidate(_)
-                if !is_voter || self.core.backlog.is_some() && !keeps_voters =>
+                if !is_voter || self.core.pending_changes.is_some() && !keeps_voters =>
             {
                 Next::StepDown
             }

@@ -306,7 +306,7 @@ fn send_snapshot<S: Storage>(
     };
     let last_included = snapshot.last_included;
     progress.become_snapshot(last_included.index);
-    core.tell(&Event::SnapshotSent {
+    core.emit(&Event::SnapshotSent {
         peer,
         last_included,
     });

@@ -5,8 +5,8 @@
 
 use alloc::vec::Vec;
 
-use super::backlog::Retry;
 use super::core::Core;
+use super::pending_changes::CampaignRetry;
 use crate::message::{Body, Message, RequestVote, VoteResponse};
 use crate::storage::{Storage, StorageError};
 use crate::types::{LogIndex, NodeId, Term};
@@ -23,9 +23,9 @@ impl<S: Storage> Core<S> {
         let granted = free && self.would_elect(request, leader);
         if granted {
             if self.voted_for.replace(from).is_none() {
-                self.patience.grant_vote();
+                self.adaptive_timeout.grant_vote();
             }
-            self.retry = Retry::Cancelled;
+            self.retry = CampaignRetry::Cancelled;
             // Only a leader needs the result of this call. A leader has voted for itself, so it never
             // grants a vote here.
             self.restart_clock();
@@ -121,7 +121,7 @@ impl<S: Storage> Core<S> {
         let messages = self.to_peers(self.electors(), self.current_term.next(), &body);
         self.next_ready().withdraw_vote_requests();
         self.next_ready().messages.extend(messages);
-        self.inquire_about_commit()
+        self.query_commit_if_stuck()
     }
 
     /// Asks every other voter for its vote, once the new term and the log are durable (Deviation D1).
@@ -135,7 +135,7 @@ impl<S: Storage> Core<S> {
         let messages = self.to_peers(self.electors(), self.current_term, &body);
         self.next_ready().withdraw_vote_requests();
         self.next_ready().messages_after_persist.extend(messages);
-        self.inquire_about_commit()
+        self.query_commit_if_stuck()
     }
 
     pub(super) fn to_peers(&self, nodes: Vec<NodeId>, term: Term, body: &Body) -> Vec<Message> {

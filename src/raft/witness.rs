@@ -24,7 +24,7 @@ use crate::types::{HardState, LogIndex, NodeId};
 
 /// Properties of members that the embedder has reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Traits {
+pub(crate) struct MemberAttributes {
     pub(crate) groups: CommitGroups,
     /// `None` if no member is known as a witness.
     witnesses: Option<Box<Witnesses>>,
@@ -53,7 +53,7 @@ impl Witnesses {
     }
 }
 
-impl Traits {
+impl MemberAttributes {
     fn set_witness(&mut self, member: NodeId, is_witness: bool) {
         let mut witnesses = self.witnesses.take().unwrap_or_default();
         match witnesses.ids.binary_search(&member) {
@@ -98,7 +98,7 @@ pub(super) fn check_role(
         }
         return Ok((stored, HardState::default()));
     }
-    Ok((stored.without_mark(), stored.without_mark()))
+    Ok((stored.without_marker(), stored.without_marker()))
 }
 
 impl<S: Storage> Core<S> {
@@ -113,11 +113,11 @@ impl<S: Storage> Core<S> {
 
     /// Returns the members that are known as witnesses, if there are any.
     pub(super) fn witnesses(&self) -> Option<&Witnesses> {
-        self.traits.as_ref()?.witnesses.as_deref()
+        self.attributes.as_ref()?.witnesses.as_deref()
     }
 
     fn witnesses_mut(&mut self) -> Option<&mut Witnesses> {
-        self.traits.as_mut()?.witnesses.as_deref_mut()
+        self.attributes.as_mut()?.witnesses.as_deref_mut()
     }
 
     pub(crate) fn knows_witnesses(&self) -> bool {
@@ -212,8 +212,8 @@ impl<S: Storage> Raft<S> {
             return;
         }
         let knew_witnesses = self.core.knows_witnesses();
-        let traits = self.core.traits.get_or_insert_default();
-        traits.set_witness(member, is_witness);
+        let attributes = self.core.attributes.get_or_insert_default();
+        attributes.set_witness(member, is_witness);
         if let Role::Leader(leader) = &mut self.role {
             if !knew_witnesses {
                 leader.wait_for_all_peers();
@@ -340,9 +340,9 @@ impl Leader {
                 self.acknowledged(core, voter)
             }
         };
-        let can_commit = match &core.traits {
-            Some(traits) if traits.groups.are_in_force => {
-                let group = |voter| traits.group(voter, core.id());
+        let can_commit = match &core.attributes {
+            Some(attributes) if attributes.groups.are_in_force => {
+                let group = |voter| attributes.group(voter, core.id());
                 core.membership.grouped_index(acknowledged, group).index
             }
             Some(_) | None => core.membership.quorum_index(acknowledged),

@@ -12,7 +12,7 @@ use crate::error::Halted;
 use crate::explain::{NoLeader, NotCommitting, Paused};
 use crate::membership::Membership;
 use crate::progress::Progress;
-use crate::raft::{Role, SnapshotWish};
+use crate::raft::{Role, SnapshotRequest};
 use crate::ready::{ReadState, Ready};
 use crate::status::{BasicStatus, RoleKind, Status, Timers};
 use crate::storage::{Storage, StorageError};
@@ -184,10 +184,10 @@ impl<S: Storage> RawNode<S> {
     /// [requested](Self::request_snapshot) or needs to join its group.
     #[must_use]
     pub fn requested_snapshot(&self) -> Option<LogIndex> {
-        match self.raft.core.snapshot_wish {
-            SnapshotWish::None => None,
-            SnapshotWish::Waiting => Some(self.last_log().index),
-            SnapshotWish::Asked(index) => Some(index),
+        match self.raft.core.snapshot_request {
+            SnapshotRequest::None => None,
+            SnapshotRequest::Waiting => Some(self.last_log().index),
+            SnapshotRequest::Asked(index) => Some(index),
         }
     }
 

@@ -43,7 +43,7 @@ pub(crate) enum Step {
     LoseCommit(u64, u64),
     Unreachable(u64, u64),
     /// One of the other calls, with this peer.
-    Wish(u64, u64, u8),
+    Call(u64, u64, u8),
     SnapshotReport(u64, u64, bool),
     /// The node hears what nobody said.
     Lie(u64, Lie),
@@ -84,7 +84,7 @@ impl<'a> Arbitrary<'a> for Step {
                 (1, |bytes| Ok(Self::Unreachable(node(bytes)?, node(bytes)?))),
                 (8, |bytes| {
                     let (node, peer) = (node(bytes)?, node(bytes)?);
-                    Ok(Self::Wish(node, peer, bytes.int_in_range(0..=10)?))
+                    Ok(Self::Call(node, peer, bytes.int_in_range(0..=10)?))
                 }),
                 (1, |bytes| {
                     let (node, peer) = (node(bytes)?, node(bytes)?);
@@ -133,7 +133,7 @@ impl Case {
 }
 
 /// Everything else that an embedder may ask for; refusals are fine.
-fn wish(node: &mut Node, peer: u64, what: u8) {
+fn make_call(node: &mut Node, peer: u64, what: u8) {
     let window = almadia::Window {
         messages: usize::from(what),
         bytes: 30,
@@ -193,7 +193,7 @@ impl Run {
                 disk.set_hard_state(hard_state);
                 self.crash(node, u64::MAX, true);
             }
-            Step::Wish(node, peer, what) => wish(self.network.node(node), peer, what),
+            Step::Call(node, peer, what) => make_call(self.network.node(node), peer, what),
             Step::Unreachable(node, peer) => self.network.node(node).report_unreachable(id(peer)),
             Step::SnapshotReport(node, peer, arrived) => {
                 let status = if arrived {

@@ -61,7 +61,7 @@ pub(crate) enum Step {
     /// Applies a change that nobody has committed.
     Change(MembershipChange),
     /// One of the other calls, with this peer.
-    Wish(u8, u64),
+    Call(u8, u64),
     Ask,
     /// Compacts what is applied, and so many entries more.
     Compact(u64),
@@ -102,8 +102,8 @@ impl<'a> Arbitrary<'a> for Step {
                 (12, |bytes| messages::lie(bytes).map(Self::Hear)),
                 (1, |bytes| change(bytes).map(Self::Change)),
                 (8, |bytes| {
-                    Ok(Self::Wish(
-                        bytes.int_in_range(0..=WISHES)?,
+                    Ok(Self::Call(
+                        bytes.int_in_range(0..=LAST_CALL)?,
                         bytes.int_in_range(1..=4)?,
                     ))
                 }),
@@ -197,7 +197,7 @@ impl Run<'_> {
                 watched.attempt(|node| node.step(message));
             }
             Step::Change(ref change) => watched.attempt(|node| node.apply_conf_change(change)),
-            Step::Wish(what, peer) => wish(watched, what, peer),
+            Step::Call(what, peer) => make_call(watched, what, peer),
             Step::Ask => ask(watched),
             Step::Compact(further) => self.compact(further),
             Step::Restart(durable) => self.restart(durable),
@@ -404,17 +404,17 @@ impl Run<'_> {
             self.lead(&[]);
         }
         ask(&self.watched);
-        for what in 0..=WISHES {
-            wish(&mut self.watched, what, 2);
+        for what in 0..=LAST_CALL {
+            make_call(&mut self.watched, what, 2);
         }
         self.settle();
     }
 }
 
-const WISHES: u8 = 18;
+const LAST_CALL: u8 = 18;
 
 /// Everything else that an embedder may ask for.
-fn wish(watched: &mut Watched, what: u8, peer: u64) {
+fn make_call(watched: &mut Watched, what: u8, peer: u64) {
     let window = Window {
         messages: usize::from(what % 3),
         bytes: 30,

@@ -3,7 +3,7 @@
 //! Owns the group in which they run. A step that a correct node refuses is skipped, so that the same schedule
 //! shows the damage if a rule is missing. `rules.rs` tests the rules themselves.
 
-mod backlog;
+mod pending_changes;
 mod rules;
 mod schedules;
 

@@ -6,7 +6,7 @@
 //! `local` reads a placed replica on this host, and `fenced` has the calls of a program that evaluates its writes on the leader.
 //! `watch` follows the answer to a question, and `effects` runs the handlers of a service.
 //!
-//! [`Admin`] has the work of an operator. `health`, `readiness`, `checkup` and `checksums` judge a running host, and `inspection` a stopped one.
+//! [`Admin`] has the work of an operator. `health`, `readiness`, `host_checks` and `checksums` judge a running host, and `inspection` a stopped one.
 //! `members`, `recovery`, `cluster_backup`, `restore` and `cluster_restore` run the procedures, with the files in `backup` and `backup_file`.
 //! `shortcuts` offers some of these calls on the handle of a group. `counters` registers the metrics.
 //!
@@ -18,7 +18,6 @@ mod backup;
 mod backup_file;
 mod builder;
 mod checksums;
-mod checkup;
 mod client;
 mod cluster_backup;
 mod cluster_restore;
@@ -29,6 +28,7 @@ mod fenced;
 mod founding;
 mod groups;
 mod health;
+mod host_checks;
 mod inspection;
 mod keyed;
 mod local;
@@ -76,9 +76,9 @@ pub use self::restore::{Restore, Restored};
 pub use self::service::ServiceHandle;
 pub use self::watch::Watch;
 use crate::error::WriteError;
+use crate::host_engine::Engine;
+use crate::host_engine::event::{Call, CallerRequest, Event};
 use crate::membership::CATALOG;
-use crate::node::Engine;
-use crate::node::event::{Call, CallerRequest, Event};
 use crate::placement::Kinds;
 use crate::runtime::mailbox::{Address, Mailbox};
 use crate::service::Bounds;

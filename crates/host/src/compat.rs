@@ -43,7 +43,9 @@ pub mod engine {
     /// The recovery of a cluster that has lost the majority of its hosts.
     pub mod recovery {
         pub use crate::machine::recovery::{begin_with_state, look_ahead, replace_log, replay};
-        pub use crate::storage::reach::{Reach, entries_from, later_entries, reaches, take_over};
+        pub use crate::storage::extent::{
+            LogExtent as Reach, entries_from, later_entries, reaches, take_over,
+        };
     }
 
     /// The replicated state of a group.

@@ -15,23 +15,23 @@
 //! | `admission` | when the write of a caller is sent, and which waiting writes are shed |
 //! | `budget` | which group may send entries or commands to a peer |
 //! | `disk` | how much may wait for the own disk, when it hangs, and which disks are clearly slower than others |
-//! | `backlog` | whether a state machine is too far behind to lead |
+//! | `apply_lag` | whether a state machine is too far behind to lead |
 //! | `unapplied` | whether a repeated write is still in the log, and when a write is repeated |
 //! | `bottlenecks` | which resources the status names |
 //!
-//! These modules know neither Raft nodes nor connections. `node/flow.rs`, `group/groups/budgets.rs` and `transport/receipts.rs`
+//! These modules know neither Raft nodes nor connections. `host_engine/flow.rs`, `group/groups/budgets.rs` and `transport/receipts.rs`
 //! connect them. No rule here affects safety: each one only delays work, or drops a write that was never sent or is in the log.
 
 mod admission;
-mod backlog;
+mod apply_lag;
 mod bottlenecks;
 mod budget;
 mod disk;
 mod unapplied;
 mod window;
 
-pub(crate) use self::admission::{AdmissionControl, GroupState, Outlet, Patience, QueuedWrite};
-pub(crate) use self::backlog::Backlog;
+pub(crate) use self::admission::{AdmissionControl, Deadline, GroupState, QueuedWrite, WriteSink};
+pub(crate) use self::apply_lag::ApplyLag;
 pub(crate) use self::bottlenecks::{Bottlenecks, Resource};
 pub(crate) use self::budget::{Budget, Priority, Sender};
 pub(crate) use self::disk::{DiskPace, PeerDisks};

@@ -14,10 +14,10 @@
 
 mod compaction;
 mod groups;
+mod idle_clock;
 mod life_cycle;
 mod observer;
 mod opener;
-mod pace;
 mod peers;
 pub(crate) mod pipeline;
 mod proposals;

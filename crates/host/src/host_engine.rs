@@ -1,37 +1,350 @@
-//! What the simulator in `almadia-harness` needs to drive the engine in place of the runtime. **This module is not part of the
-//! API**, and can change in any release.
+//! The engine: it owns the parts of a host, passes events to them, and orders their work.
+//!
+//! **This module is not part of the API.** It is public only for the simulator, which needs the items in `exports`.
+//!
+//! The engine is a [`Process`]: it receives [`Event`]s and the time, and returns [`Action`]s. It has no threads, sockets or clock.
+//! Work that can block is a job, whose result returns as an event. The parts make the decisions, and none of them knows the engine.
+//!
+//! * `calls`, `frames` and `results` pass the three sorts of events to the parts, and `ticks` passes the time.
+//! * `round` collects the output of the parts. `linger` and `polling` decide when the next round begins.
+//! * `placement` connects the parts for placed groups, `health` the judgements about hosts, and `recovery` the agent of
+//!   recoveries. `flow` connects flow control, and `status` collects the problems of all parts.
+//! * `launch` creates an engine, and `inspection` shows it to the simulator.
+//!
+//! The way of a write:
+//!
+//! 1. A handle sends the command as a call. When it is admitted, its group gives it a number, and remembers its caller.
+//! 2. In the next round, the leader appends the command, if `compaction` finds room. A follower passes it to the `transport`.
+//! 3. `storage` collects the entries of all groups in one batch, and a job makes it durable. The followers do the same.
+//! 4. When a majority has stored the entry, a job passes it to the state machine, and sends the result to the caller.
 
-pub use crate::api::effects::Errands;
-pub use crate::backup::archive::{Archive, Source};
-pub use crate::clock::WallClock;
-pub use crate::cluster::inquiry::{Conversation, Network};
-pub use crate::cluster::start::find_cluster;
-pub use crate::files::AnyFiles;
-pub use crate::jobs::Queue;
-pub use crate::machine::command::write_id;
-pub use crate::machine::opening::Backup;
-pub use crate::machine::replica::Replica;
-pub use crate::machine::results::RequestId;
-pub use crate::machine::shared::SharedReplica;
-pub use crate::machine::{Agenda, CheckKind, Inspection, IsSame, Losses, Rules, Stamp};
-pub use crate::membership::features::Features;
-pub use crate::node::Engine;
-pub use crate::node::event::{Call, Done, Effect, Event, Job, JobContext, Process};
-pub use crate::node::inspection::{AwakeReplica, ListedGroup};
-pub use crate::node::launch::{Environment, Started, found, open, restore, restore_cluster};
-pub use crate::placement::kinds::Kinds;
-pub use crate::placement::kinds::{answer_of, decode_answer, encode_limited};
-pub use crate::placement::request::PlacedReplica;
-pub use crate::recovery::offline::{RecoveredGroup, recover};
-pub use crate::runtime::mailbox::Mailbox;
-pub use crate::service::{Bounds, Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};
-pub use crate::settings::{Divergence, Limits, Settings};
-pub use crate::situations::{situation, with_situations};
-pub use crate::transport::net::{ConnectionId, NetEffect, NetEvent};
+mod calls;
+pub(crate) mod event;
+mod exports;
+mod flow;
+mod frames;
+mod health;
+pub(crate) mod inspection;
+pub(crate) mod launch;
+mod linger;
+mod placement;
+mod polling;
+mod recovery;
+mod results;
+mod round;
+mod status;
+mod ticks;
 
-/// The decisions of a bootstrap.
-pub mod formation {
-    pub use crate::cluster::bootstrap::agreement::{Formation, Next, Waiting};
-    pub use crate::membership::identity::{ClusterId, Greeting, Identity, Member, Plan};
-    pub use crate::membership::ids::HostId as ReplicaId;
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot::Sender;
+
+use self::event::{CallerRequest, JobOutcome};
+pub use self::exports::*;
+use self::flow::FlowParts;
+use self::linger::Linger;
+use self::placement::PlacementParts;
+use self::polling::Polling;
+use crate::clock::Clock;
+use crate::cluster::{
+    Bootstrap, HandOver, InheritedLease, MemberChanges, Neighbors, Reporter, upgrade,
+};
+use crate::error::OpenError;
+use crate::event_log::EventLog;
+use crate::group::{Compaction, Groups, LifeCycle, Scrubber};
+use crate::health::HealthChecks;
+use crate::machine::AnyReplica;
+use crate::membership::{ClusterId, Plan};
+use crate::recovery::Agent;
+use crate::status::State;
+use crate::status::published::{HostStatus, Published};
+use crate::storage::{HostDirectory, LogJob, Random, Storage};
+use crate::transport::Transport;
+use crate::tuning::{LINGER_GAP, MAX_TRANSPORT_TICK};
+
+/// The state of one host. It makes all decisions of the host, and does no I/O.
+pub struct Engine {
+    settings: Arc<Settings>,
+    random: Random,
+    clock: Clock,
+    /// Connections have their own clock if the ticks of Raft are too rare for them.
+    transport_clock: Option<Clock>,
+    storage: Storage,
+    transport: Transport,
+    groups: Groups,
+    life_cycle: LifeCycle,
+    compaction: Compaction,
+    scrubber: Scrubber,
+    /// `None` as soon as this host belongs to a cluster.
+    bootstrap: Option<Bootstrap>,
+    /// The calls that wait until the first group runs. `None` afterwards.
+    early_calls: Option<Vec<CallerRequest>>,
+    neighbors: Neighbors,
+    members: MemberChanges,
+    hand_over: HandOver,
+    inherited_lease: InheritedLease,
+    upgrade: upgrade::UpgradeRecord,
+    /// The calls that wait until their changes of [`HostMetadata`](crate::storage::HostMetadata) are durable.
+    metadata_waiters: Vec<Sender<()>>,
+    reporter: Reporter,
+    placement: PlacementParts,
+    health: HealthChecks,
+    flow: FlowParts,
+    agent: Agent,
+    linger: Linger,
+    polling: Polling,
+    actions: VecDeque<Action>,
+    needs_round: bool,
+    is_stopped: bool,
+}
+
+impl Engine {
+    /// Creates all parts from the settings and the opened directory. No group runs before `begin`.
+    fn new(
+        mut settings: Settings,
+        directory: HostDirectory,
+        first_replica: Arc<dyn AnyReplica>,
+        now: Instant,
+    ) -> Self {
+        // Clones of a journal share their log lines, so this engine gets its own.
+        settings.event_log = EventLog::default();
+        let (transport, tick) = (Transport::new(&settings, &directory), settings.tick());
+        let (log, snapshots, metadata) = (directory.log, directory.snapshots, directory.metadata);
+        let storage = Storage::new(log, snapshots, metadata, &settings);
+        let published = Arc::new(Published::new(
+            storage.me(),
+            settings.key_limits,
+            settings.event_log.clone(),
+            settings.clock.clone(),
+            now,
+        ));
+        let (settings, shown) = (Arc::new(settings), Arc::clone(&published));
+        let life_cycle = LifeCycle::new(settings.clone(), shown, first_replica, &storage);
+        Self {
+            random: directory.random,
+            clock: Clock::new(now, tick, settings.has_leases),
+            transport_clock: (tick > MAX_TRANSPORT_TICK)
+                .then(|| Clock::new(now, MAX_TRANSPORT_TICK, false)),
+            transport,
+            groups: Groups::new(settings.clone(), &storage, now),
+            scrubber: Scrubber::new(&settings, &storage, life_cycle.group_file()),
+            life_cycle,
+            compaction: Compaction::new(settings.clone()),
+            bootstrap: None,
+            early_calls: None,
+            neighbors: Neighbors::new(settings.clone(), storage.me()),
+            members: MemberChanges::new(),
+            hand_over: HandOver::default(),
+            inherited_lease: InheritedLease::new(&settings, &storage, now),
+            upgrade: upgrade::UpgradeRecord::default(),
+            metadata_waiters: Vec::new(),
+            placement: PlacementParts::new(&storage, Arc::clone(&published)),
+            reporter: Reporter::new(published),
+            health: HealthChecks::default(),
+            flow: FlowParts::new(&settings),
+            agent: Agent::default(),
+            linger: Linger::default(),
+            polling: Polling::new(settings.may_poll),
+            actions: VecDeque::new(),
+            needs_round: true,
+            is_stopped: false,
+            storage,
+            settings,
+        }
+    }
+
+    /// Opens the first group if this host already belongs to a cluster. Otherwise begins to look for one.
+    fn begin(&mut self) -> Result<(), OpenError> {
+        if !self.storage.metadata.identity.has_started {
+            let (cluster, only_joins) = (ClusterId(self.random.id()), self.settings.only_joins);
+            self.bootstrap = Some(Bootstrap::new(cluster, only_joins, &mut self.transport));
+            self.early_calls = Some(Vec::new());
+            return Ok(());
+        }
+        if self.placement.catalog.is_enabled() {
+            let reconciler = &mut self.placement.reconciler;
+            // This finds the replicas of placed groups that the log already contains.
+            reconciler.resume(&mut self.life_cycle, &self.storage);
+        }
+        let plan = self.join().ok_or(OpenError::Identity)?;
+        let (life_cycle, random) = (&mut self.life_cycle, &mut self.random);
+        life_cycle.open_first_now(&plan, &mut self.groups, &mut self.storage, random)?;
+        self.follow_up();
+        Ok(())
+    }
+
+    /// Passes the id of the stored cluster to the transport and the status. Returns the stored plan (the id and the first members), if
+    /// there is one.
+    fn join(&mut self) -> Option<Plan> {
+        let plan = self.storage.metadata.identity.plan.clone()?;
+        self.transport.cluster = Some(plan.cluster);
+        self.reporter.published.hosts.lock().cluster = Some(plan.cluster.0);
+        Some(plan)
+    }
+
+    /// Takes the next step of the bootstrap, if it still runs. Opens the first group once the cluster is agreed. Otherwise publishes why
+    /// this host waits.
+    fn advance_bootstrap(&mut self) {
+        let bootstrap = self.bootstrap.as_mut();
+        match bootstrap.map(|it| it.advance(&mut self.storage, &self.transport)) {
+            Some(Ok(true)) => {
+                self.bootstrap = None;
+                if let Some(plan) = self.join() {
+                    let (life_cycle, now) = (&mut self.life_cycle, self.groups.instant);
+                    life_cycle.open_first(&plan, now, &self.storage, &mut self.random);
+                }
+            }
+            Some(Err(mut reason)) => {
+                if self.settings.listening.is_none() && self.settings.advertised.is_none() {
+                    reason += ". No host can reach this one until you set `listen`";
+                }
+                self.reporter.publish_waiting(reason);
+            }
+            Some(Ok(false)) | None => {}
+        }
+    }
+
+    pub(crate) fn apply_threads(&self) -> Option<usize> {
+        self.settings.apply_threads
+    }
+
+    pub(crate) fn published(&self) -> Arc<Published> {
+        Arc::clone(&self.reporter.published)
+    }
+
+    /// Ends all calls and all work. The last job makes the remaining changes durable.
+    fn stop(&mut self) {
+        self.is_stopped = true;
+        self.flush_event_log();
+        // The waiting jobs can own state machines or their readers, which they then drop.
+        let mut jobs = Vec::new();
+        self.take_jobs(&mut jobs);
+        // The last known writes of the peers detect their old directories, and are otherwise stored only now and then.
+        if self.transport.starts.is_behind_by(1) {
+            self.storage.store_last_starts(&self.transport.starts);
+        }
+        jobs.push(Job::of(self.storage.job(LogJob::Close), JobOutcome::Log));
+        self.actions.extend(jobs.into_iter().map(Action::Run));
+        // Replacing these parts drops their waiting calls, whose callers so learn that the host has stopped.
+        self.placement = PlacementParts::new(&self.storage, self.published());
+        self.health = HealthChecks::default();
+        self.flow = FlowParts::new(&self.settings);
+        (self.agent, self.life_cycle.is_suspended) = (Agent::default(), false);
+        self.life_cycle.end_all(&State::Closed, &mut self.groups);
+        *self.reporter.published.host.lock() = HostStatus::default();
+    }
+
+    /// Checks the invariants of all parts. The time grows with the number of groups.
+    ///
+    /// # Panics
+    ///
+    /// Panics if an invariant does not hold.
+    pub fn check_invariants(&self) {
+        self.storage.check_invariants();
+        self.transport.check_invariants();
+        self.groups.check_invariants();
+        self.flow.admission.check_invariants();
+        self.life_cycle.check_invariants(&self.groups);
+        self.compaction.check_invariants(&self.groups);
+        self.members.check_invariants(self.groups.wanted());
+        self.placement.catalog.check_invariants();
+        self.placement.reconciler.check_invariants(&self.groups);
+        self.placement.router.check_invariants();
+        self.agent.check_invariants(&self.life_cycle);
+    }
+
+    /// Returns the ids of all groups that have data in the log.
+    #[must_use]
+    pub fn logged_groups(&self) -> Vec<u64> {
+        self.storage.logged_groups().iter().map(|it| it.0).collect()
+    }
+}
+
+impl Process for Engine {
+    fn handle(&mut self, now: Instant, event: Event) {
+        // Polling means that the thread spins for the next event instead of sleeping. It adapts to the length of the waits.
+        self.polling.event_arrived(now);
+        self.advance(now);
+        if self.is_stopped {
+            return;
+        }
+        self.needs_round = true;
+        // The most frequent events leave nothing for other parts.
+        let is_data = matches!(
+            event,
+            Event::Call(Call(CallerRequest::Read(..) | CallerRequest::Write(..)))
+        );
+        match event {
+            Event::Call(Call(request)) => self.call(request),
+            Event::Net(event) => {
+                self.transport.handle(event);
+                self.handle_transport_events();
+            }
+            Event::Done(Done(outcome)) => {
+                self.done(outcome);
+                self.handle_transport_events();
+            }
+        }
+        if !is_data {
+            self.follow_up();
+        }
+        // The next round waits for further writes, so the thread spins for them.
+        if self.pause().is_some() {
+            self.polling.expects(now, LINGER_GAP);
+        }
+    }
+
+    fn poll(&mut self, now: Instant) -> Option<Action> {
+        // The thread runs again, so any spinning for events is over.
+        self.polling.end(now);
+        if self.actions.is_empty() {
+            self.advance(now);
+            // Groups can postpone the application of entries, and only a round starts those jobs.
+            self.needs_round |= self.groups.has_due_tasks();
+            while self.actions.is_empty() && mem::take(&mut self.needs_round) && !self.is_stopped {
+                self.round();
+            }
+        }
+        // With several busy groups, other threads of the host need the processor.
+        if self.actions.is_empty() && self.groups.only_busy().is_some() {
+            self.polling.waits(now);
+        }
+        self.actions.pop_front()
+    }
+
+    fn next_deadline(&self) -> Instant {
+        let transport_tick = self.transport_clock.as_ref().map(|it| it.next);
+        let others = transport_tick.into_iter().chain(self.groups.deadline());
+        others.fold(self.clock.next, Instant::min)
+    }
+
+    fn pause(&self) -> Option<Duration> {
+        // The time of a stopped engine does not advance.
+        let pause = self.linger.pause(self.groups.instant);
+        pause.filter(|_| !self.is_stopped)
+    }
+
+    fn awake_until(&self) -> Option<Instant> {
+        self.polling.until
+    }
+
+    fn is_finished(&self) -> bool {
+        self.is_stopped && self.actions.is_empty()
+    }
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        if !self.is_stopped {
+            let state = State::Failed("the engine of the host has ended unexpectedly".to_owned());
+            self.life_cycle.end_all(&state, &mut self.groups);
+        }
+        // Callers that wait for a status would get no further tick.
+        self.reporter.published.ticked.notify_waiters();
+        // This drops the state machines even if handles still exist, so that the user can open their data again.
+        self.life_cycle.release_all();
+    }
 }

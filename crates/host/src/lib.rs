@@ -19,22 +19,21 @@ mod planted;
 
 mod api;
 mod backup;
-mod checkup;
 mod clock;
 mod cluster;
 mod compat;
 mod error;
+mod event_log;
 mod files;
 mod flow;
 mod group;
+mod health;
 #[doc(hidden)]
 pub mod host_engine;
 mod jobs;
-mod journal;
 pub mod log;
 mod machine;
 mod membership;
-mod node;
 mod placement;
 mod recovery;
 mod runtime;
@@ -62,15 +61,15 @@ pub use backup::format::{BackupSummary, GroupBackup};
 pub use backup::saving::BackupProgress;
 #[doc(no_inline)]
 pub use bytes::Bytes;
-pub use checkup::checksums::{ChecksumFault, ChecksumReport, ChecksumSource};
-pub use checkup::local::{GroupVerification, HostVerification, NotReady, UnreadyGroup};
-pub use checkup::stopping::{GroupAtRisk, StopCheck};
 #[expect(deprecated, reason = "it is released")]
 pub use compat::engine;
 pub use error::backup::BackupError;
 pub use error::recovery::RecoveryError;
 pub use error::replica::ReplicaError;
 pub use error::{CallError, MAX_WRITE_BYTES, OpenError, ReadError, TlsError, WriteError};
+pub use health::checksums::{ChecksumFault, ChecksumReport, ChecksumSource};
+pub use health::local::{GroupVerification, HostVerification, NotReady, UnreadyGroup};
+pub use health::stopping::{GroupAtRisk, StopCheck};
 pub use machine::{Command, DiskStateMachine, Machine, OnDisk, Output, StateMachine};
 pub use placement::report::{GroupReport, HostReport, MoveReport, PlacementReport};
 pub use placement::transactional::{Keys, Transactional};

@@ -47,7 +47,7 @@ use almadia::LogIndex;
 use parking_lot::RwLock;
 use thiserror::Error;
 
-use self::end::{End, Extent};
+use self::end::{DurableRange, End};
 pub use self::group::GroupLog;
 use self::index::{GroupIndex, Place};
 use self::kept::KeptFile;
@@ -219,7 +219,7 @@ fn name_of(number: u64) -> String {
 
 /// The entries that a group has in one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Need {
+pub(crate) struct NeededEntries {
     pub(crate) group: GroupId,
     /// The file is needed until the log of the group is cut at this entry.
     pub(crate) last: LogIndex,
@@ -376,19 +376,19 @@ impl<F: Files> Log<F> {
 
     /// Records where the log ends, so that the next start notices if its end is missing or damaged.
     pub(crate) fn record_end(&mut self) -> io::Result<()> {
-        self.end.record(&self.files, self.extent())
+        self.end.record(&self.files, self.durable_range())
     }
 
     /// Proves that the disk still accepts durable writes, by recording the end again. A write to the log itself would make it grow.
     pub(crate) fn probe(&mut self) -> Result<(), LogError> {
         planted!(IdleDiskUnprobed => return self.record_end().or(Ok(())));
-        let written = self.end.write(&self.files, self.extent());
+        let written = self.end.write(&self.files, self.durable_range());
         written.map_err(io_error_of(END_FILE))
     }
 
     /// Returns what the file `end` records: the numbers of the oldest and the newest log file, and the sequence number of the last frame.
-    const fn extent(&self) -> Extent {
-        Extent {
+    const fn durable_range(&self) -> DurableRange {
+        DurableRange {
             first_file: self.first_number,
             last_file: self.next_number - 1,
             last_write: self.next_sequence - 1,

@@ -41,26 +41,28 @@ pub(crate) use self::callers::{
     Caller, Callers, Delivery, QUEUE_BYTES, Reader, WRITE_BYTES, Waiter, answer,
 };
 pub(crate) use self::command::{
-    Decoded, LogCommand, TransactionRequest, child_in, is_routed, is_thaw, is_transaction_request,
-    is_write, reset_in, written_data,
+    Decoded, LogCommand, TransactionRequest, child_in, is_routed, is_split_completion,
+    is_transaction_request, is_write, reset_in, written_data,
 };
 pub use self::disk::{DiskStateMachine, Machine, OnDisk};
-pub(crate) use self::fence::{Guard, Period, fenced_output, mark_applied};
+pub(crate) use self::fence::{Guard, Period, applied_result, fenced_output};
 pub(crate) use self::group_file::GroupFile;
-pub(crate) use self::group_list::GroupNews;
-pub(crate) use self::inert::{is_inert, marked};
+pub(crate) use self::group_list::GroupListChanges;
+pub(crate) use self::inert::{is_inert, with_inert_flag};
 pub(crate) use self::items::{Contents, Hashes, Items};
 pub use self::losses::Losses;
-pub(crate) use self::losses::{Lacks, Leave};
-pub(crate) use self::opening::{Backup, Beginning, Create, Opening, PlacedBeginning};
+pub(crate) use self::losses::{LossSummary, ReplacementReasons};
+pub(crate) use self::opening::{Backup, Create, Opening, PlacedSource, StateSource};
 pub use self::output::Output;
 pub(crate) use self::recovery::{begin_with_state, replace_log, replay};
 pub(crate) use self::replaced::Replaced;
 pub(crate) use self::replica::{Applied, Replica, ReplicaBackup, Task, first_voters};
 pub(crate) use self::results::{MAX_UNFINISHED, Origin, RequestId};
 pub(crate) use self::saving::{Saved, Saving};
-pub use self::service::{Agenda, CheckKind, Inspection, IsSame, Rules, Stamp};
-pub(crate) use self::service::{Flaw, HasKey, Mismatch, NeedsVersion, Spool, StepCounter};
+pub use self::service::{
+    CheckKind, EncodingMonitor, IsSame, ServiceHooks, ServiceSchedule, Timestamp,
+};
+pub(crate) use self::service::{EncodingFlaw, HasKey, Mismatch, NeedsVersion, Spool, StepCounter};
 pub(crate) use self::shared::{
     AnyReplica, ComparedCopy, SharedReplica, StateSummary, guarded, while_opening,
 };

@@ -24,12 +24,12 @@ pub(crate) use self::fence::{FenceStatus, HostFence};
 pub(crate) use self::identity::{ClusterId, Greeting, Identity, Member, Plan};
 pub(crate) use self::ids::{HostId, ROUTE, ReplicaId, known_host};
 pub(crate) use self::key::{CallTarget, FIRST_GROUP, ReplicaKey};
-pub(crate) use self::liveness::{ALIVE_TICKS, Cuts, Liveness};
+pub(crate) use self::liveness::{ALIVE_TICKS, Liveness, PartialPartitions};
 pub(crate) use self::members::{Members, NamesChange};
 pub(crate) use self::placed::{
     CATALOG, Directed, Directive, RESERVED, Split, SplitStage, Target, placed_group,
 };
-pub(crate) use self::reset::{Census, Reset, era_of, next_era};
+pub(crate) use self::reset::{ClusterInventory, Reset, next_recovery_term, recovery_term_of};
 pub(crate) use self::roles::{ClusterChange, Exchange, NO_ROLES, RoleChange, Roles, Wanted};
 pub(crate) use self::starts::{Start, Starts, Verdict};
-pub(crate) use self::steps::{Goal, Mover, Step, naming};
+pub(crate) use self::steps::{Goal, LeaderView, Step, naming};

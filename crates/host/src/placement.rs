@@ -18,12 +18,13 @@
 //! * The `announcer` passes the groups that have changed to the `inbox` of each runner of effects.
 //! * `restoring` chooses the steps of a restore.
 //! * A recovery tells the catalog its result with an [`Amendment`].
-//! * `surveys` asks all hosts about their replicas, and `sizes` measures them.
+//! * `collector` asks all hosts about their replicas, and `sizes` measures them.
 //! * The `meter` sends the `weight` of each active group to the catalog: its size and its load.
 
 mod announcer;
 mod catalog;
 mod choice;
+pub(crate) mod collector;
 mod coordinator;
 mod copy;
 mod drains;
@@ -48,7 +49,6 @@ mod router;
 mod server;
 mod sizes;
 mod steps;
-pub(crate) mod surveys;
 mod trailing;
 pub(crate) mod transactional;
 mod transactions;
@@ -63,6 +63,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::announcer::Announcer;
 pub(crate) use self::catalog::{Amendment, Orphan};
 pub(crate) use self::catalog::{Catalog, CatalogChange, Reservation, ReservationPurpose};
+pub(crate) use self::collector::{CollectorDone, StatusCollector, local_replicas};
 pub(crate) use self::coordinator::{Coordinator, CoordinatorDone};
 pub(crate) use self::copy::CatalogCopy;
 pub use self::error::PlacementError;
@@ -73,17 +74,18 @@ pub(crate) use self::leaderships::{Leaderships, Listener};
 pub(crate) use self::local_reads::LocalRead;
 pub(crate) use self::meter::Meter;
 pub(crate) use self::orders::{GroupOrder, Order};
-pub(crate) use self::reconciler::{Local, Reconciler, ReplicaMark, read_mark, write_mark};
-pub(crate) use self::record::{BackupTicket, Continuation, Description, Record, RestoreOrigin};
+pub(crate) use self::reconciler::{
+    Reconciler, ReconcilerContext, ReplicaMetadata, read_replica_metadata, write_replica_metadata,
+};
+pub(crate) use self::record::{BackupToken, Continuation, Description, Record, RestoreOrigin};
 pub(crate) use self::relay::{ReadRequest, Relay, RelayOutbox};
 pub(crate) use self::report::PlacementReport;
-pub(crate) use self::request::{Orderer, Outlook, PlacedReplica, PlacementRequest};
-pub(crate) use self::restoring::{NONE_UNFINISHED, Occupant, RestoreStep};
+pub(crate) use self::request::{OrderSender, PlacedReplica, PlacementRequest, WatchContext};
+pub(crate) use self::restoring::{NONE_UNFINISHED, NameUse, RestoreStep};
 pub(crate) use self::retirements::Retirements;
 pub(crate) use self::router::Router;
 pub(crate) use self::server::{Answered, Server, decode_verification, send_results};
 pub(crate) use self::sizes::Measured;
-pub(crate) use self::surveys::{SurveyDone, Surveys, local_replicas};
 pub(crate) use self::transactions::{Evaluated, Transactions};
 use crate::machine::OnDisk;
 use crate::service::{Served, Service};

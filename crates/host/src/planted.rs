@@ -5,13 +5,30 @@
 
 #![allow(unexpected_cfgs, reason = "only xtask sets `almadia_planted`")]
 
-/// `planted!(Name)` returns whether a fault is on. `planted!(Name => code)` runs the code if it is.
+/// Plants a fault beside the correct code, so that the correct code can be read without it.
+///
+/// * `planted!(Name => statement)` runs the statement if the fault is on.
+/// * `planted!(Name => let x = value)` then replaces the value of the variable `x`.
+/// * `planted!(Name => value, else correct)` is `value` if the fault is on, and otherwise `correct`.
 macro_rules! planted {
     ($fault:ident) => {
         $crate::planted::is_on($crate::planted::Fault::$fault)
     };
+    ($fault:ident => let mut $name:ident = $value:expr $(;)?) => {
+        let mut $name = planted!($fault => $value, else $name);
+    };
+    ($fault:ident => let $name:ident = $value:expr $(;)?) => {
+        let $name = planted!($fault => $value, else $name);
+    };
+    ($fault:ident => $value:expr, else $correct:expr) => {
+        if $crate::planted::is_on($crate::planted::Fault::$fault) {
+            $value
+        } else {
+            $correct
+        }
+    };
     ($fault:ident => $code:expr) => {
-        if planted!($fault) {
+        if $crate::planted::is_on($crate::planted::Fault::$fault) {
             $code;
         }
     };

@@ -21,23 +21,23 @@ mod copies;
 mod decision;
 mod inventory;
 pub(crate) mod offline;
+mod participants;
 pub(crate) mod plan;
 mod procedure;
 mod protocol;
 mod single;
-mod survey;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::agent::{
-    Agent, AgentDone, Errand, LocalReplicas, RecoveryCall, describe_cluster,
+    Agent, AgentDone, DelegatedRequest, LocalReplicas, RecoveryCall, describe_cluster,
 };
-pub(crate) use self::copies::is_last_piece;
+pub(crate) use self::copies::is_last_chunk;
 pub(crate) use self::procedure::{apply, plan};
 #[cfg(test)]
 pub(crate) use self::protocol::ReplicaPosition;
 pub(crate) use self::protocol::{
     AddressedRequest, Copied, CopyRequest, EntryRange, Failure, HostClient, LeaderPosition,
-    Outcome, Pausing, Positions, RecoveryRequest, Reply, SessionId,
+    Outcome, PauseRequest, Positions, RecoveryRequest, Reply, SessionId,
 };
 pub(crate) use self::single::recover_group;

@@ -29,9 +29,9 @@ use self::tls::Tls;
 use self::workers::{APPLY_THREAD, SAVE_THREAD, STACK_BYTES, Workers};
 use crate::error::OpenError;
 use crate::files::directory::Lock;
-use crate::node::Engine;
-use crate::node::event::Process;
-use crate::node::launch::Environment;
+use crate::host_engine::Engine;
+use crate::host_engine::event::Process;
+use crate::host_engine::launch::Environment;
 
 const CORE_THREAD: &str = "almadia-core";
 const JOB_THREAD: &str = "almadia-job";

@@ -37,8 +37,8 @@ use serde::de::DeserializeOwned;
 
 pub use self::bounds::Bounds;
 pub(crate) use self::consistency::{
-    CheckResult, Checks, Checksum, Clocks, Condition, Due, KindVersion, LeaderProgress, Likeness,
-    Moment,
+    CheckResult, Checks, Checksum, ClockSample, Clocks, InternalCommand, KindVersion,
+    LeaderProgress, LocalStatus, StateComparison,
 };
 pub use self::effects::{EffectId, Effects, Work};
 pub use self::envelope::{Key, NOTHING, REFUSED, REPEATED, decode_reply, encode_call};

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::{Tick, WallClock};
-use crate::journal::Journal;
+use crate::event_log::EventLog;
 use crate::log::Options;
 use crate::membership::Features;
 use crate::snapshots::{LARGE_BYTES, SYNC_BYTES};
-use crate::tuning::MAX_SLOWNESS;
-use crate::tuning::{AMPLE_BYTES, ELECTION_TICKS};
+use crate::tuning::MAX_TIMEOUT_FACTOR;
+use crate::tuning::{ELECTION_TICKS, MAX_DEFAULT_FREE_BYTES};
 
 /// The limits that only large hosts reach. The simulator lowers them, so that its small hosts reach them too.
 #[derive(Clone, Copy, Debug)]
@@ -108,7 +108,7 @@ impl Divergence {
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Each engine sets its own, which its parts find here.
-    pub(crate) journal: Journal,
+    pub(crate) event_log: EventLog,
     /// The path of the directory, only for messages.
     pub(crate) directory: PathBuf,
     /// The address at which the host listens.
@@ -167,7 +167,7 @@ impl Settings {
 
     pub(crate) fn new(directory: PathBuf) -> Self {
         Self {
-            journal: Journal::default(),
+            event_log: EventLog::default(),
             directory,
             listening: None,
             cluster: Vec::new(),
@@ -226,8 +226,10 @@ impl Settings {
     }
 
     /// Returns the factor for the timeouts that are no numbers of ticks. A longer election timeout is a sign of distant hosts.
-    pub(crate) fn slowness(&self) -> f64 {
-        self.election_timeout.as_secs_f64().clamp(1.0, MAX_SLOWNESS)
+    pub(crate) fn timeout_factor(&self) -> f64 {
+        self.election_timeout
+            .as_secs_f64()
+            .clamp(1.0, MAX_TIMEOUT_FACTOR)
     }
 
     /// Returns the number of ticks after which a silent member can be replaced.
@@ -242,7 +244,7 @@ impl Settings {
 
     /// Returns the free space below which a disk of this size is nearly full.
     pub(crate) fn min_free_bytes(&self, size_bytes: u64) -> u64 {
-        (self.min_free_bytes).unwrap_or_else(|| AMPLE_BYTES.min(size_bytes / 10))
+        (self.min_free_bytes).unwrap_or_else(|| MAX_DEFAULT_FREE_BYTES.min(size_bytes / 10))
     }
 
     pub(crate) fn zone_key(&self) -> String {

@@ -4,7 +4,7 @@
 //! collections that have an element for each group. `sorted_map` and `sort` keep the build short.
 
 mod id_map;
-mod rare;
+mod lazy_box;
 mod sort;
 mod sorted_map;
 
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use litemap::LiteMap;
 
 pub(crate) use self::id_map::{Id, IdMap, IdSet};
-pub(crate) use self::rare::Rare;
+pub(crate) use self::lazy_box::LazyBox;
 pub(crate) use self::sort::{sort_by, sort_by_key};
 pub(crate) use self::sorted_map::SortedMap;
 

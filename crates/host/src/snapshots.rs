@@ -7,11 +7,11 @@
 //! name only when it is complete and durable.
 //!
 //! A *provisional* snapshot only shortens the next start of a service that must keep its log during an upgrade. It replaces no entries.
-//! `traffic.watch` wraps a reader, so that each read counts as progress of its group during a long opening or restore.
+//! `progress.watch` wraps a reader, so that each read counts as progress of its group during a long opening or restore.
 
 mod aside;
+mod progress;
 mod reserve;
-mod traffic;
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher as _, RandomState};
@@ -24,7 +24,7 @@ use almadia::LogId;
 use crc32fast::Hasher;
 use parking_lot::Mutex;
 
-use self::traffic::Traffic;
+use self::progress::ProgressTracker;
 use crate::files::{is_disk_full, remove_if_exists};
 use crate::log::{Directory, File, Files, GroupId};
 
@@ -38,7 +38,7 @@ const SPARE: &str = "spare";
 /// The size of the checksum, in bytes.
 const CHECKSUM_BYTES: usize = 4;
 /// A snapshot is read and written in pieces of this size, in bytes.
-pub(crate) const PIECE_BYTES: usize = 256 * 1024;
+pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
 /// A snapshot is made durable in steps of this size, in bytes. A single large fsync would delay those of the log.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
 /// A service with a larger encoding is saved and restored as a stream.
@@ -58,7 +58,7 @@ pub struct Snapshots<F: Files = Directory> {
     writing: Arc<AtomicUsize>,
     /// The names of the complete files. Listing the directory for each new snapshot would take too long with many groups.
     complete: Arc<AssertUnwindSafe<Mutex<BTreeSet<String>>>>,
-    pub(crate) traffic: Traffic,
+    pub(crate) progress: ProgressTracker,
 }
 
 /// The space on the disk of a directory.
@@ -98,7 +98,7 @@ impl<F: Files> Snapshots<F> {
             large_bytes: LARGE_BYTES,
             writing: Arc::default(),
             complete: Arc::new(AssertUnwindSafe(Mutex::new(complete))),
-            traffic: Traffic::default(),
+            progress: ProgressTracker::default(),
         })
     }
 
@@ -111,8 +111,8 @@ impl<F: Files> Snapshots<F> {
     pub fn write(&self, group: GroupId, id: LogId, content: &mut dyn Read) -> io::Result<()> {
         let _writing = self.writing();
         let mut partial = self.begin()?;
-        write_checked(&mut self.traffic.watch(group, content), |piece| {
-            partial.append(piece)
+        write_checked(&mut self.progress.watch(group, content), |chunk| {
+            partial.append(chunk)
         })?;
         partial.finish(group, id)
     }
@@ -206,10 +206,10 @@ impl<F: Files> Snapshots<F> {
     pub fn read_raw(&self, group: GroupId, id: LogId) -> io::Result<(u64, impl Read + use<F>)> {
         let (content, file) = self.open_file(group, id)?;
         let file = FileReader::new(file, content);
-        let capacity = content.min(PIECE_BYTES as u64) as usize;
+        let capacity = content.min(CHUNK_BYTES as u64) as usize;
         Ok((
             content,
-            BufReader::with_capacity(capacity, self.traffic.watch(group, file)),
+            BufReader::with_capacity(capacity, self.progress.watch(group, file)),
         ))
     }
 
@@ -270,7 +270,7 @@ impl<F: Files> Snapshots<F> {
         for name in names {
             // Another thread can write a file with this name again.
             self.complete.lock().remove(&name);
-            match self.give_up(&name) {
+            match self.remove_or_keep_as_spare(&name) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     self.complete.lock().insert(name);
                     return Err(error);
@@ -313,7 +313,7 @@ impl<F: Files> Snapshots<F> {
     }
 
     /// Removes a snapshot. If it is at least as large as the current spare file, it becomes the new spare file instead.
-    fn give_up(&self, name: &str) -> io::Result<()> {
+    fn remove_or_keep_as_spare(&self, name: &str) -> io::Result<()> {
         let size = |name| self.files.open(name).and_then(|file| file.size_bytes());
         match size(name)? >= size(SPARE).unwrap_or(0) {
             true => self.files.rename(name, SPARE),
@@ -357,15 +357,15 @@ impl<F: Files> Partial<F> {
 
     /// Appends bytes to the file. If the disk is full, uses the space that is kept for it. After an error, drop the file. Syncs the file
     /// each time its size reaches another multiple of `sync_bytes`.
-    pub(crate) fn append(&mut self, piece: &[u8]) -> io::Result<()> {
-        while let Err(error) = self.file.write_at(piece, self.size_bytes) {
+    pub(crate) fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
+        while let Err(error) = self.file.write_at(chunk, self.size_bytes) {
             // `make_room` removes the spare file, or else the reserve file if this snapshot may use it.
             if !is_disk_full(&error) || !self.make_room() {
                 return Err(error);
             }
         }
-        let needs_sync = piece.len() as u64 >= self.bytes_until_sync();
-        self.size_bytes += piece.len() as u64;
+        let needs_sync = chunk.len() as u64 >= self.bytes_until_sync();
+        self.size_bytes += chunk.len() as u64;
         match needs_sync {
             true => self.file.sync(),
             false => Ok(()),
@@ -448,12 +448,12 @@ pub(crate) fn write_checked(
     content: &mut dyn Read,
     mut write: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut content, mut piece) = (WithChecksum::new(content), Vec::new());
+    let (mut content, mut chunk) = (WithChecksum::new(content), Vec::new());
     while !content.is_finished() {
-        piece.clear();
-        let mut limited = content.by_ref().take(PIECE_BYTES as u64);
-        limited.read_to_end(&mut piece)?;
-        write(&piece)?;
+        chunk.clear();
+        let mut limited = content.by_ref().take(CHUNK_BYTES as u64);
+        limited.read_to_end(&mut chunk)?;
+        write(&chunk)?;
     }
     Ok(())
 }
@@ -595,7 +595,7 @@ mod tests {
     fn a_snapshot_of_any_size_comes_back() {
         let directory = tempfile::tempdir().unwrap();
         let snapshots = open(&directory);
-        for size in [0, 1, PIECE_BYTES, 3 * PIECE_BYTES + 1] {
+        for size in [0, 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 1] {
             let content: Vec<u8> = (0..size).map(|at| at as u8).collect();
             let id = LogId::new(2, size as u64 + 1);
             snapshots.write(GROUP, id, &mut &*content).unwrap();

@@ -2,7 +2,7 @@
 //!
 //! The modules `log` and `snapshots` of the crate define the formats of the files.
 //!
-//! * `group` and `host` define the values that a group and the host itself store in the log. `reach` compares logs.
+//! * `group` and `host` define the values that a group and the host itself store in the log. `extent` compares logs.
 //! * `fetches` contains the entries that a job has read for a Raft node.
 //! * `writer` contains the jobs. [`Storage`] decides when they run, and reports what has become durable.
 //!
@@ -17,12 +17,12 @@
 //! log. It can move the entries of groups that cannot be compacted into separate *kept files*. The *catalog* is the group that records
 //! where the placed groups run. A *hold* is the stored decision of an unsafe recovery about a replica.
 
+pub(crate) mod chunks;
+pub(crate) mod extent;
 mod fetches;
+mod freeze;
 pub(crate) mod group;
-mod hold;
 mod host;
-pub(crate) mod pieces;
-pub(crate) mod reach;
 mod writer;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -33,27 +33,29 @@ use std::time::Duration;
 use almadia::{LogId, LogIndex};
 use metrics::{counter, gauge, histogram};
 
+pub(crate) use self::extent::{
+    EntryId, LogExtent, entries_from, later_entries, reaches, take_over,
+};
+pub(crate) use self::freeze::{RecoveryFreeze, read_recovery_freeze, write_recovery_freeze};
 pub(crate) use self::group::{
     GroupStorage, PLACED, has_state, is_placed, is_temporary, is_to_recover, read_diverged,
-    read_first_voters, read_on_disk, read_version, snapshot_id, write_blank, write_diverged,
-    write_durable, write_first_voters, write_on_disk, write_snapshot, write_to_recover,
+    read_first_voters, read_on_disk, read_version, snapshot_id, write_diverged, write_durable,
+    write_emptied, write_first_voters, write_on_disk, write_snapshot, write_to_recover,
     write_version,
 };
-pub(crate) use self::hold::{Hold, read_hold, write_hold};
 use self::host::PeerRecordWriter;
 pub(crate) use self::host::{
-    About, HostDirectory, Random, RestoreStage, read_about, read_acted, write_acted, write_fence,
-    write_outdated,
+    HostDirectory, HostMetadata, Random, RestoreStage, read_acted_index, read_host_metadata,
+    write_acted_index, write_fence, write_outdated,
 };
-pub(crate) use self::reach::{EntryId, Reach, entries_from, later_entries, reaches, take_over};
 pub(crate) use self::writer::{LogJob, LogReport, LogWriter};
 use self::writer::{LogOutcome, LogState};
 use crate::clock::Tick;
+use crate::event_log::{EventLog, LogLine};
 use crate::files::AnyFiles;
 use crate::flow::DiskPace;
 use crate::jobs::{Jobs, Queue, TypedJob};
-use crate::journal::{Journal, LogLine};
-use crate::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, Need};
+use crate::log::{Batch, Cleaning, FileId, GroupId, GroupLog, Log, LogError, NeededEntries};
 use crate::membership::{CATALOG, FIRST_GROUP, Features, HostId, ReplicaKey, Starts};
 use crate::settings::Settings;
 use crate::small::SortedMap;
@@ -67,11 +69,11 @@ use crate::tuning::{
 
 /// The snapshots to which the log of a group no longer refers.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Replacement {
+pub(crate) struct ReplacedSnapshots {
     /// They end before this entry.
     pub(crate) before: LogId,
     /// Whether they include one at the current position of the group. The next snapshot could get its name, and has to wait.
-    pub(crate) holds_saves: bool,
+    pub(crate) blocks_saves: bool,
 }
 
 /// Something that waits until a batch is durable.
@@ -80,7 +82,7 @@ pub(crate) enum Written {
     /// The `Ready` with this number.
     Ready(ReplicaKey, u64),
     /// Entries were removed, so files may be unneeded.
-    Compaction(GroupId, Option<Replacement>),
+    Compaction(GroupId, Option<ReplacedSnapshots>),
     /// The identity of this host, while the cluster forms.
     Identity,
     /// A higher number of starts, with which this group can be opened again.
@@ -91,8 +93,8 @@ pub(crate) enum Written {
     Incarnation(GroupId),
     /// A step of the request of a recovery with this number.
     Recovery(RequestNumber),
-    /// A change of [`About`] for which a caller waits.
-    About,
+    /// A change of [`HostMetadata`] for which a caller waits.
+    HostMetadata,
     /// No work waits, but the batch has to be written.
     Nothing,
 }
@@ -102,10 +104,10 @@ pub(crate) enum Written {
 pub(crate) struct RequestNumber(pub(crate) u64);
 
 /// What the engine has to do after a [`LogReport`].
-pub(crate) enum Consequence {
+pub(crate) enum StorageEvent {
     Written(Vec<Written>),
     /// The first groups keep the oldest file in the log, and the second ones have entries in kept files.
-    Cleaned(Vec<Need>, Vec<Need>),
+    Cleaned(Vec<NeededEntries>, Vec<NeededEntries>),
     /// A file of the log no longer exists.
     Lost(LogError),
     Nothing,
@@ -113,7 +115,7 @@ pub(crate) enum Consequence {
 
 pub(crate) struct Storage {
     /// The data that this host stores about itself.
-    pub(crate) about: About,
+    pub(crate) metadata: HostMetadata,
     log: GroupLog<AnyFiles>,
     pub(crate) snapshots: Arc<Snapshots<AnyFiles>>,
     pub(crate) writer: Arc<LogWriter>,
@@ -121,7 +123,7 @@ pub(crate) struct Storage {
     pub(crate) batch: Batch,
     reports: Vec<Written>,
     /// The holds that are not durable yet.
-    holds: SortedMap<GroupId, Hold>,
+    freezes: SortedMap<GroupId, RecoveryFreeze>,
     /// The size and the reports of each batch that the writer has received and not written yet.
     unwritten: VecDeque<(u64, Vec<Written>)>,
     unwritten_bytes: u64,
@@ -137,7 +139,7 @@ pub(crate) struct Storage {
     cleans_early: bool,
     /// Whether writes wait for room. False if they would wait forever, because the entries of stuck groups cannot be moved.
     pub(crate) is_limited: bool,
-    others: PeerRecordWriter,
+    peer_records: PeerRecordWriter,
     jobs: Vec<LogJob>,
     now: Tick,
     /// The error of the last write, and the tick of the next attempt.
@@ -158,18 +160,18 @@ pub(crate) struct Storage {
     is_cleaning: bool,
     is_checking: bool,
     /// Whether cleaning may achieve something, even if the log is small.
-    is_untidy: bool,
+    may_have_garbage: bool,
     /// Whether the last cleaning has reached the limit. The next one then begins as soon as the log is above it again.
     has_cleaned: bool,
     /// Whether a log with kept files is cleaned only every [`CLEAN_TICKS`]. That slows down writers that outrun a snapshot transfer.
-    pub(crate) brakes: bool,
+    pub(crate) throttles_cleaning: bool,
     /// The files that cleaning has to replace, and the tick from which it tries to copy their entries again.
     damaged: BTreeSet<FileId>,
     next_damaged_copy: Tick,
     /// The ticks from which the next cleaning and the next check are due.
     next_clean: Tick,
     next_check: Tick,
-    pub(crate) journal: Journal,
+    pub(crate) event_log: EventLog,
     /// The time that the last write has taken.
     write_time: Duration,
     pub(crate) pace: DiskPace,
@@ -179,12 +181,12 @@ impl Storage {
     pub(crate) fn new(
         log: Log<AnyFiles>,
         snapshots: Snapshots<AnyFiles>,
-        about: About,
+        metadata: HostMetadata,
         settings: &Settings,
     ) -> Self {
         let size_bytes = log.size_bytes();
         Self {
-            about,
+            metadata,
             log: log.group(FIRST_GROUP),
             snapshots: Arc::new(snapshots.clone()),
             state: LogState::of(&log),
@@ -197,12 +199,12 @@ impl Storage {
             kept_bytes: settings.limits.kept_bytes,
             batch: Batch::default(),
             reports: Vec::new(),
-            holds: SortedMap::new(),
+            freezes: SortedMap::new(),
             unwritten: VecDeque::new(),
             unwritten_bytes: 0,
             accepted_bytes: 0,
             is_limited: true,
-            others: PeerRecordWriter::default(),
+            peer_records: PeerRecordWriter::default(),
             jobs: Vec::new(),
             now: Tick::START,
             write_failure: None,
@@ -214,14 +216,14 @@ impl Storage {
             written_at: Tick::START,
             is_cleaning: false,
             is_checking: false,
-            is_untidy: true,
+            may_have_garbage: true,
             has_cleaned: false,
-            brakes: false,
+            throttles_cleaning: false,
             damaged: BTreeSet::new(),
             next_damaged_copy: Tick::START,
             next_clean: Tick::START,
             next_check: Tick::after_start(LOG_CHECK_TICKS),
-            journal: settings.journal.clone(),
+            event_log: settings.event_log.clone(),
             write_time: Duration::ZERO,
             pace: DiskPace::new(settings.limits.window_bytes, settings.tick()),
         }
@@ -229,12 +231,12 @@ impl Storage {
 
     /// Returns the id of this host, which was created together with its directory.
     pub(crate) const fn me(&self) -> HostId {
-        self.about.identity.replica
+        self.metadata.identity.replica
     }
 
     /// Returns the id of the cluster, or 0 before this host has one.
     pub(crate) fn cluster(&self) -> u64 {
-        let plan = self.about.identity.plan.as_ref();
+        let plan = self.metadata.identity.plan.as_ref();
         plan.map_or(0, |it| it.cluster.0)
     }
 
@@ -249,17 +251,17 @@ impl Storage {
     }
 
     /// Returns the decision of the last recovery about a replica, even if it is not durable yet.
-    pub(crate) fn hold(&self, id: GroupId) -> Option<Hold> {
-        self.holds
+    pub(crate) fn recovery_freeze(&self, id: GroupId) -> Option<RecoveryFreeze> {
+        self.freezes
             .get(&id)
             .cloned()
-            .or_else(|| read_hold(&self.log(id)))
+            .or_else(|| read_recovery_freeze(&self.log(id)))
     }
 
     /// Adds a hold to the batch of this round, which the caller has to [`report`](Self::report).
-    pub(crate) fn store_hold(&mut self, id: GroupId, hold: Hold) {
-        write_hold(&mut self.batch, id, &hold);
-        self.holds.insert(id, hold);
+    pub(crate) fn store_recovery_freeze(&mut self, id: GroupId, freeze: RecoveryFreeze) {
+        write_recovery_freeze(&mut self.batch, id, &freeze);
+        self.freezes.insert(id, freeze);
     }
 
     /// Returns the ids of all groups that have durable data in the log.
@@ -306,8 +308,8 @@ impl Storage {
     }
 
     /// Adds the data of this host to the batch of this round, and reports `written` when it is durable.
-    pub(crate) fn store_about(&mut self, written: Written) {
-        self.about.write(&mut self.batch);
+    pub(crate) fn store_metadata(&mut self, written: Written) {
+        self.metadata.write(&mut self.batch);
         self.report(written);
     }
 
@@ -322,21 +324,25 @@ impl Storage {
     }
 
     /// Adds the last starts and the features of the other hosts to the batch of this round. Postpones this while the disk hangs or
-    /// fails: see `has_unstored_others`.
-    pub(crate) fn store_others(&mut self, starts: &Starts, features: &SortedMap<HostId, Features>) {
+    /// fails: see `has_unstored_peer_records`.
+    pub(crate) fn store_peer_records(
+        &mut self,
+        starts: &Starts,
+        features: &SortedMap<HostId, Features>,
+    ) {
         // Otherwise each restart of another host would add to the writes that wait for a sick disk.
         if self.is_hanging() || self.write_failure.is_some() {
-            self.others.is_due = true;
+            self.peer_records.is_due = true;
             return;
         }
-        self.others
+        self.peer_records
             .write((&mut self.batch, self.now), starts, features);
         self.report(Written::Nothing);
     }
 
-    /// Returns whether [`store_others`](Self::store_others) has to be called again.
-    pub(crate) const fn has_unstored_others(&self) -> bool {
-        self.others.is_due
+    /// Returns whether [`store_peer_records`](Self::store_peer_records) has to be called again.
+    pub(crate) const fn has_unstored_peer_records(&self) -> bool {
+        self.peer_records.is_due
     }
 
     /// Wraps work on the log as a job, whose result also contains the time that it has taken. The jobs of the log run one after the
@@ -365,13 +371,13 @@ impl Storage {
             // Such a log cannot shrink before a deletion, and the disk limits its growth.
             true if self.lacks_space() => self.catalog_reserve_bytes(),
             true => self.room_with(2 * self.catalog_reserve_bytes()),
-            false => self.room().min(self.backlog_room()),
+            false => self.room().min(self.write_queue_room()),
         }
     }
 
     /// Returns the number of further bytes of users' writes that may wait for the disk. The last message can exceed it. The limit is a
     /// quarter of the reserve, and applies only if the disk can fill soon.
-    pub(crate) fn backlog_room(&self) -> u64 {
+    pub(crate) fn write_queue_room(&self) -> u64 {
         match self.scarce_bytes {
             Some(_) => (self.state.reserve_bytes / 4).saturating_sub(self.waiting_bytes()),
             None => u64::MAX,
@@ -398,8 +404,8 @@ impl Storage {
 
     /// Returns whether a group is the catalog of placement. The id is not enough: without placement, a group of the user can have it.
     pub(crate) fn is_catalog(&self, id: GroupId) -> bool {
-        // Only a host with placement stores the value that `read_acted` returns.
-        id == CATALOG && read_acted(&self.log(CATALOG)).is_some()
+        // Only a host with placement stores the value that `read_acted_index` returns.
+        id == CATALOG && read_acted_index(&self.log(CATALOG)).is_some()
     }
 
     /// Returns how many bytes of writes fit until the log has 1.5 times its limit, plus `extra_bytes`.
@@ -459,10 +465,11 @@ impl Storage {
             }
         }
         let is_large = self.state.size_bytes > self.target_bytes();
-        let needs_cleaning = self.is_untidy || self.state.is_disk_full || is_large;
-        let is_due = self.now >= self.next_clean || is_large && self.has_cleaned && !self.brakes;
+        let needs_cleaning = self.may_have_garbage || self.state.is_disk_full || is_large;
+        let is_due =
+            self.now >= self.next_clean || is_large && self.has_cleaned && !self.throttles_cleaning;
         if needs_cleaning && !self.is_cleaning && is_due {
-            (self.is_cleaning, self.is_untidy) = (true, false);
+            (self.is_cleaning, self.may_have_garbage) = (true, false);
             self.next_clean = self.now + CLEAN_TICKS;
             // One cleaning begins no further kept file after it has moved `kept_bytes`.
             let mut cleaning = Cleaning::new(stuck(), self.kept_bytes);
@@ -486,8 +493,8 @@ impl Storage {
     }
 
     /// Records that entries were removed from the log. If `is_urgent`, the log is cleaned in the next round.
-    pub(crate) const fn was_cut(&mut self, is_urgent: bool) {
-        self.is_untidy = true;
+    pub(crate) const fn note_entries_removed(&mut self, is_urgent: bool) {
+        self.may_have_garbage = true;
         if is_urgent {
             self.next_clean = Tick::START;
         }
@@ -495,7 +502,7 @@ impl Storage {
 
     /// Requests a cleaning if the disk can fill soon, because each cleaning measures the free space again.
     pub(crate) const fn review_space(&mut self) {
-        self.is_untidy |= self.scarce_bytes.is_some();
+        self.may_have_garbage |= self.scarce_bytes.is_some();
     }
 
     pub(crate) fn record_metrics(&self) {
@@ -509,7 +516,7 @@ impl Storage {
     /// Sets the files that are damaged. The log is cleaned until they are gone.
     pub(crate) fn replace_files(&mut self, damaged: BTreeSet<FileId>) {
         planted!(DamagedLogStays => return);
-        self.is_untidy |= !damaged.is_empty();
+        self.may_have_garbage |= !damaged.is_empty();
         self.damaged = damaged;
     }
 
@@ -538,19 +545,19 @@ impl Storage {
     }
 
     /// Processes the result of a job that has taken the time `took`.
-    pub(crate) fn finished(&mut self, report: LogReport, took: Duration) -> Consequence {
+    pub(crate) fn finished(&mut self, report: LogReport, took: Duration) -> StorageEvent {
         if let Some(state) = report.state {
             (self.state, self.progressed) = (state, self.now);
         }
-        let consequence = match report.outcome {
+        let event = match report.outcome {
             LogOutcome::Written(count) => self.written(count, took),
             LogOutcome::WriteFailed(error) => {
                 self.write_failure = Some((error, self.now + WRITE_RETRY_TICKS));
-                Consequence::Nothing
+                StorageEvent::Nothing
             }
             LogOutcome::Copied(cleaning) => {
                 self.jobs.push(LogJob::Clean(cleaning));
-                Consequence::Nothing
+                StorageEvent::Nothing
             }
             LogOutcome::Cleaned {
                 blocking,
@@ -564,7 +571,7 @@ impl Storage {
                 self.is_cleaning = rest.is_some();
                 self.jobs.extend(rest.map(LogJob::Copy));
                 self.cleaned(failure, !kept.is_empty());
-                Consequence::Cleaned(blocking, kept)
+                StorageEvent::Cleaned(blocking, kept)
             }
             LogOutcome::Checked {
                 files,
@@ -580,24 +587,24 @@ impl Storage {
                     // The probe is a small durable write, so it measures the sync time of an idle disk.
                     self.pace.written(0, took);
                 }
-                files.map_or_else(Consequence::Lost, |()| Consequence::Nothing)
+                files.map_or_else(StorageEvent::Lost, |()| StorageEvent::Nothing)
             }
         };
         if let Some((error, _)) = &self.write_failure {
             self.state.is_disk_full |= error.is_disk_full();
         }
-        consequence
+        event
     }
 
     /// Records that the oldest `count` batches have become durable in the time `took`. Returns everything that has waited for them.
-    fn written(&mut self, count: usize, took: Duration) -> Consequence {
+    fn written(&mut self, count: usize, took: Duration) -> StorageEvent {
         self.written_at = self.now;
         // An empty batch does not reach the disk.
         if let bytes @ 1.. = self.unwritten.range(..count).map(|it| it.0).sum::<u64>() {
             // Updates the measured speed of the disk, from which `window_room` and `is_hanging` follow.
             self.pace.written(bytes, took);
             if took >= LOGGED_WRITE {
-                self.journal.record_with(
+                self.event_log.record_with(
                     LogLine::warn("the disk is slow"),
                     &format_args!("{took:.0?} to write and sync {bytes} bytes"),
                 );
@@ -613,10 +620,11 @@ impl Storage {
             }
         }
         // Forgets each hold that the log now contains, and all holds if no batch is pending.
-        let is_unwritten =
-            |id: GroupId, hold: &Hold| read_hold(&self.log.other(id)).is_none_or(|it| it != *hold);
-        self.holds.retain(|&id, hold| {
-            is_unwritten(id, hold) && !(self.unwritten.is_empty() && self.reports.is_empty())
+        let is_unwritten = |id: GroupId, freeze: &RecoveryFreeze| {
+            read_recovery_freeze(&self.log.other(id)).is_none_or(|it| it != *freeze)
+        };
+        self.freezes.retain(|&id, freeze| {
+            is_unwritten(id, freeze) && !(self.unwritten.is_empty() && self.reports.is_empty())
         });
         histogram!("almadia_log_write_seconds").record(took);
         self.write_time = took;
@@ -625,13 +633,13 @@ impl Storage {
             self.jobs
                 .extend(self.unwritten.iter().map(|_| LogJob::Write));
         }
-        Consequence::Written(all)
+        StorageEvent::Written(all)
     }
 
     /// Records the outcome of a cleaning, and decides how soon the next one is needed. `has_kept` is true if groups have entries in
     /// kept files.
     fn cleaned(&mut self, mut failure: Option<LogError>, has_kept: bool) {
-        self.is_untidy |= failure.is_some() || has_kept || !self.damaged.is_empty();
+        self.may_have_garbage |= failure.is_some() || has_kept || !self.damaged.is_empty();
         if failure.is_some() && !self.damaged.is_empty() {
             self.next_damaged_copy = self.now + DAMAGED_COPY_TICKS;
             // The log still works, as long as it need not shrink.
@@ -641,7 +649,7 @@ impl Storage {
             && !self.state.is_disk_full
             && failure.is_none();
         // Nothing is left to do, so the next cleaning may begin as soon as there is a reason for it.
-        if self.has_cleaned && !self.is_untidy {
+        if self.has_cleaned && !self.may_have_garbage {
             self.next_clean = Tick::START;
         }
         if !self.is_cleaning {
@@ -663,7 +671,7 @@ impl Storage {
             && waited
                 > self
                     .pace
-                    .patience_ticks(self.unwritten.front().map_or(0, |it| it.0))
+                    .hang_timeout_ticks(self.unwritten.front().map_or(0, |it| it.0))
     }
 
     /// Returns whether writes become durable, however long their queue is.

@@ -17,11 +17,11 @@ use crate::files::AnyFiles;
 use crate::group::{Groups, HostHealth, LifeCycle, LifeEvent, OpenRequest, Opened};
 use crate::jobs::{TypedJob, Worker};
 use crate::log::{Directory, GroupId};
-use crate::machine::{Beginning, SharedReplica};
+use crate::machine::{SharedReplica, StateSource};
 use crate::membership::Liveness;
 use crate::settings::Settings;
 use crate::status::published::Published;
-use crate::storage::{Consequence, HostDirectory, Random, Storage, Written};
+use crate::storage::{HostDirectory, Random, Storage, StorageEvent, Written};
 use crate::transport::Transport;
 use crate::{Command, OpenError, Placeable, StateMachine};
 
@@ -97,13 +97,13 @@ impl Parts {
         let storage = Storage::new(
             directory.log,
             directory.snapshots,
-            directory.about,
+            directory.metadata,
             &settings,
         );
         let published = Arc::new(Published::new(
             storage.me(),
             settings.key_limits,
-            settings.journal.clone(),
+            settings.event_log.clone(),
             settings.clock.clone(),
             now,
         ));
@@ -135,7 +135,7 @@ impl Parts {
         let request = OpenRequest {
             group,
             replica,
-            beginning: Beginning::Empty,
+            beginning: StateSource::Empty,
             caller,
         };
         self.life_cycle
@@ -194,9 +194,9 @@ impl Parts {
             );
         }
         life_cycle.start_openings(groups.instant, storage, &mut self.random);
-        groups.begin_turns();
+        groups.wake_queued();
         while let Some(id) = groups.next_touched() {
-            groups.work(id, u64::MAX, &Liveness::default(), storage, transport);
+            groups.run_ready_loop(id, u64::MAX, &Liveness::default(), storage, transport);
         }
         let (applied, lived) = (run(groups.jobs.drain(..)), run(life_cycle.jobs.drain(..)));
         let reports = run(storage.jobs(Default::default));
@@ -208,7 +208,7 @@ impl Parts {
             .into_iter()
             .for_each(|it| life_cycle.done(it, groups, storage));
         for (report, took) in reports {
-            if let Consequence::Written(all) = self.storage.finished(report, took) {
+            if let StorageEvent::Written(all) = self.storage.finished(report, took) {
                 all.into_iter().for_each(|it| self.note(it));
             }
         }
@@ -226,7 +226,7 @@ impl Parts {
             Written::Compaction(..) | Written::Incarnation(_) | Written::Recovery(_) => {
                 self.written.push(written)
             }
-            Written::Identity | Written::About | Written::Nothing => {}
+            Written::Identity | Written::HostMetadata | Written::Nothing => {}
         }
     }
 }

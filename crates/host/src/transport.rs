@@ -4,10 +4,10 @@
 //! passes each link to the part that serves its purpose:
 //!
 //! * `connections` opens links, and `names` keeps the results of DNS.
-//! * `dialing` begins handshakes, and `lane` sends frames. `admission` answers handshakes, and receives frames.
+//! * `dialing` begins handshakes, and `channel` sends frames. `admission` answers handshakes, and receives frames.
 //! * `receipts` connects the lanes to the budgets of flow control.
 //! * `paths` finds the peers that only small packets reach, and `one_way` those that accept no connection.
-//! * `traffic` measures the connections. `terms` compares the settings of the hosts.
+//! * `traffic` measures the connections. `peer_settings` compares the settings of the hosts.
 //! * `sending` and `receiving` transfer snapshots. `streams` reads those that have no file.
 //! * `asking` carries the requests of a recovery, and `fencing` refuses the hosts that it has excluded. `comparing` serves the recovery
 //!   of an earlier release.
@@ -23,21 +23,21 @@
 
 mod admission;
 mod asking;
+mod channel;
 mod comparing;
 mod connections;
 mod dialing;
 mod discovery;
 mod fencing;
-mod lane;
 mod names;
 pub(crate) mod net;
 mod one_way;
 mod paths;
+mod peer_settings;
 mod receipts;
 mod receiving;
 mod sending;
 mod streams;
-mod terms;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -52,20 +52,20 @@ use bytes::Bytes;
 
 use self::admission::Inbound;
 use self::asking::RequestStream;
+use self::channel::{Channel, ChannelKind};
 use self::comparing::{Comparing, ComparisonStep};
 use self::connections::{Connections, LinkEvent};
-use self::lane::{Lane, LaneKind};
 use self::one_way::OneWay;
 use self::paths::PathTest;
+use self::peer_settings::KnownSettings;
 use self::receiving::{Appended, Receiving};
-use self::sending::{OutgoingSnapshot, Piece, Sending};
+use self::sending::{FileChunk, OutgoingSnapshot, Sending};
 use self::streams::{Capture, Produced};
-use self::terms::AllTerms;
 use self::traffic::Measurements;
 use self::wire::Purpose;
+use crate::event_log::EventLog;
 use crate::flow::Budget;
 use crate::jobs::TypedJob;
-use crate::journal::Journal;
 use crate::log::GroupId;
 use crate::membership::{
     ClusterId, FIRST_GROUP, Features, Greeting, HostFence, HostId, Identity, Member, Members,
@@ -77,17 +77,17 @@ use crate::status::SnapshotTransfer;
 use crate::status::problem::Problem;
 use crate::storage::HostDirectory;
 use crate::tuning::{
-    MAX_PIECE_BYTES, PROBLEM_TIME, RELOAD_INTERVAL, STRANGER_TIME, TRANSFER_BACKOFF,
+    FOREIGN_HOST_TIME, MAX_CHUNK_BYTES, PROBLEM_TIME, RELOAD_INTERVAL, TRANSFER_BACKOFF,
 };
 
 pub(crate) use self::asking::NoReply;
 pub(crate) use self::discovery::Discovery;
-pub(crate) use self::net::{ConnectionId, Link, NetEffect, NetEvent};
+pub(crate) use self::net::{ConnectionId, Link, NetAction, NetEvent};
 pub(crate) use self::receiving::{Accepts, Announcement};
 pub(crate) use self::sending::{SendError, Transferred};
 pub(crate) use self::streams::StreamHead;
 pub(crate) use self::wire::{
-    Frame, Life, Lull, MAX_FRAME_BYTES, Sign, in_parts, report_undecodable,
+    Frame, Keepalive, MAX_FRAME_BYTES, SleepPoint, SleepSignal, in_parts, report_undecodable,
 };
 
 /// Something that the engine has to process.
@@ -124,7 +124,7 @@ pub(crate) enum TransportEvent {
 pub(crate) struct TransportResult(TransferJobResult);
 
 enum TransferJobResult {
-    Read(Piece),
+    Read(FileChunk),
     Produced(Produced),
     StreamDropped(GroupId),
     Appended(Appended),
@@ -141,7 +141,7 @@ fn job(work: impl FnOnce() -> Option<TransferJobResult> + Send + 'static) -> Tra
 /// The part that serves a link.
 enum Role {
     Greeting(String),
-    Lane(HostId, LaneKind),
+    Channel(HostId, ChannelKind),
     Sending(HostId),
     Asking(HostId, RequestStream),
     Asked(RequestStream),
@@ -156,7 +156,7 @@ struct Peer {
     address: Option<String>,
     /// The address that the replica has announced. With outdated results of DNS, this host may have reached it at another one.
     announced: Option<String>,
-    lanes: [Lane; 2],
+    channels: [Channel; 2],
     budget: Option<Budget>,
     one_way: OneWay,
     measurements: Measurements,
@@ -179,7 +179,7 @@ pub(crate) struct Transport {
     /// The features that each other host has announced last.
     pub(crate) features: SortedMap<HostId, Features>,
     own_features: Features,
-    terms: AllTerms,
+    peer_settings: KnownSettings,
     fence: Option<HostFence>,
     start: Start,
     /// The address at which other hosts reach this host. If the host reaches itself at a listed address, it is that one.
@@ -188,7 +188,7 @@ pub(crate) struct Transport {
     /// name no other host.
     callers: Option<BTreeSet<String>>,
     /// The hosts of other clusters that have called this one: their addresses, their clusters and the times.
-    strangers: SortedMap<String, (ClusterId, Duration)>,
+    foreign_hosts: SortedMap<String, (ClusterId, Duration)>,
     path_tests: SortedMap<HostId, PathTest>,
     connections: Connections,
     roles: BTreeMap<Link, Role>,
@@ -196,7 +196,7 @@ pub(crate) struct Transport {
     /// The peers whose lanes have new frames.
     written: Vec<HostId>,
     /// The links on which marks wait for their receipts.
-    marked: Vec<Link>,
+    unanswered_links: Vec<Link>,
     /// The exact time, unless this transport runs without an engine.
     pub(crate) instant: Option<Instant>,
     sending: Sending,
@@ -208,21 +208,21 @@ pub(crate) struct Transport {
     transfer_errors: SortedMap<(GroupId, ReplicaId), (String, Duration)>,
     /// The time of the next check of the TLS files. `None` without TLS, and during a check.
     next_reload: Option<Duration>,
-    reports: VecDeque<TransportEvent>,
-    journal: Journal,
+    events: VecDeque<TransportEvent>,
+    event_log: EventLog,
 }
 
 impl Transport {
     /// Creates the transport without any links. The stored data about other hosts comes from `directory`.
     pub(crate) fn new(settings: &Settings, directory: &HostDirectory) -> Self {
-        let piece_bytes = (settings.max_log_bytes / 4).min(MAX_PIECE_BYTES);
-        let buffer_bytes = 4 * piece_bytes as usize;
+        let chunk_bytes = (settings.max_log_bytes / 4).min(MAX_CHUNK_BYTES);
+        let buffer_bytes = 4 * chunk_bytes as usize;
         let snapshots = || directory.snapshots.clone();
         // A host that has to join a cluster and knows no other host can only greet those that call it.
         let takes_calls = settings.only_joins && settings.others().next().is_none();
         Self {
             greeting: Greeting {
-                identity: directory.about.identity.clone(),
+                identity: directory.metadata.identity.clone(),
                 name: settings.name.clone(),
                 listed: settings.cluster.iter().cloned().collect(),
                 has_leader: None,
@@ -231,23 +231,23 @@ impl Transport {
             starts: directory.starts(),
             features: directory.features(),
             own_features: settings.features,
-            terms: AllTerms::new(settings),
+            peer_settings: KnownSettings::new(settings),
             fence: directory.fence(),
             start: directory.start,
             address: settings.address(),
             callers: takes_calls.then(BTreeSet::new),
-            strangers: SortedMap::new(),
+            foreign_hosts: SortedMap::new(),
             path_tests: SortedMap::new(),
             connections: Connections::new(settings),
             roles: BTreeMap::new(),
             peers: BTreeMap::new(),
             written: Vec::new(),
-            marked: Vec::new(),
+            unanswered_links: Vec::new(),
             instant: None,
             sending: Sending::new(
                 snapshots(),
                 settings.snapshot_bytes_per_second,
-                piece_bytes,
+                chunk_bytes,
                 directory.start.count,
             ),
             receiving: Receiving::new(snapshots(), buffer_bytes, settings.limits.receiving),
@@ -255,8 +255,8 @@ impl Transport {
             failed: VecDeque::new(),
             transfer_errors: SortedMap::new(),
             next_reload: settings.has_tls.then_some(RELOAD_INTERVAL),
-            reports: VecDeque::new(),
-            journal: settings.journal.clone(),
+            events: VecDeque::new(),
+            event_log: settings.event_log.clone(),
         }
     }
 
@@ -332,41 +332,42 @@ impl Transport {
         }
         let lacks = |feature| !self.all_have(&[to], feature);
         if matches!(frame, Frame::Note(..)) && lacks(Features::NOTES)
-            || matches!(frame, Frame::Sign(..) | Frame::Epoch(_)) && lacks(Features::SLEEP)
-            || matches!(frame, Frame::Checkup(_)) && lacks(Features::CHECKUP)
+            || matches!(frame, Frame::SleepSignal(..) | Frame::Epoch(_)) && lacks(Features::SLEEP)
+            || matches!(frame, Frame::HealthCheck(_)) && lacks(Features::HEALTH_CHECK)
         {
             return;
         }
-        let kind = LaneKind::of(&frame);
+        let kind = ChannelKind::of(&frame);
         // While the path is tested for the loss of large packets, this adds padding to the data lane.
         self.continue_test(to);
         if self.is_blocked(to) {
             return self.lose(to, kind);
         }
         let peer = self.peers.entry(to).or_default();
-        let instant = self.instant.filter(|_| kind == LaneKind::Data);
+        let instant = self.instant.filter(|_| kind == ChannelKind::Data);
         // From time to time, a mark before the frame measures the round trip of an empty data lane.
-        peer.mark(instant, Budget::takes_probe);
-        let lane = &mut peer.lanes[kind as usize];
+        peer.request_ack(instant, Budget::takes_probe);
+        let channel = &mut peer.channels[kind as usize];
         // The next link can lead to an earlier release, which would close it.
-        if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !lane.has(Features::QUIET)
-            || matches!(frame, Frame::SyncTime(_) | Frame::Backlog(_)) && !lane.has(Features::FLOW)
+        if matches!(frame, Frame::Clock(_) | Frame::Saving(..)) && !channel.has(Features::QUIET)
+            || matches!(frame, Frame::SyncTime(_) | Frame::ApplyLag(_))
+                && !channel.has(Features::FLOW)
         {
             return;
         }
         if let Frame::Alive(life) = &mut frame {
-            life.is_unfit &= lane.has(Features::SUPERVISION);
-            life.is_behind &= lane.has(Features::QUIET);
-        } else if matches!(frame, Frame::Unfit(_) | Frame::Needed(..))
-            && !lane.has(Features::SUPERVISION)
+            life.is_ineligible &= channel.has(Features::SUPERVISION);
+            life.is_behind &= channel.has(Features::QUIET);
+        } else if matches!(frame, Frame::Ineligible(_) | Frame::Needed(..))
+            && !channel.has(Features::SUPERVISION)
         {
             return;
         }
         // A full lane drops the frame.
-        if !lane.push(&frame, &self.connections) {
+        if !channel.push(&frame, &self.connections) {
             return self.lose(to, kind);
         }
-        peer.mark(instant, Budget::takes_mark);
+        peer.request_ack(instant, Budget::takes_ack_request);
         if !self.written.contains(&to) {
             self.written.push(to);
         }
@@ -377,11 +378,11 @@ impl Transport {
     pub(crate) fn room(&mut self, to: HostId) -> u64 {
         let peer = self.peers.entry(self.known(to.member())).or_default();
         // The other half is for their encoding.
-        peer.lanes[LaneKind::Data as usize].room(&self.connections) / 2
+        peer.channels[ChannelKind::Data as usize].room(&self.connections) / 2
     }
 
-    fn lane(&mut self, to: HostId, kind: LaneKind) -> &mut Lane {
-        &mut self.peers.entry(to).or_default().lanes[kind as usize]
+    fn channel(&mut self, to: HostId, kind: ChannelKind) -> &mut Channel {
+        &mut self.peers.entry(to).or_default().channels[kind as usize]
     }
 
     /// Returns the number for `Frame::Epoch`. It changes when this host restarts or drops frames for `to`, so that peer notices missed
@@ -396,20 +397,22 @@ impl Transport {
 
     /// Records that frames for a peer were dropped, which changes its epoch at the next tick. Reports the peer as unreachable at the
     /// first loss on the data lane.
-    fn lose(&mut self, to: HostId, kind: LaneKind) {
+    fn lose(&mut self, to: HostId, kind: ChannelKind) {
         self.peers.entry(to).or_default().has_lost = true;
-        if !std::mem::replace(&mut self.lane(to, kind).is_lost, true) && kind == LaneKind::Data {
-            self.reports.push_back(TransportEvent::Unreachable(to));
+        if !std::mem::replace(&mut self.channel(to, kind).is_lost, true)
+            && kind == ChannelKind::Data
+        {
+            self.events.push_back(TransportEvent::Unreachable(to));
         }
     }
 
     /// Records that a lane works again after a loss, unless the path is blocked. For the data lane, reports the peer as reachable.
-    fn regain(&mut self, to: HostId, kind: LaneKind) {
+    fn regain(&mut self, to: HostId, kind: ChannelKind) {
         if !self.is_blocked(to)
-            && std::mem::take(&mut self.lane(to, kind).is_lost)
-            && kind == LaneKind::Data
+            && std::mem::take(&mut self.channel(to, kind).is_lost)
+            && kind == ChannelKind::Data
         {
-            self.reports.push_back(TransportEvent::Reachable(to));
+            self.events.push_back(TransportEvent::Reachable(to));
         }
     }
 
@@ -469,7 +472,7 @@ impl Transport {
             .cancel(|offer| offer.key.group == group, &mut self.connections);
     }
 
-    /// Passes an event of the network to the connections. `next_report` processes its consequences. The result of a check of the TLS
+    /// Passes an event of the network to the connections. `next_event` processes its consequences. The result of a check of the TLS
     /// files also schedules the next check.
     pub(crate) fn handle(&mut self, event: NetEvent) {
         if matches!(event, NetEvent::Certificates(_)) {
@@ -481,12 +484,12 @@ impl Transport {
     /// Passes the result of a background job to the transfer that has started it.
     pub(crate) fn finished(&mut self, TransportResult(done): TransportResult) {
         match done {
-            TransferJobResult::Read(piece) => self.sending.was_read(piece, &mut self.connections),
+            TransferJobResult::Read(chunk) => self.sending.was_read(chunk, &mut self.connections),
             TransferJobResult::Produced(produced) => {
                 self.sending.was_produced(produced, &mut self.connections)
             }
             TransferJobResult::StreamDropped(group) => {
-                self.reports.push_back(TransportEvent::StreamDropped(group))
+                self.events.push_back(TransportEvent::StreamDropped(group))
             }
             TransferJobResult::Appended(appended) => {
                 self.receiving.was_written(appended, &mut self.connections)
@@ -506,8 +509,8 @@ impl Transport {
             // Each new epoch makes the peer look at all its groups.
             let has_lost = std::mem::take(&mut peer.has_lost);
             peer.losses = peer.losses.wrapping_add(has_lost.into());
-            for lane in &mut peer.lanes {
-                lane.tick(&mut self.connections, peer.heard);
+            for channel in &mut peer.channels {
+                channel.tick(&mut self.connections, peer.heard);
             }
         }
         // These find or release the peers that only small packets reach, and those that accept no connection.
@@ -515,8 +518,9 @@ impl Transport {
         self.review_one_way_peers();
         // Also gives the snapshot transfers their share of each link.
         self.tick_budgets();
-        self.strangers.retain(|_, it| now - it.1 < STRANGER_TIME);
-        // Makes `effects` look at all lanes, which may have new pings or be due to connect again.
+        self.foreign_hosts
+            .retain(|_, it| now - it.1 < FOREIGN_HOST_TIME);
+        // Makes `actions` look at all lanes, which may have new pings or be due to connect again.
         self.written.clear();
         self.written.extend(self.peers.keys());
         // After the limit of connections was hit, silent incoming links are closed sooner.
@@ -532,7 +536,7 @@ impl Transport {
         self.receiving.tick(is_open, &mut self.connections);
         self.comparing.tick(&mut self.connections);
         while self.failed.front().is_some_and(|it| it.0 <= now) {
-            self.reports.extend(
+            self.events.extend(
                 self.failed
                     .pop_front()
                     .map(|it| TransportEvent::SnapshotSent(it.1)),
@@ -541,20 +545,20 @@ impl Transport {
         self.transfer_errors
             .retain(|_, (_, since)| now - *since < PROBLEM_TIME);
         if self.next_reload.take_if(|next| now >= *next).is_some() {
-            let effects = &mut self.connections.effects;
-            effects.push_back(NetEffect::ReloadCertificates);
+            let actions = &mut self.connections.actions;
+            actions.push_back(NetAction::ReloadCertificates);
         }
     }
 
     /// Processes the events of the connections until one concerns the engine, and returns it. `accepts` decides whether an incoming
     /// snapshot may begin.
-    pub(crate) fn next_report(&mut self, accepts: Accepts<'_>) -> Option<TransportEvent> {
+    pub(crate) fn next_event(&mut self, accepts: Accepts<'_>) -> Option<TransportEvent> {
         loop {
             self.collect_outcomes();
-            if let Some(report) = self.reports.pop_front() {
+            if let Some(report) = self.events.pop_front() {
                 return Some(report);
             }
-            match self.connections.notices.pop_front()? {
+            match self.connections.events.pop_front()? {
                 LinkEvent::Called(link, hello) => self.called(link, &hello),
                 LinkEvent::Answered(link, address, answer) => self.answered(link, address, *answer),
                 LinkEvent::Received(link) => self.received(link, accepts),
@@ -575,21 +579,20 @@ impl Transport {
                 self.failed.push_back((now + TRANSFER_BACKOFF, outcome));
             } else {
                 self.transfer_errors.remove(&name);
-                self.reports
-                    .push_back(TransportEvent::SnapshotSent(outcome));
+                self.events.push_back(TransportEvent::SnapshotSent(outcome));
             }
         }
         while let Some((group, from, result)) = self.receiving.outcomes.pop() {
             match result {
                 Ok(message) => {
                     self.transfer_errors.remove(&(group, from.member()));
-                    self.reports
+                    self.events
                         .push_back(TransportEvent::Frame(from, Frame::Message(group, message)));
                 }
                 Err(error) => {
                     let failure = (error.to_string(), now);
                     self.transfer_errors.insert((group, from.member()), failure);
-                    self.reports
+                    self.events
                         .push_back(TransportEvent::SnapshotRefused(group));
                 }
             }
@@ -601,7 +604,7 @@ impl Transport {
         let connections = &mut self.connections;
         match self.roles.get(&link) {
             Some(Role::Inbound(_)) => self.receive_frames(link),
-            Some(&Role::Lane(peer, kind)) => {
+            Some(&Role::Channel(peer, kind)) => {
                 if let Some(answers) = connections.buffer(link).map(std::mem::take) {
                     // Receipts free the budget. Any byte also shows that the lane works, which can begin or end a test of the path.
                     self.take_receipts(peer, &answers);
@@ -619,9 +622,9 @@ impl Transport {
     /// Continues the work that waits for room on a link, after the operating system has accepted some of its bytes.
     fn sent(&mut self, link: Link) {
         match self.roles.get_mut(&link) {
-            Some(&mut Role::Lane(peer, kind)) => {
-                self.lane(peer, kind).drained = self.connections.now;
-                if self.connections.backlog(link) == 0 {
+            Some(&mut Role::Channel(peer, kind)) => {
+                self.channel(peer, kind).drained = self.connections.now;
+                if self.connections.unsent_bytes(link) == 0 {
                     self.regain(peer, kind);
                 }
             }
@@ -638,12 +641,12 @@ impl Transport {
     fn ended(&mut self, link: Link) {
         let now = self.connections.now;
         match self.roles.remove(&link) {
-            Some(Role::Lane(peer, kind)) if self.lane(peer, kind).link == Some(link) => {
+            Some(Role::Channel(peer, kind)) if self.channel(peer, kind).link == Some(link) => {
                 self.log_failure(peer, kind);
                 // A lane that stalls while the other one works hints at a path that loses large packets.
                 self.note_failure(peer, kind);
                 // Drops the waiting frames, and delays the next attempt to connect.
-                self.lane(peer, kind).failed(now);
+                self.channel(peer, kind).failed(now);
                 self.lose(peer, kind);
             }
             Some(Role::Sending(to)) => {
@@ -658,31 +661,32 @@ impl Transport {
             // A spare link has had its reply, and was only kept for a further request.
             Some(Role::Asking(_, exchange)) if exchange.is_spare => {}
             Some(Role::Asking(..)) => self
-                .reports
+                .events
                 .push_back(TransportEvent::Replied(link, Err(NoReply::Silence))),
-            Some(Role::Lane(..) | Role::Greeting(_) | Role::Inbound(_) | Role::Asked(_)) | None => {
-            }
+            Some(Role::Channel(..) | Role::Greeting(_) | Role::Inbound(_) | Role::Asked(_))
+            | None => {}
         }
     }
 
     /// Passes the new frames to their links, and opens the links that are needed. Returns the work for the network.
-    pub(crate) fn effects(&mut self) -> impl Iterator<Item = NetEffect> {
+    pub(crate) fn actions(&mut self) -> impl Iterator<Item = NetAction> {
         let now = self.connections.now;
         while let Some(to) = self.written.pop() {
             let peer = self.peers.entry(to).or_default();
-            peer.mark(self.instant, Budget::takes_mark);
+            peer.request_ack(self.instant, Budget::takes_ack_request);
             // A peer that is heard although its lanes fail is dialed even without frames, to learn when it accepts connections again.
             let is_tested =
                 peer.one_way.is_heard && peer.one_way.since.is_some_and(|it| peer.heard > it);
-            for kind in [LaneKind::Data, LaneKind::Control] {
+            for kind in [ChannelKind::Data, ChannelKind::Control] {
                 if self
-                    .lane(to, kind)
-                    .wants_link(now, is_tested && kind == LaneKind::Control)
+                    .channel(to, kind)
+                    .wants_link(now, is_tested && kind == ChannelKind::Control)
                 {
-                    self.lane(to, kind).link =
-                        Some(self.dial(to, Purpose::Frames, Role::Lane(to, kind)));
+                    self.channel(to, kind).link =
+                        Some(self.dial(to, Purpose::Frames, Role::Channel(to, kind)));
                 }
-                self.peers.entry(to).or_default().lanes[kind as usize].flush(&mut self.connections);
+                self.peers.entry(to).or_default().channels[kind as usize]
+                    .flush(&mut self.connections);
             }
         }
         while let Some(offer) = self.sending.next_offer() {
@@ -690,7 +694,7 @@ impl Transport {
             let link = self.dial(to, Purpose::Snapshot, Role::Sending(to));
             self.sending.begin(link, offer);
         }
-        self.connections.effects.drain(..)
+        self.connections.actions.drain(..)
     }
 
     /// Takes the new background jobs, which read and write snapshots, or read entries for a recovery.
@@ -731,9 +735,9 @@ impl Transport {
     pub(crate) fn check_invariants(&self) {
         for (id, peer) in &self.peers {
             peer.budget.iter().for_each(Budget::check_invariants);
-            let links = peer.lanes.iter().map(|it| it.link).enumerate();
+            let links = peer.channels.iter().map(|it| it.link).enumerate();
             for (at, link) in links.filter_map(|(at, link)| Some((at, link?))) {
-                let is_own = matches!(self.roles.get(&link), Some(Role::Lane(to, kind)) if to == id && *kind as usize == at);
+                let is_own = matches!(self.roles.get(&link), Some(Role::Channel(to, kind)) if to == id && *kind as usize == at);
                 assert!(
                     is_own,
                     "the frames for {id} use a link with another purpose"

@@ -54,7 +54,7 @@ pub(crate) const INLINE_WRITE_BYTES: usize = 32 << 10;
 pub(crate) const INLINE_WRITE_TIME: Duration = Duration::from_millis(1);
 
 /// A disk can fill soon if it has less free space than this number of bytes, beside twice the limit of the log.
-pub(crate) const TIGHT_BYTES: u64 = 1 << 30;
+pub(crate) const LOW_SPACE_BYTES: u64 = 1 << 30;
 
 // The check of the stored files
 
@@ -86,7 +86,7 @@ pub(crate) const DAMAGED_COPY_TICKS: u64 = 10 * ELECTION_TICKS;
 pub(crate) const MAX_TRANSPORT_TICK: Duration = Duration::from_millis(100);
 
 /// With a long election timeout, the timeouts of connections and the pause of a backup grow up to this factor.
-pub(crate) const MAX_SLOWNESS: f64 = 2.0;
+pub(crate) const MAX_TIMEOUT_FACTOR: f64 = 2.0;
 /// The time between two checks whether the TLS files have changed.
 pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -134,7 +134,7 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const PADDING_BYTES: usize = 10 << 10;
 
 /// A call from a host of another cluster counts for this time. Such a host calls its members at least once in a second.
-pub(crate) const STRANGER_TIME: Duration = Duration::from_secs(5);
+pub(crate) const FOREIGN_HOST_TIME: Duration = Duration::from_secs(5);
 
 /// A lane without frames is closed after this time.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -162,10 +162,10 @@ pub(crate) const TRANSFER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const TRANSFER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of a piece of a snapshot on a connection, in bytes.
-pub(crate) const MAX_PIECE_BYTES: u64 = 256 << 10;
+pub(crate) const MAX_CHUNK_BYTES: u64 = 256 << 10;
 
 /// Even on a full link, a transfer sends a piece within this number of ticks.
-pub(crate) const MAX_PIECE_TICKS: u64 = 3 * ELECTION_TICKS;
+pub(crate) const MAX_CHUNK_TICKS: u64 = 3 * ELECTION_TICKS;
 /// The number of pieces of a stream that the sender keeps until the receiver has written them.
 pub(crate) const STREAM_WINDOW: usize = 32;
 
@@ -181,7 +181,7 @@ pub(crate) const GREETING_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const MAX_APPLIERS: usize = 4;
 
 /// A thread that has had the same job for once or twice this time no longer counts, so another one takes its place.
-pub(crate) const RELIEF_PERIOD: Duration = Duration::from_millis(40);
+pub(crate) const LONG_JOB_PERIOD: Duration = Duration::from_millis(40);
 
 /// This number of calls of the user's code can hang without stopping other groups. It applies separately to applying and answering,
 /// opening, removing, and measuring sizes.
@@ -194,7 +194,7 @@ pub(crate) const SLICE_TIME: Duration = Duration::from_millis(20);
 /// For each such time that a task has taken, one more task has to be faster before a job runs inline. A single late task
 /// is often no fault of the state machine: a caller that it has woken can take its processor.
 pub(crate) const INLINE_APPLY_TIME: Duration = Duration::from_micros(200);
-pub(crate) const MAX_DOUBTS: u8 = 64;
+pub(crate) const MAX_NEEDED_FAST_TASKS: u8 = 64;
 
 /// The numbers of ticks between two digest reports of a busy and of an idle group.
 pub(crate) const BUSY_REPORT_TICKS: u64 = 5;
@@ -227,7 +227,7 @@ pub(crate) const OVERDUE_TICKS: u64 = 10 * ELECTION_TICKS;
 pub(crate) const MAX_TIMERS: u64 = 64;
 
 /// An upgrade counts as taken back when no host has run the newer program for this number of ticks.
-pub(crate) const UNDONE_TICKS: u64 = 600 * ELECTION_TICKS;
+pub(crate) const ROLLBACK_TICKS: u64 = 600 * ELECTION_TICKS;
 
 /// The limit of the entries that services keep beside the log, as a multiple of the limit of the log.
 pub(crate) const KEPT_LOGS: u64 = 16;
@@ -250,7 +250,7 @@ pub(crate) const BUSY_TRIAL_PAUSE_FACTOR: f64 = 1000.0;
 pub(crate) const LOST_TRIAL_TICKS: u64 = 600 * ELECTION_TICKS;
 
 /// A question is repeated after this number of ticks without an answer.
-pub(crate) const QUESTION_TICKS: u64 = 20;
+pub(crate) const FETCH_RETRY_TICKS: u64 = 20;
 
 // Groups
 
@@ -286,7 +286,7 @@ pub(crate) const SAVE_RANK_TICKS: u64 = 3;
 pub(crate) const MAX_SAVE_WAIT_TICKS: u64 = 120 * ELECTION_TICKS;
 
 /// During a save, the room of the log has to last for at least this number of further ticks.
-pub(crate) const BRAKE_TICKS: u64 = ELECTION_TICKS;
+pub(crate) const THROTTLE_TICKS: u64 = ELECTION_TICKS;
 
 /// The shortest time between two starts of collected tasks.
 pub(crate) const APPLY_PERIOD: Duration = Duration::from_millis(16);
@@ -307,7 +307,7 @@ pub(crate) const AWAKE_TICKS: u64 = 2;
 pub(crate) const IDLE_AFTER_TICKS: u64 = 60;
 
 /// The Raft node of an idle group gets only one of this number of ticks.
-pub(crate) const IDLE_SLOWNESS: u64 = 10;
+pub(crate) const IDLE_TICK_DIVISOR: u64 = 10;
 
 /// A replica that wants to become a member repeatedly asks the leader for this. The leader forgets the replica when its last
 /// request is older than this number of ticks.
@@ -318,16 +318,16 @@ pub(crate) const CANDIDATE_TICKS: u64 = 100;
 pub(crate) const CAUGHT_UP_TICKS: usize = 10;
 
 /// A leader assumes that a replica is running if a message from it has arrived within this number of ticks.
-pub(crate) const MOMENT: u64 = 10;
+pub(crate) const RECENT_TICKS: u64 = 10;
 // A new leader counts all peers as heard at its election. That must have expired when it begins to judge them.
-const _: () = assert!(CAUGHT_UP_TICKS as u64 >= MOMENT);
+const _: () = assert!(CAUGHT_UP_TICKS as u64 >= RECENT_TICKS);
 
 /// After a request from another host, the leader sends each new commit index immediately for this number of ticks. So the caller
 /// on that host gets its result without waiting for the next heartbeat.
 pub(crate) const REQUESTED_TICKS: u64 = 20;
 
 /// A report that a replica cannot lead is valid for this number of ticks. The replica repeats it earlier.
-pub(crate) const UNFIT_TICKS: u64 = 30;
+pub(crate) const INELIGIBLE_TICKS: u64 = 30;
 
 /// The number of ticks between two transfers to the wanted leader. That replica may be unable to keep the leadership.
 pub(crate) const TRANSFER_TICKS: u64 = 3 * ELECTION_TICKS;
@@ -345,7 +345,7 @@ pub(crate) const MAX_EVALUATION_TICKS: u64 = HANGING_TICKS - ELECTION_TICKS;
 pub(crate) const LEASE_TICKS: u64 = 60;
 
 /// A leader sleeps without a replica that has not answered for this number of ticks.
-pub(crate) const ABSENT_TICKS: u64 = 2 * MOMENT;
+pub(crate) const ABSENT_TICKS: u64 = 2 * RECENT_TICKS;
 
 /// A follower that is awake asks its leader for news after this number of ticks without any.
 pub(crate) const ASK_TICKS: u32 = 6;
@@ -372,8 +372,8 @@ pub(crate) const LOADING_TICKS: u64 = 30 * ELECTION_TICKS;
 pub(crate) const REFUSAL_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// The longest pause before a sick follower gets the same entries again, in ticks. The second one applies if it certainly drops them.
-pub(crate) const REPEAT_TICKS: u64 = REFUSAL_TICKS - ELECTION_TICKS;
-pub(crate) const FUTILE_REPEAT_TICKS: u64 = 30 * ELECTION_TICKS;
+pub(crate) const MAX_RESEND_TICKS: u64 = REFUSAL_TICKS - ELECTION_TICKS;
+pub(crate) const FUTILE_RESEND_TICKS: u64 = 30 * ELECTION_TICKS;
 
 /// The next removal of a replica begins after this number of ticks, even if the last one has not ended.
 pub(crate) const REMOVAL_TICKS: u64 = ELECTION_TICKS;
@@ -391,8 +391,8 @@ pub(crate) const RETENTION_TICKS: u64 = 30 * ELECTION_TICKS;
 ///
 /// This time doubles after each attempt. Otherwise the log of a group without a majority would fill with copies of the same
 /// writes.
-pub(crate) const FIRST_PATIENCE: u64 = 50;
-pub(crate) const MAX_PATIENCE: u64 = 50 << 6;
+pub(crate) const FIRST_RETRY_TIMEOUT_TICKS: u64 = 50;
+pub(crate) const MAX_RETRY_TIMEOUT_TICKS: u64 = 50 << 6;
 
 // The cluster
 
@@ -406,16 +406,16 @@ pub(crate) const JOINING_TICKS: u64 = 5 * ELECTION_TICKS;
 pub(crate) const GREET_TICKS: u64 = 4;
 
 /// The number of ticks between two keepalive messages of a host with only the first group, which never becomes idle.
-pub(crate) const LIFE_TICKS: u64 = 10;
+pub(crate) const SINGLE_GROUP_KEEPALIVE_TICKS: u64 = 10;
 
 /// The same with placement, whose clusters have more hosts.
-pub(crate) const PLACEMENT_LIFE_TICKS: u64 = 5;
+pub(crate) const PLACEMENT_KEEPALIVE_TICKS: u64 = 5;
 
 /// A host counts as unreachable if it has sent nothing for this number of ticks.
-pub(crate) const REACHABLE_TICKS: u64 = 3 * LIFE_TICKS;
+pub(crate) const REACHABLE_TICKS: u64 = 3 * SINGLE_GROUP_KEEPALIVE_TICKS;
 
 /// The number of ticks between two greetings to the listed addresses at which no member is known.
-pub(crate) const STRANGER_TICKS: u64 = 5 * ELECTION_TICKS;
+pub(crate) const UNKNOWN_ADDRESS_TICKS: u64 = 5 * ELECTION_TICKS;
 
 /// The number of requests of the engine that wait for their results at the same time.
 pub(crate) const MAX_OWN_REQUESTS: usize = 1024;
@@ -424,7 +424,7 @@ pub(crate) const MAX_OWN_REQUESTS: usize = 1024;
 pub(crate) const FEW_RESULTS: usize = 8;
 
 /// A call on a removed host ends with an error if it has no news of a group for this number of ticks.
-pub(crate) const BLIND_TICKS: u64 = 5 * ELECTION_TICKS;
+pub(crate) const NO_NEWS_TICKS: u64 = 5 * ELECTION_TICKS;
 
 /// The maximum number of problems of single groups in a status.
 pub(crate) const MAX_GROUP_PROBLEMS: usize = 64;
@@ -439,17 +439,17 @@ pub(crate) const SILENCE_TICKS: u64 = 7;
 pub(crate) const PLAN_TICKS: u64 = 2;
 
 /// Balancing waits for this number of ticks after a host has come or gone, because further ones often follow.
-pub(crate) const CALM_TICKS: u64 = 2 * ELECTION_TICKS;
+pub(crate) const BALANCE_DELAY_TICKS: u64 = 2 * ELECTION_TICKS;
 
 /// The number of groups without a majority that a status names. The same for groups that lack replicas.
 pub(crate) const MAX_NAMED: usize = 16;
 
 /// A host is unfit after more than this number of restarts in a row, until it has run for this number of ticks.
 pub(crate) const MAX_RESTARTS: u32 = 3;
-pub(crate) const STEADY_TICKS: u64 = 3 * ELECTION_TICKS;
+pub(crate) const STABLE_RUN_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// The pause before a group returns to a host doubles with each failure there, up to this number of times.
-pub(crate) const MAX_SETBACKS: u32 = 4;
+pub(crate) const MAX_BACKOFF_DOUBLINGS: u32 = 4;
 
 /// A survey waits for this number of ticks for the size of one state.
 pub(crate) const MEASURE_TICKS: u64 = ELECTION_TICKS / 2;
@@ -458,7 +458,7 @@ pub(crate) const MEASURE_TICKS: u64 = ELECTION_TICKS / 2;
 pub(crate) const SPACE_TICKS: u64 = 2 * ELECTION_TICKS;
 
 /// By default, a disk is nearly full with less than a tenth of its size, but never with more than this number of free bytes.
-pub(crate) const AMPLE_BYTES: u64 = 10 << 30;
+pub(crate) const MAX_DEFAULT_FREE_BYTES: u64 = 10 << 30;
 
 /// The number of leaders that one plan changes for each allowed move. A transfer copies no data.
 pub(crate) const LEADERS_PER_MOVE: usize = 8;
@@ -494,7 +494,7 @@ pub(crate) const MAX_REOPEN_TICKS: u64 = 10 * ELECTION_TICKS;
 pub(crate) const SPLIT_TICKS: u64 = 10 * ELECTION_TICKS;
 
 /// A restore waits for this number of ticks for the version of its kind. In a new cluster, the version rises within a few ticks.
-pub(crate) const RISE_TICKS: u64 = 5 * ELECTION_TICKS;
+pub(crate) const VERSION_WAIT_TICKS: u64 = 5 * ELECTION_TICKS;
 
 /// A route without calls remembers its leader for at least this number of ticks.
 pub(crate) const ROUTE_IDLE_TICKS: u64 = 2 * ELECTION_TICKS;
@@ -503,25 +503,25 @@ pub(crate) const ROUTE_IDLE_TICKS: u64 = 2 * ELECTION_TICKS;
 pub(crate) const CALL_WAITING_TICKS: u64 = 2 * ELECTION_TICKS;
 
 /// The longest time for which a leader may leave routed calls unanswered, in ticks.
-pub(crate) const MAX_ROUTE_PATIENCE: u64 = 400;
+pub(crate) const MAX_ROUTE_TIMEOUT_TICKS: u64 = 400;
 
 /// The longest pause between two searches for the leader, in ticks. A replica also reports by itself when it is elected.
 pub(crate) const MAX_SEARCH_PAUSE: u64 = ELECTION_TICKS;
 
 /// The calls for a silent host go through the same other host for this number of ticks.
-pub(crate) const GO_BETWEEN_TICKS: u64 = 3 * ELECTION_TICKS;
+pub(crate) const RELAY_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// A replica forgets a calling host or a copy after this number of ticks without a call. This is longer than the patience of a route.
-pub(crate) const GUEST_TICKS: u64 = 30 * ELECTION_TICKS;
+pub(crate) const CLIENT_IDLE_TICKS: u64 = 30 * ELECTION_TICKS;
 
 /// A route renews the questions that a leader holds after this number of ticks. This wakes no group.
 pub(crate) const RENEWAL_TICKS: u64 = 120 * ELECTION_TICKS;
 
 /// A roll call waits for this number of ticks for the answers of all hosts.
-pub(crate) const SURVEY_TICKS: u64 = 2 * ELECTION_TICKS;
+pub(crate) const SCATTER_GATHER_TICKS: u64 = 2 * ELECTION_TICKS;
 
 /// Within this time, the leader of the catalog asks the hosts of a retirement, and commits its end.
-pub(crate) const RETIREMENT_TICKS: u64 = SURVEY_TICKS + ELECTION_TICKS;
+pub(crate) const RETIREMENT_TICKS: u64 = SCATTER_GATHER_TICKS + ELECTION_TICKS;
 
 /// A host stores the last writes of the others at least this often, so that it knows an old copy after its own restart.
 pub(crate) const STARTS_TICKS: u64 = 3 * ELECTION_TICKS;
@@ -535,14 +535,14 @@ pub(crate) const KEPT_RESULT_BYTES: usize = 4 << 10;
 pub(crate) const PROBE_TICKS: u64 = 10;
 
 /// A cut is forgotten after this number of ticks without a sign of it.
-pub(crate) const CUT_TICKS: u64 = 3 * ELECTION_TICKS;
+pub(crate) const PARTITION_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// A removal is taken back when a group has needed its member for this number of election timeouts in a row.
 pub(crate) const NEEDED_PERIODS: u8 = 10;
 /// After this number of terms in a row without a write, a starting host does not campaign before its timeout.
-pub(crate) const BARREN_TERMS: u64 = 8;
+pub(crate) const TERMS_WITHOUT_WRITES: u64 = 8;
 /// Working voters are exchanged only after the members have been complete for this number of ticks.
-pub(crate) const VOTERS_CALM_TICKS: u64 = 3 * ELECTION_TICKS;
+pub(crate) const VOTER_SWAP_DELAY_TICKS: u64 = 3 * ELECTION_TICKS;
 
 /// A new host shows the advice of a member for this number of ticks.
 pub(crate) const ADVICE_TICKS: u64 = 3 * ELECTION_TICKS;
@@ -564,7 +564,7 @@ pub(crate) const MAX_VERIFYING: usize = 32;
 pub(crate) const MAX_FAILURE_CHARS: usize = 1000;
 
 /// `verify_all` gives up a group that is not ready for this number of ticks.
-pub(crate) const VERIFY_PATIENCE: u64 = 5 * ELECTION_TICKS;
+pub(crate) const VERIFY_TIMEOUT_TICKS: u64 = 5 * ELECTION_TICKS;
 
 // Recovery
 
@@ -577,7 +577,7 @@ pub(crate) const SPARE_LINK_TIME: Duration = Duration::from_secs(4);
 pub(crate) const REQUEST_TICKS: u64 = 10 * ELECTION_TICKS;
 
 /// A replica reports a problem if it has waited for the end of a recovery for this number of ticks.
-pub(crate) const HELD_TICKS: u64 = 5 * ELECTION_TICKS;
+pub(crate) const RECOVERY_FREEZE_TICKS: u64 = 5 * ELECTION_TICKS;
 
 // Backups of the cluster
 
@@ -592,13 +592,13 @@ pub(crate) const BACKUP_CATCH_UP_BYTES: u64 = 64 << 20;
 
 /// The pause before the next attempt, and the number of cuts that may fail.
 pub(crate) const BACKUP_RETRY_TICKS: u64 = 4;
-pub(crate) const MAX_CUTS: usize = 50;
+pub(crate) const MAX_CONSISTENT_CUTS: usize = 50;
 
 /// After this number of attempts to copy its state, a group counts as unavailable.
 pub(crate) const MAX_COPIES: usize = 20;
 
 /// A backup waits for unavailable groups for the first number of ticks. Once it has copied data, it waits for the second one.
-pub(crate) const BACKUP_PATIENCE_TICKS: u64 = 5 * ELECTION_TICKS;
+pub(crate) const BACKUP_START_TIMEOUT_TICKS: u64 = 5 * ELECTION_TICKS;
 pub(crate) const BACKUP_TICKS: u64 = 60 * ELECTION_TICKS;
 
 /// A backup waits for running splits for this number of ticks. New splits wait for backups at most as long.
@@ -614,7 +614,7 @@ pub(crate) const RESTORED_BYTES: u64 = 256 << 20;
 pub(crate) const RESERVED_BYTES: usize = 12 << 20;
 /// When a majority has joined, the restore of a cluster waits this long for the other hosts, so that the groups spread over all.
 /// At its end, a restore waits as long for hosts that have become silent.
-pub(crate) const RESTORE_PATIENCE_TICKS: u64 = 10 * ELECTION_TICKS;
+pub(crate) const RESTORE_TIMEOUT_TICKS: u64 = 10 * ELECTION_TICKS;
 
 /// A host logs a pause of its process, a write to its disk, and a delay on an empty link from these times on.
 pub(crate) const LOGGED_PAUSE: Duration = Duration::from_millis(500);

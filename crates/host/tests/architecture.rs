@@ -24,7 +24,7 @@ const OUTSIDE_WORLD: [&str; 13] = [
     ".elapsed()",
 ];
 
-/// The modules at the top of the crate. Each one uses only those before it.
+/// The modules at the top of the crate, and the exports for the simulator. Each one uses only those before it.
 const LAYERS: [&str; 30] = [
     "planted",
     "situations",
@@ -36,7 +36,7 @@ const LAYERS: [&str; 30] = [
     "log",
     "snapshots",
     "membership",
-    "journal",
+    "event_log",
     "error",
     "status",
     "settings",
@@ -48,14 +48,14 @@ const LAYERS: [&str; 30] = [
     "group",
     "cluster",
     "placement",
-    "checkup",
+    "health",
     "recovery",
     "backup",
-    "node",
+    "host_engine",
     "runtime",
     "api",
     "compat",
-    "host_engine",
+    "host_engine::exports",
 ];
 
 /// Returns the text of each source file that is not only for tests, by the path of its module.
@@ -107,10 +107,10 @@ fn only_the_files_the_runtime_and_the_handles_name_the_outside_world() {
     }
 }
 
-/// With private fields, only the modules of `node` can reach the parts.
+/// With private fields, only the modules of `host_engine` can reach the parts.
 #[test]
 fn the_state_of_the_engine_is_private() {
-    let engine = sources().remove("node").unwrap();
+    let engine = sources().remove("host_engine").unwrap();
     let (_, fields) = engine.split_once("pub struct Engine {").unwrap();
     let (fields, _) = fields.split_once("\n}").unwrap();
     assert_eq!(
@@ -145,7 +145,7 @@ fn imports(module: &str, sources: &BTreeMap<String, String>) -> BTreeSet<String>
 }
 
 fn layer(module: &str) -> usize {
-    let position = LAYERS.iter().position(|it| is_in(module, it));
+    let position = LAYERS.iter().rposition(|it| is_in(module, it));
     position.unwrap_or_else(|| panic!("{module} has no layer"))
 }
 

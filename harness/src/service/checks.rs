@@ -15,7 +15,7 @@
 //! | `replicas` | A placed replica forgets nothing, and is destroyed only when no voter needs it. |
 //! | `moves` | A placed group gives up a voter of its policy only within the limits that the manual states. |
 //! | `health` | A cluster that calls itself healthy is healthy. |
-//! | `endurance` | The cluster works around permanent faults. |
+//! | `permanent_faults` | The cluster works around permanent faults. |
 //! | `healing`, `rest` | Everything heals when the faults end, and the planner comes to rest. |
 
 mod backups;
@@ -24,19 +24,19 @@ mod calls;
 mod causes;
 mod decisions;
 mod disasters;
-mod endurance;
 mod healing;
 mod health;
 mod hosts;
 mod ledger;
 mod moves;
+mod permanent_faults;
 mod recoveries;
 mod refusals;
 mod replicas;
 mod rest;
 mod restores;
 
-use self::backups::Moments;
+use self::backups::WriteOrder;
 use std::collections::{BTreeMap, BTreeSet};
 
 use almadia_host::{
@@ -48,18 +48,18 @@ use self::calls::Calls;
 pub(crate) use self::calls::Split;
 use self::causes::Causes;
 use self::disasters::Disasters;
-pub(crate) use self::endurance::shortfall;
 pub(crate) use self::healing::{
-    MAX_OFFSET, check_states, describe, illness, illness_of_residents, is_newcomer_outrun,
-    remembered_problem,
+    MAX_OFFSET, check_states, describe, find_unhealed, find_unhealed_background_client,
+    is_newcomer_outrun, remembered_problem,
 };
 use self::health::Health;
 use self::hosts::Hosts;
 use self::moves::Moves;
+pub(crate) use self::permanent_faults::shortfall;
 use self::recoveries::Recoveries;
 pub(crate) use self::refusals::Attempt;
 pub(crate) use self::replicas::{Replicas, running_replicas};
-pub(crate) use self::rest::{check_rest, unrest};
+pub(crate) use self::rest::{check_rest, find_unsettled};
 use self::restores::Restores;
 use super::cluster::{Cluster, Handle, SECOND, Signal};
 use super::faults::Faults;
@@ -79,7 +79,7 @@ pub(crate) struct View<'v, 'a> {
 
 /// A call whose result shows a state of a group: its number, its machine and its group.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct CallId {
     pub(crate) number: u64,
     pub(crate) at: usize,
     pub(crate) group: u64,
@@ -95,21 +95,21 @@ pub(crate) enum Record {
     Wiped,
     /// A call of this kind has begun.
     Called(&'static str, u64),
-    Began(Ticket),
+    Began(CallId),
     /// The host may shed this write.
-    Hasty(Ticket),
+    Sheddable(CallId),
     /// The flag is true if the command is new, but an earlier one had its key.
-    Wrote(Ticket, Result<Bytes, WriteError>, bool),
-    Read(Ticket, Point),
-    BackedUp(Ticket, Point),
+    Wrote(CallId, Result<Bytes, WriteError>, bool),
+    Read(CallId, Point),
+    BackedUp(CallId, Point),
     UnreadableBackup(String),
     /// The states in a backup of the cluster.
-    Moment(BTreeMap<u64, Point>),
+    ClusterBackedUp(BTreeMap<u64, Point>),
     /// A backup of the cluster that calls itself complete lacks this group.
-    LeftOut(Ticket),
+    LeftOut(CallId),
     BackupFailed(usize, BackupError),
     /// The backup from this call has become a placed group.
-    Copied(Ticket, u64),
+    Copied(CallId, u64),
     Splitting(usize, Split),
     /// A split has returned: the parent and the child, and the number of the command of the parent.
     Split([u64; 2], u64),
@@ -129,7 +129,7 @@ pub(crate) enum Record {
     /// A machine does not know the outcome of its split. The number is that of the command for the parent, which has this name.
     SplitInDoubt(usize, u64, String),
     /// A transaction or a split has returned that it has no effect, perhaps with the state that it has read.
-    Declined(Ticket, Option<Point>),
+    Declined(CallId, Option<Point>),
     /// The name of a placed group has led to another id.
     OtherGroup(String),
     Closed(usize, u64),
@@ -148,7 +148,7 @@ pub(crate) enum Record {
     /// The operator is about to empty a directory, because the status allows this.
     Replacing(usize),
     /// A recovery of the cluster begins to ask the hosts, and no other one runs.
-    Surveying,
+    TakingInventory,
     /// `HostBuilder::recover` has failed because of the answer of the host with this name, which can be its own.
     Answered(usize, String),
     /// An attempt to recover the cluster without these machines begins. It concerns these groups, or all.
@@ -186,7 +186,7 @@ pub(crate) struct Checks {
     disasters: Disasters,
     recoveries: Recoveries,
     restores: Restores,
-    moments: Moments,
+    write_order: WriteOrder,
     ledger: ledger::Ledger,
     pub(crate) hosts: Hosts,
     pub(crate) replicas: Replicas,
@@ -217,8 +217,7 @@ impl Checks {
         match record {
             // This takes time for each group. A large cluster is checked only at each look.
             Record::Polled(_)
-                if view.cluster.machines.len() > MAX_MACHINES || view.cluster.climate.is_loaded => {
-            }
+                if view.cluster.machines.len() > MAX_MACHINES || view.cluster.config.is_loaded => {}
             Record::Polled(at) => {
                 replicas.note_planner(view, at);
                 hosts::check_engine(view, at);
@@ -227,34 +226,32 @@ impl Checks {
             Record::Applying(at, group) => replicas.check_on(view, at, group),
             Record::JobEnded => self.check_history(view),
             Record::Wiped | Record::Called(..) => {}
-            Record::Hasty(ticket) => _ = calls.hasty.insert(ticket.number),
-            Record::Began(ticket) => {
-                self.moments.begin(ticket.number);
-                calls.begin(view, ticket, recoveries.is_former(view, ticket.at))
+            Record::Sheddable(call) => _ = calls.sheddable.insert(call.number),
+            Record::Began(call) => {
+                self.write_order.begin(call.number);
+                calls.begin(view, call, recoveries.is_former(view, call.at))
             }
-            Record::Wrote(ticket, Ok(result), is_reused) => {
-                recoveries.served(view, ticket, calls.is_former(ticket));
-                self.moments.wrote(ticket);
+            Record::Wrote(call, Ok(result), is_reused) => {
+                recoveries.served(view, call, calls.is_former(call));
+                self.write_order.wrote(call);
                 totals.writes += 1;
                 totals.forgotten_keys += u64::from(is_reused && calls::is_applied(&result));
-                calls.wrote(view, ticket, &result);
+                calls.wrote(view, call, &result);
             }
-            Record::Wrote(ticket, Err(error), _) => {
-                calls.failed(view, ticket, error, replicas, causes)
-            }
-            Record::Read(ticket, point) => {
-                recoveries.served(view, ticket, calls.is_former(ticket));
+            Record::Wrote(call, Err(error), _) => calls.failed(view, call, error, replicas, causes),
+            Record::Read(call, point) => {
+                recoveries.served(view, call, calls.is_former(call));
                 totals.reads += 1;
-                calls.read(view, ticket, point);
+                calls.read(view, call, point);
             }
-            Record::BackedUp(ticket, point) => calls.read(view, ticket, point),
+            Record::BackedUp(call, point) => calls.read(view, call, point),
             Record::UnreadableBackup(error) => panic!("a host cannot read a backup: {error}"),
-            Record::Copied(ticket, group) => calls.copied(view, ticket, group),
+            Record::Copied(call, group) => calls.copied(view, call, group),
             Record::Verified(group, result) => hosts.verified(view, group, result, totals),
             Record::VerifiedAll(group, result) => hosts.check_same(view, group, &result),
             Record::Compared(report) => hosts.compared(&report, totals),
             Record::Refused(attempt, error) => attempt.check(view, causes, &error),
-            Record::Declined(ticket, read) => calls.declined(view, ticket, read),
+            Record::Declined(call, read) => calls.declined(view, call, read),
             Record::OtherGroup(name) => panic!("the name {name} leads to another group"),
             Record::Closed(at, group) => hosts::check_closed(view, at, group),
             Record::Deleted(at, result) => causes.check_deletion(view, at, result),
@@ -284,7 +281,7 @@ impl Checks {
             Record::Removing(machines) => moves.removal_begins(view, &self.causes, machines),
             Record::TooFewMembers(policies) => moves.check_shortage(&policies),
             Record::Splitting(at, split) => {
-                self.moments.begin(split.numbers[1]);
+                self.write_order.begin(split.numbers[1]);
                 calls.split_begins(view, at, split)
             }
             Record::Split(groups, number) => calls::check_split_returned(view, groups, number),
@@ -309,12 +306,12 @@ impl Checks {
             ..
         } = self;
         match record {
-            Record::Surveying => disasters.note_survey(view, causes, replicas, None),
+            Record::TakingInventory => disasters.note_inventory(view, causes, replicas, None),
             Record::Answered(at, host) => disasters.check_answer(view, at, &host),
             Record::ContinuingRestore(at) => restores.note_call(view, replicas, at),
-            Record::Moment(states) => self.moments.check(view, &states),
-            Record::LeftOut(ticket) => {
-                backups::check_left_out(view, ticket.group, self.calls.had_data(ticket))
+            Record::ClusterBackedUp(states) => self.write_order.check(view, &states),
+            Record::LeftOut(call) => {
+                backups::check_left_out(view, call.group, self.calls.had_data(call))
             }
             Record::BackupFailed(at, error) => causes.check_backup(view, at, &error),
             Record::Recovering(lost, groups) => {
@@ -328,7 +325,7 @@ impl Checks {
             }
             Record::NotRecovered => recoveries.give_up(view),
             Record::RecoveringGroup(group) => {
-                disasters.note_survey(view, causes, replicas, Some(group));
+                disasters.note_inventory(view, causes, replicas, Some(group));
                 disasters.note_attempt(Some(group));
                 recoveries.begin_group(view, group, &self.calls.left_behind)
             }
@@ -363,7 +360,7 @@ impl Checks {
         for group in self.recoveries.restore(view, points) {
             view.cluster.history.lock().forget(group);
         }
-        (self.hosts.cluster, self.moments) = (None, Moments::default());
+        (self.hosts.cluster, self.write_order) = (None, WriteOrder::default());
         self.calls.splits.clear();
     }
 
@@ -382,10 +379,14 @@ impl Checks {
     /// Reports what the state machines have noticed.
     pub(crate) fn check_history(&mut self, view: View<'_, '_>) {
         let mut facts = view.cluster.history.lock();
-        let (violation, visits) = (facts.violation.take(), std::mem::take(&mut facts.visits));
+        let (violation, kind_calls) = (
+            facts.violation.take(),
+            std::mem::take(&mut facts.kind_calls),
+        );
         drop(facts);
-        for visit in visits {
-            self.replicas.visit(view, &visit, &mut self.totals);
+        for kind_call in kind_calls {
+            self.replicas
+                .check_kind_call(view, &kind_call, &mut self.totals);
         }
         if let Some(violation) = violation {
             panic!("{violation}");
@@ -421,7 +422,7 @@ impl<'v> View<'v, '_> {
 
     /// Returns the number of commands in the state machine of a group on a machine, if one is open.
     pub(crate) fn progress(self, at: usize, group: u64) -> Option<u64> {
-        self.cluster.machines[at].breakdown.progress(group)
+        self.cluster.machines[at].injector.progress(group)
     }
 
     /// Returns the highest progress of a group on any member.

@@ -11,7 +11,7 @@ use almadia_host::host_engine::{Key, Settings};
 use bytes::Bytes;
 
 use self::retries::Retries;
-use super::checks::{Attempt, Record, Ticket};
+use super::checks::{Attempt, CallId, Record};
 use super::cluster::{Console, FIRST, MILLISECOND, SECOND, Signal, Time};
 use super::code::{LIST_BYTES, Sort};
 use super::operator::{Operator, find_adopted, find_placed};
@@ -41,7 +41,7 @@ pub(crate) struct Clients {
     retries: Retries,
     /// Whether the clients also use the rarer ways to write and to read.
     pub(crate) is_varied: bool,
-    pub(crate) has_time_limits: bool,
+    pub(crate) has_timeouts: bool,
 }
 
 impl Clients {
@@ -52,7 +52,7 @@ impl Clients {
             short_keys: BTreeSet::new(),
             retries: Retries::default(),
             is_varied: false,
-            has_time_limits: false,
+            has_timeouts: false,
         }
     }
 
@@ -64,7 +64,7 @@ impl Clients {
 
     /// Returns the time at which the caller gives up. Most callers wait for as long as it takes.
     fn time_limit(&mut self, now: Time) -> Time {
-        if !(self.has_time_limits && self.dice.chance(200)) {
+        if !(self.has_timeouts && self.dice.chance(200)) {
             return Time::MAX;
         }
         let longest = [1, 10 * MILLISECOND, 100 * MILLISECOND, 2 * SECOND][self.dice.position(4)];
@@ -130,7 +130,7 @@ impl Clients {
         self.send(
             operator,
             console,
-            Ticket { number, at, group },
+            CallId { number, at, group },
             (command, is_reused),
         );
     }
@@ -140,10 +140,10 @@ impl Clients {
         &mut self,
         operator: &Operator,
         console: &mut Console<'_, '_>,
-        ticket: Ticket,
+        call: CallId,
         (command, is_reused): (Vec<u8>, bool),
     ) {
-        let Ticket { at, group, .. } = ticket;
+        let CallId { at, group, .. } = call;
         let has_bounds =
             console.settings().forgets_keys && operator.sort_of(group) == Some(Sort::Service);
         let results = has_bounds.then(|| Rc::clone(&self.retries.results));
@@ -151,13 +151,13 @@ impl Clients {
             if let (Some(results), Ok(result)) = (results, &result) {
                 results.borrow_mut().push((group, result.clone()));
             }
-            Signal::Record(Record::Wrote(ticket, result, is_reused))
+            Signal::Record(Record::Wrote(call, result, is_reused))
         };
         let (now, limit) = (console.now(), self.time_limit(console.now()));
-        console.record(Record::Began(ticket));
+        console.record(Record::Began(call));
         if let Some(found) = find_placed(operator, console, at, group) {
             if limit < Time::MAX {
-                console.record(Record::Hasty(ticket));
+                console.record(Record::Sheddable(call));
             }
             console.call_until(limit, at, ("write", group), async move {
                 match found.await {
@@ -180,7 +180,7 @@ impl Clients {
         } else if let Some(handle) = console.handle(at, group).cloned() {
             let may_wait = !(self.is_varied && self.dice.chance(100));
             if !may_wait {
-                console.record(Record::Hasty(ticket));
+                console.record(Record::Sheddable(call));
             }
             console.call_until(limit, at, ("write", group), async move {
                 wrote(if may_wait {
@@ -261,19 +261,19 @@ impl Clients {
         console: &mut Console<'_, '_>,
         (at, group): (usize, u64),
     ) {
-        let ticket = Ticket {
+        let call = CallId {
             number: console.next_number(),
             at,
             group,
         };
-        let found = move |point| Signal::Record(Record::Read(ticket, point));
+        let found = move |point| Signal::Record(Record::Read(call, point));
         let way = if self.is_varied {
             self.dice.below(10)
         } else {
             u64::MAX
         };
         let limit = self.time_limit(console.now());
-        console.record(Record::Began(ticket));
+        console.record(Record::Began(call));
         if let Some(placed) = find_placed(operator, console, at, group) {
             let question = console.question(at, group, &mut self.dice);
             console.call_until(limit, at, ("read", group), async move {

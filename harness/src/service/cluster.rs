@@ -23,13 +23,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use almadia_host::host_engine::{ListedGroup, NetEffect, NetEvent, WallClock};
+use almadia_host::host_engine::{ListedGroup, NetAction, NetEvent, WallClock};
 
-pub(crate) use self::console::{Application, Console, Errand, Presence, Signal};
+pub(crate) use self::console::{Application, Console, OfflineTask, Presence, Signal};
 pub(crate) use self::handle::{Either, Handle, PlacedHandle, backup_reader, either, wrapped};
 pub(crate) use self::jobs::Activity;
 use self::jobs::JobQueue;
-pub(crate) use self::machine::{Climate, Machine, SCRUB_RATE, SMALL_LOG_BYTES};
+pub(crate) use self::machine::{ClusterConfig, Machine, SCRUB_RATE, SMALL_LOG_BYTES};
 use self::network::{Direction, Network};
 pub(crate) use self::network::{FOREVER, MILLISECOND, ProcessId, SECOND, Time};
 pub(crate) use self::process::{Call, Running};
@@ -46,7 +46,7 @@ pub(crate) const EQUAL_TIMERS: u64 = 100;
 const BEGINNING: i64 = 1_800_000_000_000;
 
 /// Something that happens at a given time.
-enum Happening {
+enum ScheduledEvent {
     /// A process has events, or has reached its deadline.
     Wake(ProcessId),
     /// The next job of a queue ends.
@@ -58,7 +58,7 @@ enum Happening {
 pub(crate) struct Cluster<'a> {
     code: Code<'a>,
     dice: Dice,
-    pub(crate) climate: Climate,
+    pub(crate) config: ClusterConfig,
     pub(crate) history: History,
     /// The instant that stands for the time 0.
     epoch: Instant,
@@ -67,7 +67,7 @@ pub(crate) struct Cluster<'a> {
     pub(crate) healed_at: Time,
     /// The milliseconds by which the true time has jumped.
     jumps: Arc<AtomicI64>,
-    agenda: BTreeMap<(Time, u64), Happening>,
+    event_queue: BTreeMap<(Time, u64), ScheduledEvent>,
     /// The source of the numbers of happenings, runs, directories and writes.
     pub(crate) counter: u64,
     pub(crate) machines: Vec<Machine>,
@@ -83,7 +83,7 @@ pub(crate) struct Cluster<'a> {
     /// The number of each disk of a user's state machine, by its directory and its group.
     machine_disks: BTreeMap<(u64, u64), u64>,
     /// Whether the times of jobs vary widely, and whether processes crash in the middle of jobs.
-    pub(crate) is_stormy: bool,
+    pub(crate) is_in_fault_phase: bool,
     pub(crate) crashes_in_jobs: bool,
     pub(crate) largest_command: u64,
     pub(crate) signals: VecDeque<Signal>,
@@ -93,7 +93,7 @@ pub(crate) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     /// Creates machines, of which those in the list of the climate are about to form a cluster.
-    pub(crate) fn new(dice: Dice, climate: Climate, machines: usize, code: Code<'a>) -> Self {
+    pub(crate) fn new(dice: Dice, config: ClusterConfig, machines: usize, code: Code<'a>) -> Self {
         let mut cluster = Self {
             code,
             dice,
@@ -102,38 +102,38 @@ impl<'a> Cluster<'a> {
             now: 0,
             healed_at: 0,
             jumps: Arc::default(),
-            agenda: BTreeMap::new(),
+            event_queue: BTreeMap::new(),
             counter: 0,
             machines: Vec::new(),
-            network: Network::new(0, climate.latency),
+            network: Network::new(0, config.latency),
             dns_fault: (0, false),
             lookups: BTreeSet::new(),
             tool: None,
             disks: Arc::default(),
             machine_disks: BTreeMap::new(),
-            is_stormy: false,
+            is_in_fault_phase: false,
             crashes_in_jobs: false,
             largest_command: 0,
             signals: VecDeque::new(),
             events: Vec::new(),
             totals: Totals {
-                lease_runs: climate.has_leases.into(),
+                lease_runs: config.has_leases.into(),
                 ..Totals::default()
             },
-            climate,
+            config,
         };
         cluster.set_machines(machines);
-        let has_versions = cluster.climate.upgrade == Upgrade::Declared;
+        let has_versions = cluster.config.upgrade == Upgrade::Declared;
         let rules = cluster.program_of(true).open().rules();
         cluster.history.lock().comparison = rules.map(|it| (it.is_same, has_versions));
         cluster.history.lock().has_undeclared_upgrade =
-            cluster.climate.upgrade == Upgrade::Undeclared;
+            cluster.config.upgrade == Upgrade::Undeclared;
         cluster
     }
 
     /// Replaces the machines before anything has happened.
     pub(crate) fn set_machines(&mut self, count: usize) {
-        let new = |at| Machine::new(at, &self.climate, 980 + self.dice.below(41));
+        let new = |at| Machine::new(at, &self.config, 980 + self.dice.below(41));
         self.machines = (0..count).map(new).collect();
         self.network = Network::new(count, self.network.latency);
         self.counter = count as u64 + 1;
@@ -158,7 +158,7 @@ impl<'a> Cluster<'a> {
         match self.code {
             Code::Service(programs) => programs[usize::from(is_new)],
             Code::Placed(programs) => programs[usize::from(is_new)].program(),
-            Code::Own | Code::Machine(..) | Code::Engine(_) => self.climate.upgrade.program(is_new),
+            Code::Own | Code::Machine(..) | Code::Engine(_) => self.config.upgrade.program(is_new),
         }
     }
 
@@ -171,7 +171,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns the number of the errors that the disks of state machines have returned by themselves.
     pub(crate) fn disk_errors(&self) -> u64 {
-        let count = |it: &Machine| it.breakdown.disk_errors.load(Relaxed);
+        let count = |it: &Machine| it.injector.disk_errors.load(Relaxed);
         self.machines.iter().map(count).sum()
     }
 
@@ -216,7 +216,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns the address under which the other hosts know a machine.
     pub(crate) fn address(&self, machine: usize) -> String {
-        match self.climate.has_names {
+        match self.config.has_names {
             true => format!("{}.invalid:7000", name(machine)),
             false => self.machines[machine].socket.to_string(),
         }
@@ -268,26 +268,30 @@ impl<'a> Cluster<'a> {
         self.machines.iter().for_each(|it| it.repair(self.now));
     }
 
-    fn schedule(&mut self, time: Time, happening: Happening) {
+    fn schedule(&mut self, time: Time, event: ScheduledEvent) {
         let number = self.next_number();
-        self.agenda.insert((time.max(self.now), number), happening);
+        self.event_queue.insert((time.max(self.now), number), event);
     }
 
     /// Lets the next thing happen, unless this is after the time `end`. Returns false if the cluster has reached `end`.
     pub(crate) fn step(&mut self, end: Time) -> bool {
-        let Some(next) = self.agenda.first_entry().filter(|it| it.key().0 <= end) else {
+        let Some(next) = self
+            .event_queue
+            .first_entry()
+            .filter(|it| it.key().0 <= end)
+        else {
             self.now = self.now.max(end);
             return false;
         };
-        let ((time, _), happening) = next.remove_entry();
+        let ((time, _), event) = next.remove_entry();
         self.now = time;
-        match happening {
-            Happening::Wake(process) => self.wake(process),
-            Happening::Job(process, queue) => self.run_job(process, queue),
-            Happening::Deliver(direction) => {
+        match event {
+            ScheduledEvent::Wake(process) => self.wake(process),
+            ScheduledEvent::Job(process, queue) => self.run_job(process, queue),
+            ScheduledEvent::Deliver(direction) => {
                 self.network.deliver(self.now, direction, &mut self.dice)
             }
-            Happening::Resolve(process, address) => self.resolve(process, address),
+            ScheduledEvent::Resolve(process, address) => self.resolve(process, address),
         }
         true
     }
@@ -307,7 +311,7 @@ impl<'a> Cluster<'a> {
     /// Schedules the new deliveries of the network, and passes its events to the processes.
     pub(crate) fn settle_network(&mut self) {
         while let Some((time, direction)) = self.network.due.pop() {
-            self.schedule(time, Happening::Deliver(direction));
+            self.schedule(time, ScheduledEvent::Deliver(direction));
         }
         for (process, event) in std::mem::take(&mut self.network.events) {
             match &mut self.tool {
@@ -317,11 +321,11 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    pub(crate) fn carry_out(&mut self, process: ProcessId, effect: NetEffect) {
+    pub(crate) fn carry_out(&mut self, process: ProcessId, effect: NetAction) {
         let is_expired = self.now < self.machines[process.machine].expired_until;
         let expired = is_expired.then(|| "the certificate has expired".to_owned());
         match effect {
-            NetEffect::Resolve(address) => {
+            NetAction::Resolve(address) => {
                 assert!(
                     self.lookups.insert((process, address.clone())),
                     "a host collects lookups of {address}"
@@ -331,13 +335,13 @@ impl<'a> Cluster<'a> {
                 } else {
                     MILLISECOND
                 };
-                self.schedule(self.now + delay, Happening::Resolve(process, address));
+                self.schedule(self.now + delay, ScheduledEvent::Resolve(process, address));
             }
-            NetEffect::Connect(id, ..) if expired.is_some() => {
+            NetAction::Connect(id, ..) if expired.is_some() => {
                 let event = NetEvent::Closed(id, expired);
                 self.network.events.push((process, event));
             }
-            NetEffect::Connect(id, _, sockets) => {
+            NetAction::Connect(id, _, sockets) => {
                 // An address that no machine has swallows the connection.
                 if let Some(to) = self
                     .machines
@@ -347,12 +351,12 @@ impl<'a> Cluster<'a> {
                     self.network.connect(self.now, process, id, to);
                 }
             }
-            NetEffect::Send(id, bytes, receipt) => {
+            NetAction::Send(id, bytes, receipt) => {
                 self.network.send(self.now, (process, id), bytes, receipt)
             }
-            NetEffect::Read(id, is_reading) => self.network.set_reading((process, id), is_reading),
-            NetEffect::Close(id) => self.network.close(self.now, (process, id), false),
-            NetEffect::ReloadCertificates => self
+            NetAction::Read(id, is_reading) => self.network.set_reading((process, id), is_reading),
+            NetAction::Close(id) => self.network.close(self.now, (process, id), false),
+            NetAction::ReloadCertificates => self
                 .network
                 .events
                 .push((process, NetEvent::Certificates(expired.map_or(Ok(()), Err)))),
@@ -366,7 +370,7 @@ impl<'a> Cluster<'a> {
         let disks = self
             .machines
             .iter()
-            .map(|it| it.breakdown.fingerprint.load(Relaxed));
+            .map(|it| it.injector.fingerprint.load(Relaxed));
         self.totals.fingerprint = (self.network.fingerprint + disks.sum::<u64>()) % (1 << 32);
         let facts = self.history.lock();
         (self.totals.timers, self.totals.links) = (facts.duties, facts.links);

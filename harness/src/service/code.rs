@@ -6,36 +6,36 @@
 //! * `transaction` lets them evaluate transactions.
 //! * `engine` is the storage engine of a user. `duties` tests its single calls, without a cluster.
 //! * `checkpoint` has the snapshots that only their own machine can restore.
-//! * `breakdown` holds the defects of one machine, which make calls of this code fail, panic or hang.
-//! * `workshop` opens state machines, and contains the kinds of placed groups.
+//! * `injector` holds the defects of one machine, which make calls of this code fail, panic or hang.
+//! * `factory` opens state machines, and contains the kinds of placed groups.
 
-mod breakdown;
 mod chain;
 mod checkpoint;
 mod duties;
 mod engine;
+mod factory;
+mod injector;
 mod ledger;
 mod observed;
 mod speed;
 mod subject;
 mod transaction;
 mod typed;
-mod workshop;
 
 use std::sync::Arc;
 
-pub(crate) use self::breakdown::{Breakdown, Crashing, Defect, Hook, Mishap, PANIC};
 pub(crate) use self::chain::Disks;
 pub(crate) use self::duties::Duties;
 pub(crate) use self::engine::{AnyEngine, EngineDisks};
 pub use self::engine::{Engine, Location};
+pub(crate) use self::factory::{COPY, KindCall, StateMachineFactory};
+pub(crate) use self::injector::{Crashing, Defect, FailureMode, FaultInjector, Hook, PANIC};
 use self::ledger::{Declared, First, Ledger, Undeclared};
-pub(crate) use self::ledger::{LIST_BYTES, Skew, confirmation, outbox_of};
+pub(crate) use self::ledger::{LIST_BYTES, ProgramBug, confirmation, outbox_of};
 pub(crate) use self::observed::{Observed, Wrapped, contains_command, encode};
 pub(crate) use self::subject::Subject;
 pub(crate) use self::transaction::{Request, Response};
 pub(crate) use self::typed::{Placeably, PlacedProgram, Program};
-pub(crate) use self::workshop::{COPY, Visit, Workshop};
 use crate::Dice;
 
 /// The sort of a state machine.

@@ -10,8 +10,8 @@ use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 
 pub(crate) use self::losses::{any_file, flip_bit, put_back};
-use super::cluster::{Climate, Cluster, FOREVER, SECOND, Time, name};
-use super::code::{Defect, Hook, Mishap, Sort};
+use super::cluster::{Cluster, ClusterConfig, FOREVER, SECOND, Time, name};
+use super::code::{Defect, FailureMode, Hook, Sort};
 use crate::Dice;
 use crate::storage::{Place, SimDisk};
 
@@ -43,7 +43,7 @@ pub(crate) enum Fault {
     FailingDisk,
     UnreadableDisk,
     SlowCode,
-    Code(Hook, Mishap),
+    Code(Hook, FailureMode),
     LostDirectory,
     DamagedLog,
     MissingFile,
@@ -113,10 +113,11 @@ impl Fault {
             (Hook::Remove, 3),
         ];
         let code = hooks.into_iter().flat_map(|(hook, weight)| {
-            [Mishap::Fails, Mishap::Panics, Mishap::Hangs].map(|it| (Self::Code(hook, it), weight))
+            [FailureMode::Fails, FailureMode::Panics, FailureMode::Hangs]
+                .map(|it| (Self::Code(hook, it), weight))
         });
         // An answer cannot be an error.
-        let code = code.filter(|it| it.0 != Self::Code(Hook::Answer, Mishap::Fails));
+        let code = code.filter(|it| it.0 != Self::Code(Hook::Answer, FailureMode::Fails));
         PASSING.into_iter().chain(code)
     }
 
@@ -135,7 +136,7 @@ impl Fault {
         );
         let needs_disk = matches!(
             self,
-            Self::Code(Hook::Flush, _) | Self::Code(Hook::Apply, Mishap::Fails)
+            Self::Code(Hook::Flush, _) | Self::Code(Hook::Apply, FailureMode::Fails)
         );
         let needs_service = matches!(self, Self::WrongClock | Self::ClockJump | Self::StuckTimer);
         let has_disk = sorts.contains(&Sort::Disk);
@@ -154,13 +155,13 @@ impl Fault {
     }
 
     /// Returns false if the hosts lack the names or the certificates that the fault concerns.
-    fn has_effect(self, climate: &Climate) -> bool {
-        (climate.has_names || !self.needs_names())
-            && (climate.is_cramped || self != Self::ExpiredCertificate)
+    fn has_effect(self, config: &ClusterConfig) -> bool {
+        (config.has_names || !self.needs_names())
+            && (config.has_low_limits || self != Self::ExpiredCertificate)
     }
 
     /// Returns whether a host with this fault still answers, but cannot do its work.
-    const fn is_sickness(self) -> bool {
+    const fn is_gray_failure(self) -> bool {
         matches!(
             self,
             Self::FullDisk
@@ -193,7 +194,7 @@ impl Fault {
     }
 
     pub(crate) const fn can_last(self) -> bool {
-        self.is_sickness()
+        self.is_gray_failure()
             || matches!(
                 self,
                 Self::Outage | Self::Pause | Self::Partition | Self::PartialPartition
@@ -203,8 +204,8 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words = if let Self::Code(hook, mishap) = self {
-            format!("{hook:?}{mishap:?}")
+        let words = if let Self::Code(hook, failure_mode) = self {
+            format!("{hook:?}{failure_mode:?}")
         } else {
             format!("{self:?}")
         };
@@ -240,7 +241,7 @@ pub(crate) struct Faults {
     /// The machines whose network has had a fault, each with the time from which its connections work again.
     reachable_from: BTreeMap<usize, Time>,
     /// The machines with a permanent fault of the network. The end of the other faults limits their time in `reachable_from` too.
-    cut_for_good: Vec<usize>,
+    partitioned_for_good: Vec<usize>,
     /// Whether a fault other than the loss of the cluster has begun since the cluster has last healed.
     pub(crate) has_struck: bool,
     /// A machine, an earlier copy of its disk, and the number of the run before which the copy was taken.
@@ -255,7 +256,7 @@ impl Faults {
             active: Vec::new(),
             permanent: Vec::new(),
             reachable_from: BTreeMap::new(),
-            cut_for_good: Vec::new(),
+            partitioned_for_good: Vec::new(),
             has_struck: false,
             old_copy: None,
         }
@@ -296,7 +297,8 @@ impl Faults {
         for at in machines {
             let from = self.reachable_from.entry(at).or_default();
             *from = (until + RECONNECTION_TIME).max(*from);
-            self.cut_for_good.extend((until >= FOREVER).then_some(at));
+            self.partitioned_for_good
+                .extend((until >= FOREVER).then_some(at));
         }
     }
 
@@ -404,7 +406,7 @@ impl Faults {
                 until as f64 / SECOND as f64
             ),
         });
-        if fault.has_effect(&cluster.climate) {
+        if fault.has_effect(&cluster.config) {
             self.mark(fault, until);
         }
         // An old copy could be restarted until it looks new.
@@ -448,7 +450,7 @@ impl Faults {
             }
             Fault::NewAddress => {
                 cluster.crash(at);
-                if cluster.climate.has_names {
+                if cluster.config.has_names {
                     self.change_address(cluster, at, other);
                 }
             }
@@ -482,8 +484,8 @@ impl Faults {
         }
         let (network, totals) = (&mut cluster.network, &mut cluster.totals);
         let (count, is_both) = (directions.len() as u64, self.dice.chance(500));
-        let mut cut = |from: usize, to: usize| {
-            network.cut_until[from][to] = until.max(network.cut_until[from][to])
+        let mut partition = |from: usize, to: usize| {
+            network.partitioned_until[from][to] = until.max(network.partitioned_until[from][to])
         };
         match fault {
             Fault::Partition => {
@@ -492,13 +494,13 @@ impl Faults {
                 for from in all.clone() {
                     all.clone()
                         .filter(|&to| is_inside(from) != is_inside(to))
-                        .for_each(|to| cut(from, to));
+                        .for_each(|to| partition(from, to));
                 }
                 totals.partitions += 1;
             }
             Fault::PartialPartition => {
-                cut(at, other);
-                is_both.then(|| cut(other, at));
+                partition(at, other);
+                is_both.then(|| partition(other, at));
                 totals.partial_partitions += 1;
             }
             Fault::Stall => {
@@ -533,7 +535,7 @@ impl Faults {
             }
             Fault::Dns => {
                 cluster.dns_fault = (until, is_both);
-                totals.dns_faults += u64::from(cluster.climate.has_names);
+                totals.dns_faults += u64::from(cluster.config.has_names);
             }
             _ => return,
         }
@@ -559,7 +561,7 @@ impl Faults {
                 extend(&mut machine.paused_until);
                 &mut totals.pauses
             }
-            Fault::ExpiredCertificate if cluster.climate.is_cramped => {
+            Fault::ExpiredCertificate if cluster.config.has_low_limits => {
                 extend(&mut machine.expired_until);
                 &mut totals.expired_certificates
             }
@@ -591,20 +593,21 @@ impl Faults {
                 extend(&mut machine.slow_until);
                 &mut totals.slow_machines
             }
-            Fault::Code(hook, mishap) => {
-                let is_single =
-                    mishap == Mishap::Panics && until != FOREVER && self.dice.chance(500);
+            Fault::Code(hook, failure_mode) => {
+                let is_single = failure_mode == FailureMode::Panics
+                    && until != FOREVER
+                    && self.dice.chance(500);
                 machine.add_defect(Defect {
                     hook,
-                    mishap,
+                    failure_mode,
                     group,
                     until,
                     is_single,
                 });
-                match mishap {
-                    Mishap::Fails => &mut totals.failing_machines,
-                    Mishap::Panics => &mut totals.panics,
-                    Mishap::Hangs => &mut totals.hanging_machines,
+                match failure_mode {
+                    FailureMode::Fails => &mut totals.failing_machines,
+                    FailureMode::Panics => &mut totals.panics,
+                    FailureMode::Hangs => &mut totals.hanging_machines,
                 }
             }
             _ => return,
@@ -643,8 +646,8 @@ impl Faults {
 
     pub(crate) fn end_all(&mut self, cluster: &mut Cluster<'_>) {
         self.permanent.clear();
-        let cut = std::mem::take(&mut self.cut_for_good);
-        self.mark_unreachable(cut.into_iter(), cluster.now);
+        let partition = std::mem::take(&mut self.partitioned_for_good);
+        self.mark_unreachable(partition.into_iter(), cluster.now);
         self.end(cluster, Time::MAX);
     }
 
@@ -656,15 +659,15 @@ impl Faults {
             "the other faults end"
         });
         let now = cluster.now;
-        (cluster.is_stormy, cluster.crashes_in_jobs) = (false, false);
+        (cluster.is_in_fault_phase, cluster.crashes_in_jobs) = (false, false);
         cluster
             .machines
             .iter_mut()
             .for_each(|it| it.end_faults(now, limit));
-        let cuts = cluster.network.cut_until.iter_mut().flatten();
-        let cuts = cuts.chain(cluster.network.narrow_until.iter_mut().flatten());
-        let cuts = cuts.chain(&mut cluster.network.port_blocked_until);
-        cuts.filter(|it| **it <= limit).for_each(|it| *it = 0);
+        let partitions = cluster.network.partitioned_until.iter_mut().flatten();
+        let partitions = partitions.chain(cluster.network.narrow_until.iter_mut().flatten());
+        let partitions = partitions.chain(&mut cluster.network.port_blocked_until);
+        partitions.filter(|it| **it <= limit).for_each(|it| *it = 0);
         cluster.network.end_slowness(now);
         cluster.dns_fault.0 = 0;
         cluster.correct_clocks();

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::isolation::Transaction;
-use super::code::Visit;
+use super::code::KindCall;
 
 /// The advice for the author of a state machine, which is shown if two hosts differ.
 pub(crate) const ADVICE: &str = "`apply` must depend only on the state and the command, and `snapshot` must contain the whole state. \
@@ -36,7 +36,7 @@ pub(crate) struct Facts {
     /// The first violation. The host catches the panics of state machines, so the checks have to report it.
     pub(crate) violation: Option<String>,
     /// The calls of kinds that the checks have not seen yet.
-    pub(crate) visits: Vec<Visit>,
+    pub(crate) kind_calls: Vec<KindCall>,
     /// The number of snapshots that state machines have restored.
     pub(crate) restores: u64,
     /// For services: the way to compare their data, and whether their programs have different versions.
@@ -399,8 +399,8 @@ impl Order {
     /// Returns the first state of the current branch, and its commands.
     pub(crate) fn steps(&self) -> (Point, &[Step]) {
         let branch = self.current();
-        let is_cut = self.dropped_tip == Some(branch.tip());
-        let is_kept = |it: &Step| !is_cut || it.after.count <= self.seen.count;
+        let is_truncated = self.dropped_tip == Some(branch.tip());
+        let is_kept = |it: &Step| !is_truncated || it.after.count <= self.seen.count;
         (
             branch.base,
             &branch.steps[..branch.steps.partition_point(is_kept)],

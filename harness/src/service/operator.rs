@@ -7,13 +7,13 @@
 //! gives it new [`Task`]s. Some of them are ordinary mistakes.
 //!
 //! * `groups` opens, closes, deletes and backs up the groups on all hosts. `placed` manages the placed groups, and `knowledge` remembers them.
-//! * `members` changes the members, and `rollout` installs software. `checkups` asks about whole hosts.
+//! * `members` changes the members, and `rollout` installs software. `host_queries` asks about whole hosts.
 //! * `procedures` contains the procedures that stop hosts or empty directories, with `recovery`, `backups` and `restores` for the whole cluster.
 
 mod backups;
 mod balance;
-mod checkups;
 mod groups;
+mod host_queries;
 mod knowledge;
 mod members;
 mod placed;
@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia_host::{OpenError, Problem, State, Status};
 
 use self::backups::ClusterBackup;
-pub(crate) use self::checkups::{Listing, compare_all};
 pub(crate) use self::groups::Group;
+pub(crate) use self::host_queries::{Listing, compare_all};
 use self::knowledge::Placing;
 use self::members::Change;
 pub(crate) use self::placed::{CATALOG, find_adopted, find_placed};
@@ -147,11 +147,11 @@ pub(crate) struct Operator {
     procedure: Option<Procedure>,
     pub(crate) has_begun_recovery: bool,
     /// The directories that a recovery has not surveyed. It excludes those that have joined during its call.
-    pub(crate) unsurveyed: BTreeSet<u64>,
+    pub(crate) not_in_inventory: BTreeSet<u64>,
     /// Whether closed groups stay closed for their whole time, and failed ones often wait.
-    pub(crate) is_patient: bool,
+    pub(crate) reacts_slowly: bool,
     /// Whether hosts often open their groups late.
-    pub(crate) is_distracted: bool,
+    pub(crate) opens_groups_late: bool,
     /// Whether the operator corrects a program that has diverged.
     pub(crate) corrects_programs: bool,
     /// A machine that the operator knows to be broken, and does not call.
@@ -178,7 +178,7 @@ impl Operator {
             dice,
             tasks: plan.tasks.clone(),
             sorts: plan.sorts.clone(),
-            members: (0..plan.climate.listed).collect(),
+            members: (0..plan.config.listed).collect(),
             learners: BTreeSet::new(),
             changes: Vec::new(),
             removed_lately: BTreeSet::new(),
@@ -189,9 +189,9 @@ impl Operator {
             placed: Placing::new(plan),
             procedure: None,
             has_begun_recovery: false,
-            unsurveyed: BTreeSet::new(),
-            is_patient: false,
-            is_distracted: false,
+            not_in_inventory: BTreeSet::new(),
+            reacts_slowly: false,
+            opens_groups_late: false,
             corrects_programs: false,
             broken: None,
         }
@@ -301,7 +301,7 @@ impl Operator {
             Task::TransferLeader => self.transfer_leader(console, at, group),
             Task::BackUp => self.back_up(console, at, group),
             Task::BackUpCluster => self.back_up_cluster(console, at),
-            Task::Verify if self.dice.chance(200) => self.check_up(console, at),
+            Task::Verify if self.dice.chance(200) => self.query_host(console, at),
             Task::Verify if console.settings().has_checksums() && self.dice.chance(600) => {
                 self.compare_checksums(console, at)
             }
@@ -456,7 +456,7 @@ impl Operator {
 
     fn start_again(&mut self, console: &mut Console<'_, '_>, at: usize, group: u64) {
         match group {
-            _ if self.is_patient && self.dice.chance(700) => {}
+            _ if self.reacts_slowly && self.dice.chance(700) => {}
             FIRST => {
                 console.shut_down(at);
             }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use almadia_host::host_engine::Features;
 
-use super::cluster::{Climate, SECOND};
+use super::cluster::{ClusterConfig, SECOND};
 use super::code::{Sort, Upgrade};
 use super::faults::Fault;
 use super::operator::Task;
@@ -108,7 +108,7 @@ impl Selection {
 /// The properties of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    pub(crate) climate: Climate,
+    pub(crate) config: ClusterConfig,
     pub(crate) machines: usize,
     /// The number of the first members that vote. The others become learners.
     pub(crate) voters: usize,
@@ -123,7 +123,7 @@ pub(crate) struct Plan {
     /// Whether the operator takes a healthy status for a sign that placed groups are complete. Otherwise, it also asks for a report.
     pub(crate) trusts_status: bool,
     /// Whether some calls of the clients have a time limit.
-    pub(crate) has_time_limits: bool,
+    pub(crate) has_timeouts: bool,
     /// Whether the run has to end with the recovery of the cluster.
     pub(crate) has_recovery: bool,
     /// Whether the run has to end with the restore of the cluster.
@@ -136,7 +136,7 @@ pub(crate) struct Plan {
     /// Whether hosts learn late of adoptions, deletions and recoveries.
     pub(crate) has_late_hosts: bool,
     /// Whether further calls come at a fixed rate, also during all procedures.
-    pub(crate) has_steady_clients: bool,
+    pub(crate) has_fixed_rate_clients: bool,
     /// The cluster of a scenario about load.
     pub(crate) load_variant: u64,
     /// Whether links, disks and state machines have a finite speed during the storms.
@@ -147,7 +147,7 @@ impl Plan {
     /// Returns the plan of a scenario: no faults, and no tasks.
     pub(super) fn quiet(dice: &mut Dice, hosts: usize, sort: Sort) -> Self {
         Self {
-            climate: Climate::draw(dice, hosts, sort),
+            config: ClusterConfig::draw(dice, hosts, sort),
             machines: 5,
             voters: usize::MAX,
             sorts: vec![sort],
@@ -156,14 +156,14 @@ impl Plan {
             permanent: Vec::new(),
             tasks: BTreeSet::new(),
             trusts_status: false,
-            has_time_limits: false,
+            has_timeouts: false,
             has_recovery: false,
             has_restore: false,
             ends_with_permanent: false,
             has_broken_path: false,
             has_returning_hosts: false,
             has_late_hosts: false,
-            has_steady_clients: false,
+            has_fixed_rate_clients: false,
             load_variant: 0,
             has_finite_resources: false,
         }
@@ -213,7 +213,7 @@ impl Plan {
         let mut plan = Self::with(dice, (sorts.clone(), upgrade), has_placement);
         if selection.has_recovery {
             // One host has to remain.
-            while plan.climate.listed < 2 {
+            while plan.config.listed < 2 {
                 plan = Self::with(dice, (sorts.clone(), upgrade), has_placement);
             }
             plan.has_recovery = true;
@@ -227,13 +227,13 @@ impl Plan {
             plan.tasks.extend([Task::BackUpCluster, Task::Copy]);
         } else if selection.has_permanent {
             // A smaller cluster cannot bear any.
-            while plan.climate.listed.min(plan.voters) < 3 || plan.permanent.is_empty() {
+            while plan.config.listed.min(plan.voters) < 3 || plan.permanent.is_empty() {
                 plan = Self::with(dice, (sorts.clone(), upgrade), has_placement);
             }
             plan.ends_with_permanent = true;
         }
-        plan.climate.is_compared |= dice.chance(250);
-        plan.climate.is_database = selection.is_database;
+        plan.config.is_compared |= dice.chance(250);
+        plan.config.is_database = selection.is_database;
         plan
     }
 
@@ -254,19 +254,19 @@ impl Plan {
             .filter(|_| dice.chance(500))
             .collect();
         plan.tasks.insert(Task::RecoverGroup);
-        let climate = &mut plan.climate;
-        climate.without_kinds = None;
-        climate.is_compared |= aim.fault == Fault::Divergence;
-        climate.has_names |= aim.fault.needs_names();
+        let config = &mut plan.config;
+        config.without_kinds = None;
+        config.is_compared |= aim.fault == Fault::Divergence;
+        config.has_names |= aim.fault.needs_names();
         if aim.fault == Fault::ExpiredCertificate {
-            climate.lower_limits(dice, plan.machines);
+            config.lower_limits(dice, plan.machines);
         }
         match (aim.operation, aim.sort) {
-            ("upgrade" | "rollback", Sort::Service) => climate.upgrade = Upgrade::Declared,
-            ("upgrade" | "rollback", _) => climate.begin_with_release(
+            ("upgrade" | "rollback", Sort::Service) => config.upgrade = Upgrade::Declared,
+            ("upgrade" | "rollback", _) => config.begin_with_release(
                 Features::RELEASED[1 + dice.position(Features::RELEASED.len() - 1)],
             ),
-            _ => climate.has_residents = dice.chance(300),
+            _ => config.has_background_clients = dice.chance(300),
         }
         plan
     }
@@ -304,19 +304,19 @@ impl Plan {
         if has_placement || hosts > 5 || dice.chance(300) {
             plan.voters = [1, 2, 3, 3, 3, 3, 3, 5, 5, 5][dice.position(10)];
         }
-        let climate = &mut plan.climate;
-        (climate.upgrade, climate.is_compared) = (upgrade, sorts.contains(&Sort::Service));
-        climate.forgets_keys = dice.chance(150);
+        let config = &mut plan.config;
+        (config.upgrade, config.is_compared) = (upgrade, sorts.contains(&Sort::Service));
+        config.forgets_keys = dice.chance(150);
         // Votes and changes of the members never wait for room. With many hosts, they alone would fill half of the small log.
         if hosts > 5 {
-            climate.max_log_bytes = climate.max_log_bytes.map(|it| 2 * it);
+            config.max_log_bytes = config.max_log_bytes.map(|it| 2 * it);
         }
         if dice.chance(200) {
-            climate.lower_limits(dice, plan.machines);
+            config.lower_limits(dice, plan.machines);
         }
         // The first release has no services.
         if dice.chance(180) && !sorts.contains(&Sort::Service) {
-            climate.begin_with_release(Features::NONE);
+            config.begin_with_release(Features::NONE);
         }
         plan.sorts = sorts;
         if has_placement {
@@ -332,41 +332,41 @@ impl Plan {
 
     /// These dimensions have their own dice. So a further one changes only the runs that get it, and known seeds often stay valid.
     fn draw_extras(&mut self, dice: &mut Dice) {
-        let climate = &mut self.climate;
-        self.has_time_limits = dice.chance(400);
+        let config = &mut self.config;
+        self.has_timeouts = dice.chance(400);
         let later = &Features::RELEASED[1..];
-        if dice.chance(200) && !climate.has_old_release {
-            climate.begin_with_release(later[dice.position(later.len())]);
+        if dice.chance(200) && !config.has_old_release {
+            config.begin_with_release(later[dice.position(later.len())]);
         }
         if dice.chance(200) && self.permanent.is_empty() {
             let count = 2 + dice.below(2);
             self.permanent = (0..count).map(|_| self.any_lasting(dice)).collect();
         }
-        self.climate.has_residents = dice.chance(300) && !self.climate.lacks_features();
+        self.config.has_background_clients = dice.chance(300) && !self.config.lacks_features();
         // The first release confirms no bytes, so it cannot notice this fault.
-        self.has_broken_path = dice.chance(300) && !self.climate.has_old_release;
+        self.has_broken_path = dice.chance(300) && !self.config.has_old_release;
         self.has_returning_hosts = dice.chance(700);
-        self.climate.may_poll = dice.chance(500);
+        self.config.may_poll = dice.chance(500);
         self.has_late_hosts = dice.chance(400);
-        self.has_steady_clients = dice.chance(200);
+        self.has_fixed_rate_clients = dice.chance(200);
         self.has_finite_resources = dice.chance(200);
         if self.has_finite_resources {
-            self.climate.limits.window_bytes = 1 << 10;
+            self.config.limits.window_bytes = 1 << 10;
         }
     }
 
     fn draw_weights(&mut self, dice: &mut Dice) {
         if self.is_placed() && dice.chance(500) {
-            let climate = &mut self.climate;
-            (climate.has_weights, climate.has_sizes) = (true, dice.chance(800));
+            let config = &mut self.config;
+            (config.has_weights, config.has_sizes) = (true, dice.chance(800));
             // With the usual period, a storm would end before the first move.
-            climate.limits.meter_ticks = [4, 7][dice.position(2)];
+            config.limits.meter_ticks = [4, 7][dice.position(2)];
         }
     }
 
     /// Gives a quarter of the seeds the program of a database. This uses no dice, so the other runs do not depend on it.
     pub(super) const fn or_database(mut self, seed: u64) -> Self {
-        self.climate.is_database |= matches!(seed % 8, 5 | 7);
+        self.config.is_database |= matches!(seed % 8, 5 | 7);
         self
     }
 
@@ -377,17 +377,17 @@ impl Plan {
     }
 
     fn draw_placement(&mut self, dice: &mut Dice, hosts: usize) {
-        let climate = &mut self.climate;
-        climate.has_kinds = true;
-        climate.without_kinds = (hosts > 1 && dice.chance(150)).then(|| dice.position(hosts));
+        let config = &mut self.config;
+        config.has_kinds = true;
+        config.without_kinds = (hosts > 1 && dice.chance(150)).then(|| dice.position(hosts));
         // Only groups with at least three replicas can bear losses.
         let least = if hosts >= 3 && dice.chance(600) { 3 } else { 1 };
         self.replicas = Some((least, (3 + dice.position(5) / 2).min(hosts)));
-        climate.zones = [1, 2, 3, 3][dice.position(4)];
+        config.zones = [1, 2, 3, 3][dice.position(4)];
         // With the shortest time, the planner takes many running hosts for lost.
-        climate.repair_after = [1, 2, 4][dice.position(3)] * SECOND;
-        climate.max_moves = [1, 2, 16][dice.position(3)];
-        climate.snapshot_padding = climate.snapshot_padding.min(12 << 10);
+        config.repair_after = [1, 2, 4][dice.position(3)] * SECOND;
+        config.max_moves = [1, 2, 16][dice.position(3)];
+        config.snapshot_padding = config.snapshot_padding.min(12 << 10);
         self.trusts_status = true;
     }
 
@@ -418,7 +418,7 @@ impl Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            climate,
+            config,
             machines,
             voters,
             sorts,
@@ -433,8 +433,8 @@ impl fmt::Display for Plan {
             .filter(|it| !self.tasks.contains(it));
         write!(
             f,
-            "{machines} machines, {} voters, {sorts:?}, replicas {replicas:?}, {climate:?}",
-            climate.listed.min(*voters)
+            "{machines} machines, {} voters, {sorts:?}, replicas {replicas:?}, {config:?}",
+            config.listed.min(*voters)
         )?;
         write!(
             f,

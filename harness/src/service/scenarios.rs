@@ -26,7 +26,6 @@ mod readiness;
 mod recoveries;
 mod restores;
 mod services;
-mod sickness;
 mod sleep;
 mod snapshots;
 mod space;
@@ -35,6 +34,7 @@ mod starts;
 mod steps;
 mod storage;
 mod transport;
+mod unhealthy_hosts;
 mod upgrades;
 mod waiting;
 
@@ -124,20 +124,18 @@ impl Scenario {
             Setting::Hosts(hosts) => {
                 let mut world = quiet_world(seed, hosts, sort, |_| {});
                 let cluster = &mut world.cluster;
-                cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
-                cluster.climate.job_time = cluster.climate.job_time.min(SECOND / 200);
+                cluster.config.max_log_bytes = Some(SMALL_LOG_BYTES);
+                cluster.config.job_time = cluster.config.job_time.min(SECOND / 200);
                 cluster.network.latency = cluster.network.latency.min(SECOND / 500);
                 world
             }
-            Setting::Placement => {
-                quiet_world(seed, 3, sort, |plan| plan.climate.has_weights = true)
-            }
+            Setting::Placement => quiet_world(seed, 3, sort, |plan| plan.config.has_weights = true),
             Setting::Load => quiet_world(seed, 3, sort, |plan| plan.load_variant = seed),
             Setting::Upgrade => quiet_world(seed, 3, sort, |plan| {
-                plan.climate.upgrade = Upgrade::Declared
+                plan.config.upgrade = Upgrade::Declared
             }),
             Setting::Services(upgrade) => {
-                quiet_world(seed, 3, sort, |plan| plan.climate.upgrade = upgrade)
+                quiet_world(seed, 3, sort, |plan| plan.config.upgrade = upgrade)
             }
         };
         let repetition = format!(

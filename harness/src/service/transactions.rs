@@ -8,12 +8,12 @@ use std::rc::Rc;
 
 use almadia_host::{CallError, Fence, WriteError};
 
-use super::checks::{Record, Ticket};
+use super::background_clients::BACKGROUND_CALL;
+use super::checks::{CallId, Record};
 use super::cluster::{Console, FIRST, MILLISECOND, Signal, Time};
 use super::code::{Request, Sort};
 use super::history::{Point, Transaction};
 use super::operator::{Operator, Rollout, find_placed};
-use super::residents::RESIDENT;
 use crate::Dice;
 
 /// The kind of the reads that need the replica on their own host.
@@ -35,7 +35,7 @@ struct Memory {
 
 impl Database {
     fn on(console: &Console<'_, '_>, at: usize) -> Option<Self> {
-        Some(console.application(at)?.residents.database.clone())
+        Some(console.application(at)?.background_clients.database.clone())
     }
 
     pub(crate) fn led(&self) -> Option<BTreeMap<u64, u64>> {
@@ -48,7 +48,7 @@ pub(crate) fn listen(console: &mut Console<'_, '_>, at: usize) -> Option<()> {
     let database = Database::on(console, at).filter(|it| it.0.borrow().led.is_none())?;
     let mut events = console.handle(at, FIRST)?.leadership_events();
     database.0.borrow_mut().led = Some(BTreeMap::new());
-    console.call(at, (RESIDENT, 0), async move {
+    console.call(at, (BACKGROUND_CALL, 0), async move {
         while let Some(event) = events.next().await {
             let mut memory = database.0.borrow_mut();
             let led = memory.led.get_or_insert_default();
@@ -142,8 +142,8 @@ pub(crate) fn execute(
             results: BTreeMap::new(),
         },
     );
-    let ticket = Ticket { number, at, group };
-    console.record(Record::Began(ticket));
+    let call = CallId { number, at, group };
+    console.record(Record::Began(call));
     console.call_until(limit, at, ("write", group), async move {
         let result = match found.await {
             Ok(handle) => handle.execute(request).await,
@@ -158,19 +158,19 @@ pub(crate) fn execute(
                         .get(&response.read.hash)
                         .cloned();
                     Record::Wrote(
-                        ticket,
+                        call,
                         Ok(result
                             .expect("a response belongs to an evaluation that was not applied")),
                         false,
                     )
                 }
-                Ok(response) => Record::Declined(ticket, Some(response.read)),
+                Ok(response) => Record::Declined(call, Some(response.read)),
                 Err(CallError::Evaluation(text))
                     if text.contains("simulated") || text.contains("takes longer") =>
                 {
-                    Record::Declined(ticket, None)
+                    Record::Declined(call, None)
                 }
-                Err(CallError::Write(error)) => Record::Wrote(ticket, Err(error), false),
+                Err(CallError::Write(error)) => Record::Wrote(call, Err(error), false),
                 Err(error) => panic!("a transaction has failed without a cause: {error}"),
             };
             console.totals().declined_transactions +=
@@ -181,14 +181,14 @@ pub(crate) fn execute(
     Some(())
 }
 
-fn begin_read(console: &mut Console<'_, '_>, (at, group): (usize, u64)) -> Ticket {
-    let ticket = Ticket {
+fn begin_read(console: &mut Console<'_, '_>, (at, group): (usize, u64)) -> CallId {
+    let call = CallId {
         number: console.next_number(),
         at,
         group,
     };
-    console.record(Record::Began(ticket));
-    ticket
+    console.record(Record::Began(call));
+    call
 }
 
 pub(crate) fn read_local(
@@ -197,7 +197,7 @@ pub(crate) fn read_local(
     (at, group): (usize, u64),
 ) -> Option<()> {
     let found = find_placed(operator, console, at, group)?;
-    let ticket = begin_read(console, (at, group));
+    let call = begin_read(console, (at, group));
     console.call(at, (LOCAL_READ, group), async move {
         let point = match found.await {
             Ok(handle) => handle.read_local().await,
@@ -206,7 +206,7 @@ pub(crate) fn read_local(
         point.map_or(Signal::Nothing, |point| {
             Signal::then(move |_, console| {
                 console.totals().local_reads += 1;
-                console.record(Record::Read(ticket, point));
+                console.record(Record::Read(call, point));
             })
         })
     });
@@ -224,7 +224,7 @@ pub(crate) fn evaluate(
         find_placed(operator, console, at, group),
         console.handle(at, group).cloned(),
     );
-    let ticket = begin_read(console, (at, group));
+    let call = begin_read(console, (at, group));
     console.call(at, (LOCAL_READ, group), async move {
         let read = match (placed, local) {
             (Some(found), _) => match found.await {
@@ -240,7 +240,7 @@ pub(crate) fn evaluate(
             if memory.locks.insert((group, fence.term())) {
                 memory.evaluated.push((group, point, fence));
             }
-            Signal::Record(Record::Read(ticket, point))
+            Signal::Record(Record::Read(call, point))
         })
     });
     Some(())
@@ -272,13 +272,13 @@ pub(crate) fn commit(
         }
         Sort::Memory | Sort::Disk => console.numbered(&console.plain_command(dice), 0, None),
     };
-    let ticket = Ticket { number, at, group };
+    let call = CallId { number, at, group };
     console
         .history()
         .lock()
         .fenced
         .insert(number, (group, point));
-    console.record(Record::Began(ticket));
+    console.record(Record::Began(call));
     console.call(at, ("write", group), async move {
         let result = match (placed, local) {
             (Some(found), _) => match found.await {
@@ -306,7 +306,7 @@ pub(crate) fn commit(
             if result == Err(WriteError::Fenced) {
                 console.history().lock().note_refusal(group, number);
             }
-            console.record(Record::Wrote(ticket, result, false));
+            console.record(Record::Wrote(call, result, false));
         })
     });
     Some(())

@@ -1,29 +1,30 @@
 //! The world holds the parts of a run together, and lets the time pass.
 //!
 //! One step lets one thing happen in the cluster. The world then passes the [`Signal`]s of the cluster on: observations go to the
-//! checks, and results of calls to the operator. `random`, `endurance`, `disasters`, `deceptions`, `delays`, `names` and `collisions` decide when clients
+//! checks, and results of calls to the operator. `random`, `permanent_faults`, `disasters`, `returning_hosts`, `late_hosts`, `names` and `collisions` decide when clients
 //! call, faults begin and the operator gets tasks. `overlaps` counts which of them meet.
-//! `errands` runs the programs that prepare a directory.
+//! `offline_tasks` runs the programs that prepare a directory.
 
 mod collisions;
-mod deceptions;
-mod delays;
 mod disasters;
-mod endurance;
-mod errands;
+mod late_hosts;
 mod names;
+mod offline_tasks;
 mod overlaps;
+mod permanent_faults;
 mod random;
 mod readiness;
+mod returning_hosts;
 
 use almadia_host::Verification;
 
 pub(crate) use self::collisions::collide;
-pub(crate) use self::deceptions::{check_set_aside, cut_off};
-pub(crate) use self::delays::delay;
 pub(crate) use self::disasters::{begin_restore, stick_timers};
-pub(crate) use self::errands::{Tool, recover, restore};
+pub(crate) use self::late_hosts::delay;
+pub(crate) use self::offline_tasks::{Tool, recover, restore};
 pub(crate) use self::random::run;
+pub(crate) use self::returning_hosts::{check_set_aside, cut_off};
+use super::background_clients;
 use super::checks::{self, Checks, Record, View};
 use super::clients::Clients;
 use super::cluster::{Cluster, Console, MILLISECOND, SECOND, Signal, Time};
@@ -32,7 +33,6 @@ use super::faults::Faults;
 use super::operator::Operator;
 use super::pairs::Pairs;
 use super::plan::Plan;
-use super::residents;
 use super::totals::Totals;
 use crate::Dice;
 
@@ -58,7 +58,7 @@ impl<'a> World<'a> {
     pub(crate) fn new(mut dice: Dice, plan: Plan, code: Code<'a>) -> Self {
         let mut own_dice = || Dice::new(dice.below(u64::MAX));
         Self {
-            cluster: Cluster::new(own_dice(), plan.climate.clone(), plan.machines, code),
+            cluster: Cluster::new(own_dice(), plan.config.clone(), plan.machines, code),
             faults: Faults::new(own_dice(), plan.faults.clone()),
             operator: Operator::new(own_dice(), &plan),
             clients: Clients::new(own_dice()),
@@ -168,11 +168,13 @@ impl<'a> World<'a> {
         self.cluster.repair();
         self.check(|checks, view| checks.look(view));
         self.operate(Operator::look);
-        if self.plan.has_steady_clients && (self.cluster.is_stormy || self.operator.is_busy()) {
+        if self.plan.has_fixed_rate_clients
+            && (self.cluster.is_in_fault_phase || self.operator.is_busy())
+        {
             self.use_clients(Clients::call_something);
         }
-        if self.cluster.climate.has_residents {
-            self.operate(|operator, console| residents::start(operator, console));
+        if self.cluster.config.has_background_clients {
+            self.operate(|operator, console| background_clients::start(operator, console));
         }
         self.whole_since = self
             .view()
@@ -195,7 +197,7 @@ impl<'a> World<'a> {
                 Signal::Then(then) => {
                     then(&mut self.operator, &mut Console::new(&mut self.cluster))
                 }
-                Signal::Errand(at, errand) => errands::run(self, at, errand),
+                Signal::OfflineTask(at, task) => offline_tasks::run(self, at, task),
                 Signal::Nothing => {}
             }
         }
@@ -244,9 +246,9 @@ impl<'a> World<'a> {
         let mut limit = self.now() + HEALING_TIME;
         while let Some(remaining) = remaining(self) {
             // Under a lasting overload of all hosts, a new replica stays behind. So few clients cause this only with cramped limits.
-            let is_late = self.plan.has_steady_clients && self.now() + HEALING_TIME / 2 > limit;
+            let is_late = self.plan.has_fixed_rate_clients && self.now() + HEALING_TIME / 2 > limit;
             if is_late && checks::is_newcomer_outrun(self.view()) {
-                (self.plan.has_steady_clients, limit) = (false, self.now() + HEALING_TIME);
+                (self.plan.has_fixed_rate_clients, limit) = (false, self.now() + HEALING_TIME);
             }
             assert!(
                 self.now() < limit,
@@ -258,9 +260,9 @@ impl<'a> World<'a> {
     }
 
     /// Lets the operator do everything at once from now on, and ask for reports.
-    fn alert_operator(&mut self) {
+    fn end_operator_delays(&mut self) {
         let (now, operator) = (self.now(), &mut self.operator);
-        (operator.is_patient, operator.is_distracted) = (false, false);
+        (operator.reacts_slowly, operator.opens_groups_late) = (false, false);
         operator.placed.report_period = Some(SECOND / 2);
         operator.placed.expire_report(now);
         self.clients.forget_keys();
@@ -269,11 +271,11 @@ impl<'a> World<'a> {
     /// Ends the faults, and waits until everything has healed. Sends no further writes, and restarts no host that works.
     pub(crate) fn heal(&mut self) {
         self.faults.end_all(&mut self.cluster);
-        self.alert_operator();
+        self.end_operator_delays();
         self.settle();
         self.wait_for_end("the cluster does not heal", |world| {
-            checks::illness(world.view())
-                .or_else(|| checks::unrest(world.view(), &world.checks.replicas))
+            checks::find_unhealed(world.view())
+                .or_else(|| checks::find_unsettled(world.view(), &world.checks.replicas))
         });
         self.operator.placed.report_period = None;
         self.check(|checks, view| {

@@ -252,7 +252,7 @@ impl Pair {
             Body::TransferLeader { .. } => {
                 let term = almadia::Term(before.term);
                 if message.term != term {
-                    self.rules.apply(Rule::WishOfAnyTerm);
+                    self.rules.apply(Rule::RequestOfAnyTerm);
                 }
                 self.step_theirs(&Message {
                     term,
@@ -293,7 +293,7 @@ impl Pair {
             return Ok(());
         }
         let is_of_stranger = matches!(error, StepError::NotAMember { .. });
-        let is_wish_of_others = matches!(
+        let is_request_of_others = matches!(
             error,
             StepError::Propose(ProposeError::NotLeader { .. })
                 | StepError::Read(ReadError::NotLeader { .. })
@@ -304,7 +304,7 @@ impl Pair {
         let input = Input::Message(message.clone());
         let rule = if is_of_stranger && raft.prs().get(message.from.get()).is_none() {
             Rule::FromStranger
-        } else if is_wish_of_others && raft.state != StateRole::Leader {
+        } else if is_request_of_others && raft.state != StateRole::Leader {
             Rule::NotForwarded
         } else if (is_pending && raft.has_pending_conf())
             || (is_impossible && self.is_impossible(&input))

@@ -28,7 +28,7 @@ const CASES: [(Rule, Case); 14] = [
     (Rule::JointLeft, a_transfer_fails_in_a_joint_configuration),
     (Rule::LeaderAnswers, somebody_else_answers_a_read),
     (
-        Rule::WishOfAnyTerm,
+        Rule::RequestOfAnyTerm,
         a_transfer_is_asked_for_in_an_earlier_term,
     ),
     (Rule::ReadMarks, a_read_is_asked_for_twice),

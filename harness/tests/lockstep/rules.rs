@@ -101,7 +101,7 @@ rules! {
         "a hint from before the beginning of the log says nothing about where it is",
     LeaderAnswers = "L40":
         "a read is answered by the leader that this node knows, and nobody else",
-    WishOfAnyTerm = "L41":
+    RequestOfAnyTerm = "L41":
         "a transfer is for whoever leads, whatever term it was asked for in",
     ReadMarks = "L42":
         "reads are told apart though their marks are the same",
@@ -123,7 +123,7 @@ rules! {
         "a pre-vote request from a later term commits nothing, unless it commits a change",
     TermOfCommit = "L51":
         "a node enters the term of the sender before it uses the commit index",
-    CommitInquiry = "L52":
+    CommitQuery = "L52":
         "after two failed elections, a node with an uncommitted change asks all members",
     LongerTimeout = "L53":
         "late answers and split votes extend the election timeout",

@@ -17,7 +17,7 @@ const TIMEOUTS: u32 = 4;
 const SPLITS: u32 = 6;
 /// The longest estimate, in election timeouts.
 const MAX_ESTIMATE: usize = 128;
-const ELECTIONS_BEFORE_INQUIRY: u32 = 2;
+const ELECTIONS_BEFORE_QUERY: u32 = 2;
 
 #[derive(Default)]
 pub(crate) struct Waits {
@@ -204,7 +204,7 @@ impl Pair {
                 priority: raft.priority,
                 leadership_transfer: false,
             };
-            return self.inquire(before, request, theirs);
+            return self.query_commit(before, request, theirs);
         }
         let request = theirs.iter().find_map(|message| {
             let (Body::RequestVote(request) | Body::PreVote(request)) = message.body else {
@@ -213,17 +213,17 @@ impl Pair {
             Some(request)
         });
         let Some(request) = request else { return };
-        if self.waits.failed_elections % (ELECTIONS_BEFORE_INQUIRY + 1) < ELECTIONS_BEFORE_INQUIRY
+        if self.waits.failed_elections % (ELECTIONS_BEFORE_QUERY + 1) < ELECTIONS_BEFORE_QUERY
             || !self.theirs.would_commit_change(request.last_log.index)
         {
             return;
         }
         self.waits.failed_elections += 1;
-        self.inquire(before, request, theirs);
+        self.query_commit(before, request, theirs);
     }
 
-    fn inquire(&mut self, before: &Before, request: RequestVote, theirs: &mut Vec<Message>) {
-        self.rules.apply(Rule::CommitInquiry);
+    fn query_commit(&mut self, before: &Before, request: RequestVote, theirs: &mut Vec<Message>) {
+        self.rules.apply(Rule::CommitQuery);
         let raft = &self.theirs.node.raft;
         let from = self.id();
         let members = before.membership.members().into_iter();

@@ -7,10 +7,10 @@ use tokio::sync::oneshot;
 use super::Admin;
 use super::placement::Placement;
 use super::replicated::Replicated;
+use crate::host_engine::event::CallerRequest;
 use crate::machine::Machine;
-use crate::node::event::CallerRequest;
 use crate::status::Status;
-use crate::storage::About;
+use crate::storage::HostMetadata;
 
 impl<M: Machine> Replicated<M> {
     /// Returns the handle for the work of an operator. It has the [time limit](Self::with_timeout) of this handle.
@@ -59,11 +59,11 @@ impl Admin {
     /// Reads or changes what the host stores about itself, and returns when this is durable. Returns `None` if the host stops.
     pub(super) async fn store<T: Send + 'static>(
         &self,
-        change: impl FnOnce(&mut About) -> T + Send + 'static,
+        change: impl FnOnce(&mut HostMetadata) -> T + Send + 'static,
     ) -> Option<T> {
         // The engine runs `change`, whose value waits in this channel. It answers the request itself only after persisting the change.
         let (sender, result) = oneshot::channel();
-        let change = Box::new(|it: &mut About| drop(sender.send(change(it))));
+        let change = Box::new(|it: &mut HostMetadata| drop(sender.send(change(it))));
         self.0
             .host
             .ask(|it| CallerRequest::Store(change, it))

@@ -13,7 +13,7 @@ use crate::backup::format::{BackupSummary, MAGIC, read_name};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
-use crate::machine::{Backup, Machine, Replica, guarded, marked, while_opening};
+use crate::machine::{Backup, Machine, Replica, guarded, while_opening, with_inert_flag};
 use crate::service::{Served, Service};
 use crate::status::notice::LostValue;
 
@@ -161,14 +161,14 @@ impl BackupFile {
             );
             return Err(backup::named(path, &error).into());
         }
-        // An inert group runs no timers and no effects. The summary has this flag, so `marked` writes it into the extracted content.
+        // An inert group runs no timers and no effects. The summary has this flag, so `with_inert_flag` writes it into the extracted content.
         let is_inert = self
             .summary()
             .groups
             .iter()
             .any(|it| it.id == id && it.is_inert);
         Ok(backup::write(
-            &mut marked(self.archive.content(GroupId(id))?, is_inert)?,
+            &mut with_inert_flag(self.archive.content(GroupId(id))?, is_inert)?,
             path,
         )?)
     }

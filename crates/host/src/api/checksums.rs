@@ -1,19 +1,19 @@
 //! The comparison of one group by the checksums of its replicas.
 //!
 //! A *placed* group has replicas on a few hosts, and the *catalog* lists it by its id and its name. Other groups run on each host.
-//! `check_up` sends a request to the engine, and `self.0.watch` runs a closure there. `sleep` counts ticks of the engine.
+//! `ask_health` sends a request to the engine, and `self.0.watch` runs a closure there. `sleep` counts ticks of the engine.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
 
 use super::Admin;
 use super::timeout::{race, within};
-use crate::checkup::CheckupRequest;
-use crate::checkup::local::{InspectionScope, UnreadyGroup};
+use crate::health::HealthRequest;
+use crate::health::local::{InspectionScope, UnreadyGroup};
 use crate::log::GroupId;
 use crate::placement::ReadRequest;
 use crate::status::Verification;
-use crate::tuning::{ELECTION_TICKS, VERIFY_PATIENCE};
+use crate::tuning::{ELECTION_TICKS, VERIFY_TIMEOUT_TICKS};
 
 const SILENT: &str = "it has sent no checksum. The status of its host shows why";
 const LATE: &str = "its comparison has not ended in time. Try again";
@@ -48,7 +48,7 @@ impl Admin {
                     it.view
                         .catalog
                         .get(GroupId(group))
-                        .map(|it| it.about.name.clone()),
+                        .map(|it| it.description.name.clone()),
                 )
             });
             group_name = name.await.map_err(|it| it.to_string())?;
@@ -70,7 +70,7 @@ impl Admin {
     /// reads, or if its state machine supplies no data.
     async fn compare_if_possible(&self, group: ComparedGroup<'_>) -> Result<Verification, String> {
         // The engine refuses if it knows no leader, or if a member runs a release without checksums.
-        let obstacle = self.check_up(CheckupRequest::MayCompareChecksums).await;
+        let obstacle = self.ask_health(HealthRequest::MayCompareChecksums).await;
         obstacle.map_err(|_| "this host has stopped")??;
         let found = race(self.compare(group), async {
             Err(self.failure_of(group).await)
@@ -100,7 +100,7 @@ impl Admin {
                 self.0.verify(id, name).await.map_err(|it| it.to_string())
             }
             ComparedGroup::Local(id) => {
-                let found = self.check_up(|it| CheckupRequest::Verify(id, it)).await;
+                let found = self.ask_health(|it| HealthRequest::Verify(id, it)).await;
                 let found = found.map_err(|_| "it does not exist, or does not run on this host")?;
                 let (mut found, status) = (found.map_err(|it| it.to_string())?, self.status());
                 let own = status.replicas.get(&status.replica);
@@ -115,11 +115,11 @@ impl Admin {
         match group {
             ComparedGroup::Placed(id, name) => {
                 let patience = async {
-                    self.sleep(VERIFY_PATIENCE).await;
+                    self.sleep(VERIFY_TIMEOUT_TICKS).await;
                     Err("this host reaches no leader with a majority".to_owned())
                 };
-                // The leader answers `Ready` after a majority has confirmed it. `ask_patiently` cancels the request if the timer wins.
-                let read = self.0.ask_patiently(id, name, ReadRequest::Ready);
+                // The leader answers `Ready` after a majority has confirmed it. `long_poll_leader` cancels the request if the timer wins.
+                let read = self.0.long_poll_leader(id, name, ReadRequest::Ready);
                 race(
                     async { read.await.map(drop).map_err(|it| it.to_string()) },
                     patience,
@@ -133,7 +133,7 @@ impl Admin {
                     .wait_for_groups(
                         InspectionScope::Only(vec![id]),
                         &mut waiting,
-                        VERIFY_PATIENCE,
+                        VERIFY_TIMEOUT_TICKS,
                     )
                     .await;
                 ready.map_err(|error| {

@@ -13,15 +13,15 @@ use tokio::sync::oneshot::{self, Sender};
 
 use super::Host;
 use super::timeout::{race, within};
+use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::machine::Backup;
-use crate::node::event::CallerRequest;
 use crate::placement::{
-    Description, Order, Orderer, Outlook, PlacementError, PlacementReport, PlacementRequest,
-    ReadRequest, Record, decode_verification,
+    Description, Order, OrderSender, PlacementError, PlacementReport, PlacementRequest,
+    ReadRequest, Record, WatchContext, decode_verification,
 };
 use crate::status::Verification;
-use crate::tuning::{ELECTION_TICKS, RISE_TICKS};
+use crate::tuning::{ELECTION_TICKS, VERSION_WAIT_TICKS};
 
 pub(super) type PlacementResult<T> = Result<T, PlacementError>;
 
@@ -38,7 +38,7 @@ struct Quit<'a>(&'a Host, GroupId);
 impl Drop for Quit<'_> {
     fn drop(&mut self) {
         self.0
-            .send(CallerRequest::Place(Box::new(PlacementRequest::Quit(
+            .send(CallerRequest::Place(Box::new(PlacementRequest::Cancel(
                 self.1,
             ))));
     }
@@ -86,7 +86,7 @@ impl Client {
 
     /// Like `ask_leader`, for a request that the leader can hold for a long time, such as a watch.
     /// Cancels the request if the call fails or is dropped.
-    pub(super) async fn ask_patiently(
+    pub(super) async fn long_poll_leader(
         &self,
         id: GroupId,
         name: &str,
@@ -101,16 +101,16 @@ impl Client {
 
     /// Asks the leader of a placed group to compare its replicas.
     pub(super) async fn verify(&self, id: GroupId, name: &str) -> PlacementResult<Verification> {
-        let answer = self.ask_patiently(id, name, ReadRequest::Verify).await?;
+        let answer = self.long_poll_leader(id, name, ReadRequest::Verify).await?;
         let unknown = || PlacementError::Machine("the result has an unknown format".to_owned());
         decode_verification(&answer).ok_or_else(unknown)
     }
 
     /// Waits until `condition` returns a value. It runs in the engine, at once and then at each tick.
-    /// The `Outlook` has the local copy of the catalog, and in `waited` the number of ticks since the first run.
+    /// The `WatchContext` has the local copy of the catalog, and in `waited` the number of ticks since the first run.
     pub(super) async fn watch<T: Send + 'static>(
         &self,
-        condition: impl Fn(&Outlook<'_>) -> Option<T> + Send + 'static,
+        condition: impl Fn(&WatchContext<'_>) -> Option<T> + Send + 'static,
     ) -> PlacementResult<T> {
         self.ask(|caller| {
             let mut caller = Some(caller);
@@ -194,7 +194,7 @@ impl Client {
         of: GroupId,
         is_current: bool,
     ) -> PlacementResult<PlacementReport> {
-        let findings = self.ask(|it| PlacementRequest::Survey(of, it)).await?;
+        let findings = self.ask(|it| PlacementRequest::Status(of, it)).await?;
         let request = |caller| PlacementRequest::Report((of, findings, is_current), caller);
         self.ask(request).await
     }
@@ -203,7 +203,7 @@ impl Client {
     /// Returns the result, which is usually the id of a group. Returns `None` after a short backoff if the caller must retry.
     pub(super) async fn attempt(
         &self,
-        request: impl FnOnce(Orderer) -> PlacementRequest,
+        request: impl FnOnce(OrderSender) -> PlacementRequest,
     ) -> PlacementResult<Option<u64>> {
         self.read().await?;
         let id = self.ask(request).await??;
@@ -240,7 +240,7 @@ impl Client {
         self.watch(|it| it.view.has_profiles().then_some(())).await
     }
 
-    /// Before a restore, waits until the cluster uses this program's version of the group's kind. Fails after `RISE_TICKS`.
+    /// Before a restore, waits until the cluster uses this program's version of the group's kind. Fails after `VERSION_WAIT_TICKS`.
     /// A restored group begins with a snapshot of this program, which the old one may be unable to read after a rollback.
     pub(super) async fn wait_for_version(&self, about: &Description) -> PlacementResult<()> {
         self.read().await?;
@@ -248,7 +248,7 @@ impl Client {
         let has_risen = self.watch(move |it| {
             let has_risen = own <= it.versions.get(&kind).map_or(1, |it| *it)
                 || planted!(ServiceRestoreOnTrial);
-            (has_risen || it.waited > RISE_TICKS).then_some(has_risen)
+            (has_risen || it.waited > VERSION_WAIT_TICKS).then_some(has_risen)
         });
         let reason = "cannot be restored on this host before the version of its kind has risen, because the old program could be \
             unable to read it. Complete the upgrade, or use a host with the old program. `Status::notices` shows what the version waits for";

@@ -24,12 +24,12 @@ use crate::backup::restore::prepare;
 use crate::backup::saving::BackupProgress;
 use crate::error::WriteError;
 use crate::error::backup::BackupError;
+use crate::host_engine::event::CallerRequest;
 use crate::machine::Machine;
-use crate::node::event::CallerRequest;
 use crate::placement::ReservationPurpose;
 use crate::runtime::block_on;
 use crate::storage::RestoreStage;
-use crate::tuning::{ELECTION_TICKS, RESTORE_PATIENCE_TICKS};
+use crate::tuning::{ELECTION_TICKS, RESTORE_TIMEOUT_TICKS};
 
 /// The start of a new cluster from a backup, before it has begun. See [`HostBuilder::cluster_restore`].
 #[must_use = "nothing is restored before `open`"]
@@ -223,14 +223,14 @@ impl Admin {
         pending().await
     }
 
-    /// Waits until all `members` have joined; the flag marks a learner. Once a majority has joined, waits only `RESTORE_PATIENCE_TICKS`
+    /// Waits until all `members` have joined; the flag marks a learner. Once a majority has joined, waits only `RESTORE_TIMEOUT_TICKS`
     /// for the others. With placement, also persists the stage `Shared` when the cluster has a second host, or expects none.
     async fn wait_for_members(
         &self,
         members: &Mutex<Vec<(String, bool)>>,
         has_placement: bool,
     ) -> Result<(), BackupError> {
-        let mut patience = RESTORE_PATIENCE_TICKS;
+        let mut patience = RESTORE_TIMEOUT_TICKS;
         let mut is_private = has_placement;
         for waited in 1_u64.. {
             let (status, all) = (self.status(), members.lock().clone());

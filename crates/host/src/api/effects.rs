@@ -23,11 +23,11 @@ use super::replicated::Replicated;
 use super::timeout::race;
 use super::writing::WritePath;
 use crate::error::CallError;
-use crate::journal::LogLine;
+use crate::event_log::LogLine;
+use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::machine::{Machine, SharedReplica, guarded};
 use crate::membership::FIRST_GROUP;
-use crate::node::event::CallerRequest;
 use crate::placement::{EffectSource, Inbox, PlacementError, PlacementRequest};
 use crate::service::effects::schedule::{EffectLimits, EffectSchedule, MAX_WINDOW};
 use crate::service::{EffectId, Effects, Served, Work, decode_reply, encode_call};
@@ -53,7 +53,7 @@ enum EffectSources {
 }
 
 /// How a runner sees its state machines. This is not part of the API.
-pub trait Errands<M: Machine> {
+pub trait EffectHandler<M: Machine> {
     /// The description of one piece of work.
     type Effect;
 
@@ -67,9 +67,9 @@ pub trait Errands<M: Machine> {
     fn refusal(&self, result: &M::Output) -> Option<String>;
 }
 
-struct Handler<H>(H);
+struct ServiceHandler<H>(H);
 
-impl<S, H, F, E> Errands<Served<S>> for Handler<H>
+impl<S, H, F, E> EffectHandler<Served<S>> for ServiceHandler<H>
 where
     S: Effects,
     H: Fn(Work<S::Effect>) -> F,
@@ -156,7 +156,7 @@ impl<S: Effects> EffectRunner<Served<S>> {
         F: Future<Output = Result<S::Command, E>>,
         E: Display,
     {
-        self.run_errands(Handler(handler)).await
+        self.run_errands(ServiceHandler(handler)).await
     }
 }
 
@@ -242,7 +242,7 @@ impl<M: Machine> EffectRunner<M> {
     ///
     /// The same errors as [`run`](Self::run).
     #[doc(hidden)]
-    pub async fn run_errands(self, errands: impl Errands<M>) -> Result<(), PlacementError> {
+    pub async fn run_errands(self, handler: impl EffectHandler<M>) -> Result<(), PlacementError> {
         let (host, inbox) = (&self.client.host, Arc::<Inbox>::default());
         if let EffectSources::OfKind(kind) = &self.groups {
             host.kinds.check::<M>(kind)?;
@@ -250,7 +250,7 @@ impl<M: Machine> EffectRunner<M> {
             let request = PlacementRequest::Announce((kind.clone(), Arc::downgrade(&inbox)));
             host.send(CallerRequest::Place(Box::new(request)));
         }
-        let work = race(self.follow(&inbox), self.work(&inbox, &errands));
+        let work = race(self.follow(&inbox), self.work(&inbox, &handler));
         race(host.engine.ended(), work).await;
         Ok(())
     }
@@ -273,7 +273,7 @@ impl<M: Machine> EffectRunner<M> {
 
     /// Runs the main loop: lists the pending effects of each changed group, and starts the attempts that the schedule allows.
     /// Never returns.
-    async fn work(&self, inbox: &Inbox, errands: &impl Errands<M>) {
+    async fn work(&self, inbox: &Inbox, handler: &impl EffectHandler<M>) {
         let (mut lists, mut attempts) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut schedule = EffectSchedule::<EffectSource>::new(self.limits);
         // The groups whose effects are being listed. Those with a source have changed again meanwhile.
@@ -281,12 +281,12 @@ impl<M: Machine> EffectRunner<M> {
         loop {
             let (ticked, now) = (self.client.host.published.ticked.notified(), self.now());
             while let Some((source, id, number)) = schedule.begin(now) {
-                attempts.push(self.attempt(source.clone(), (id, number), errands));
+                attempts.push(self.attempt(source.clone(), (id, number), handler));
             }
             // A tick matters only while an effect waits for the end of its backoff.
-            let has_pauses = schedule.has_pauses();
+            let has_backoffs = schedule.has_backoffs();
             let ticked = async {
-                match has_pauses {
+                match has_backoffs {
                     true => ticked.map(|()| RunnerEvent::Ticked).await,
                     false => pending().await,
                 }
@@ -302,9 +302,9 @@ impl<M: Machine> EffectRunner<M> {
                 }
                 RunnerEvent::Ended(group, id, doubted) => {
                     // The effect gets a backoff, and stays until a list lacks it. The group is listed again if the attempt has not found
-                    // its effect (`doubted`), or if its last list was full and its window has grown since (`outgrown`).
+                    // its effect (`doubted`), or if its last list was full and its window has grown since (`source_to_list_again`).
                     schedule.end(group, id, self.now());
-                    let doubted = doubted.or_else(|| schedule.outgrown(group).cloned());
+                    let doubted = doubted.or_else(|| schedule.source_to_list_again(group).cloned());
                     changed.extend(doubted.filter(|it| !listing.contains_key(&it.id)));
                 }
                 RunnerEvent::Ticked => {}
@@ -314,7 +314,7 @@ impl<M: Machine> EffectRunner<M> {
                     Some(later) => *later = Some(source),
                     None => {
                         listing.insert(source.id, None);
-                        lists.push(Self::list(schedule.window(source.id), source, errands));
+                        lists.push(Self::list(schedule.window(source.id), source, handler));
                     }
                 }
             }
@@ -322,8 +322,12 @@ impl<M: Machine> EffectRunner<M> {
     }
 
     /// Reads the ids of the first `window` pending effects of a group. The list is empty if this host does not lead the group.
-    async fn list(window: usize, source: EffectSource, errands: &impl Errands<M>) -> RunnerEvent {
-        let pending = read_if_leading(&source, |it| errands.list(it, window)).await;
+    async fn list(
+        window: usize,
+        source: EffectSource,
+        handler: &impl EffectHandler<M>,
+    ) -> RunnerEvent {
+        let pending = read_if_leading(&source, |it| handler.list(it, window)).await;
         RunnerEvent::Listed(source, pending.unwrap_or_default(), window)
     }
 
@@ -334,7 +338,7 @@ impl<M: Machine> EffectRunner<M> {
         &self,
         source: EffectSource,
         (id, attempt): (EffectId, u32),
-        errands: &impl Errands<M>,
+        handler: &impl EffectHandler<M>,
     ) -> RunnerEvent {
         let (group, start) = (source.id, self.now());
         let late = async {
@@ -343,7 +347,7 @@ impl<M: Machine> EffectRunner<M> {
             }
             Some(Err("the time limit has passed".to_owned()))
         };
-        let carried_out = AssertUnwindSafe(self.carry_out(&source, (id, attempt), errands));
+        let carried_out = AssertUnwindSafe(self.carry_out(&source, (id, attempt), handler));
         let panicked = |_| Some(Err("the handler has panicked".to_owned()));
         let carried_out = carried_out.catch_unwind();
         match race(carried_out.map(|it| it.unwrap_or_else(panicked)), late).await {
@@ -360,7 +364,7 @@ impl<M: Machine> EffectRunner<M> {
                         .client
                         .host
                         .published
-                        .journal
+                        .event_log
                         .admits(LogLine::warn("further effects have failed"))
                 {
                     tracing::warn!(group = group.0, name, %id, attempt, error, "an effect has failed, and will be tried again");
@@ -376,9 +380,9 @@ impl<M: Machine> EffectRunner<M> {
         &self,
         source: &EffectSource,
         (id, attempt): (EffectId, u32),
-        errands: &impl Errands<M>,
+        handler: &impl EffectHandler<M>,
     ) -> Option<Result<(), String>> {
-        let effect = read_if_leading(source, |it| errands.find(it, MAX_WINDOW, id)).await??;
+        let effect = read_if_leading(source, |it| handler.find(it, MAX_WINDOW, id)).await??;
         let work = Work {
             id,
             effect,
@@ -390,11 +394,11 @@ impl<M: Machine> EffectRunner<M> {
             EffectSources::One(_, writes) => writes,
         };
         let applied = async {
-            let command = errands.handle(work).await?;
+            let command = handler.handle(work).await?;
             // The write has no timeout of its own and no fence, and waits under overload.
             let result = writes.write((&self.client.host, None), (command, None), true, |_| ());
             let result = result.await.map_err(|it| it.to_string())?;
-            errands.refusal(&result).map_or(Ok(()), Err)
+            handler.refusal(&result).map_or(Ok(()), Err)
         };
         Some(applied.await)
     }

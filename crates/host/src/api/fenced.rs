@@ -13,10 +13,10 @@ use super::placed::Placed;
 use super::replicated::Replicated;
 use super::stopwatch::measure_read;
 use crate::error::{CallError, ReadError, WriteError};
+use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::machine::{Guard, Machine, Period, Replica};
 use crate::membership::FIRST_GROUP;
-use crate::node::event::CallerRequest;
 use crate::placement::{LeadershipEvents, Placeable, PlacementError, PlacementRequest};
 use crate::service::{Served, Service, decode_reply, encode_call};
 

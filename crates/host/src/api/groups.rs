@@ -9,10 +9,10 @@ use super::replicated::Replicated;
 use super::{Host, backup};
 use crate::error::{OpenError, WriteError};
 use crate::group::{OpenRequest, Opened};
+use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
-use crate::machine::{Backup, Beginning, Machine, SharedReplica};
+use crate::machine::{Backup, Machine, SharedReplica, StateSource};
 use crate::membership::CATALOG;
-use crate::node::event::CallerRequest;
 use crate::runtime::block_on;
 
 /// Waits for a group that is being opened. If the caller gives up after the group has opened, closes the group again.
@@ -44,7 +44,7 @@ impl<M: Machine> Replicated<M> {
     /// If the group is open already, if it was deleted, if it is closed while this call waits for a leader, if its state cannot be
     /// restored, or if this host stops.
     pub async fn group<N: Machine>(&self, id: u64, machine: N) -> Result<Replicated<N>, OpenError> {
-        self.open(id, machine, Beginning::Empty).await
+        self.open(id, machine, StateSource::Empty).await
     }
 
     /// Opens a group that begins with a part of the state of another group, for example after a split.
@@ -68,7 +68,8 @@ impl<M: Machine> Replicated<M> {
         machine: N,
         has_state: bool,
     ) -> Result<Replicated<N>, OpenError> {
-        self.open(id, machine, Beginning::Derived(has_state)).await
+        self.open(id, machine, StateSource::Derived(has_state))
+            .await
     }
 
     /// Returns the ids of all groups except the first one, whether they are open or not. Contains all groups in the directory of
@@ -111,7 +112,7 @@ impl<M: Machine> Replicated<M> {
         backup: Backup,
         machine: N,
     ) -> Result<Replicated<N>, OpenError> {
-        self.open(id, machine, Beginning::Backup(backup)).await
+        self.open(id, machine, StateSource::Backup(backup)).await
     }
 
     /// Opens a further group on all hosts with `machine`, and returns its handle. `beginning` is the source of its first state.
@@ -119,7 +120,7 @@ impl<M: Machine> Replicated<M> {
         &self,
         id: u64,
         machine: N,
-        beginning: Beginning,
+        beginning: StateSource,
     ) -> Result<Replicated<N>, OpenError> {
         let (group, replica) = (GroupId(id), Arc::new(SharedReplica::new(machine)));
         let open = |caller| {

@@ -9,9 +9,9 @@ use crate::error::OpenError;
 use crate::files::{AnyFiles, File, Files};
 use crate::log::{GroupLog, Log, Options};
 use crate::membership::CATALOG;
-use crate::placement::read_mark;
+use crate::placement::read_replica_metadata;
 use crate::snapshots::Snapshots;
-use crate::storage::{read_about, read_diverged, read_version, snapshot_id};
+use crate::storage::{read_diverged, read_host_metadata, read_version, snapshot_id};
 
 /// What the directory of a host contains. [`inspect_directory`] returns it, and `Display` writes it for people.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -66,13 +66,13 @@ pub fn inspect_directory(path: impl AsRef<Path>) -> Result<DirectorySummary, Ope
     let snapshots = Snapshots::open(files.clone()).map_err(failed)?;
     let log = Log::open(files, Options::default())?;
     let empty = || io::Error::other("it contains no log. Pass the `directory` of a host");
-    // `about` is the record that the host stores about itself. The log keeps it under the id 0, which is not a Raft group.
-    let about = read_about(&log).map_err(failed)?;
-    let (about, is_outdated) = about.ok_or_else(|| failed(empty()))?;
+    // `metadata` is the record that the host stores about itself. The log keeps it under the id 0, which is not a Raft group.
+    let metadata = read_host_metadata(&log).map_err(failed)?;
+    let (metadata, is_outdated) = metadata.ok_or_else(|| failed(empty()))?;
     let groups = log.groups().into_iter().filter(|it| it.0 > 0);
     Ok(DirectorySummary {
-        replica: about.identity.replica.0,
-        cluster: about.identity.plan.map(|it| it.cluster.0),
+        replica: metadata.identity.replica.0,
+        cluster: metadata.identity.plan.map(|it| it.cluster.0),
         is_outdated,
         groups: groups
             .map(|it| describe(&log.group(it), &snapshots))
@@ -83,7 +83,7 @@ pub fn inspect_directory(path: impl AsRef<Path>) -> Result<DirectorySummary, Ope
 /// Summarizes the stored replica of one group. Reads its snapshot to detect damage.
 fn describe(log: &GroupLog<AnyFiles>, snapshots: &Snapshots<AnyFiles>) -> StoredGroup {
     // Only a placed replica has a mark: a record in the log with the name and the kind of its group.
-    let (mark, snapshot) = (read_mark(log), snapshot_id(log));
+    let (mark, snapshot) = (read_replica_metadata(log), snapshot_id(log));
     let damage = snapshot.and_then(|it| snapshots.check(log.id(), it).and_then(|it| it).err());
     let damage = damage.map(|error| format!("its snapshot cannot be read: {error}"));
     // The log records it if the results of this replica have differed from those of the others.

@@ -13,8 +13,8 @@ use super::Host;
 use super::timeout::within;
 use crate::error::CallError;
 use crate::error::WriteError;
+use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
-use crate::node::event::CallerRequest;
 use crate::service::REFUSED;
 use crate::service::{Key, Service, decode_reply, encode_call};
 
@@ -66,13 +66,13 @@ impl Host {
             }
             // Each repetition follows a result, and is admitted like a new write. They end when the keys of the time `first` are gone.
             loop {
-                // `add_to` computes the bound from the last known reading. `needs_repetition` stores the new one from a refusal.
+                // `add_to` computes the bound from the last known reading. `needs_retry` stores the new one from a refusal.
                 let bounded = self.bounds.lock().add_to(&call, group.0, first);
                 let result = write(bounded).await?;
                 if !self
                     .bounds
                     .lock()
-                    .needs_repetition(&result, group.0, [first, Instant::now()])
+                    .needs_retry(&result, group.0, [first, Instant::now()])
                 {
                     return Ok(result);
                 }

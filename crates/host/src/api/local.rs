@@ -8,9 +8,9 @@ use super::placed::Placed;
 use super::stopwatch::measure_read;
 use super::timeout::within;
 use crate::error::ReadError;
+use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::machine::{Delivery, Machine, Replica, SharedReplica};
-use crate::node::event::CallerRequest;
 use crate::placement::{LocalRead, Placeable};
 
 /// Takes and calls `read` if the state may be shown. Otherwise returns `None`, and leaves `read` for a retry.

@@ -3,8 +3,8 @@
 use super::Admin;
 use super::timeout::race;
 use crate::error::WriteError;
+use crate::host_engine::event::CallerRequest;
 use crate::membership::{NamesChange, RoleChange};
-use crate::node::event::CallerRequest;
 use crate::tuning::ELECTION_TICKS;
 
 impl Admin {

@@ -1,7 +1,7 @@
 //! The handle of a placed group.
 //!
 //! A placed group is a shard with replicas on a few hosts. The *catalog* has a record for each one, and `client.watch` runs a closure on
-//! the local copy of it until it returns a value. An *inert* group runs no timers and no effects, and `marked` records this in a backup.
+//! the local copy of it until it returns a value. An *inert* group runs no timers and no effects, and `with_inert_flag` records this in a backup.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -21,7 +21,7 @@ use super::stopwatch::measure_read;
 use super::writing::WritePath;
 use crate::error::{CallError, WriteError};
 use crate::log::GroupId;
-use crate::machine::{Guard, Machine, Output, marked};
+use crate::machine::{Guard, Machine, Output, with_inert_flag};
 use crate::placement::report::GroupReport;
 use crate::placement::{
     GroupOrder, Order, Placeable, PlacementError, PlacementRequest, ReadRequest, decode_answer,
@@ -347,7 +347,7 @@ impl<M: Machine + Placeable> Placed<M> {
         loop {
             let mut fetch = block_on(StateDownload::begin(self))?;
             let is_inert = fetch.is_inert;
-            let written = marked(&mut fetch, is_inert)
+            let written = with_inert_flag(&mut fetch, is_inert)
                 .and_then(|mut it| backup::write(&mut it, path.as_ref()));
             // An error of the download takes precedence. False means that the leader has lost its copy, so the loop starts again.
             if fetch.outcome? {
@@ -371,7 +371,7 @@ impl<M: Machine + Placeable> Placed<M> {
                 content.extend_from_slice(&fetch.piece);
                 if fetch.is_last {
                     let mut all = Vec::new();
-                    let read = marked(&content[..], fetch.is_inert)
+                    let read = with_inert_flag(&content[..], fetch.is_inert)
                         .and_then(|mut it| it.read_to_end(&mut all));
                     return read
                         .map(|_| all)
@@ -522,7 +522,7 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
                 it.view
                     .catalog
                     .get(GroupId(id))
-                    .is_some_and(|it| it.about.is_inert()),
+                    .is_some_and(|it| it.description.is_inert()),
             )
         });
         Ok(Self {
@@ -539,10 +539,10 @@ impl<'a, M: Machine + Placeable> StateDownload<'a, M> {
     /// Fetches the next chunk into `piece`, and removes its final byte, which marks the last chunk.
     /// Returns false for an empty answer: the leader no longer has the copy, so the download must start again.
     async fn advance(&mut self) -> PlacementResult<bool> {
-        let question = ReadRequest::Piece(self.copy, self.next);
+        let question = ReadRequest::Chunk(self.copy, self.next);
         self.piece = self.group.ask(question).await?;
         // The next number can include the checksum of this chunk, so that the leader can detect a chunk of another copy.
-        self.next = ReadRequest::next_piece(self.next, &self.piece);
+        self.next = ReadRequest::next_chunk(self.next, &self.piece);
         let flag = self.piece.split_off(self.piece.len().saturating_sub(1));
         self.is_last = *flag == [1];
         Ok(!flag.is_empty())

@@ -21,8 +21,8 @@ use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Machine};
 use crate::membership::{CATALOG, HostId, ReplicaId};
 use crate::placement::{
-    Description, GroupInfo, GroupOrder, Order, Outlook, Placeable, PlacementError, PlacementReport,
-    PlacementRequest, Policy, Record, RestoreOrigin,
+    Description, GroupInfo, GroupOrder, Order, Placeable, PlacementError, PlacementReport,
+    PlacementRequest, Policy, Record, RestoreOrigin, WatchContext,
 };
 use crate::recovery::recover_group;
 use crate::status::Status;
@@ -235,8 +235,8 @@ impl Placement {
             self.find_range(prefix, key).await
         };
         let (id, record) = Box::pin(self.0.in_time(find)).await?;
-        self.0.host.kinds.check::<M>(&record.about.kind)?;
-        Ok(Placed::new(&self.0, id, &record.about.name))
+        self.0.host.kinds.check::<M>(&record.description.kind)?;
+        Ok(Placed::new(&self.0, id, &record.description.name))
     }
 
     /// Finds the range that contains `key` in the local copy of the catalog: the group with the greatest name up to `prefix` plus `key`.
@@ -279,7 +279,8 @@ impl Placement {
     /// Waits while the group with this name is deleted, but may still serve calls. Until then, no call may say that it is gone.
     async fn await_deletion(&self, name: &str) -> PlacementResult<()> {
         let name = name.to_owned();
-        let is_over = move |it: &Outlook<'_>| (!it.view.catalog.is_stopping(&name)).then_some(());
+        let is_over =
+            move |it: &WatchContext<'_>| (!it.view.catalog.is_stopping(&name)).then_some(());
         self.0.watch(is_over).await
     }
 
@@ -291,7 +292,7 @@ impl Placement {
                 return None;
             }
             let found = it.view.find_serving(&name);
-            Some(found.map(|(id, record)| (id, record.about.kind.clone())))
+            Some(found.map(|(id, record)| (id, record.description.kind.clone())))
         });
         found.await?
     }

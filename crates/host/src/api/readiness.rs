@@ -10,12 +10,12 @@ use std::task::{Context, Poll};
 
 use super::timeout::{race, within};
 use super::{Admin, Host};
-use crate::checkup::CheckupRequest;
-use crate::checkup::local::{NotReady, UnreadyGroup};
-use crate::checkup::serving::{ProbeCall, ProbedGroups, unready};
+use crate::health::HealthRequest;
+use crate::health::local::{NotReady, UnreadyGroup};
+use crate::health::serving::{ProbeCall, ProbedGroups, unready};
+use crate::host_engine::event::CallerRequest;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP};
-use crate::node::event::CallerRequest;
 use crate::tuning::{SAMPLE_TICKS, SERVING_TICKS};
 
 /// The calls of one probe, and their results.
@@ -59,7 +59,7 @@ impl ProbeCalls {
 /// Checks that this host can serve: it reports no obstacle, some group answers a call through it, and its catalog is current.
 /// Tries further groups every `SAMPLE_TICKS`, and returns the last obstacle after `SERVING_TICKS`.
 async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
-    let (mut trials, mut sample) = (ProbeCalls::default(), ProbedGroups::Witness);
+    let (mut trials, mut sample) = (ProbeCalls::default(), ProbedGroups::LastResponder);
     let (mut since, mut samples) = (None, 1);
     loop {
         let ticked = host.published.ticked.notified();
@@ -67,9 +67,9 @@ async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
         if state.has_ended() {
             return Err(unready(FIRST_GROUP, state.to_string()));
         }
-        let request = |caller| CheckupRequest::Look(sample, trials.witness, caller);
+        let request = |caller| HealthRequest::ProbeStep(sample, trials.witness, caller);
         let look = host
-            .ask(|it| CallerRequest::CheckUp(Box::new(request(it))))
+            .ask(|it| CallerRequest::HealthCheck(Box::new(request(it))))
             .await;
         let look = look.map_err(|_| unready(FIRST_GROUP, "this host has stopped"))??;
         let obstacle = match (look.obstacle, trials.witness) {
@@ -88,11 +88,11 @@ async fn probe(host: &Host) -> Result<(), UnreadyGroup> {
         // Between two samples, a look starts no reads. `Further` tries the next groups, because none has answered yet.
         sample = match trials.witness {
             _ if waited < samples * SAMPLE_TICKS => ProbedGroups::None,
-            Some(_) => ProbedGroups::Witness,
-            None => ProbedGroups::Further,
+            Some(_) => ProbedGroups::LastResponder,
+            None => ProbedGroups::Next,
         };
         samples += u64::from(sample != ProbedGroups::None);
-        trials.running.extend(look.trials);
+        trials.running.extend(look.calls);
         race(poll_fn(|it| trials.poll(it)), ticked).await;
     }
 }

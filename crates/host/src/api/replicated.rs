@@ -22,11 +22,11 @@ use crate::error::{ReadError, WriteError};
 use crate::status::published::{GroupStatus, Leader};
 use crate::status::{State, Status, Verification};
 
+use crate::host_engine::Engine;
+use crate::host_engine::event::{CallerRequest, Destination};
+use crate::host_engine::launch::Started;
 use crate::machine::{AnyReplica, Delivery, Machine, QUEUE_BYTES, SharedReplica};
 use crate::membership::CallTarget;
-use crate::node::Engine;
-use crate::node::event::{CallerRequest, Destination};
-use crate::node::launch::Started;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::{block_on, with_large_stack};
 

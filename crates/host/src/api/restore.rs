@@ -27,13 +27,13 @@ use crate::backup::saving::BackupProgress;
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::placement::{
-    CatalogChange, Description, Kinds, NONE_UNFINISHED, Occupant, Order, PlacementError,
+    CatalogChange, Description, Kinds, NONE_UNFINISHED, NameUse, Order, PlacementError,
     PlacementRequest, Policy, Reservation, ReservationPurpose, RestoreOrigin, RestoreStep,
 };
 use crate::recovery::HostClient;
 use crate::status::problem::Problem;
 use crate::tuning::{
-    ELECTION_TICKS, RESERVED_BYTES, RESTORE_PATIENCE_TICKS, RESTORED_BYTES, RESTORED_GROUPS,
+    ELECTION_TICKS, RESERVED_BYTES, RESTORE_TIMEOUT_TICKS, RESTORED_BYTES, RESTORED_GROUPS,
 };
 
 /// A restore into a running cluster, before it has begun. See [`Admin::restore`].
@@ -379,7 +379,7 @@ impl<'a> RestoreJob<'a> {
     }
 
     /// Returns the completed groups that stay without a majority for some time. Hosts can be lost during a restore.
-    /// Checks once in each election timeout, and returns as soon as all have a majority, or after `RESTORE_PATIENCE_TICKS`.
+    /// Checks once in each election timeout, and returns as soon as all have a majority, or after `RESTORE_TIMEOUT_TICKS`.
     /// Fails if a group is unfinished again, or if it is gone and is not in `skipped`.
     pub(super) async fn lost_groups(
         &self,
@@ -388,10 +388,10 @@ impl<'a> RestoreJob<'a> {
     ) -> Result<Vec<String>, BackupError> {
         let groups = self.groups();
         let lost = client.watch(move |it| {
-            let lost = (it.waited % ELECTION_TICKS == 0 || it.waited > RESTORE_PATIENCE_TICKS)
+            let lost = (it.waited % ELECTION_TICKS == 0 || it.waited > RESTORE_TIMEOUT_TICKS)
                 .then(|| it.view.lost_since(&groups, &skipped))?;
             let may_return = lost.as_ref().is_ok_and(|it| !it.is_empty());
-            (!may_return || it.waited >= RESTORE_PATIENCE_TICKS).then_some(lost)
+            (!may_return || it.waited >= RESTORE_TIMEOUT_TICKS).then_some(lost)
         });
         lost.await.and_then(|it| it).map_err(failed)
     }
@@ -472,7 +472,7 @@ impl<'a> RestoreJob<'a> {
                 .watch(move |it| {
                     it.view.has_profiles().then(|| {
                         let refusal = only_continues.then(|| it.view.why_not_unfinished(&wanted));
-                        (refusal.flatten(), it.view.occupants(&wanted, skips))
+                        (refusal.flatten(), it.view.name_uses(&wanted, skips))
                     })
                 })
                 .await;
@@ -496,7 +496,7 @@ impl<'a> RestoreJob<'a> {
                 bytes <= RESERVED_BYTES
             };
             let free = Vec::from_iter(
-                with(Occupant::Nothing)
+                with(NameUse::Nothing)
                     .filter_map(reservation)
                     .take_while(fits),
             );
@@ -506,7 +506,7 @@ impl<'a> RestoreJob<'a> {
             if count == 0 || client.attempt(reserve).await.map_err(failed)?.is_some() {
                 // The limit was not exceeded, so this batch had all remaining names.
                 if bytes <= RESERVED_BYTES {
-                    return Ok(with(Occupant::Skipped).map(|it| it.name.clone()).collect());
+                    return Ok(with(NameUse::Skipped).map(|it| it.name.clone()).collect());
                 }
                 (explain, only_continues) = (failed, false);
             }

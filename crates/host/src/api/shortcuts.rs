@@ -2,12 +2,12 @@
 
 use super::cluster_backup::ClusterBackup;
 use super::replicated::Replicated;
-use crate::checkup::local::{HostVerification, NotReady};
-use crate::checkup::stopping::StopCheck;
 use crate::error::WriteError;
 use crate::error::recovery::RecoveryError;
+use crate::health::local::{HostVerification, NotReady};
+use crate::health::stopping::StopCheck;
+use crate::host_engine::event::CallerRequest;
 use crate::machine::Machine;
-use crate::node::event::CallerRequest;
 use crate::recovery::plan::RecoveryPlan;
 use crate::runtime::block_on;
 

@@ -83,7 +83,7 @@ impl<M: Machine + Placeable> Watch<M> {
                 let question = ReadRequest::Watch(question, self.seen);
                 group
                     .client
-                    .ask_patiently(group.id, group.name(), question)
+                    .long_poll_leader(group.id, group.name(), question)
                     .await
             }
             WatchedGroup::Local(group) => group.next_answer(&question, self.seen).await,

@@ -3,7 +3,7 @@
 //! Thousands of writes can be unfinished. So their future is written by hand, and is much smaller than an `async` block.
 //!
 //! Under overload, the engine *sheds* a write whose result would come too late: it refuses it with `Busy` before it reaches the log.
-//! `Patience` gives the engine the timeout of the caller, the part of it that has passed, and whether the caller prefers an error to a
+//! `Deadline` gives the engine the timeout of the caller, the part of it that has passed, and whether the caller prefers an error to a
 //! queue. A `Guard` is the condition of a fenced write or of a transaction.
 
 use std::future::poll_fn;
@@ -21,10 +21,10 @@ use super::Host;
 use super::stopwatch::Stopwatch;
 use super::timeout::within;
 use crate::error::{MAX_WRITE_BYTES, WriteError};
-use crate::flow::Patience;
+use crate::flow::Deadline;
+use crate::host_engine::event::{CallerRequest, Destination};
 use crate::log::GroupId;
 use crate::machine::{Caller, Delivery, Guard, Output, QUEUE_BYTES, WRITE_BYTES, fenced_output};
-use crate::node::event::{CallerRequest, Destination};
 
 type WriteOutcome = Result<Delivery, WriteError>;
 
@@ -45,12 +45,12 @@ impl WriteStage<'_> {
         to: Destination,
         (command, guard): GuardedCommand,
         permit: OwnedSemaphorePermit,
-        patience: Patience,
+        deadline: Deadline,
     ) -> Self {
         let caller = |result| Caller {
             result,
             _permit: permit,
-            patience,
+            deadline,
             guard: guard.map(Box::new),
         };
         Self::Sent(host.ask(|result| CallerRequest::Write(to, command, caller(result))))
@@ -102,7 +102,7 @@ impl WritePath {
         &'a self,
         host: &'a Host,
         write: GuardedCommand,
-        mut patience: Patience,
+        mut deadline: Deadline,
     ) -> WriteStage<'a> {
         let size = write.0.len();
         if size > MAX_WRITE_BYTES {
@@ -111,17 +111,19 @@ impl WritePath {
         // `WRITE_BYTES` is a fixed charge for each write, so the limit also applies to empty commands.
         let bytes = (WRITE_BYTES + size) as u32;
         match Arc::clone(&self.room).try_acquire_many_owned(bytes) {
-            Ok(permit) => WriteStage::send(host, self.to, write, permit, patience),
-            Err(_) if !patience.is_hasty => WriteStage::WaitsForMemory(Box::pin(async move {
-                // `updated` is the time of the last tick of the engine. The wait for memory counts against the timeout.
-                let start = host.published.hosts.lock().updated;
-                let permit = Arc::clone(&self.room).acquire_many_owned(bytes).await;
-                patience.waited_millis = millis(host.published.hosts.lock().updated - start);
-                match permit {
-                    Ok(permit) => WriteStage::send(host, self.to, write, permit, patience),
-                    Err(_) => WriteStage::Refused(WriteError::Stopped),
-                }
-            })),
+            Ok(permit) => WriteStage::send(host, self.to, write, permit, deadline),
+            Err(_) if !deadline.rejects_on_overload => {
+                WriteStage::WaitsForMemory(Box::pin(async move {
+                    // `updated` is the time of the last tick of the engine. The wait for memory counts against the timeout.
+                    let start = host.published.hosts.lock().updated;
+                    let permit = Arc::clone(&self.room).acquire_many_owned(bytes).await;
+                    deadline.waited_millis = millis(host.published.hosts.lock().updated - start);
+                    match permit {
+                        Ok(permit) => WriteStage::send(host, self.to, write, permit, deadline),
+                        Err(_) => WriteStage::Refused(WriteError::Stopped),
+                    }
+                }))
+            }
             Err(_) => WriteStage::Refused(WriteError::Busy),
         }
     }
@@ -145,10 +147,10 @@ impl WritePath {
         let mut stage = self.begin(
             host,
             write,
-            Patience {
+            Deadline {
                 timeout_millis,
                 waited_millis: 0,
-                is_hasty: !may_wait,
+                rejects_on_overload: !may_wait,
             },
         );
         let mut write = within(

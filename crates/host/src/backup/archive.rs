@@ -1,20 +1,20 @@
 //! A backup that was checked, and from which single groups can be read in any order.
 //!
 //! The file is a sequence of frames. Each group has a `Begin` frame, the chunks of a snapshot (`State`), and then later log entries.
-//! `Parts` has the offsets of these frames. The final `End` frame has the summary.
+//! `GroupFrames` has the offsets of these frames. The final `End` frame has the summary.
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::format::{BackupSummary, BackupWriter, Item, Parts, read_item, scan};
+use super::format::{BackupSummary, BackupWriter, GroupFrames, Item, read_item, scan};
 use crate::error::OpenError;
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::machine::{Backup, ReplicaBackup};
 use crate::small::SortedMap;
-use crate::storage::pieces::Joined;
+use crate::storage::chunks::ChunkReader;
 
 /// The bytes of a backup.
 pub trait Source: Read + Seek + Send {}
@@ -27,7 +27,7 @@ type SourceOpener = dyn Fn() -> io::Result<Box<dyn Source>> + Send + Sync;
 pub struct Archive {
     open: Arc<SourceOpener>,
     pub(crate) summary: BackupSummary,
-    groups: SortedMap<GroupId, Parts>,
+    groups: SortedMap<GroupId, GroupFrames>,
 }
 
 impl Archive {
@@ -50,7 +50,7 @@ impl Archive {
 
     /// Returns where the frames of a group are in the file.
     /// Fails unless the final summary lists the group, because the file can also contain abandoned copies.
-    pub(super) fn parts(&self, id: GroupId) -> Result<&Parts, BackupError> {
+    pub(super) fn frames(&self, id: GroupId) -> Result<&GroupFrames, BackupError> {
         let is_saved = self
             .summary
             .groups
@@ -63,7 +63,7 @@ impl Archive {
     }
 
     /// Returns the data in the frames at these offsets. The file is opened at the first read.
-    pub(super) fn pieces(
+    pub(super) fn chunks(
         &self,
         offsets: Vec<u64>,
     ) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
@@ -82,19 +82,19 @@ impl Archive {
     }
 
     /// Returns a reader of the snapshot of a group, which joins its chunks and reads them on demand.
-    pub(super) fn state(&self, parts: &Parts) -> impl Read + Send + use<> {
-        Joined::new(self.pieces(parts.state.clone()))
+    pub(super) fn state(&self, frames: &GroupFrames) -> impl Read + Send + use<> {
+        ChunkReader::new(self.chunks(frames.state.clone()))
     }
 
     /// Returns the content of a backup of one group.
     /// It has a header with the size of the snapshot, the snapshot, and then each batch of entries with its length in front.
     pub(crate) fn content(&self, id: GroupId) -> Result<impl Read + Send + use<>, BackupError> {
-        let parts = self.parts(id)?;
+        let frames = self.frames(id)?;
         let entries = self
-            .pieces(parts.entries.clone())
+            .chunks(frames.entries.clone())
             .map(|it| it.map(|it| ReplicaBackup::entries(&it)));
-        let header = io::Cursor::new(ReplicaBackup::header(parts.state_bytes));
-        Ok(Read::chain(header, self.state(parts)).chain(Joined::new(entries)))
+        let header = io::Cursor::new(ReplicaBackup::header(frames.state_bytes));
+        Ok(Read::chain(header, self.state(frames)).chain(ChunkReader::new(entries)))
     }
 
     /// Writes the backup again. With an id, it has only that group.
@@ -106,17 +106,17 @@ impl Archive {
         let (mut source, mut summary) = ((self.open)()?, self.summary.clone());
         if let Some(id) = only {
             // This only checks that the group exists. The entry in `missing` marks the copy as a partial backup.
-            self.parts(id)?;
+            self.frames(id)?;
             summary.groups.retain(|it| it.id == id.0);
             summary.missing = vec!["all other groups".to_owned()];
         }
         let mut out = BackupWriter::begin(out)?;
         for group in &summary.groups {
-            let parts = self.parts(GroupId(group.id))?;
-            for &offset in [&parts.begin]
+            let frames = self.frames(GroupId(group.id))?;
+            for &offset in [&frames.begin]
                 .into_iter()
-                .chain(&parts.state)
-                .chain(&parts.entries)
+                .chain(&frames.state)
+                .chain(&frames.entries)
             {
                 source.seek(SeekFrom::Start(offset))?;
                 out.write(&read_item(&mut source, offset)?.item)?;

@@ -165,7 +165,7 @@ pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<BackupFrame,
 
 /// The offsets of the frames of one group.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Parts {
+pub(super) struct GroupFrames {
     pub(super) begin: u64,
     pub(super) state: Vec<u64>,
     pub(super) state_bytes: u64,
@@ -178,7 +178,7 @@ pub(super) struct Parts {
 /// Returns this summary, and the offsets of the frames of each group.
 pub(super) fn scan(
     from: &mut dyn Read,
-) -> Result<(BackupSummary, SortedMap<GroupId, Parts>), BackupError> {
+) -> Result<(BackupSummary, SortedMap<GroupId, GroupFrames>), BackupError> {
     let mut magic = Vec::new();
     from.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
     if magic != MAGIC {
@@ -188,7 +188,7 @@ pub(super) fn scan(
         };
         return Err(BackupError::Damaged(fault.to_owned()));
     }
-    let (mut groups, mut offset) = (SortedMap::<GroupId, Parts>::new(), MAGIC.len() as u64);
+    let (mut groups, mut offset) = (SortedMap::<GroupId, GroupFrames>::new(), MAGIC.len() as u64);
     for expected in 0.. {
         let BackupFrame {
             number,
@@ -199,30 +199,30 @@ pub(super) fn scan(
             _ if number != expected => break,
             Item::Begin(group, last) => drop(groups.insert(
                 group,
-                Parts {
+                GroupFrames {
                     begin: offset,
                     last,
-                    ..Parts::default()
+                    ..GroupFrames::default()
                 },
             )),
-            Item::State(group, piece) => {
-                let parts = groups.get_mut(&group).ok_or_else(|| damaged(offset))?;
-                parts.state.push(offset);
-                parts.state_bytes += piece.len() as u64;
-                parts.size_bytes += piece.len() as u64;
+            Item::State(group, chunk) => {
+                let frames = groups.get_mut(&group).ok_or_else(|| damaged(offset))?;
+                frames.state.push(offset);
+                frames.state_bytes += chunk.len() as u64;
+                frames.size_bytes += chunk.len() as u64;
             }
             Item::Entries(group, [after, last], entries) => {
-                let parts = groups
+                let frames = groups
                     .get_mut(&group)
                     .filter(|it| it.last == after)
                     .ok_or_else(|| damaged(offset))?;
-                parts.entries.push(offset);
-                (parts.last, parts.size_bytes) = (last, parts.size_bytes + entries.len() as u64);
+                frames.entries.push(offset);
+                (frames.last, frames.size_bytes) = (last, frames.size_bytes + entries.len() as u64);
             }
             Item::End(summary) => {
                 let is_there = |it: &GroupBackup| {
-                    groups.get(&GroupId(it.id)).is_some_and(|parts| {
-                        (parts.last.index, parts.size_bytes) == (it.last_entry, it.size_bytes)
+                    groups.get(&GroupId(it.id)).is_some_and(|frames| {
+                        (frames.last.index, frames.size_bytes) == (it.last_entry, it.size_bytes)
                     })
                 };
                 if summary.groups.iter().all(is_there) && from.read(&mut [0])? == 0 {

@@ -30,10 +30,10 @@ pub(crate) fn prepare<M: Machine>(
     network: &mut dyn Network,
 ) -> Result<(HostDirectory, M), BackupError> {
     let mut directory = HostDirectory::open(files, settings)?;
-    if directory.about.restoring == Some(archive.summary.id) {
+    if directory.metadata.restoring == Some(archive.summary.id) {
         return Ok((directory, machine));
     }
-    if directory.about.restoring.is_some() {
+    if directory.metadata.restoring.is_some() {
         let reason = "this directory has begun its cluster with another backup. Use that one, or give all hosts new directories";
         return Err(BackupError::Refused(reason.to_owned()));
     }
@@ -64,7 +64,7 @@ pub(crate) fn prepare<M: Machine>(
         replica.list_group(GroupId(group.id));
     }
     // `begin_cluster` persists this note together with the first group. It stays until the placed groups are restored too.
-    directory.about.restoring = Some(archive.summary.id);
+    directory.metadata.restoring = Some(archive.summary.id);
     start::begin_cluster(&mut directory, &mut replica, plan)?;
     Ok((directory, replica.into_machine()))
 }
@@ -94,7 +94,7 @@ fn write_group(
     plan: &Plan,
     directory: &mut HostDirectory,
 ) -> Result<(), BackupError> {
-    let (me, parts) = (directory.about.identity.replica, archive.parts(id)?);
+    let (me, frames) = (directory.metadata.identity.replica, archive.frames(id)?);
     let (voters, mut batch) = (ConfState::of_voters(me.member_node()), Batch::default());
     let hard_state = |last: LogId| HardState {
         current_term: last.term,
@@ -105,8 +105,8 @@ fn write_group(
     batch.remove(id);
     write_first_voters(&mut batch, id, &me.0.to_le_bytes());
     // A snapshot begins with the metadata of the host, which `state` reads. The data of the state machine stays in `content`.
-    let (mut content, mut state) = (archive.state(parts), ReplicatedState::default());
-    if parts.state_bytes > 0 {
+    let (mut content, mut state) = (archive.state(frames), ReplicatedState::default());
+    if frames.state_bytes > 0 {
         state.read(&mut content).map_err(OpenError::State)?;
     }
     // A group without an applied entry needs no snapshot. Otherwise, the metadata gets the new cluster and its only member, and loses
@@ -132,8 +132,8 @@ fn write_group(
         write(&mut batch, id, Some(&snapshot), &[], Some(hard_state(last)));
     }
     directory.log.write(&batch).map_err(OpenError::Log)?;
-    for piece in archive.pieces(parts.entries.clone()) {
-        let entries = ReplicaBackup::decode_entries(piece?).map_err(OpenError::State)?;
+    for chunk in archive.chunks(frames.entries.clone()) {
+        let entries = ReplicaBackup::decode_entries(chunk?).map_err(OpenError::State)?;
         let (last, mut batch) = (entries.last_id(), Batch::default());
         let entries = Vec::from_iter(entries.iter().map(|it| without_members(it, me)));
         write(

@@ -1,7 +1,7 @@
 //! The procedure that writes the backup of a cluster.
 //!
 //! The backup copies a snapshot of each group, and keeps adding later log entries. It ends with a *cut*: all hosts briefly pause their
-//! writes, and report their commit indexes, up to which the entries are saved. `Sources` has the leader and this index for each group.
+//! writes, and report their commit indexes, up to which the entries are saved. `LeadersByGroup` has the leader and this index for each group.
 //!
 //! A cut needs a moment without splits. If a split is in the way, the backup lets new ones wait, and waits for the running ones.
 
@@ -10,21 +10,21 @@ use std::io::Write;
 
 use bytes::Bytes;
 
-use super::cut::{GroupLeader, sources};
+use super::consistent_cut::{GroupLeader, sources};
 use super::format::{BackupSummary, BackupWriter, GroupBackup, Item, UNRESTORED};
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
 use crate::membership::HostId;
 use crate::placement::Description;
 use crate::recovery::{
-    AddressedRequest, Copied, CopyRequest, EntryRange, Failure, HostClient, Pausing, Positions,
-    RecoveryRequest, Reply, SessionId, is_last_piece,
+    AddressedRequest, Copied, CopyRequest, EntryRange, Failure, HostClient, PauseRequest,
+    Positions, RecoveryRequest, Reply, SessionId, is_last_chunk,
 };
 use crate::small::SortedMap;
 use crate::storage::EntryId;
 use crate::tuning::{
-    BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_PATIENCE_TICKS, BACKUP_RETRY_TICKS,
-    BACKUP_SPLIT_TICKS, BACKUP_TICKS, MAX_COPIES, MAX_CUTS,
+    BACKUP_BATCH, BACKUP_CATCH_UP_BYTES, BACKUP_RETRY_TICKS, BACKUP_SPLIT_TICKS,
+    BACKUP_START_TIMEOUT_TICKS, BACKUP_TICKS, MAX_CONSISTENT_CUTS, MAX_COPIES,
 };
 
 /// How far a backup or a restore has come.
@@ -67,7 +67,7 @@ struct SavedGroup {
     size_bytes: u64,
 }
 
-type Sources = SortedMap<GroupId, GroupLeader>;
+type LeadersByGroup = SortedMap<GroupId, GroupLeader>;
 type BackupResult<T> = std::result::Result<T, BackupError>;
 
 struct BackupRun<'a, H, W> {
@@ -87,8 +87,8 @@ struct BackupRun<'a, H, W> {
 }
 
 /// Returns how messages name a group: by its quoted name if it is placed, and otherwise by its id.
-fn title(id: GroupId, about: Option<&Description>) -> String {
-    about.map_or_else(|| format!("group {id}"), |it| format!("{:?}", it.name))
+fn title(id: GroupId, description: Option<&Description>) -> String {
+    description.map_or_else(|| format!("group {id}"), |it| format!("{:?}", it.name))
 }
 
 /// Writes a backup. If it `is_partial`, it leaves out the groups that stay unavailable.
@@ -120,20 +120,20 @@ pub(crate) async fn save(
 
 impl Listing {
     /// Returns whether a group takes part in a split that will end by itself, because the group that drives the split has a leader.
-    fn is_splitting(&self, id: GroupId, sources: &Sources) -> bool {
+    fn is_splitting(&self, id: GroupId, sources: &LeadersByGroup) -> bool {
         let leading = self.splitting.get(&id);
         self.is_current && leading.is_some_and(|it| sources.contains_key(it))
     }
 
     /// Returns whether the list is current and each group has a leader, so that all can be saved once the running splits have ended.
-    fn is_available(&self, sources: &Sources) -> bool {
+    fn is_available(&self, sources: &LeadersByGroup) -> bool {
         let has_leader = |id| sources.contains_key(self.splitting.get(id).unwrap_or(id));
         self.is_current && self.groups.keys().all(has_leader)
     }
 
     /// Names the groups that cannot be saved now, because they are being restored, are splitting, or have no leader in `sources`.
     /// Also names the list itself if it may be incomplete.
-    fn lacking(&self, sources: &Sources) -> Vec<String> {
+    fn lacking(&self, sources: &LeadersByGroup) -> Vec<String> {
         let lacking = self
             .groups
             .iter()
@@ -145,7 +145,7 @@ impl Listing {
                     .iter()
                     .map(|it| format!("{it:?}{UNRESTORED}")),
             )
-            .chain(lacking.map(|(&id, about)| title(id, about.as_ref())))
+            .chain(lacking.map(|(&id, description)| title(id, description.as_ref())))
             .collect()
     }
 }
@@ -161,7 +161,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             if listing.is_current && !listing.restoring.is_empty() && !is_partial {
                 return Err(BackupError::Restoring(listing.restoring));
             }
-            let sources = self.survey().await?;
+            let sources = self.find_leaders().await?;
             let (lacking, is_available) =
                 (listing.lacking(&sources), listing.is_available(&sources));
             if is_available || is_partial || !self.saved.is_empty() {
@@ -178,7 +178,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                     .splitting
                     .keys()
                     .any(|&it| listing.is_splitting(it, &sources));
-            let skips = is_partial && waited >= BACKUP_PATIENCE_TICKS && !awaits_split;
+            let skips = is_partial && waited >= BACKUP_START_TIMEOUT_TICKS && !awaits_split;
             // A short split can have spoiled the last cut. A partial backup would leave its groups out.
             if !self.delays_splits
                 && (awaits_split || listing.has_placement && (cuts > 0 || is_partial && waited > 0))
@@ -187,11 +187,11 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             }
             // Much work is worth more waiting.
             let patience = match self.saved.is_empty() {
-                true => BACKUP_PATIENCE_TICKS,
+                true => BACKUP_START_TIMEOUT_TICKS,
                 false => BACKUP_TICKS,
             };
             if lacking.is_empty() || skips {
-                if let Some(summary) = self.cut(skips).await? {
+                if let Some(summary) = self.try_consistent_cut(skips).await? {
                     if summary.groups.is_empty() {
                         return Err(BackupError::Unavailable(summary.missing));
                     }
@@ -202,7 +202,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             } else if !is_partial && waited >= patience {
                 return Err(BackupError::Unavailable(lacking));
             }
-            if cuts > MAX_CUTS {
+            if cuts > MAX_CONSISTENT_CUTS {
                 return Err(BackupError::Overloaded);
             }
             self.hosts.pause(BACKUP_RETRY_TICKS).await;
@@ -214,13 +214,13 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     /// Asks the hosts to let new splits wait, or to continue with them. The cut notices a split of a host that does not follow.
     async fn delay_splits(&mut self, waits: bool) {
         self.delays_splits = waits;
-        let question = |&to: &HostId| AddressedRequest {
+        let addressed = |&to: &HostId| AddressedRequest {
             to,
             member: None,
-            request: RecoveryRequest::Positions(Pausing::Splits(SessionId(self.id), waits)),
+            request: RecoveryRequest::Positions(PauseRequest::Splits(SessionId(self.id), waits)),
         };
-        let questions = self.positions.keys().map(question).collect();
-        self.hosts.ask(questions).await;
+        let requests = self.positions.keys().map(addressed).collect();
+        self.hosts.ask(requests).await;
     }
 
     /// Lists the groups of the cluster, and keeps their number for the progress reports.
@@ -245,15 +245,15 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
 
     /// Asks `hosts` for their log positions, and replaces `positions` with the answers.
     /// Ignores other hosts that fail, unless one runs an old release. Fails if this host does not answer.
-    async fn collect(&mut self, hosts: Vec<HostId>, pausing: Pausing) -> BackupResult<()> {
-        let question = |&to: &HostId| AddressedRequest {
+    async fn collect(&mut self, hosts: Vec<HostId>, pausing: PauseRequest) -> BackupResult<()> {
+        let addressed = |&to: &HostId| AddressedRequest {
             to,
             member: None,
             request: RecoveryRequest::Positions(pausing),
         };
         let (me, outcomes) = (
             self.hosts.me(),
-            self.hosts.ask(hosts.iter().map(question).collect()).await,
+            self.hosts.ask(hosts.iter().map(addressed).collect()).await,
         );
         let names = self
             .positions
@@ -280,10 +280,10 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
 
     /// Asks all running members for their log positions, and returns the leader of each group.
     /// Also renews the delay of splits, which would expire. The first call chooses the id of the backup.
-    async fn survey(&mut self) -> BackupResult<Sources> {
+    async fn find_leaders(&mut self) -> BackupResult<LeadersByGroup> {
         let me = self.hosts.me();
         // This host first supplies the other running members and a random number. Neither request pauses any writes.
-        self.collect(vec![me], Pausing::OnlyMembers).await?;
+        self.collect(vec![me], PauseRequest::OnlyMembers).await?;
         let own = &self.positions[&me];
         self.id = if self.id == 0 { own.nonce } else { self.id };
         self.collect(
@@ -294,7 +294,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                 .collect::<BTreeSet<_>>()
                 .into_iter()
                 .collect(),
-            Pausing::No,
+            PauseRequest::No,
         )
         .await?;
         if self.delays_splits {
@@ -368,7 +368,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     }
 
     /// Copies the state of each group that has none in the stream. It comes from the leader. After a failure, the replicas take turns.
-    async fn copy(&mut self, listing: &Listing, sources: &Sources) -> BackupResult<()> {
+    async fn copy(&mut self, listing: &Listing, sources: &LeadersByGroup) -> BackupResult<()> {
         let (holders, mut queues) = (
             self.holders(),
             SortedMap::<HostId, VecDeque<CopyRequest>>::new(),
@@ -379,7 +379,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             // Its command is about to drop a part of the state.
             .filter(|it| !listing.splitting.contains_key(it.0))
         {
-            // The attempt counts as a failure in advance. `copy_pieces` clears the count when the state is complete.
+            // The attempt counts as a failure in advance. `copy_chunks` clears the count when the state is complete.
             let failures = self.failures.entry(group).or_default();
             let host = holders
                 .get(&group)
@@ -394,9 +394,9 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         for (host, mut queue) in queues {
             while !queue.is_empty() {
                 for (CopyRequest { group, .. }, copied) in self.request(host, &mut queue).await {
-                    if let Copied::State(position, piece) = copied {
+                    if let Copied::State(position, chunk) = copied {
                         self.write(&Item::Begin(group, position))?;
-                        self.copy_pieces(host, group, piece).await?;
+                        self.copy_chunks(host, group, chunk).await?;
                     }
                 }
                 self.keep_up().await?;
@@ -407,16 +407,16 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
 
     /// Writes the first chunk of a state, and fetches and writes the others.
     /// If a request fails, the group no longer counts as saved, so a later attempt copies it again.
-    async fn copy_pieces(
+    async fn copy_chunks(
         &mut self,
         host: HostId,
         group: GroupId,
-        mut piece: Bytes,
+        mut chunk: Bytes,
     ) -> BackupResult<()> {
         for number in 1.. {
             // A chunk below the full size is the last one.
-            let is_last = is_last_piece(&piece);
-            self.write(&Item::State(group, piece))?;
+            let is_last = is_last_chunk(&chunk);
+            self.write(&Item::State(group, chunk))?;
             if is_last {
                 self.failures.remove(&group);
                 break;
@@ -433,7 +433,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                 self.saved.remove(&group);
                 break;
             };
-            piece = next;
+            chunk = next;
         }
         Ok(())
     }
@@ -447,14 +447,14 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             bytes: self.out.size_bytes,
         });
         if self.out.size_bytes >= self.next_catch_up {
-            let sources = self.survey().await?;
+            let sources = self.find_leaders().await?;
             self.catch_up(&sources).await?;
         }
         Ok(())
     }
 
     /// Adds entries to the saved groups, up to the positions in `sources`. Forgets a group whose entries no longer exist.
-    async fn catch_up(&mut self, sources: &Sources) -> BackupResult<()> {
+    async fn catch_up(&mut self, sources: &LeadersByGroup) -> BackupResult<()> {
         let mut queues: SortedMap<HostId, VecDeque<CopyRequest>> = SortedMap::new();
         for (&group, source) in sources {
             // A recovery can replace entries. The host then refuses the position.
@@ -495,8 +495,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     /// Tries to bring all groups to one point in time: pauses the writes, reads the commit indexes, and saves the entries up to them.
     /// Returns the summary, or `None` if the caller must retry.
     /// With `skips`, leaves out groups that are leaderless, splitting or unreadable.
-    async fn cut(&mut self, skips: bool) -> BackupResult<Option<BackupSummary>> {
-        let sources = self.survey().await?;
+    async fn try_consistent_cut(&mut self, skips: bool) -> BackupResult<Option<BackupSummary>> {
+        let sources = self.find_leaders().await?;
         self.catch_up(&sources).await?;
         let before = self.list().await?;
         // A silent host would use up the time for which writes may wait.
@@ -505,16 +505,16 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             Vec::from_iter(self.positions.keys().copied()),
             SessionId(self.positions[&self.hosts.me()].nonce),
         );
-        self.collect(hosts, Pausing::Begin(session)).await?;
+        self.collect(hosts, PauseRequest::Begin(session)).await?;
         self.collect(
             self.positions.keys().copied().collect(),
-            Pausing::End(session),
+            PauseRequest::End(session),
         )
         .await?;
         // `cut` has the groups whose leader has led throughout the pause. `leaders` also has those whose leader has not.
         let (mut cut, leaders) = (
-            super::cut::sources(&self.positions, true),
-            super::cut::sources(&self.positions, false),
+            super::consistent_cut::sources(&self.positions, true),
+            super::consistent_cut::sources(&self.positions, false),
         );
         let running: BTreeSet<GroupId> = self
             .positions
@@ -569,15 +569,20 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     }
 
     /// Builds the final summary for the groups in `cut`, and reports the progress as complete.
-    fn summary(&mut self, listing: &Listing, cut: &Sources, missing: Vec<String>) -> BackupSummary {
+    fn summary(
+        &mut self,
+        listing: &Listing,
+        cut: &LeadersByGroup,
+        missing: Vec<String>,
+    ) -> BackupSummary {
         let group = |(&id, source): (&GroupId, &GroupLeader)| {
-            let about = listing.groups[&id].as_ref();
+            let description = listing.groups[&id].as_ref();
             GroupBackup {
                 id: id.0,
-                name: about.map(|it| it.name.clone()),
-                kind: about.map(|it| it.kind.clone()),
-                policy: about.map(|it| it.policy.clone()),
-                is_inert: about.is_some_and(Description::is_inert),
+                name: description.map(|it| it.name.clone()),
+                kind: description.map(|it| it.kind.clone()),
+                policy: description.map(|it| it.policy.clone()),
+                is_inert: description.is_some_and(Description::is_inert),
                 last_entry: source.commit.index,
                 size_bytes: self.saved[&id].size_bytes,
             }

@@ -27,8 +27,8 @@ pub(crate) fn asked(
     let (wanted, lacks) = (groups.wanted(), |it| !transport.all_have(&[host], it));
     // `roles` records cluster features such as learners and placed groups. Its `voters` is set by `keep_voters`.
     if wanted.roles.is_some() && lacks(Features::PLACEMENT)
-        || wanted.roles().voters.is_some() && lacks(Features::CHECKUP)
-        || !storage.about.formats.is_empty() && lacks(storage.about.formats)
+        || wanted.roles().voters.is_some() && lacks(Features::HEALTH_CHECK)
+        || !storage.metadata.formats.is_empty() && lacks(storage.metadata.formats)
     {
         // An older release would ignore the learners and the placed groups, or could not follow the later entries. So it is
         // not admitted, but it can have missed its removal.
@@ -40,9 +40,13 @@ pub(crate) fn asked(
     // A voter only lacks a heartbeat. It asks for one in the group itself.
     let leader_of = |it: &RunningGroup| (it.id(), it.other_leader());
     let first = groups.get(FIRST_GROUP);
-    // Once the host takes part in the first group, only the `irregular` groups can have other members. `None` is this host, or no leader.
+    // Once the host takes part in the first group, only the `with_unsettled_members` groups can have other members. `None` is this host, or no leader.
     let leaders: SortedMap<_, _> = match first.filter(|it| it.takes_part(node)) {
-        Some(first) => groups.irregular().chain([first]).map(leader_of).collect(),
+        Some(first) => groups
+            .with_unsettled_members()
+            .chain([first])
+            .map(leader_of)
+            .collect(),
         None => on_all_hosts().map(leader_of).collect(),
     };
     for (id, leader) in leaders {

@@ -46,7 +46,7 @@ impl Bootstrap {
     /// Announces the new identity in the greeting of this host. Called when it is durable, because other hosts must not learn of it
     /// earlier.
     pub(crate) fn stored(&mut self, storage: &Storage, transport: &mut Transport) {
-        transport.greeting.identity = storage.about.identity.clone();
+        transport.greeting.identity = storage.metadata.identity.clone();
         self.is_storing = false;
     }
 
@@ -57,7 +57,7 @@ impl Bootstrap {
         transport: &Transport,
     ) -> Result<bool, String> {
         // Strangers are hosts that have recently called this one, and belong to a cluster that it has not planned.
-        let callers = Vec::from_iter(transport.strangers().map(|it| it.0.as_str()));
+        let callers = Vec::from_iter(transport.foreign_hosts().map(|it| it.0.as_str()));
         self.agreement.is_expected = !callers.is_empty();
         match (!self.is_storing).then(|| self.agreement.decide()) {
             Some(Next::Start) => return Ok(true),
@@ -74,9 +74,9 @@ impl Bootstrap {
                 return Err(explain(&waiting, transport.problems().next()));
             }
             Some(Next::Store) => {
-                storage.about.identity = self.agreement.identity().clone();
+                storage.metadata.identity = self.agreement.identity().clone();
                 // When this write is durable, the engine calls `stored`. No decision is made until then.
-                storage.store_about(Written::Identity);
+                storage.store_metadata(Written::Identity);
                 self.is_storing = true;
             }
             None => {}

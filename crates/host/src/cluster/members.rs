@@ -213,7 +213,7 @@ impl MemberChanges {
     ) {
         if count == Some(0) {
             reply(caller, Err(WriteError::NoSuchMember));
-        } else if groups.all_members_have(Features::CHECKUP, transport) {
+        } else if groups.all_members_have(Features::HEALTH_CHECK, transport) {
             self.request(OwnRequest::KeepVoters(count, caller));
         } else if groups.contains(FIRST_GROUP) {
             reply(caller, Err(WriteError::NeedsUpgrade));

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use metrics::{Gauge, Label, gauge};
 
-use super::health::Neighbors;
+use super::neighbors::Neighbors;
+use crate::event_log::{EventLog, LogLine};
 use crate::group::GroupsView;
-use crate::journal::{Journal, LogLine};
 use crate::status::State;
 use crate::status::problem::Problem;
 use crate::status::published::{HostStatus, Published};
@@ -107,7 +107,7 @@ impl Reporter {
     }
 
     /// Logs the new and the solved problems, and counts all by their kinds.
-    fn follow_problems(&mut self, new: &[Problem], journal: &Journal) {
+    fn follow_problems(&mut self, new: &[Problem], event_log: &EventLog) {
         let old = mem::replace(&mut self.logged, new.to_vec());
         let lacks = |list: &[Problem], problem| !list.iter().any(|it| is_same(it, problem));
         for problem in new.iter().filter(|it| lacks(&old, it)) {
@@ -123,7 +123,7 @@ impl Reporter {
                 LogLine::warn
             }("further problems have the same remedy");
             match is_severe {
-                _ if !journal.admits(summary.because(problem.remedy())) => {
+                _ if !event_log.admits(summary.because(problem.remedy())) => {
                     tracing::debug!("{}", one_line(problem))
                 }
                 true => tracing::error!("{}. {}", one_line(problem), problem.remedy()),
@@ -131,7 +131,7 @@ impl Reporter {
             }
         }
         for problem in old.iter().filter(|it| lacks(new, it)) {
-            match journal.admits(
+            match event_log.admits(
                 LogLine::info("further problems with this remedy have ended")
                     .because(problem.remedy()),
             ) {
@@ -164,9 +164,9 @@ impl Reporter {
     }
 
     /// Publishes a status, and records its metrics.
-    pub(crate) fn publish(&mut self, status: HostStatus, journal: &Journal) {
+    pub(crate) fn publish(&mut self, status: HostStatus, event_log: &EventLog) {
         if status.problems != self.logged {
-            self.follow_problems(&status.problems, journal);
+            self.follow_problems(&status.problems, event_log);
         }
         gauge!("almadia_log_size_bytes").set(status.log_bytes as f64);
         gauge!("almadia_log_limit_bytes").set(status.max_log_bytes as f64);

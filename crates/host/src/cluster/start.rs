@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use almadia::{Entry, NodeId, Payload};
 
-use super::inquiry::{Network, ask};
+use super::discovery::{Network, ask};
 use crate::error::OpenError;
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupLog};
@@ -20,13 +20,15 @@ use crate::storage::{HostDirectory, RestoreStage, entries_from};
 pub(crate) fn open(settings: &Settings, files: AnyFiles) -> Result<HostDirectory, OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
     // An unfinished restore must be repeated, unless it is `Shared`: further hosts or groups exist then, and can need this host.
-    if directory.about.restoring.is_some() && directory.about.restore_stage < RestoreStage::Shared {
+    if directory.metadata.restoring.is_some()
+        && directory.metadata.restore_stage < RestoreStage::Shared
+    {
         return Err(OpenError::IncompleteRestore(settings.directory.clone()));
     }
     let is_alone = settings.cluster.is_empty() && !settings.only_joins;
-    if is_alone && directory.about.identity.plan.is_none() {
+    if is_alone && directory.metadata.identity.plan.is_none() {
         let plan = alone(settings, &mut directory, settings.name.clone())?;
-        directory.about.is_alone = true;
+        directory.metadata.is_alone = true;
         join(&mut directory, plan, Batch::default())?;
     }
     Ok(directory)
@@ -57,7 +59,7 @@ pub(crate) fn plan_new_cluster(
     directory: &mut HostDirectory,
     network: &mut dyn Network,
 ) -> Result<Plan, OpenError> {
-    if directory.about.identity.plan.is_some() {
+    if directory.metadata.identity.plan.is_some() {
         return Err(OpenError::NotEmpty(settings.directory.clone()));
     }
     let greetings = ask(network, settings.others().cloned(), Duration::ZERO)?;
@@ -91,7 +93,7 @@ pub(crate) fn found<M: Machine>(
     (plan, me, machine): (Plan, HostId, M),
 ) -> Result<(HostDirectory, M), OpenError> {
     let mut directory = HostDirectory::open(files, settings)?;
-    if directory.about.identity.plan.is_some() {
+    if directory.metadata.identity.plan.is_some() {
         return Ok((directory, machine));
     }
     if NodeId::new(me.0).is_none() || !plan.members.contains_key(&me) {
@@ -102,7 +104,7 @@ pub(crate) fn found<M: Machine>(
     let log = directory.log.group(FIRST_GROUP);
     // The batch makes the empty log begin directly after the state that the machine already contains.
     let batch = begin_with_state(&mut replica, &log, &directory.snapshots);
-    directory.about.identity.replica = me;
+    directory.metadata.identity.replica = me;
     join(&mut directory, plan, batch.map_err(OpenError::State)?)?;
     Ok((directory, replica.into_machine()))
 }
@@ -161,16 +163,19 @@ fn alone(
     let name = name.unwrap_or_else(|| address.clone());
     Ok(Plan {
         cluster: ClusterId(directory.random.id()),
-        members: BTreeMap::from([(directory.about.identity.replica, Member { name, address })]),
+        members: BTreeMap::from([(
+            directory.metadata.identity.replica,
+            Member { name, address },
+        )]),
     })
 }
 
 /// Stores that the directory belongs to the cluster of this plan, in one write with `batch`.
 fn join(directory: &mut HostDirectory, plan: Plan, batch: Batch) -> Result<(), OpenError> {
-    directory.about.identity = Identity {
+    directory.metadata.identity = Identity {
         plan: Some(plan),
         has_started: true,
-        ..directory.about.identity
+        ..directory.metadata.identity
     };
     Ok(directory.store(batch)?)
 }

@@ -37,7 +37,7 @@ pub(crate) fn awaited(
     storage: &Storage,
     transport: &Transport,
 ) -> Vec<HostId> {
-    if storage.about.formats.has(Features::FORMATS) {
+    if storage.metadata.formats.has(Features::FORMATS) {
         return Vec::new();
     }
     let mut members = groups.member_ids();
@@ -91,10 +91,13 @@ pub(crate) fn follow(
     published: &Published,
 ) {
     // The set only grows. It is persisted in the directory whenever it changes.
-    let formats = storage.about.formats.with(groups.wanted().roles().formats);
-    if formats != std::mem::replace(&mut storage.about.formats, formats) {
+    let formats = storage
+        .metadata
+        .formats
+        .with(groups.wanted().roles().formats);
+    if formats != std::mem::replace(&mut storage.metadata.formats, formats) {
         tracing::info!("the cluster uses newer formats, and admits no release without them");
-        storage.store_about(Written::Nothing);
+        storage.store_metadata(Written::Nothing);
     }
     let (known, members) = (groups.wanted().members.known.keys(), groups.member_ids());
     let removed = known.filter(|id| !members.contains(id));
@@ -108,6 +111,6 @@ pub(crate) fn follow(
 /// Returns a problem if `compatible_with` names a release to which this host can no longer roll back, because newer formats are in use.
 pub(crate) fn problem(settings: &Settings, storage: &Storage) -> Option<Problem> {
     let release = settings.compatible_with.clone()?;
-    (!settings.allowed_formats().has(storage.about.formats))
+    (!settings.allowed_formats().has(storage.metadata.formats))
         .then_some(Problem::UpgradeEnded { release })
 }

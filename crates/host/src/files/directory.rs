@@ -15,7 +15,7 @@ use crate::files::{File, Files};
 
 /// Linux can cache a large write in pages of the same size. Each later small write into such a page, and its fsync, then takes time for
 /// the whole page. So no write has more than this number of bytes.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 const PAGE_BYTES: usize = 4096;
 
 /// Returns whether this error means that the file system does not have the operation. POSIX specifies `EINVAL` for this.
@@ -174,17 +174,17 @@ impl File for fs::File {
         self.read_exact_at(buffer, offset)
     }
 
-    /// Writes in chunks of at most `PIECE_BYTES`. A small frame with zero padding is written page by page, so that the system caches
+    /// Writes in chunks of at most `CHUNK_BYTES`. A small frame with zero padding is written page by page, so that the system caches
     /// the padding in small pages.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         // Zeros after a small frame are the space for further small ones.
         let is_zero = |bytes: &[u8]| bytes.iter().all(|&it| it == 0);
-        let is_space = bytes.len() > PIECE_BYTES
+        let is_space = bytes.len() > CHUNK_BYTES
             && !is_zero(&bytes[..PAGE_BYTES])
-            && is_zero(&bytes[PAGE_BYTES..PIECE_BYTES]);
-        let size = if is_space { PAGE_BYTES } else { PIECE_BYTES };
-        let mut pieces = bytes.chunks(size).zip((offset..).step_by(size));
-        pieces.try_for_each(|(piece, offset)| self.write_all_at(piece, offset))
+            && is_zero(&bytes[PAGE_BYTES..CHUNK_BYTES]);
+        let size = if is_space { PAGE_BYTES } else { CHUNK_BYTES };
+        let mut chunks = bytes.chunks(size).zip((offset..).step_by(size));
+        chunks.try_for_each(|(chunk, offset)| self.write_all_at(chunk, offset))
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
@@ -192,9 +192,9 @@ impl File for fs::File {
             Err(error) if is_unsupported(&error) => {}
             reserved => return reserved,
         }
-        let zeros = vec![0; PIECE_BYTES];
-        for start in (0..bytes).step_by(PIECE_BYTES) {
-            let length = (bytes - start).min(PIECE_BYTES as u64) as usize;
+        let zeros = vec![0; CHUNK_BYTES];
+        for start in (0..bytes).step_by(CHUNK_BYTES) {
+            let length = (bytes - start).min(CHUNK_BYTES as u64) as usize;
             File::write_at(self, &zeros[..length], start)?;
         }
         Ok(())

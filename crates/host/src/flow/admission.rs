@@ -21,16 +21,16 @@ const IDLE_TIMEOUTS: u32 = 10;
 
 /// How long a caller waits.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Patience {
+pub(crate) struct Deadline {
     /// The timeout in milliseconds, or 0 if the host knows none.
     pub(crate) timeout_millis: u32,
     /// The part of it that has passed before the engine got the write.
     pub(crate) waited_millis: u32,
     /// Whether the caller prefers an error to a long queue.
-    pub(crate) is_hasty: bool,
+    pub(crate) rejects_on_overload: bool,
 }
 
-impl Patience {
+impl Deadline {
     fn timeout(self) -> Option<Duration> {
         (self.timeout_millis > 0).then(|| Duration::from_millis(self.timeout_millis.into()))
     }
@@ -39,7 +39,7 @@ impl Patience {
 pub(crate) trait QueuedWrite {
     /// Includes a constant part, because even an empty command takes time.
     fn cost_bytes(&self) -> u64;
-    fn patience(&self) -> Patience;
+    fn deadline(&self) -> Deadline;
     /// Returns whether the caller no longer waits for the result.
     fn is_abandoned(&self) -> bool;
     fn refuse(self, error: WriteError);
@@ -54,7 +54,7 @@ pub(crate) struct GroupState {
 }
 
 /// The groups, by their keys.
-pub(crate) trait Outlet<K, W> {
+pub(crate) trait WriteSink<K, W> {
     /// Returns whether a group needs no turn while it has no write in flight.
     fn goes_first(&self, key: K) -> bool;
     /// Returns `None` if the group ends its writes with an error. They need not wait for that.
@@ -64,7 +64,7 @@ pub(crate) trait Outlet<K, W> {
 }
 
 /// The part that flows and pools have in common.
-struct Gate {
+struct InFlightLimit {
     window: Window,
     in_flight: u64,
     /// The latency of the slower recent writes.
@@ -73,7 +73,7 @@ struct Gate {
     progressed: Instant,
 }
 
-impl Gate {
+impl InFlightLimit {
     const fn new(window: Window, now: Instant) -> Self {
         Self {
             window,
@@ -116,7 +116,7 @@ struct SentBatch {
 }
 
 struct Flow<W> {
-    gate: Gate,
+    limit: InFlightLimit,
     leader: Option<HostId>,
     batches: VecDeque<SentBatch>,
     /// The writes that were not sent, with the times of their arrival.
@@ -133,16 +133,16 @@ struct Flow<W> {
     is_unordered: bool,
     /// The number of the writes that were shed since the last report.
     shed_writes: u32,
-    /// Whether the flow waits in the `line` of its pool.
-    is_in_line: bool,
+    /// Whether the flow waits in the `queue` of its pool.
+    is_queued: bool,
 }
 
 struct LeaderPool<K> {
-    gate: Gate,
+    limit: InFlightLimit,
     /// The number of flows with bytes in this pool.
     flows: usize,
     /// The flows that wait for room in this pool, in order. In its turn, a flow sends one write.
-    line: VecDeque<K>,
+    queue: VecDeque<K>,
     /// The lowest latency since the last write that had no queue in front of it.
     fastest: Duration,
     /// The time at which the newest write with a result was sent.
@@ -159,11 +159,11 @@ impl<K> LeaderPool<K> {
     /// Records a batch that has its results. If no queue can have delayed the batch, its latency replaces `fastest` even if it is higher.
     fn observe(&mut self, batch: &SentBatch, target: Duration, now: Instant) {
         let (bytes, took) = (batch.bytes, now.saturating_duration_since(batch.sent));
-        if took < self.fastest || batch.in_pool == bytes || self.gate.window.is_smallest() {
+        if took < self.fastest || batch.in_pool == bytes || self.limit.window.is_smallest() {
             self.fastest = took;
         }
         self.answered = self.answered.max(Some(batch.sent));
-        self.gate.observe(
+        self.limit.observe(
             LatencySample {
                 bytes,
                 in_flight: batch.in_pool.max(bytes),
@@ -210,20 +210,20 @@ impl AdmissionRules {
         leader: Option<HostId>,
         now: Instant,
     ) -> &'a mut LeaderPool<K> {
-        let gate = || Gate::new(Window::new(8 * self.unit_bytes, self.unit_bytes), now);
+        let limit = || InFlightLimit::new(Window::new(8 * self.unit_bytes, self.unit_bytes), now);
         pools.entry(leader).or_insert_with(|| LeaderPool {
-            gate: gate(),
+            limit: limit(),
             flows: 0,
-            line: VecDeque::new(),
+            queue: VecDeque::new(),
             fastest: Duration::MAX,
             answered: None,
         })
     }
 
     const fn flow<W>(&self, goes_first: bool, now: Instant) -> Flow<W> {
-        let gate = Gate::new(Window::new(2 * self.unit_bytes, self.unit_bytes / 16), now);
+        let limit = InFlightLimit::new(Window::new(2 * self.unit_bytes, self.unit_bytes / 16), now);
         Flow {
-            gate,
+            limit,
             leader: None,
             batches: VecDeque::new(),
             waiting: VecDeque::new(),
@@ -233,7 +233,7 @@ impl AdmissionRules {
             goes_first,
             is_unordered: false,
             shed_writes: 0,
-            is_in_line: false,
+            is_queued: false,
         }
     }
 }
@@ -243,7 +243,7 @@ type Pools<K> = BTreeMap<Option<HostId>, LeaderPool<K>>;
 impl<W: QueuedWrite> Flow<W> {
     /// Replaces the share of this flow in the bytes in flight of the pool, and updates the number of flows that have a share.
     fn set_pooled<K>(&mut self, bytes: u64, pool: &mut LeaderPool<K>) {
-        pool.gate.in_flight = pool.gate.in_flight + bytes - self.pooled;
+        pool.limit.in_flight = pool.limit.in_flight + bytes - self.pooled;
         pool.flows = pool.flows + usize::from(bytes > 0) - usize::from(self.pooled > 0);
         self.pooled = bytes;
     }
@@ -254,7 +254,7 @@ impl<W: QueuedWrite> Flow<W> {
             if self.is_stalled {
                 0
             } else {
-                self.gate.in_flight - self.overdue
+                self.limit.in_flight - self.overdue
             },
             pool,
         );
@@ -267,7 +267,7 @@ impl<W: QueuedWrite> Flow<W> {
                 .get_mut(&self.leader)
                 .into_iter()
                 .for_each(|it| self.set_pooled(0, it));
-            (self.leader, self.is_in_line) = (leader, false);
+            (self.leader, self.is_queued) = (leader, false);
         }
     }
 
@@ -276,8 +276,8 @@ impl<W: QueuedWrite> Flow<W> {
     fn may_send<K>(&self, pool: &LeaderPool<K>) -> bool {
         let is_exempt = self.is_stalled
             || self.batches.is_empty()
-                && (self.goes_first || pool.flows < FEW_FLOWS && !self.is_in_line);
-        self.gate.is_open() && (is_exempt || pool.gate.is_open() && pool.line.is_empty())
+                && (self.goes_first || pool.flows < FEW_FLOWS && !self.is_queued);
+        self.limit.is_open() && (is_exempt || pool.limit.is_open() && pool.queue.is_empty())
     }
 
     /// Sends a write, and counts it in both windows. Small writes of the same instant share one batch, and so one latency sample.
@@ -285,22 +285,22 @@ impl<W: QueuedWrite> Flow<W> {
         &mut self,
         (key, write): (K, W),
         pool: &mut LeaderPool<K>,
-        outlet: &mut impl Outlet<K, W>,
+        sink: &mut impl WriteSink<K, W>,
         now: Instant,
     ) {
-        let (mut bytes, timeout) = (write.cost_bytes(), write.patience().timeout());
-        let end = outlet.send(key, write);
-        self.gate.in_flight += bytes;
+        let (mut bytes, timeout) = (write.cost_bytes(), write.deadline().timeout());
+        let end = sink.send(key, write);
+        self.limit.in_flight += bytes;
         self.update(pool);
         match self.batches.back() {
-            None => self.gate.progressed = now,
-            Some(last) if last.sent == now && last.bytes + bytes <= self.gate.window.bytes / 8 => {
+            None => self.limit.progressed = now,
+            Some(last) if last.sent == now && last.bytes + bytes <= self.limit.window.bytes / 8 => {
                 bytes += last.bytes;
                 self.batches.pop_back();
             }
             Some(_) => {}
         }
-        let (in_flow, in_pool) = (self.gate.in_flight, pool.gate.in_flight);
+        let (in_flow, in_pool) = (self.limit.in_flight, pool.limit.in_flight);
         grow_queue(&mut self.batches).push_back(SentBatch {
             end,
             sent: now,
@@ -325,11 +325,11 @@ impl<W: QueuedWrite> Flow<W> {
                 now.saturating_duration_since(batch.sent),
                 rules.target(batch.timeout, pool),
             );
-            self.gate.in_flight -= bytes;
+            self.limit.in_flight -= bytes;
             self.overdue = self.overdue.saturating_sub(bytes);
             // A batch without results is a sample only if it was late. It says nothing about the pool.
             if has_results || took > target {
-                self.gate.observe(
+                self.limit.observe(
                     LatencySample {
                         bytes,
                         in_flight: batch.in_flow,
@@ -354,11 +354,11 @@ impl<W: QueuedWrite> Flow<W> {
         if let Some(oldest) = self
             .batches
             .front()
-            .filter(|_| now > self.gate.progressed + 3 * target)
+            .filter(|_| now > self.limit.progressed + 3 * target)
         {
             self.is_stalled |= pool.has_overtaken(oldest, target);
             // The next `update` removes these bytes from the pool.
-            (self.overdue, self.gate.progressed) = (self.gate.in_flight, now);
+            (self.overdue, self.limit.progressed) = (self.limit.in_flight, now);
         }
     }
 
@@ -371,18 +371,18 @@ impl<W: QueuedWrite> Flow<W> {
         rules: &AdmissionRules,
         now: Instant,
     ) -> Option<WriteError> {
-        let shared = if self.is_in_line {
-            pool.gate.needed_time()
+        let shared = if self.is_queued {
+            pool.limit.needed_time()
         } else {
             Duration::ZERO
         };
         let waited = now.saturating_duration_since(arrival)
-            + Duration::from_millis(write.patience().waited_millis.into());
-        match write.patience().timeout() {
+            + Duration::from_millis(write.deadline().waited_millis.into());
+        match write.deadline().timeout() {
             // The rest of the timeout is shorter than the expected latency, which counts as at most three quarters of the timeout.
             Some(timeout)
                 if self.leader.is_some()
-                    && waited + shared.max(self.gate.needed_time()).min(timeout * 3 / 4)
+                    && waited + shared.max(self.limit.needed_time()).min(timeout * 3 / 4)
                         >= timeout =>
             {
                 Some(WriteError::Busy)
@@ -429,10 +429,10 @@ impl<W: QueuedWrite> Flow<W> {
 
     /// Adds a write to the queue. If it can time out before its predecessor, `shed_all` later checks the whole queue.
     fn enqueue(&mut self, arrival: Instant, write: W) {
-        let new = write.patience();
+        let new = write.deadline();
         self.is_unordered |= new.timeout().is_some()
             && self.waiting.back().is_some_and(|(_, last)| {
-                let last = last.patience();
+                let last = last.deadline();
                 last.timeout_millis != new.timeout_millis || last.waited_millis < new.waited_millis
             });
         grow_queue(&mut self.waiting).push_back((arrival, write));
@@ -443,7 +443,7 @@ impl<W: QueuedWrite> Flow<W> {
         &mut self,
         key: K,
         pool: &mut LeaderPool<K>,
-        outlet: &mut impl Outlet<K, W>,
+        sink: &mut impl WriteSink<K, W>,
         (rules, now): (&AdmissionRules, Instant),
     ) {
         self.shed(pool, rules, now);
@@ -452,14 +452,14 @@ impl<W: QueuedWrite> Flow<W> {
             .then(|| self.waiting.pop_front())
             .flatten()
         {
-            self.send((key, write), pool, outlet, now);
+            self.send((key, write), pool, sink, now);
             self.shed(pool, rules, now);
         }
         if !self.waiting.is_empty()
-            && self.gate.is_open()
-            && !std::mem::replace(&mut self.is_in_line, true)
+            && self.limit.is_open()
+            && !std::mem::replace(&mut self.is_queued, true)
         {
-            pool.line.push_back(key);
+            pool.queue.push_back(key);
         }
     }
 }
@@ -493,15 +493,15 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
 
     /// Sends a new write if the windows have room, and otherwise queues it. If its caller prefers an error to waiting, and the queue is
     /// older than the target latency, the write fails with `Busy`.
-    pub(crate) fn add(&mut self, key: K, write: W, outlet: &mut impl Outlet<K, W>, now: Instant) {
-        let (rules, patience) = (&self.rules, write.patience());
+    pub(crate) fn add(&mut self, key: K, write: W, sink: &mut impl WriteSink<K, W>, now: Instant) {
+        let (rules, deadline) = (&self.rules, write.deadline());
         let flow = self
             .flows
             .entry(key)
-            .or_insert_with(|| Box::new(rules.flow(outlet.goes_first(key), now)));
+            .or_insert_with(|| Box::new(rules.flow(sink.goes_first(key), now)));
         if flow.batches.is_empty() && flow.waiting.is_empty() {
-            let Some(state) = outlet.state(key) else {
-                outlet.send(key, write);
+            let Some(state) = sink.state(key) else {
+                sink.send(key, write);
                 return;
             };
             flow.follow(state.leader, &mut self.pools);
@@ -509,34 +509,34 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         let pool = rules.pool(&mut self.pools, flow.leader, now);
         match flow.waiting.front() {
             // A write that has already waited goes through the queue, where it can be shed.
-            None if flow.may_send(pool) && patience.waited_millis == 0 => {
-                flow.send((key, write), pool, outlet, now)
+            None if flow.may_send(pool) && deadline.waited_millis == 0 => {
+                flow.send((key, write), pool, sink, now)
             }
             Some(&(first, _))
-                if patience.is_hasty
+                if deadline.rejects_on_overload
                     && flow.leader.is_some()
-                    && now > first + rules.target(patience.timeout(), pool) =>
+                    && now > first + rules.target(deadline.timeout(), pool) =>
             {
                 flow.refuse(write, WriteError::Busy)
             }
             Some(_) | None => {
                 flow.enqueue(now, write);
-                flow.drain(key, pool, outlet, (rules, now));
+                flow.drain(key, pool, sink, (rules, now));
             }
         }
     }
 
     /// Call this when writes of a group have got their results.
     /// Frees their bytes and adapts the windows. Then sends the waiting writes of this group, and of the others in its pool.
-    pub(crate) fn finished(&mut self, key: K, outlet: &mut impl Outlet<K, W>, now: Instant) {
-        if let Some((flow, state)) = self.flows.get_mut(&key).zip(outlet.state(key)) {
+    pub(crate) fn finished(&mut self, key: K, sink: &mut impl WriteSink<K, W>, now: Instant) {
+        if let Some((flow, state)) = self.flows.get_mut(&key).zip(sink.state(key)) {
             let (leader, pool) = (
                 flow.leader,
                 self.rules.pool(&mut self.pools, flow.leader, now),
             );
             flow.finish((state.oldest, true), pool, &self.rules, now);
-            flow.drain(key, pool, outlet, (&self.rules, now));
-            Self::give_turns((leader, pool), &mut self.flows, outlet, (&self.rules, now));
+            flow.drain(key, pool, sink, (&self.rules, now));
+            Self::give_turns((leader, pool), &mut self.flows, sink, (&self.rules, now));
         }
     }
 
@@ -544,20 +544,25 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
     fn give_turns(
         (leader, pool): (Option<HostId>, &mut LeaderPool<K>),
         flows: &mut BTreeMap<K, Box<Flow<W>>>,
-        outlet: &mut impl Outlet<K, W>,
+        sink: &mut impl WriteSink<K, W>,
         (rules, now): (&AdmissionRules, Instant),
     ) {
-        while let Some(key) = pool.gate.is_open().then(|| pool.line.pop_front()).flatten() {
+        while let Some(key) = pool
+            .limit
+            .is_open()
+            .then(|| pool.queue.pop_front())
+            .flatten()
+        {
             if let Some(flow) = flows
                 .get_mut(&key)
-                .filter(|it| it.is_in_line && it.leader == leader)
+                .filter(|it| it.is_queued && it.leader == leader)
             {
                 flow.shed(pool, rules, now);
                 if let Some((_, write)) = flow.waiting.pop_front() {
-                    flow.send((key, write), pool, outlet, now);
+                    flow.send((key, write), pool, sink, now);
                 }
-                flow.is_in_line = false;
-                flow.drain(key, pool, outlet, (rules, now));
+                flow.is_queued = false;
+                flow.drain(key, pool, sink, (rules, now));
             }
         }
     }
@@ -566,28 +571,28 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
     pub(crate) fn tick(
         &mut self,
         base_latency: Duration,
-        outlet: &mut impl Outlet<K, W>,
+        sink: &mut impl WriteSink<K, W>,
         now: Instant,
     ) -> Vec<HostId> {
         self.rules.base_latency = base_latency;
         let (rules, mut busy) = (&self.rules, Vec::new());
         let is_recent =
-            |gate: &Gate| now < gate.progressed + IDLE_TIMEOUTS * rules.election_timeout;
+            |limit: &InFlightLimit| now < limit.progressed + IDLE_TIMEOUTS * rules.election_timeout;
         self.flows.retain(|&key, flow| {
             if flow.batches.is_empty() && flow.waiting.is_empty() {
                 // An idle flow is kept only for a while, and only if it differs from a new one.
-                return is_recent(&flow.gate)
+                return is_recent(&flow.limit)
                     && (flow.is_stalled
                         || flow.shed_writes > 0
-                        || flow.is_in_line
-                        || flow.gate.window.bytes != 2 * rules.unit_bytes);
+                        || flow.is_queued
+                        || flow.limit.window.bytes != 2 * rules.unit_bytes);
             }
             // The group ends all writes with an error, so the waiting ones are passed on at once.
-            let Some(state) = outlet.state(key) else {
+            let Some(state) = sink.state(key) else {
                 flow.set_pooled(0, rules.pool(&mut self.pools, flow.leader, now));
                 flow.waiting
                     .drain(..)
-                    .for_each(|(_, write)| _ = outlet.send(key, write));
+                    .for_each(|(_, write)| _ = sink.send(key, write));
                 return false;
             };
             flow.follow(state.leader, &mut self.pools);
@@ -596,19 +601,19 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
             flow.check_progress(pool, rules.longest_target(), now);
             flow.finish((state.oldest, false), pool, rules, now);
             flow.shed_all(pool, rules, now);
-            flow.drain(key, pool, outlet, (rules, now));
+            flow.drain(key, pool, sink, (rules, now));
             if !flow.waiting.is_empty()
                 && !flow.is_stalled
                 && flow.overdue == 0
-                && now < pool.gate.progressed + rules.longest_target()
+                && now < pool.limit.progressed + rules.longest_target()
             {
                 busy.extend(flow.leader.filter(|it| !busy.contains(it)));
             }
             true
         });
         self.pools.retain(|&leader, pool| {
-            Self::give_turns((leader, pool), &mut self.flows, outlet, (rules, now));
-            pool.flows > 0 || is_recent(&pool.gate)
+            Self::give_turns((leader, pool), &mut self.flows, sink, (rules, now));
+            pool.flows > 0 || is_recent(&pool.limit)
         });
         busy
     }
@@ -643,14 +648,14 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
                 .filter(|it| it.leader == *leader)
                 .map(|it| it.pooled);
             assert_eq!(
-                pool.gate.in_flight,
+                pool.limit.in_flight,
                 pooled.sum::<u64>(),
                 "a part of a window never returns"
             );
         }
         for flow in self.flows.values() {
             assert!(
-                flow.waiting.is_empty() || flow.is_in_line || !flow.batches.is_empty(),
+                flow.waiting.is_empty() || flow.is_queued || !flow.batches.is_empty(),
                 "a write waits for nothing"
             );
         }

@@ -61,7 +61,7 @@ struct SenderQueue {
     debt: u64,
 }
 
-struct SentMark {
+struct SentAckRequest {
     sent: Instant,
     /// The bytes since the previous mark. A *probe* has none, and measures the round trip of an empty link.
     bytes: u64,
@@ -74,17 +74,17 @@ pub(crate) struct Budget {
     /// The smallest window.
     unit_bytes: u64,
     window: Window,
-    marks: VecDeque<SentMark>,
+    ack_requests: VecDeque<SentAckRequest>,
     in_flight: u64,
     /// The part of `in_flight` that was sent after the last mark.
-    unmarked: u64,
+    bytes_since_request: u64,
     /// The size of the entries that are being read for this peer.
     reserved: u64,
     round_trip: Option<Duration>,
     next_probe: Option<Instant>,
     /// Whether the link has to become empty for a probe, because even the smallest window misses its target.
     is_draining: bool,
-    lines: [SenderQueue; 3],
+    queues: [SenderQueue; 3],
     waiting: BTreeSet<(Priority, Sender)>,
     /// The sender between `begin_turn` and `end_turn`. It may send although others wait, and its bytes are charged to its priority.
     turn: Option<(Priority, Sender)>,
@@ -105,14 +105,14 @@ impl Budget {
             is_limited: true,
             unit_bytes,
             window: Window::new(4 * unit_bytes, unit_bytes),
-            marks: VecDeque::new(),
+            ack_requests: VecDeque::new(),
             in_flight: 0,
-            unmarked: 0,
+            bytes_since_request: 0,
             reserved: 0,
             round_trip: None,
             next_probe: None,
             is_draining: false,
-            lines: Default::default(),
+            queues: Default::default(),
             waiting: BTreeSet::new(),
             turn: None,
             spent: 0,
@@ -126,11 +126,12 @@ impl Budget {
 
     /// Forgets the bytes on the last connection. The path of the new one can be slower.
     pub(crate) fn reconnect(&mut self) {
-        self.marks.clear();
+        self.ack_requests.clear();
         // The bytes after the last mark still count, unless no receipts can be expected.
-        self.unmarked *= u64::from(self.is_limited);
+        self.bytes_since_request *= u64::from(self.is_limited);
         self.window = Window::new(4 * self.unit_bytes, self.unit_bytes);
-        (self.in_flight, self.next_probe, self.is_draining) = (self.unmarked, None, false);
+        (self.in_flight, self.next_probe, self.is_draining) =
+            (self.bytes_since_request, None, false);
     }
 
     const fn has_room(&self) -> bool {
@@ -155,7 +156,7 @@ impl Budget {
     pub(crate) fn spend(&mut self, bytes: u64) {
         if self.is_limited {
             self.in_flight += bytes;
-            self.unmarked += bytes;
+            self.bytes_since_request += bytes;
             self.spent += bytes;
             self.charge_turn(bytes);
         }
@@ -164,7 +165,7 @@ impl Budget {
     /// Charges bytes to the priority of the sender whose turn it is. This delays the next turn of that priority.
     fn charge_turn(&mut self, bytes: u64) {
         if let Some((priority, _)) = self.turn {
-            self.lines[priority as usize].debt += bytes * priority.cost();
+            self.queues[priority as usize].debt += bytes * priority.cost();
         }
     }
 
@@ -182,7 +183,7 @@ impl Budget {
     /// Records that a sender has used up its allowance, and has more.
     pub(crate) fn wait(&mut self, sender: Sender, priority: Priority) {
         if self.is_limited && self.waiting.insert((priority, sender)) {
-            self.lines[priority as usize].senders.push_back(sender);
+            self.queues[priority as usize].senders.push_back(sender);
         }
     }
 
@@ -196,15 +197,15 @@ impl Budget {
         self.has_room().then_some(())?;
         let occupied = Priority::ALL
             .into_iter()
-            .zip(&self.lines)
-            .filter(|(_, line)| !line.senders.is_empty());
+            .zip(&self.queues)
+            .filter(|(_, queue)| !queue.senders.is_empty());
         let (debt, priority) = occupied
-            .map(|(priority, line)| (line.debt, priority))
+            .map(|(priority, queue)| (queue.debt, priority))
             .min()?;
-        self.lines
+        self.queues
             .iter_mut()
             .for_each(|it| it.debt = it.debt.saturating_sub(debt));
-        let sender = self.lines[priority as usize].senders.pop_front()?;
+        let sender = self.queues[priority as usize].senders.pop_front()?;
         self.turn = self.waiting.take(&(priority, sender));
         Some(sender)
     }
@@ -216,9 +217,9 @@ impl Budget {
     /// Returns whether to send an empty mark before the next frame, and records it as sent. Its receipt measures the round trip without a
     /// queue.
     pub(crate) fn takes_probe(&mut self, now: Instant) -> bool {
-        let is_due = self.marks.is_empty() && self.next_probe <= Some(now);
+        let is_due = self.ack_requests.is_empty() && self.next_probe <= Some(now);
         if is_due {
-            self.marks.push_back(SentMark {
+            self.ack_requests.push_back(SentAckRequest {
                 sent: now,
                 bytes: 0,
                 in_flight: 0,
@@ -231,12 +232,12 @@ impl Budget {
 
     /// Returns whether to request a receipt after the last frame, and records that mark as sent. One is due after each eighth of the
     /// window.
-    pub(crate) fn takes_mark(&mut self, now: Instant) -> bool {
-        let is_due = self.unmarked >= self.window.bytes / 8;
+    pub(crate) fn takes_ack_request(&mut self, now: Instant) -> bool {
+        let is_due = self.bytes_since_request >= self.window.bytes / 8;
         if is_due {
-            self.marks.push_back(SentMark {
+            self.ack_requests.push_back(SentAckRequest {
                 sent: now,
-                bytes: std::mem::take(&mut self.unmarked),
+                bytes: std::mem::take(&mut self.bytes_since_request),
                 in_flight: self.in_flight,
             });
         }
@@ -246,11 +247,11 @@ impl Budget {
     /// Frees the bytes of the oldest mark when its receipt arrives, and adapts the window to the latency. `has_waited` means that the
     /// peer has delayed the receipt for its disk, so the latency says nothing about the link.
     pub(crate) fn receive(&mut self, has_waited: bool, now: Instant) {
-        let Some(SentMark {
+        let Some(SentAckRequest {
             sent,
             bytes,
             in_flight,
-        }) = self.marks.pop_front()
+        }) = self.ack_requests.pop_front()
         else {
             return;
         };
@@ -287,12 +288,12 @@ impl Budget {
             self.is_draining |=
                 took > target && self.window.is_smallest() && self.next_probe <= Some(now);
         }
-        self.is_draining &= !self.marks.is_empty();
+        self.is_draining &= !self.ack_requests.is_empty();
     }
 
     /// Returns the time for which the oldest mark has waited, if it is a probe.
     pub(crate) fn probe_time(&self, now: Instant) -> Option<Duration> {
-        self.marks
+        self.ack_requests
             .front()
             .filter(|it| it.bytes == 0)
             .map(|it| now.saturating_duration_since(it.sent))
@@ -300,7 +301,7 @@ impl Budget {
 
     /// Returns the bytes for which a receipt was requested, and has not arrived.
     pub(crate) const fn unconfirmed_bytes(&self) -> u64 {
-        self.in_flight - self.unmarked
+        self.in_flight - self.bytes_since_request
     }
 
     pub(crate) const fn round_trip(&self) -> Option<Duration> {
@@ -345,15 +346,15 @@ impl Budget {
     }
 
     pub(crate) fn check_invariants(&self) {
-        let marked: u64 = self.marks.iter().map(|it| it.bytes).sum();
+        let marked: u64 = self.ack_requests.iter().map(|it| it.bytes).sum();
         assert_eq!(
             self.in_flight,
-            marked + self.unmarked,
+            marked + self.bytes_since_request,
             "a part of a budget never returns"
         );
         assert_eq!(
             self.waiting.len(),
-            self.lines.iter().map(|it| it.senders.len()).sum::<usize>(),
+            self.queues.iter().map(|it| it.senders.len()).sum::<usize>(),
             "a sender gets no turn"
         );
     }

@@ -79,7 +79,7 @@ impl DiskPace {
     }
 
     /// Returns the number of ticks after which a job that writes these bytes hangs. A job can need several syncs.
-    pub(crate) fn patience_ticks(&self, bytes: u64) -> u64 {
+    pub(crate) fn hang_timeout_ticks(&self, bytes: u64) -> u64 {
         let expected = 4 * self.sync_time() + Duration::from_secs_f64(bytes as f64 / SLOWEST_RATE);
         HANGING_TICKS.min(ELECTION_TICKS + expected.div_duration_f64(self.tick) as u64)
     }

@@ -27,15 +27,15 @@ use std::time::Duration;
 use almadia::{Body, LogId, LogIndex, Message, SnapshotStatus};
 
 use self::histories::Histories;
-use self::large::Large;
+use self::large::LargeStates;
 use self::room::RoomWaiters;
 use self::saves::Saves;
 use self::trials::Trials;
 use super::groups::{GroupOutput, Groups, GroupsView};
 use crate::clock::Tick;
+use crate::event_log::LogLine;
 use crate::jobs::{Jobs, Queue, TypedJob};
-use crate::journal::LogLine;
-use crate::log::{GroupId, Need};
+use crate::log::{GroupId, NeededEntries};
 use crate::machine::{SaveReason, SaveReport, TrialEncoding};
 use crate::membership::{ReplicaKey, Split};
 use crate::settings::Settings;
@@ -44,7 +44,7 @@ use crate::small::SortedMap;
 use crate::snapshots::DiskSpace;
 use crate::status::problem::Problem;
 use crate::storage::group::PLACEHOLDER;
-use crate::storage::{Replacement, Storage, Written};
+use crate::storage::{ReplacedSnapshots, Storage, Written};
 use crate::transport::{StreamHead, Transport};
 use crate::tuning::{SNAPSHOT_CHECK_TICKS, STUCK_TICKS};
 
@@ -54,7 +54,7 @@ pub(crate) enum CompactionDone {
     /// These snapshots have no files.
     Missing(Vec<(GroupId, LogId)>),
     /// The replaced snapshots of a placed replica were removed. The flag says whether its saves have waited for this.
-    Tidied(GroupId, bool),
+    ReplacedSnapshotsRemoved(GroupId, bool),
     /// The results of trial encodings, their queue, and their time.
     Tried(Vec<TrialEncoding>, Queue, Duration),
     Space(Option<DiskSpace>),
@@ -89,7 +89,7 @@ pub(crate) struct Compaction {
     pub(crate) may_keep: bool,
     saves: Saves,
     room: RoomWaiters,
-    large: Large,
+    large: LargeStates,
     histories: Histories,
     trials: Trials,
     pub(crate) jobs: Jobs<CompactionDone>,
@@ -104,7 +104,7 @@ impl Compaction {
             may_keep: false,
             saves: Saves::default(),
             room: RoomWaiters::default(),
-            large: Large::default(),
+            large: LargeStates::default(),
             histories: Histories::default(),
             trials: Trials::default(),
             jobs: Jobs::new(),
@@ -147,7 +147,7 @@ impl Compaction {
             // If no new snapshot may replace the entries, new replicas get the last one, although it is older than their addition.
             group.raft.set_final_snapshot(keeps_entries);
             if !keeps_entries {
-                self.want(group, SaveReason::Host);
+                self.request_save(group, SaveReason::Host);
             }
         }
         if output.is_out_of_room {
@@ -219,8 +219,8 @@ impl Compaction {
         self.tick_large(groups, storage, transport);
         self.tick_histories(groups);
         self.tick_trials(groups);
-        // With `brakes`, a log with kept files is cleaned less often, which slows down the writers.
-        storage.brakes = !self.retaining.is_empty()
+        // With `throttles_cleaning`, a log with kept files is cleaned less often, which slows down the writers.
+        storage.throttles_cleaning = !self.retaining.is_empty()
             && self.tick_retentions(groups, storage.max_bytes(), transport)
             || self.is_over_limit();
     }
@@ -251,7 +251,7 @@ impl Compaction {
                 .is_some_and(|it| it.index <= group.applied);
             let is_busy = group.is_retaining() || group.is_machine_stuck();
             if is_applied && !is_busy && !in_use.contains(&group.id().0) {
-                self.want(group, SaveReason::Log);
+                self.request_save(group, SaveReason::Log);
             }
         }
     }
@@ -296,8 +296,8 @@ impl Compaction {
     /// stuck.
     pub(crate) fn cleaned(
         &mut self,
-        blocking: &[Need],
-        kept: &[Need],
+        blocking: &[NeededEntries],
+        kept: &[NeededEntries],
         groups: &mut Groups,
         storage: &mut Storage,
     ) {
@@ -307,7 +307,8 @@ impl Compaction {
         let is_overfull = self.may_keep && storage.used_bytes() / 7 > storage.max_bytes() / 4;
         let mut goals = SortedMap::new();
         let all = kept.iter().map(|it| (it, it.bytes));
-        for (&Need { group, last, .. }, kept_bytes) in all.chain(blocking.iter().map(|it| (it, 0)))
+        for (&NeededEntries { group, last, .. }, kept_bytes) in
+            all.chain(blocking.iter().map(|it| (it, 0)))
         {
             let demand = self.demands.entry(group).or_insert_with(|| {
                 let start = storage.log(group).begins_after().index;
@@ -327,18 +328,24 @@ impl Compaction {
             let goal = goals.entry(group).or_insert(last);
             *goal = last.max(*goal);
         }
-        let is_stuck = |need: &Need| self.demands[&need.group].is_stuck(now);
+        let is_stuck = |need: &NeededEntries| self.demands[&need.group].is_stuck(now);
         // Writes stop waiting for room if they would wait forever: a stuck group blocks the log, and its entries cannot be moved.
         storage.is_limited = self.may_keep || !blocking.iter().any(is_stuck);
         self.review_histories(groups);
         goals.retain(|id, _| !self.histories.keeping.contains_key(id));
         for (id, goal) in goals {
-            self.cut(id, goal, groups, storage);
+            self.compact_to(id, goal, groups, storage);
         }
     }
 
     /// Makes a group remove its entries up to `goal`, as far as they are applied.
-    fn cut(&mut self, id: GroupId, goal: LogIndex, groups: &mut Groups, storage: &mut Storage) {
+    fn compact_to(
+        &mut self,
+        id: GroupId,
+        goal: LogIndex,
+        groups: &mut Groups,
+        storage: &mut Storage,
+    ) {
         let now = groups.now();
         let Some(group) = groups.get_mut(id).filter(|it| !it.is_retaining()) else {
             return;
@@ -347,9 +354,9 @@ impl Compaction {
         if goal.0 > group.raft.log_start() {
             // `false` means that the state has to be saved first. After `true`, `compacted` runs when the batch is durable. An error ends
             // the group.
-            match group.raft.cut(&mut storage.batch, goal) {
+            match group.raft.compact_to(&mut storage.batch, goal) {
                 Ok(true) => drop(storage.report(Written::Compaction(id, None))),
-                Ok(false) => self.want_in_turn(group, now),
+                Ok(false) => self.request_staggered_save(group, now),
                 failed @ Err(_) => drop(groups.check(id, failed)),
             }
         }
@@ -369,8 +376,8 @@ impl Compaction {
             CompactionDone::Save(key, SaveReport::Saved(saved)) => {
                 self.saved(key, &saved, groups, storage)
             }
-            CompactionDone::Tidied(id, has_held) => {
-                self.saves.held.retain(|&it| it != id || !has_held);
+            CompactionDone::ReplacedSnapshotsRemoved(id, has_held) => {
+                self.saves.blocked.retain(|&it| it != id || !has_held);
                 groups.unpin(id);
             }
             CompactionDone::Tried(results, queue, took) => {
@@ -383,7 +390,7 @@ impl Compaction {
                     // The group may have replaced the missing file meanwhile.
                     let group = groups.get_mut(id);
                     if let Some(group) = group.filter(|it| it.last_snapshot() == Some(last)) {
-                        storage.journal.record(
+                        storage.event_log.record(
                             LogLine::warn(
                                 "the snapshot file is missing, so the host writes a new one",
                             )
@@ -402,17 +409,17 @@ impl Compaction {
     pub(crate) fn compacted(
         &mut self,
         (id, is_placed): (GroupId, bool),
-        replaced: Option<Replacement>,
+        replaced: Option<ReplacedSnapshots>,
         groups: &mut Groups,
         storage: &mut Storage,
         transport: &mut Transport,
     ) {
         groups.publish(id);
         // Cleaning looks at all groups, so it waits for the saves that follow.
-        storage.was_cut(!self.saves.has_waiting());
-        let Some(Replacement {
+        storage.note_entries_removed(!self.saves.has_waiting());
+        let Some(ReplacedSnapshots {
             before,
-            holds_saves: holds,
+            blocks_saves: holds,
         }) = replaced
         else {
             return;
@@ -431,7 +438,7 @@ impl Compaction {
         // After an error, the next snapshot removes these files.
         self.jobs.push(TypedJob::background(move || {
             drop(snapshots.remove_replaced(id, before));
-            (is_placed || holds).then_some(CompactionDone::Tidied(id, holds))
+            (is_placed || holds).then_some(CompactionDone::ReplacedSnapshotsRemoved(id, holds))
         }));
     }
 

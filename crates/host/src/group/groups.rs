@@ -4,7 +4,7 @@
 //!
 //! * `view` is what other parts can read.
 //! * `messages` passes frames to a group, and collects its output. `applying` exchanges tasks and results with its state machine.
-//! * `timetable` knows which groups need ticks, and `ticks` passes these on. `sleep` wakes groups after failures, and `turns` limits
+//! * `scheduler` knows which groups need ticks, and `ticks` passes these on. `sleep` wakes groups after failures, and `waking` limits
 //!   how many wake at once.
 //! * `fetching` reads entries from the disk for the Raft nodes. `budgets` limits the entries that these send.
 //! * `consistency` stamps the time, fires timers, and compares the replicas.
@@ -15,13 +15,13 @@ mod budgets;
 mod consistency;
 mod fetching;
 mod messages;
+mod scheduler;
 mod sleep;
 mod status;
 mod ticks;
-mod timetable;
-mod turns;
 mod usage;
 mod view;
+mod waking;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
@@ -31,11 +31,11 @@ use std::time::Instant;
 
 use almadia::{AppendEntries, Entries, EntriesRequest, LogId, StorageError, Term};
 
-use self::applying::Collected;
+use self::applying::PostponedTasks;
 use self::budgets::Budgets;
 use self::consistency::held_version;
 use self::fetching::Fetching;
-use self::timetable::Timetable;
+use self::scheduler::TickScheduler;
 use self::usage::Usage;
 use crate::clock::Tick;
 
@@ -50,10 +50,10 @@ use crate::settings::Settings;
 use crate::small::{IdMap, SortedMap};
 use crate::status::problem::Problem;
 use crate::storage::{Storage, Written, read_on_disk, write_on_disk};
-use crate::tuning::MOMENT;
+use crate::tuning::RECENT_TICKS;
 
 pub(crate) use self::messages::GroupOutput;
-pub(crate) use self::timetable::HostHealth;
+pub(crate) use self::scheduler::HostHealth;
 pub(crate) use self::view::GroupsView;
 
 const OTHER_HISTORY: &str = "its state machine contains commands that the recovered group lacks. Keep its data, and let the host begin \
@@ -72,7 +72,7 @@ pub(crate) enum GroupDone {
 pub(crate) struct Groups {
     view: GroupsView,
     touched: BTreeSet<GroupId>,
-    timetable: Timetable,
+    scheduler: TickScheduler,
     /// The metrics of all groups except the first one, until one of them has output.
     further_leaders: Option<status::Leaders>,
     pub(crate) clocks: Clocks,
@@ -83,7 +83,7 @@ pub(crate) struct Groups {
     ahead: Vec<Problem>,
     /// The last group that has had requests or entries, and the tick from which it counts as the only such group.
     busy: (GroupId, Tick),
-    collected: Collected,
+    postponed: PostponedTasks,
     fetching: Fetching,
     budgets: Budgets,
     /// How often the wanted members have changed.
@@ -138,9 +138,9 @@ impl Groups {
                 is_leaving: false,
             },
             touched: BTreeSet::new(),
-            timetable: Timetable::default(),
+            scheduler: TickScheduler::default(),
             further_leaders: None,
-            collected: Collected::default(),
+            postponed: PostponedTasks::default(),
             fetching: Fetching::default(),
             budgets: Budgets::default(),
             member_changes: 0,
@@ -177,7 +177,7 @@ impl Groups {
     /// Records activity of a group. After a change of the active group, `only_busy` returns none for a short time.
     fn note_busy(&mut self, id: GroupId) {
         if self.busy.0 != id {
-            self.busy = (id, self.view.now + MOMENT);
+            self.busy = (id, self.view.now + RECENT_TICKS);
         }
     }
 
@@ -201,10 +201,10 @@ impl Groups {
             .filter(|it| target.is_none_or(|key| it.key() == key))?;
         match group.activity {
             // A resting group only skips ticks. The others sleep, and the timetable wakes only a limited number of them at a time.
-            Activity::Awake | Activity::Resting => drop(self.touched.insert(id)),
+            Activity::Awake | Activity::Idle => drop(self.touched.insert(id)),
             // After the restart of a host, nearly all groups doze.
-            Activity::Dozing | Activity::Asleep | Activity::InLine(_) => {
-                self.timetable.line_up(group, WakeReason::Callers)
+            Activity::AsleepUntilCheck | Activity::Asleep | Activity::QueuedToWake(_) => {
+                self.scheduler.queue_to_wake(group, WakeReason::Callers)
             }
         }
         Some(group)
@@ -212,8 +212,8 @@ impl Groups {
 
     /// Returns whether to collect the output of a touched group at once, and then removes its mark. A group with a steady flow of writes
     /// has little to batch, and is in the cache of the processor now.
-    pub(crate) fn take_if_steady(&mut self, id: GroupId) -> bool {
-        self.get(id).is_some_and(RunningGroup::is_steady) && self.touched.remove(&id)
+    pub(crate) fn take_if_coalescing(&mut self, id: GroupId) -> bool {
+        self.get(id).is_some_and(RunningGroup::coalesces_ticks) && self.touched.remove(&id)
     }
 
     pub(crate) fn next_touched(&mut self) -> Option<GroupId> {
@@ -258,10 +258,10 @@ impl Groups {
             group.raft.leave();
         }
         // This records whether the members of the group permit it to sleep.
-        self.timetable.check_members(&group);
+        self.scheduler.check_members(&group);
         match id {
-            FIRST_GROUP => self.timetable.wake(&mut group),
-            _ => self.timetable.line_up(&mut group, WakeReason::Host),
+            FIRST_GROUP => self.scheduler.wake(&mut group),
+            _ => self.scheduler.queue_to_wake(&mut group, WakeReason::Host),
         }
         self.note_disk(&mut group, storage);
         self.view.running.insert(id, group);
@@ -283,8 +283,11 @@ impl Groups {
     ) {
         // A hold is the decision of the last unsafe recovery: its term, and the log that it has chosen. `era` is the term of the last
         // recovery that the Raft node knows.
-        let (id, hold) = (group.id(), storage.hold(group.id()).unwrap_or_default());
-        if group.is_leader() && group.raft.era() < hold.term {
+        let (id, hold) = (
+            group.id(),
+            storage.recovery_freeze(group.id()).unwrap_or_default(),
+        );
+        if group.is_leader() && group.raft.recovery_term() < hold.term {
             self.fail(
                 id,
                 &"a recovery has begun while the group was opened. Open it again",
@@ -293,7 +296,7 @@ impl Groups {
             self.fail(id, &OTHER_HISTORY);
         }
         // A node with a lower term steps down, and waits for that recovery.
-        group.raft.hold(Term(hold.term));
+        group.raft.freeze_for_recovery(Term(hold.term));
         // The log records once that the state machine has its own disk, with its position and its members.
         let is_unknown = || read_on_disk(&storage.log(id)).is_none() && !storage.is_disk_full();
         if group.applier.replica.has_disk() && is_unknown() {
@@ -312,7 +315,7 @@ impl Groups {
     /// Takes a group out of the running ones and out of the timetable, and invalidates the cached metrics of the leaders.
     pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<RunningGroup>> {
         let group = self.view.running.remove(&id)?;
-        self.timetable.forget(&group);
+        self.scheduler.forget(&group);
         self.forget_leaders(id);
         Some(group)
     }
@@ -399,14 +402,14 @@ impl Groups {
 
     /// Asserts that each group gets the ticks that it needs, and that no state machine is ahead of its log.
     pub(crate) fn check_invariants(&self) {
-        let all_run = self.awake().count() == self.timetable.awake.len();
+        let all_run = self.awake().count() == self.scheduler.awake.len();
         assert!(all_run, "a group that has ended gets ticks");
         // All groups then wake up at the next tick.
-        let has_new_members = self.timetable.conditions.member_changes != self.member_changes;
+        let has_new_members = self.scheduler.conditions.member_changes != self.member_changes;
         for (id, group) in self.view.running.iter() {
             let is_due = has_new_members || self.touched.contains(id);
             let is_planned =
-                self.timetable.is_planned(group) && (is_due || group.may_stay_asleep());
+                self.scheduler.is_planned(group) && (is_due || group.may_stay_asleep());
             assert!(is_planned, "group {id} lacks the ticks that it needs");
             let is_committed = group.handed <= group.committed();
             assert!(is_committed, "group {id} applies uncommitted entries");

@@ -36,17 +36,17 @@ use super::opener::OpenResult;
 use super::running::RunningGroup;
 use crate::clock::Tick;
 use crate::error::OUTDATED;
+use crate::event_log::LogLine;
 use crate::jobs::{Jobs, Queue, TypedJob};
-use crate::journal::LogLine;
 use crate::log::GroupId;
-use crate::machine::{AnyReplica, Applier, GroupNews, StateSummary, Waiter};
+use crate::machine::{AnyReplica, Applier, GroupListChanges, StateSummary, Waiter};
 use crate::membership::{CATALOG, FIRST_GROUP, RESERVED, ReplicaKey};
 use crate::settings::Settings;
 use crate::small::SortedMap;
 use crate::status::State;
 use crate::status::problem::Problem;
 use crate::status::published::{GroupStatus, Published};
-use crate::storage::{Storage, Written, read_hold};
+use crate::storage::{Storage, Written, read_recovery_freeze};
 use crate::transport::Transport;
 use crate::tuning::{HAND_OVER_TICKS, LOADING_TICKS};
 
@@ -120,7 +120,9 @@ impl LifeCycle {
         let stored = logged.filter(|&it| it > FIRST_GROUP && !planted!(GroupsUnlisted));
         // A recovery can hold the catalog on a host that does not know of placement yet. A user must not open it as a group.
         let is_only_held = |id: GroupId| {
-            id == CATALOG && !storage.has_entries(id) && read_hold(&storage.log(id)).is_some()
+            id == CATALOG
+                && !storage.has_entries(id)
+                && read_recovery_freeze(&storage.log(id)).is_some()
         };
         let stored = stored.filter(|&it| !is_only_held(it));
         published.groups.lock().extend(stored);
@@ -259,7 +261,7 @@ impl LifeCycle {
     /// Updates this host's lists of groups after the first group, which holds the metadata of the cluster, has applied changes. Created
     /// groups are listed, and deleted ones get their data removed. *Adopted* groups belong to the catalog from now on. *Forgotten* ones
     /// are only unlisted, because a recovery has found no data of them.
-    pub(crate) fn learn(&mut self, news: GroupNews) {
+    pub(crate) fn learn(&mut self, news: GroupListChanges) {
         for id in news.forgotten {
             self.listed().remove(&id);
             self.earlier.remove(&id);
@@ -318,7 +320,7 @@ impl LifeCycle {
 
     /// Stops a group that cannot continue. Its status then shows the reason, and its callers receive errors.
     pub(crate) fn fail(&mut self, id: GroupId, state: State, groups: &mut Groups) {
-        groups.settings.journal.record_with(
+        groups.settings.event_log.record_with(
             LogLine::error("the group has stopped on this host").group(id),
             &state,
         );

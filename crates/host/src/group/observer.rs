@@ -2,27 +2,27 @@
 
 use almadia::{Event, NodeId, Observer};
 
-use crate::journal::{Journal, LogLine};
+use crate::event_log::{EventLog, LogLine};
 use crate::log::GroupId;
 
 /// The journal of one group.
 #[derive(Debug)]
-pub(super) struct GroupJournal {
+pub(super) struct GroupEventLog {
     pub(super) id: GroupId,
-    pub(super) journal: Journal,
+    pub(super) event_log: EventLog,
 }
 
-impl GroupJournal {
+impl GroupEventLog {
     pub(super) fn record(&self, line: LogLine) {
-        self.journal.record(line.group(self.id));
+        self.event_log.record(line.group(self.id));
     }
 
     fn record_with(&self, line: LogLine, details: &dyn std::fmt::Display) {
-        self.journal.record_with(line.group(self.id), details);
+        self.event_log.record_with(line.group(self.id), details);
     }
 }
 
-impl Observer for GroupJournal {
+impl Observer for GroupEventLog {
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "the host reports the other events itself"

@@ -7,18 +7,18 @@ use std::sync::{Arc, LazyLock};
 use almadia::{Config, LogId, LogIndex, NodeId, Term};
 use parking_lot::Mutex;
 
-use super::observer::GroupJournal;
+use super::observer::GroupEventLog;
 use super::raft::Group;
 use super::running::RunningGroup;
 use crate::clock::Tick;
 use crate::error::OpenError;
-use crate::machine::{AnyReplica, Applier, Beginning, Callers, Opening, Origin, StateSummary};
+use crate::machine::{AnyReplica, Applier, Callers, Opening, Origin, StateSource, StateSummary};
 use crate::membership::{Directed, FIRST_GROUP, Features, ReplicaKey};
 use crate::service::{Checks, KindVersion};
 use crate::settings::Settings;
 use crate::status::published::GroupStatus;
-use crate::storage::read_hold;
-use crate::tuning::{BARREN_TERMS, ELECTION_TICKS};
+use crate::storage::read_recovery_freeze;
+use crate::tuning::{ELECTION_TICKS, TERMS_WITHOUT_WRITES};
 
 pub(crate) type OpenResult = Result<(Box<RunningGroup>, StateSummary), OpenError>;
 
@@ -43,19 +43,22 @@ impl Opener {
             (opening.origin.replica, opening.voters) = (placed.replica.0, placed.founders.clone());
         }
         // A derived group begins with a state that no log entry contains. A replica with an empty log lacks it, and must not campaign.
-        let is_derived = matches!(opening.beginning, Beginning::Derived(_));
-        let is_catalog = matches!(opening.beginning, Beginning::Catalog);
+        let is_derived = matches!(opening.beginning, StateSource::Derived(_));
+        let is_catalog = matches!(opening.beginning, StateSource::Catalog);
         let is_to_lead =
             campaigns.unwrap_or_else(|| is_to_lead(&opening) && !has_only_elections(&opening));
         let (origin, divergence) = (opening.origin, opening.divergence);
-        let (snapshots, hold) = (Arc::clone(&opening.snapshots), read_hold(&opening.log));
+        let (snapshots, hold) = (
+            Arc::clone(&opening.snapshots),
+            read_recovery_freeze(&opening.log),
+        );
 
         let (storage, mut summary) = replica.open(opening)?;
         let config = config(settings, origin, summary.last_applied, self.seed)?;
         let (me, members) = (config.id(), Arc::clone(&summary.members));
-        let journal = Arc::new(GroupJournal {
+        let event_log = Arc::new(GroupEventLog {
             id: key.group,
-            journal: settings.journal.clone(),
+            event_log: settings.event_log.clone(),
         });
         let mut raft = Group::open_with(
             config,
@@ -63,7 +66,7 @@ impl Opener {
             origin,
             members,
             settings.replace_ticks(),
-            Some(journal),
+            Some(event_log),
         )?;
         if key.group != FIRST_GROUP && !settings.has_leases {
             // A lease counts the ticks of all hosts of the group, so the clock must not rest.
@@ -83,7 +86,7 @@ impl Opener {
         raft.omits_copies = settings.features.has(Features::FLOW);
         // If the log records a recovery from the loss of a quorum, the replica enters its term and waits for it. The term 0 has no
         // effect.
-        raft.hold(Term(hold.map_or(0, |it| it.term)));
+        raft.freeze_for_recovery(Term(hold.map_or(0, |it| it.term)));
         if is_to_lead && !lacks_state {
             raft.campaign();
         }
@@ -141,12 +144,12 @@ fn is_to_lead(opening: &Opening) -> bool {
     voters.get(position).map(|it| it.get()) == Some(opening.origin.replica)
 }
 
-/// Returns whether at least `BARREN_TERMS` terms have passed within the last `BARREN_TERMS` entries, so that the log shows little but
+/// Returns whether at least `TERMS_WITHOUT_WRITES` terms have passed within the last `TERMS_WITHOUT_WRITES` entries, so that the log shows little but
 /// elections. A host that fails right after each start may have caused this, by winning each election. It then has to let the others go
 /// first.
 fn has_only_elections(opening: &Opening) -> bool {
     let log = &opening.log;
-    let index = LogIndex(log.last_index().0.saturating_sub(BARREN_TERMS));
+    let index = LogIndex(log.last_index().0.saturating_sub(TERMS_WITHOUT_WRITES));
     let earlier = log.term(index).unwrap_or_else(|_| log.begins_after().term);
-    log.hard_state().current_term.0 >= earlier.0.saturating_add(BARREN_TERMS)
+    log.hard_state().current_term.0 >= earlier.0.saturating_add(TERMS_WITHOUT_WRITES)
 }

@@ -10,7 +10,7 @@ use litemap::LiteMap;
 
 use crate::clock::Tick;
 use crate::membership::{HostId, Member};
-use crate::small::{Rare, SortedMap};
+use crate::small::{LazyBox, SortedMap};
 use crate::tuning::DECLINE_TICKS;
 use crate::tuning::{CANDIDATE_TICKS, CAUGHT_UP_TICKS};
 
@@ -19,13 +19,13 @@ pub(crate) struct Peers {
     /// The tick at which the last message from each member arrived. For a member that has sent nothing yet, the tick at which the
     /// leader began to wait for it.
     heard: LiteMap<NodeId, Tick>,
-    candidates: Rare<SortedMap<HostId, (Member, Tick)>>,
+    candidates: LazyBox<SortedMap<HostId, (Member, Tick)>>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
     /// Whether the leader has slept for longer than these ticks. Its commit index has not changed meanwhile.
     has_slept: bool,
     /// The tick at which each member has last reported a long backlog.
-    backlogs: Rare<SortedMap<NodeId, Tick>>,
+    apply_lag_reports: LazyBox<SortedMap<NodeId, Tick>>,
 }
 
 impl Peers {
@@ -37,18 +37,18 @@ impl Peers {
     }
 
     /// Records that a peer counts as heard at the tick `until`, and has to answer again. It has been silent only because it slept.
-    pub(crate) fn doubt(&mut self, peer: NodeId, until: Tick) {
+    pub(crate) fn suspect(&mut self, peer: NodeId, until: Tick) {
         self.heard(peer, until);
     }
 
     /// Records the report of a member that its state machine has many committed entries left to apply.
-    pub(super) fn note_backlog(&mut self, peer: NodeId, now: Tick) {
-        self.backlogs.insert(peer, now);
+    pub(super) fn note_apply_lag(&mut self, peer: NodeId, now: Tick) {
+        self.apply_lag_reports.insert(peer, now);
     }
 
     /// Returns whether a member has recently reported a long backlog. A report expires unless the member repeats it.
-    pub(super) fn has_backlog(&self, peer: NodeId, now: Tick) -> bool {
-        self.backlogs
+    pub(super) fn has_apply_lag(&self, peer: NodeId, now: Tick) -> bool {
+        self.apply_lag_reports
             .get(&peer)
             .is_some_and(|it| now - it < 2 * DECLINE_TICKS)
     }
@@ -75,7 +75,7 @@ impl Peers {
     /// Deletes all information about the members, because this node is not the leader. The members send messages only to the
     /// leader, so the information would become outdated.
     pub(crate) fn forget(&mut self) {
-        (self.heard, self.backlogs, self.commits) = Default::default();
+        (self.heard, self.apply_lag_reports, self.commits) = Default::default();
         self.has_slept = false;
     }
 

@@ -8,11 +8,11 @@
 //! quorum. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
 
 mod compaction;
-mod cuts;
 mod fetching;
 mod flow;
 mod leadership;
 mod membership;
+mod partitions;
 mod placed;
 mod recovery;
 mod requests;
@@ -28,22 +28,22 @@ use almadia::{
 use bytes::{Bytes, BytesMut};
 
 use self::placed::PlacedState;
-use self::requests::{Forwarded, Stamping};
-use self::sleep::News;
+use self::requests::{Forwarded, Timestamping};
+use self::sleep::PeerContact;
 use self::stalls::Stall;
-use super::observer::GroupJournal;
-use super::pace::Pace;
+use super::idle_clock::IdleClock;
+use super::observer::GroupEventLog;
 use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::writes::Writes;
 use crate::clock::Tick;
+use crate::event_log::LogLine;
 use crate::flow::Unapplied;
-use crate::journal::LogLine;
 use crate::log::{Batch, Directory, Files};
 use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
-use crate::small::{Rare, SortedMap};
+use crate::small::{LazyBox, SortedMap};
 use crate::storage::GroupStorage;
 use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 
@@ -55,39 +55,39 @@ use crate::tuning::{AWAKE_TICKS, REQUESTED_TICKS};
 pub struct Group<F: Files = Directory> {
     /// The number of ticks since this group was opened.
     now: Tick,
-    pace: Pace,
+    idle_clock: IdleClock,
     /// Whether the Raft node gets fewer ticks while the group is idle.
-    rests: bool,
+    slows_when_idle: bool,
     /// Whether the disk of the leader is full. Such a leader accepts no new commands, and replicates only entries that are
     /// already in its log. This node stores these entries even if its own disk is full too. For this, it uses a part of its
     /// reserved disk space.
     is_leader_full: bool,
     /// Whether this replica cannot work, for example because its state machine fails.
-    is_unfit: bool,
+    is_ineligible: bool,
     /// Whether the disk finishes writes. A write that waits for long is then only in a queue.
     pub(super) is_disk_working: bool,
     /// Whether this follower learns of each lost command.
     pub(super) has_reliable_leader: bool,
     /// While the state machine has a long backlog: the number of ticks without a leader.
-    pub(super) backlog_ticks: Option<u8>,
+    pub(super) apply_lag_ticks: Option<u8>,
     /// Whether the last campaign could not begin, possibly because entries had to be read first.
     awaits_scan: bool,
     /// Whether this host is about to stop, and therefore transfers leadership to other hosts.
     is_leaving: bool,
     /// Whether the leader has reported that this replica was removed. Becomes false when the replica hears from a leader again.
     is_removed: bool,
-    news: News,
+    contact: PeerContact,
     /// The number of rivals to which this replica does not yield, because it was chosen to replace a leader.
     precedence: u8,
     /// Whether only a single request has woken the node since it has last fallen asleep.
-    is_brief: bool,
+    is_briefly_awake: bool,
     /// The number of ticks that this follower has had since it has heard a leader, or has searched for one.
     unheard_ticks: u32,
     /// The tick at which this replica has learned of its leader.
     led_since: Tick,
     stall: Option<Box<Stall>>,
     /// `None` unless the Raft node sleeps. A leader lists the replicas that sleep with it.
-    supporters: Option<Vec<NodeId>>,
+    sleeping_followers: Option<Vec<NodeId>>,
     /// The tick from which leases are valid. The Raft node has missed ticks, so it would overestimate an earlier lease.
     leases_from: Tick,
     /// A leader does not sleep before this tick.
@@ -137,12 +137,12 @@ pub struct Group<F: Files = Directory> {
     pub(super) omits_copies: bool,
     /// Whether the followers with full disks get no entries now, and can sleep without them.
     pub(super) spares_full_disks: bool,
-    stamping: Stamping,
+    timestamping: Timestamping,
     unapplied: Unapplied<Origin>,
     /// `None` outside of an engine.
-    journal: Option<Arc<GroupJournal>>,
+    event_log: Option<Arc<GroupEventLog>>,
     /// The replicas that must not become the leader, and the tick until which this is assumed.
-    unfit_until: Rare<SortedMap<NodeId, Tick>>,
+    ineligible_until: LazyBox<SortedMap<NodeId, Tick>>,
     /// The last entry that compaction may remove, while another replica catches up from a snapshot.
     retained_after: Option<LogIndex>,
     /// The name and the address that this replica has to record for itself.
@@ -171,19 +171,19 @@ impl<F: Files> Group<F> {
         Self::open_with(config, storage, origin, members, replace_after, None)
     }
 
-    /// Like `open`. If there is a `journal`, it receives the events of the Raft node as log lines.
+    /// Like `open`. If there is a `event_log`, it receives the events of the Raft node as log lines.
     pub(super) fn open_with(
         config: Config,
         storage: GroupStorage<F>,
         origin: Origin,
         members: Arc<Members>,
         replace_after: u64,
-        journal: Option<Arc<GroupJournal>>,
+        event_log: Option<Arc<GroupEventLog>>,
     ) -> Result<Self, StartError> {
         let id = storage.id();
         let saved = storage.last_snapshot().ok().flatten();
         let (stored, members_term) = (storage.hard_state(), config.applied().term);
-        let mut node = match journal.clone() {
+        let mut node = match event_log.clone() {
             Some(observer) => RawNode::with_observer(config, storage, observer)?,
             None => RawNode::new(config, storage)?,
         };
@@ -204,17 +204,17 @@ impl<F: Files> Group<F> {
             is_removed: false,
             unstored_reset: None,
             replace_after,
-            pace: Pace::new(id.0),
-            rests: false,
-            news: News::ToAsk,
+            idle_clock: IdleClock::new(id.0),
+            slows_when_idle: false,
+            contact: PeerContact::ToAsk,
             precedence: 0,
             led_since: Tick::START,
             unheard_ticks: 0,
-            supporters: None,
+            sleeping_followers: None,
             leases_from: Tick::START,
             awake_until: Tick::START,
             slept_at: Tick::START,
-            is_brief: false,
+            is_briefly_awake: false,
             peers: Peers::default(),
             requested_until: Tick::START,
             pipeline,
@@ -227,18 +227,18 @@ impl<F: Files> Group<F> {
             stores_commits: false,
             has_other_history: false,
             forwarded: None,
-            stamping: Stamping::default(),
-            is_unfit: false,
+            timestamping: Timestamping::default(),
+            is_ineligible: false,
             is_disk_working: false,
             has_reliable_leader: false,
-            backlog_ticks: None,
+            apply_lag_ticks: None,
             omits_copies: false,
             unapplied: Unapplied::Empty,
             spares_full_disks: false,
-            journal,
+            event_log,
             stall: None,
             awaits_scan: false,
-            unfit_until: Rare::default(),
+            ineligible_until: LazyBox::default(),
             retained_after: None,
             renamed: None,
             roles: None,
@@ -252,7 +252,7 @@ impl<F: Files> Group<F> {
     /// followers.
     #[must_use]
     pub const fn resting_when_idle(mut self) -> Self {
-        self.rests = true;
+        self.slows_when_idle = true;
         self
     }
 
@@ -284,16 +284,16 @@ impl<F: Files> Group<F> {
     /// Returns whether the group is idle: for some time, it has had no requests and no messages except heartbeats.
     #[must_use]
     pub const fn is_idle(&self) -> bool {
-        self.pace.is_idle(self.now)
+        self.idle_clock.is_idle(self.now)
     }
 
     /// Marks the group as busy for some time. The Raft node of a busy group gets every tick, but the node of an idle group skips most
     /// ticks. This also ends a sleep, and keeps a leader from sleeping again for `AWAKE_TICKS`.
     pub(crate) fn wake(&mut self) {
         self.end_sleep();
-        self.is_brief = false;
+        self.is_briefly_awake = false;
         self.awake_until = self.awake_until.max(self.now + AWAKE_TICKS);
-        self.pace.wake(self.now);
+        self.idle_clock.wake(self.now);
     }
 
     /// Records that a caller on another host waits for a new commit index. For some time, the leader sends each new commit index
@@ -350,8 +350,8 @@ impl<F: Files> Group<F> {
             RoleKind::Leader => {
                 // These calls update which peers can lead, and continue a membership change. They hand the leadership over if a peer
                 // reaches more replicas, if this replica is unhealthy or stopping, or if its disk is slow.
-                self.note_unfit_hosts(hosts);
-                self.avoid_cuts(hosts);
+                self.note_ineligible_hosts(hosts);
+                self.avoid_partial_partitions(hosts);
                 self.change_members();
                 self.yield_leadership();
                 self.leave_slow_disk(hosts);
@@ -385,10 +385,10 @@ impl<F: Files> Group<F> {
             }
             self.wake();
         }
-        if !self.rests {
+        if !self.slows_when_idle {
             return true;
         }
-        let (is_busy, is_due) = (self.is_busy(), self.pace.is_due(self.now));
+        let (is_busy, is_due) = (self.is_busy(), self.idle_clock.is_due(self.now));
         // The clock of the leader limits how fast the members change.
         if is_busy || is_due && self.node.role() == RoleKind::Leader && !self.is_complete() {
             self.wake();
@@ -411,10 +411,12 @@ impl<F: Files> Group<F> {
     }
 
     /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and nothing else happens.
-    pub(crate) fn rest(&self, hosts: &Liveness) -> Option<u64> {
-        let is_idle =
-            self.rests && self.is_idle() && !self.is_busy() && !self.has_lost_leader(hosts);
-        is_idle.then(|| self.pace.until_due(self.now))
+    pub(crate) fn tick_pause(&self, hosts: &Liveness) -> Option<u64> {
+        let is_idle = self.slows_when_idle
+            && self.is_idle()
+            && !self.is_busy()
+            && !self.has_lost_leader(hosts);
+        is_idle.then(|| self.idle_clock.until_due(self.now))
     }
 
     /// Returns whether the Raft node can miss a few ticks. It cannot if it uses leases, knows no leader, has to hand over, or is a new
@@ -427,7 +429,7 @@ impl<F: Files> Group<F> {
         is_established && !self.has_to_yield() && !self.node.config().lease_reads()
     }
 
-    /// Advances the clock by ticks that the Raft node does not get, for example during a [rest](Self::rest).
+    /// Advances the clock by ticks that the Raft node does not get, for example during a [rest](Self::tick_pause).
     pub(crate) fn skip(&mut self, ticks: u64) {
         self.now += ticks;
         self.end_lease();
@@ -448,7 +450,7 @@ impl<F: Files> Group<F> {
             return Ok(());
         }
         // This ends a sleep, unless the message only answers the last heartbeat before it.
-        self.note_news(&message);
+        self.note_contact(&message);
         self.peers.heard(message.from, self.now);
         if self.has_first_state && is_empty_candidate(&message) {
             return Ok(());
@@ -459,7 +461,7 @@ impl<F: Files> Group<F> {
         }
         let body = &message.body;
         // A leader that has woken for a single request expects these answers. They must not keep it awake afterwards.
-        let is_expected = self.is_brief && matches!(body, Body::AppendEntriesResponse(_));
+        let is_expected = self.is_briefly_awake && matches!(body, Body::AppendEntriesResponse(_));
         if !is_expected && !matches!(body, Body::Heartbeat(_) | Body::HeartbeatResponse(_)) {
             self.wake();
         }
@@ -508,15 +510,11 @@ impl<F: Files> Group<F> {
     ///
     /// If the storage cannot be read.
     pub fn work(&mut self, batch: &mut Batch) -> Result<Work, Halted> {
-        self.work_within(batch, &mut { u64::MAX })
+        self.ready_loop(batch, &mut { u64::MAX })
     }
 
     /// Like [`work`](Self::work), but appends or forwards users' writes only while `room` is above zero. Subtracts their bytes from `room`.
-    pub(super) fn work_within(
-        &mut self,
-        batch: &mut Batch,
-        room: &mut u64,
-    ) -> Result<Work, Halted> {
+    pub(super) fn ready_loop(&mut self, batch: &mut Batch, room: &mut u64) -> Result<Work, Halted> {
         let mut work = self.work.take().map(|it| *it).unwrap_or_default();
         loop {
             self.send_writes(&mut work, room);
@@ -583,7 +581,7 @@ impl<F: Files> Group<F> {
     }
 
     fn log(&self, line: LogLine) {
-        self.journal.iter().for_each(|it| it.record(line));
+        self.event_log.iter().for_each(|it| it.record(line));
     }
 
     /// Returns the error that has stopped the Raft node for good, if there is one.

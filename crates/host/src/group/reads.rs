@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use almadia::LogIndex;
 
-use crate::small::Rare;
+use crate::small::LazyBox;
 
 /// Reads that cannot be answered yet.
 #[derive(Debug, Default)]
@@ -19,13 +19,13 @@ pub(crate) struct Reads {
     next_read: u64,
     next_request: u64,
     /// Reads that are not part of a request to the leader yet.
-    new: Rare<Vec<u64>>,
+    new: LazyBox<Vec<u64>>,
     /// Whether at least one of the new reads needs the confirmation of a majority, even if the leader has a lease.
     needs_majority: bool,
     /// Reads that wait for the answer of the leader, by the number of their request.
-    requested: Rare<BTreeMap<u64, Vec<u64>>>,
+    requested: LazyBox<BTreeMap<u64, Vec<u64>>>,
     /// Reads that wait until an entry is applied, by the index of this entry.
-    waiting: Rare<BTreeMap<LogIndex, Vec<u64>>>,
+    waiting: LazyBox<BTreeMap<LogIndex, Vec<u64>>>,
 }
 
 impl Reads {

@@ -5,11 +5,11 @@
 //! `planted!` switches on a deliberate fault for tests, and is false in all other builds.
 
 mod activity;
+mod coalescing;
 mod facts;
 mod orders;
 mod retention;
 mod services;
-mod steady;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -21,28 +21,28 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::retention::Retention;
-use self::services::{Duty, Verifying};
+use self::services::{LeaderCommand, Verifying};
 use super::raft::Group;
 use crate::clock::Tick;
 use crate::error::{ReadError, WriteError};
 use crate::files::AnyFiles;
-use crate::flow::Backlog;
+use crate::flow::ApplyLag;
 use crate::jobs::reply;
 use crate::log::GroupId;
 use crate::machine::{Applier, Caller, Delivery, Reader, SaveReason, Waiter, answer};
-use crate::membership::{CATALOG, Cuts, ReplicaKey};
+use crate::membership::{CATALOG, PartialPartitions, ReplicaKey};
 use crate::service::Checks;
 use crate::situations::situation;
-use crate::small::{Rare, SortedMap};
+use crate::small::{LazyBox, SortedMap};
 use crate::status::State;
 use crate::status::problem::{Operation, Problem};
 use crate::status::published::GroupStatus;
 use crate::tuning::{
-    APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, HELD_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
-    REFUSAL_TICKS,
+    APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
+    RECOVERY_FREEZE_TICKS, REFUSAL_TICKS,
 };
 
-pub(crate) use self::activity::{Activity, Rest, WakeReason};
+pub(crate) use self::activity::{Activity, TickPause, WakeReason};
 pub(crate) use self::orders::OwnCommand;
 pub(crate) use self::services::Pause;
 
@@ -61,15 +61,15 @@ pub(crate) struct RunningGroup {
     /// The tick of the engine up to which the clock of the group has advanced.
     ticked: Tick,
     /// The last tick of the engine that the group has not had.
-    rested: Tick,
+    last_skipped: Tick,
     /// The next tick of the engine that the group gets while it is [steady].
-    steady_until: Tick,
+    coalesces_until: Tick,
     /// The last entry in the log when the group has last had a tick, or has fallen asleep.
     ticked_with: LogIndex,
     /// Whether the state machine has tasks that get their job at the next tick.
     pub(super) has_late_tasks: bool,
     /// Whether the engine reads for other hosts. It needs the answers at once, so no other thread may send them.
-    pub(crate) has_guests: bool,
+    pub(crate) serves_remote_reads: bool,
     /// The applied entries and the reads since the busiest groups were last ranked.
     pub(super) recent_calls: u32,
     pub(super) activity: Activity,
@@ -84,7 +84,7 @@ pub(crate) struct RunningGroup {
     /// The last entry that the state machine has received, and the last one that it has applied.
     pub(crate) handed: LogIndex,
     pub(crate) applied: LogIndex,
-    pub(super) backlog: Backlog,
+    pub(super) apply_lag: ApplyLag,
     /// The tick at which the state machine has last finished a task, or has had none.
     progressed: Tick,
     /// The [steps](Applier::steps) of the state machine when it was last behind.
@@ -92,7 +92,7 @@ pub(crate) struct RunningGroup {
     /// The tick at which the group has last served a caller of this host, or has had none.
     served: Tick,
     /// The tick since which the host has not let this replica lead.
-    barred_since: Option<NonZeroU64>,
+    host_ineligible_since: Option<NonZeroU64>,
     apply_failure: Option<Box<MachineFailure>>,
     save_failure: Option<Box<(MachineFailure, SaveReason)>>,
     /// The last error of reading the log or of a snapshot to send, and its tick.
@@ -103,9 +103,9 @@ pub(crate) struct RunningGroup {
     /// The tick since which the disk is full.
     full_since: Option<Tick>,
     /// The callers of the reads by their numbers, and the tick at which each began to wait.
-    readers: Rare<BTreeMap<u64, (Reader, Tick)>>,
+    readers: LazyBox<BTreeMap<u64, (Reader, Tick)>>,
     /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
-    transfers: Rare<Vec<(String, Waiter, Tick)>>,
+    transfers: LazyBox<Vec<(String, Waiter, Tick)>>,
     /// The number of unfinished jobs that answer the queries of other hosts.
     pub(crate) queries: u32,
     /// Whether the last snapshot file is missing or damaged, and must not be sent.
@@ -117,7 +117,7 @@ pub(crate) struct RunningGroup {
     pub(super) is_unsavable: bool,
     /// The indexes between which this replica has begun to differ from a majority.
     pub(crate) diverged: Option<Box<(u64, u64)>>,
-    verifying: Rare<Vec<Verifying>>,
+    verifying: LazyBox<Vec<Verifying>>,
     encoding: Option<Box<services::Encoding>>,
     pub(crate) status: Arc<Mutex<GroupStatus>>,
     /// The term and the leader in the status.
@@ -129,10 +129,10 @@ pub(crate) struct RunningGroup {
     /// The voters with which the group was created.
     founders: Box<[NodeId]>,
     /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
-    waiting: Rare<VecDeque<(Bytes, Caller)>>,
-    retentions: Rare<SortedMap<NodeId, Retention>>,
+    waiting: LazyBox<VecDeque<(Bytes, Caller)>>,
+    retentions: LazyBox<SortedMap<NodeId, Retention>>,
     pub(crate) checks: Option<Box<Checks>>,
-    duty: Option<Box<Duty>>,
+    leader_command: Option<Box<LeaderCommand>>,
     /// The tick from which large results can be released again.
     next_release: u64,
     /// The time under which the timetable has the group. The timer may have been postponed since.
@@ -152,25 +152,25 @@ impl RunningGroup {
             raft,
             applier: Arc::new(applier),
             status,
-            waiting: Rare::default(),
-            readers: Rare::default(),
-            has_guests: false,
+            waiting: LazyBox::default(),
+            readers: LazyBox::default(),
+            serves_remote_reads: false,
             queries: 0,
-            transfers: Rare::default(),
+            transfers: LazyBox::default(),
             full_since: None,
             handed: applied,
-            backlog: Backlog::new(applied),
+            apply_lag: ApplyLag::new(applied),
             applied,
             progressed: Tick::START,
             steps: 0,
             served: Tick::START,
-            barred_since: None,
+            host_ineligible_since: None,
             apply_failure: None,
             save_failure: None,
             read_failure: None,
             refusals: None,
             has_bad_snapshot: false,
-            retentions: Rare::default(),
+            retentions: LazyBox::default(),
             is_queued: false,
             is_untried: false,
             is_unsavable: false,
@@ -178,8 +178,8 @@ impl RunningGroup {
             shown: Cell::default(),
             collected_as: Default::default(),
             ticked: Tick::START,
-            rested: Tick::START,
-            steady_until: Tick::START,
+            last_skipped: Tick::START,
+            coalesces_until: Tick::START,
             ticked_with,
             has_late_tasks: false,
             recent_calls: 0,
@@ -191,10 +191,10 @@ impl RunningGroup {
             has_near_timer: false,
             pause: None,
             diverged: None,
-            duty: None,
+            leader_command: None,
             next_release: 0,
             planned_timer: None,
-            verifying: Rare::default(),
+            verifying: LazyBox::default(),
             encoding: None,
         }
     }
@@ -230,7 +230,7 @@ impl RunningGroup {
     }
 
     /// Returns whether this is the new group of a split that its parent may still give up.
-    pub(crate) fn is_unborn(&self) -> bool {
+    pub(crate) fn is_tentative_child(&self) -> bool {
         self.split().is_some_and(|it| it.is_frozen_for(self.id()))
     }
 
@@ -260,7 +260,7 @@ impl RunningGroup {
     }
 
     /// Returns whether another host leads the group, and no caller of this host waits. The work of this replica is then not urgent.
-    pub(crate) fn has_time(&self) -> bool {
+    pub(crate) fn is_passive_follower(&self) -> bool {
         self.other_leader().is_some() && self.readers.is_empty() && !self.raft.has_writes()
     }
 
@@ -312,7 +312,7 @@ impl RunningGroup {
         let mut taken = Vec::with_capacity(reads.len());
         for (reader, _) in reads.iter().filter_map(|read| self.readers.remove(read)) {
             self.served = self.raft.current_tick();
-            match self.has_guests {
+            match self.serves_remote_reads {
                 true => reply(reader, Ok(Delivery::default())),
                 false => taken.push((reader, None)),
             }
@@ -326,14 +326,14 @@ impl RunningGroup {
         if !self.raft.is_removed() {
             self.transfers.push((to, caller, self.raft.current_tick()));
             // The first attempt assumes no partial partition. `supervise` retries with the known ones.
-            self.continue_transfers(&Cuts::default());
+            self.continue_transfers(&PartialPartitions::default());
         }
     }
 
     /// Requests all unfinished transfers of leadership again, because the leader may have changed or given up. Answers the callers whose
     /// transfer has succeeded or has become impossible. `cuts` lists the partial partitions. No transfer is requested to a replica that
     /// this host cannot reach.
-    fn continue_transfers(&mut self, cuts: &Cuts) {
+    fn continue_transfers(&mut self, cuts: &PartialPartitions) {
         for (name, caller, since) in self.transfers.take() {
             let voters: BTreeMap<String, u64> = self.raft.voters().collect();
             match voters.get(&name).copied().and_then(NodeId::new) {
@@ -379,7 +379,7 @@ impl RunningGroup {
         self.waiting.clear();
         self.readers.clear();
         self.transfers.clear();
-        (self.duty, self.verifying) = Default::default();
+        (self.leader_command, self.verifying) = Default::default();
     }
 
     /// Stops the group on this host, and ends all calls. Returns the applier, which still has the state machine.
@@ -469,7 +469,7 @@ impl RunningGroup {
 
     /// Runs at each tick of the group. Ends the calls that cannot succeed, and tracks the progress of the state machine. Marks the
     /// replica as unable to lead if it cannot apply, read or save, or if `may_lead` is false because of its host.
-    pub(super) fn supervise(&mut self, may_lead: bool, cuts: &Cuts) {
+    pub(super) fn supervise(&mut self, may_lead: bool, cuts: &PartialPartitions) {
         let now = self.raft.current_tick();
         if self.readers.is_empty() && !self.raft.has_writes() || self.is_machine_stuck() {
             self.served = now;
@@ -510,10 +510,13 @@ impl RunningGroup {
         self.read_failure
             .take_if(|it| now - it.1 > 2 * ELECTION_TICKS);
         self.refusals.take_if(|it| now - it.1 > REFUSAL_TICKS);
-        let is_unfit = self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
-        self.raft.set_unfit(is_unfit || !may_lead);
-        let since = self.barred_since.or(NonZeroU64::new(now.since_start()));
-        self.barred_since = since.filter(|_| !may_lead);
+        let is_ineligible =
+            self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
+        self.raft.set_ineligible(is_ineligible || !may_lead);
+        let since = self
+            .host_ineligible_since
+            .or(NonZeroU64::new(now.since_start()));
+        self.host_ineligible_since = since.filter(|_| !may_lead);
         if self.is_machine_stuck() {
             // The Raft node treats these entries as applied, so that an unapplied membership change does not prevent its election.
             self.raft.follow_without_machine(self.handed);
@@ -521,8 +524,8 @@ impl RunningGroup {
     }
 
     /// Returns whether clearly more committed entries wait than the state machine has applied in the last election timeout.
-    pub(super) fn has_long_backlog(&self) -> bool {
-        self.backlog.is_long(self.applied, self.committed()) && !planted!(BacklogIgnored)
+    pub(super) fn has_long_apply_lag(&self) -> bool {
+        self.apply_lag.is_long(self.applied, self.committed()) && !planted!(BacklogIgnored)
     }
 
     /// Returns whether `MAX_SAVE_FAILURES` saves have failed in a row. The replica then counts as unhealthy.
@@ -548,7 +551,7 @@ impl RunningGroup {
     }
 
     /// Records that a job for the requests of other hosts has ended, which shows that the state machine does not hang.
-    pub(crate) const fn note_answers(&mut self) {
+    pub(crate) const fn note_query_job_ended(&mut self) {
         self.queries = self.queries.saturating_sub(1);
         self.note_progress();
     }
@@ -590,7 +593,7 @@ impl RunningGroup {
         let (node, now) = (self.raft.node(), self.raft.current_tick());
         let is_barred = self.id() != CATALOG
             && self
-                .barred_since
+                .host_ineligible_since
                 .is_some_and(|it| now.since_start() - it.get() > LOADING_TICKS);
         let stays_learner =
             (self.cannot_save() || is_barred) && !node.membership().is_voter(node.id());
@@ -653,7 +656,7 @@ impl RunningGroup {
                 group_name: None,
             });
         }
-        if self.raft.held_ticks() > HELD_TICKS {
+        if self.raft.recovery_freeze_ticks() > RECOVERY_FREEZE_TICKS {
             problems.push(Problem::AwaitsRecovery {
                 group,
                 group_name: None,

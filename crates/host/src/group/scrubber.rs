@@ -213,7 +213,7 @@ impl Scrubber {
 /// Returns whether a replica can write a replacement for its damaged snapshot at `last`. It must have applied that entry. A state that
 /// lacks values during an upgrade would make this replica differ from the others, which still have these values.
 fn can_replace(group: &RunningGroup, last: LogId) -> bool {
-    let lacks_values = group.lacks().is_some_and(|it| it.is_incomplete());
+    let lacks_values = group.loss_summary().is_some_and(|it| it.is_incomplete());
     group.applied >= last.index && (!lacks_values || planted!(DamagedHistoryReplaced))
 }
 

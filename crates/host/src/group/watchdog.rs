@@ -4,11 +4,11 @@ use std::mem;
 use std::sync::Arc;
 
 use crate::clock::Tick;
-use crate::machine::Inspection;
+use crate::machine::EncodingMonitor;
 use crate::tuning::HANGING_TICKS;
 
 pub(super) struct Watchdog {
-    pub(super) inspection: Arc<Inspection>,
+    pub(super) inspection: Arc<EncodingMonitor>,
     /// The number of the steps of the encoding, and the tick at which it was read.
     steps: u64,
     looked: Tick,
@@ -19,7 +19,7 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    pub(super) const fn new(inspection: Arc<Inspection>, now: Tick) -> Self {
+    pub(super) const fn new(inspection: Arc<EncodingMonitor>, now: Tick) -> Self {
         Self {
             inspection,
             steps: 0,

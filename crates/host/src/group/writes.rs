@@ -15,7 +15,7 @@ use crate::clock::Tick;
 use crate::flow::reliable_delay_ticks;
 use crate::machine::{MAX_UNFINISHED, Origin, RequestId, is_write, written_data};
 use crate::small::grow_queue;
-use crate::tuning::{ELECTION_TICKS, FIRST_PATIENCE, MAX_PATIENCE};
+use crate::tuning::{ELECTION_TICKS, FIRST_RETRY_TIMEOUT_TICKS, MAX_RETRY_TIMEOUT_TICKS};
 
 /// Writes that have no result yet.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(crate) struct Writes<T = Bytes> {
     /// The tick at which the oldest write began to wait. The waiting time begins again when the write is sent again, or when
     /// another write becomes the oldest.
     since: Tick,
-    patience: u64,
+    retry_timeout: u64,
 }
 
 impl<T> Writes<T> {
@@ -46,7 +46,7 @@ impl<T> Writes<T> {
             next: first,
             overtaken: 0,
             since: Tick::START,
-            patience: FIRST_PATIENCE,
+            retry_timeout: FIRST_RETRY_TIMEOUT_TICKS,
         }
     }
 
@@ -90,7 +90,8 @@ impl<T> Writes<T> {
         let command = self.commands.get_mut(position as usize)?.take();
         while self.commands.front().is_some_and(Option::is_none) {
             self.commands.pop_front();
-            (self.oldest, self.since, self.patience) = (self.oldest + 1, now, FIRST_PATIENCE);
+            (self.oldest, self.since, self.retry_timeout) =
+                (self.oldest + 1, now, FIRST_RETRY_TIMEOUT_TICKS);
         }
         self.next = self.next.max(self.oldest);
         command
@@ -108,8 +109,8 @@ impl<T> Writes<T> {
 
     /// Returns whether `waited` ticks have reached the retry timeout. If so, this doubles the timeout, up to `max` ticks.
     pub(crate) fn is_overdue(&mut self, waited: u64, max: u64) -> bool {
-        let is_overdue = waited >= self.patience;
-        self.patience = max.min(self.patience << u8::from(is_overdue));
+        let is_overdue = waited >= self.retry_timeout;
+        self.retry_timeout = max.min(self.retry_timeout << u8::from(is_overdue));
         is_overdue
     }
 
@@ -160,7 +161,7 @@ impl Writes {
     /// Sends all unfinished writes again, because there is a new leader. The waiting time for an answer begins again.
     pub(super) const fn begin_again(&mut self, now: Tick) {
         self.rewind();
-        (self.overtaken, self.since, self.patience) = (0, now, FIRST_PATIENCE);
+        (self.overtaken, self.since, self.retry_timeout) = (0, now, FIRST_RETRY_TIMEOUT_TICKS);
     }
 
     /// Drops all writes, because no caller waits for them any more.
@@ -192,7 +193,10 @@ impl Writes {
             .filter(|it| is_reliable && is_write(it))
             .map_or(0, |it| reliable_delay_ticks(it.len()));
         if !self.is_empty()
-            && self.is_overdue((now - self.since).saturating_sub(delay), MAX_PATIENCE)
+            && self.is_overdue(
+                (now - self.since).saturating_sub(delay),
+                MAX_RETRY_TIMEOUT_TICKS,
+            )
         {
             self.since = now;
             self.rewind();

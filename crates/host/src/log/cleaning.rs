@@ -12,8 +12,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::io;
 
-use super::kept::Draft;
-use super::{FileId, GroupId, KEPT, Log, LogError, NEW, Need, io_error, name_of};
+use super::kept::KeptFileDraft;
+use super::{FileId, GroupId, KEPT, Log, LogError, NEW, NeededEntries, io_error, name_of};
 use crate::files::Files;
 use crate::small::sort_by_key;
 
@@ -32,7 +32,7 @@ pub(crate) struct Cleaning<F: Files> {
     remaining_bytes: u64,
     /// The first log file that has begun during this cleaning.
     first_new: Option<u64>,
-    draft: Option<Draft<F>>,
+    draft: Option<KeptFileDraft<F>>,
 }
 
 impl<F: Files> Cleaning<F> {
@@ -63,7 +63,7 @@ impl<F: Files> Cleaning<F> {
 
     /// Writes the kept file for which the cleaning was interrupted.
     pub(crate) fn copy(&mut self) {
-        self.draft.iter_mut().for_each(Draft::prepare);
+        self.draft.iter_mut().for_each(KeptFileDraft::prepare);
     }
 }
 
@@ -91,11 +91,11 @@ impl<F: Files> Log<F> {
         &mut self,
         max_bytes: u64,
         cleaning: &mut Cleaning<F>,
-    ) -> Result<Vec<Need>, LogError> {
+    ) -> Result<Vec<NeededEntries>, LogError> {
         // This completes the kept file of the interruption. Without one, it removes the unneeded kept files and rewrites outdated ones.
         match cleaning.draft.take() {
             Some(draft) => self.keep(draft)?,
-            None => self.tidy_kept()?,
+            None => self.prune_kept_files()?,
         }
         self.shared.drop_unused();
         let blocking = self.remove_oldest(max_bytes, cleaning)?;
@@ -107,7 +107,11 @@ impl<F: Files> Log<F> {
     }
 
     /// Returns the groups that have to be compacted after a cleaning has failed. It may have been unable to copy their entries.
-    pub(crate) fn blocking_after(&self, error: &LogError, cleaning: &Cleaning<F>) -> Vec<Need> {
+    pub(crate) fn blocking_after(
+        &self,
+        error: &LogError,
+        cleaning: &Cleaning<F>,
+    ) -> Vec<NeededEntries> {
         let is_damaged = matches!(error, LogError::Damaged { .. });
         let oldest = self.sizes.keys().next().filter(|&&it| {
             cleaning.has_damage_from(it) || is_damaged && self.size_bytes() > self.max_bytes()
@@ -124,7 +128,7 @@ impl<F: Files> Log<F> {
         &mut self,
         max_bytes: u64,
         cleaning: &mut Cleaning<F>,
-    ) -> Result<Vec<Need>, LogError> {
+    ) -> Result<Vec<NeededEntries>, LogError> {
         // Each entry moves at most once. If that is not enough, the groups need too much space.
         let first_new = *cleaning.first_new.get_or_insert(self.next_number);
         while let Some((&oldest, _)) = self.sizes.first_key_value() {
@@ -148,9 +152,9 @@ impl<F: Files> Log<F> {
             if is_small && !cleaning.copies_damaged {
                 return Ok(users);
             }
-            let is_stuck = |it: &&Need| cleaning.stuck.contains(&it.group);
-            let (stuck, others): (Vec<Need>, _) = users.iter().partition(is_stuck);
-            let bytes = |needs: &[Need]| needs.iter().map(|it| it.bytes).sum::<u64>();
+            let is_stuck = |it: &&NeededEntries| cleaning.stuck.contains(&it.group);
+            let (stuck, others): (Vec<NeededEntries>, _) = users.iter().partition(is_stuck);
+            let bytes = |needs: &[NeededEntries]| needs.iter().map(|it| it.bytes).sum::<u64>();
 
             let few_bytes = self.options.segment_bytes / 4;
             if bytes(&others) > few_bytes || oldest >= first_new {
@@ -171,15 +175,17 @@ impl<F: Files> Log<F> {
     }
 
     /// Returns the groups that have entries in a log file. The group with the most data comes first.
-    fn users_of(&self, number: u64) -> Vec<Need> {
+    fn users_of(&self, number: u64) -> Vec<NeededEntries> {
         let mut users = Vec::new();
         for (&group, index) in self.shared.groups.read().iter() {
             let index = index.read();
-            let need = index.runs_in(number).fold(None, |need: Option<Need>, run| {
-                let bytes = need.map_or(0, |it| it.bytes) + u64::from(run.length);
-                let last = run.last();
-                Some(Need { group, last, bytes })
-            });
+            let need = index
+                .runs_in(number)
+                .fold(None, |need: Option<NeededEntries>, run| {
+                    let bytes = need.map_or(0, |it| it.bytes) + u64::from(run.length);
+                    let last = run.last();
+                    Some(NeededEntries { group, last, bytes })
+                });
             users.extend(need);
         }
         sort_by_key(&mut users, |need| Reverse(need.bytes));
@@ -206,7 +212,7 @@ impl<F: Files> Log<F> {
     /// Removes the oldest log file. The files are removed one after another, so that a crash never leaves an older file without a
     /// later one. After an error, the next call begins with the same file.
     fn remove_segment(&mut self, number: u64, is_damaged: bool) -> Result<(), LogError> {
-        self.tidy_kept()?;
+        self.prune_kept_files()?;
         if !self.kept.contains_key(&number) && self.files.open(&name_of(KEPT | number)).is_ok() {
             // An attempt to keep entries has failed after the file had its name.
             self.remove_file(KEPT | number)?;
@@ -217,10 +223,10 @@ impl<F: Files> Log<F> {
         if self.record_end().is_err() {
             self.end.remove(&self.files).map_err(io_error(number))?;
         }
-        // `set_aside` keeps the file for reuse. A damaged one may have a bad sector, or its name may belong to another file than the open
+        // `retain_for_reuse` keeps the file for reuse. A damaged one may have a bad sector, or its name may belong to another file than the open
         // one.
         if !is_damaged {
-            self.set_aside(number);
+            self.retain_for_reuse(number);
         }
         self.remove_file(number)?;
         self.shared.segments.write().remove(&number);

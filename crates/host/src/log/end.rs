@@ -18,7 +18,7 @@ const CONTENT_BYTES: usize = 32;
 
 /// The part of the log that is known to be durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Extent {
+pub(super) struct DurableRange {
     /// The numbers of the oldest and of the newest log file.
     pub(super) first_file: u64,
     pub(super) last_file: u64,
@@ -31,7 +31,7 @@ pub(super) struct End<F> {
     file: Option<F>,
     /// The number of the latest record, which also selects its slot.
     count: u64,
-    pub(super) extent: Option<Extent>,
+    pub(super) durable_range: Option<DurableRange>,
 }
 
 impl<F: File> End<F> {
@@ -40,7 +40,7 @@ impl<F: File> End<F> {
         Self {
             file: None,
             count: 0,
-            extent: None,
+            durable_range: None,
         }
     }
 
@@ -55,13 +55,13 @@ impl<F: File> End<F> {
         Ok(Self {
             file: Some(file),
             count: latest.map_or(0, |it| it.0),
-            extent: latest.map(|it| it.1),
+            durable_range: latest.map(|it| it.1),
         })
     }
 
     /// Checks that a start would find the latest record.
     pub(super) fn check(&self, files: &impl Files<File = F>) -> io::Result<()> {
-        if self.extent.is_none() {
+        if self.durable_range.is_none() {
             return Ok(());
         }
         let file = files.open(NAME)?;
@@ -76,16 +76,20 @@ impl<F: File> End<F> {
     pub(super) fn record(
         &mut self,
         files: &impl Files<File = F>,
-        extent: Extent,
+        durable_range: DurableRange,
     ) -> io::Result<()> {
-        match self.extent == Some(extent) {
+        match self.durable_range == Some(durable_range) {
             true => Ok(()),
-            false => self.write(files, extent),
+            false => self.write(files, durable_range),
         }
     }
 
     /// Like [`record`](Self::record), but also writes an extent that has not changed.
-    pub(super) fn write(&mut self, files: &impl Files<File = F>, extent: Extent) -> io::Result<()> {
+    pub(super) fn write(
+        &mut self,
+        files: &impl Files<File = F>,
+        durable_range: DurableRange,
+    ) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
             None => {
@@ -99,15 +103,15 @@ impl<F: File> End<F> {
         let count = self.count + 1;
         let numbers = [
             count,
-            extent.first_file,
-            extent.last_file,
-            extent.last_write,
+            durable_range.first_file,
+            durable_range.last_file,
+            durable_range.last_write,
         ];
         let mut bytes = numbers.map(u64::to_le_bytes).concat();
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         file.write_at(&bytes, count % 2 * SLOT_BYTES)?;
         file.sync()?;
-        (self.count, self.extent) = (count, Some(extent));
+        (self.count, self.durable_range) = (count, Some(durable_range));
         Ok(())
     }
 
@@ -120,7 +124,7 @@ impl<F: File> End<F> {
 }
 
 /// Returns the number of the record in a slot, and its extent. Returns `None` if the file is too short or the checksum is wrong.
-fn read_slot(file: &impl File, slot: u64) -> io::Result<Option<(u64, Extent)>> {
+fn read_slot(file: &impl File, slot: u64) -> io::Result<Option<(u64, DurableRange)>> {
     let mut bytes = [0; CONTENT_BYTES + 4];
     if file.size_bytes()? < slot * SLOT_BYTES + bytes.len() as u64 {
         return Ok(None);
@@ -132,10 +136,10 @@ fn read_slot(file: &impl File, slot: u64) -> io::Result<Option<(u64, Extent)>> {
     }
     let mut next = || bytes::Buf::get_u64_le(&mut content);
     let count = next();
-    let extent = Extent {
+    let durable_range = DurableRange {
         first_file: next(),
         last_file: next(),
         last_write: next(),
     };
-    Ok(Some((count, extent)))
+    Ok(Some((count, durable_range)))
 }

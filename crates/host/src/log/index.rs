@@ -102,7 +102,7 @@ impl GroupIndex {
             }
             LogRecord::Moved { run, offset } => self.replace(EntryRun::new(run, at(offset))),
             LogRecord::HardState(hard_state) => self.hard_state = hard_state,
-            LogRecord::Cut(last) => self.cut(last),
+            LogRecord::Compact(last) => self.compact(last),
             LogRecord::Begin(last) => {
                 self.runs.clear();
                 self.begins_after = last;
@@ -124,7 +124,7 @@ impl GroupIndex {
     }
 
     /// Removes all entries up to and including `last`. Ignores a position before the current start of the log.
-    fn cut(&mut self, last: LogId) {
+    fn compact(&mut self, last: LogId) {
         if last.index < self.begins_after.index {
             return;
         }

@@ -25,7 +25,7 @@ use super::extract::Extract;
 use super::index::Place;
 use super::record::{Batch, LogRecord, read_batch};
 use super::segment::{FrameReader, HEADER_BYTES, NextFrame, SegmentHeader, VERSION_WITH_KEPT};
-use super::{FileId, GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, Need, io_error};
+use super::{FileId, GroupId, KEPT, Log, LogError, NEW_KEPT, NUMBER_BITS, NeededEntries, io_error};
 use crate::files::{File, Files};
 use crate::small::SortedMap;
 
@@ -44,14 +44,14 @@ pub(super) struct KeptFile {
 }
 
 /// A kept file that does not have its name yet. The log can be written meanwhile, but not cleaned.
-pub(super) struct Draft<F: Files> {
+pub(super) struct KeptFileDraft<F: Files> {
     files: F,
     header: SegmentHeader,
     entries: Extract<F>,
     written: Option<Result<(), LogError>>,
 }
 
-impl<F: Files> Draft<F> {
+impl<F: Files> KeptFileDraft<F> {
     /// Does the slow part of [`Log::keep`], which needs no access to the log.
     pub(super) fn prepare(&mut self) {
         self.written = Some(self.write());
@@ -86,8 +86,12 @@ impl<F: Files> Draft<F> {
 
 impl<F: Files> Log<F> {
     /// Begins to move the entries of these groups from the file `from` into the kept file with the same number.
-    pub(super) fn draft(&self, from: u64, groups: impl IntoIterator<Item = GroupId>) -> Draft<F> {
-        Draft {
+    pub(super) fn draft(
+        &self,
+        from: u64,
+        groups: impl IntoIterator<Item = GroupId>,
+    ) -> KeptFileDraft<F> {
+        KeptFileDraft {
             files: self.files.clone(),
             header: SegmentHeader {
                 version: VERSION_WITH_KEPT,
@@ -102,7 +106,7 @@ impl<F: Files> Log<F> {
 
     /// Begins a new version of the first of these files that is a kept file. Cleaning passes the damaged files. The new version gets
     /// only the entries that are still needed.
-    pub(super) fn draft_again(&self, files: &BTreeSet<FileId>) -> Option<Draft<F>> {
+    pub(super) fn draft_again(&self, files: &BTreeSet<FileId>) -> Option<KeptFileDraft<F>> {
         let kept = self
             .kept
             .values()
@@ -113,7 +117,7 @@ impl<F: Files> Log<F> {
 
     /// Writes the draft unless `prepare` has done so, gives the file its final name durably, and makes the index refer to it. Copies
     /// the entries again if some were replaced since the draft began.
-    pub(super) fn keep(&mut self, mut draft: Draft<F>) -> Result<(), LogError> {
+    pub(super) fn keep(&mut self, mut draft: KeptFileDraft<F>) -> Result<(), LogError> {
         let (from, number) = (draft.entries.from, draft.header.number);
         let is_replaced = |(group, last)| self.shared.group(group).read().is_replaced(last, from);
         if draft.entries.groups().any(is_replaced) && !planted!(CopyOutdated) {
@@ -167,7 +171,7 @@ impl<F: Files> Log<F> {
     }
 
     /// Returns the groups that still have entries in a kept file, and whether the file contains replaced entries.
-    fn users_of_kept(&self, kept: &KeptFile) -> (Vec<Need>, bool) {
+    fn users_of_kept(&self, kept: &KeptFile) -> (Vec<NeededEntries>, bool) {
         let (mut users, mut has_replaced) = (Vec::new(), false);
         for (&group, &(last, bytes)) in &kept.groups {
             let index = self.shared.group(group);
@@ -179,20 +183,20 @@ impl<F: Files> Log<F> {
             let is_whole = !index.is_replaced(last, kept.id);
             has_replaced |= !is_whole;
             if is_whole || index.runs_in(kept.id).next().is_some() {
-                users.push(Need { group, last, bytes });
+                users.push(NeededEntries { group, last, bytes });
             }
         }
         (users, has_replaced)
     }
 
     /// Returns the groups that have entries outside the shared log, once for each kept file.
-    pub(crate) fn kept_needs(&self) -> Vec<Need> {
+    pub(crate) fn kept_needs(&self) -> Vec<NeededEntries> {
         let all = self.kept.values().map(|kept| self.users_of_kept(kept).0);
         all.flatten().collect()
     }
 
     /// Removes the kept files that no group needs, and establishes the three rules in the documentation of this module.
-    pub(super) fn tidy_kept(&mut self) -> Result<(), LogError> {
+    pub(super) fn prune_kept_files(&mut self) -> Result<(), LogError> {
         let mut unneeded = Vec::new();
         for number in self.kept.keys().copied().collect::<Vec<_>>() {
             let kept = &self.kept[&number];

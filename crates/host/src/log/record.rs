@@ -16,7 +16,7 @@ pub(super) const RUN_BYTES: usize = 64 * 1024;
 const ENTRIES: u8 = 1;
 const MOVED: u8 = 2;
 const HARD_STATE: u8 = 3;
-const CUT: u8 = 4;
+const COMPACT: u8 = 4;
 const BEGIN: u8 = 5;
 const PUT: u8 = 6;
 const REMOVE: u8 = 7;
@@ -57,7 +57,7 @@ pub(super) enum LogRecord {
     },
     HardState(HardState),
     /// All entries up to and including this one are removed.
-    Cut(LogId),
+    Compact(LogId),
     /// All entries are removed, and the log continues after this entry.
     Begin(LogId),
     Put {
@@ -124,7 +124,7 @@ impl Batch {
 
     /// Removes all entries of a group up to and including the entry `last`.
     pub fn cut(&mut self, group: GroupId, last: LogId) {
-        self.header(CUT, group);
+        self.header(COMPACT, group);
         self.log_id(last);
     }
 
@@ -304,7 +304,7 @@ pub(super) fn read_batch(bytes: &[u8], mut f: impl FnMut(GroupId, LogRecord)) ->
                 }
             }
             HARD_STATE => LogRecord::HardState(HardState::decode(read_value(&mut rest)?).ok()?),
-            CUT => LogRecord::Cut(read_log_id(&mut rest)?),
+            COMPACT => LogRecord::Compact(read_log_id(&mut rest)?),
             BEGIN => LogRecord::Begin(read_log_id(&mut rest)?),
             PUT => LogRecord::Put {
                 key: rest.try_get_u8().ok()?,

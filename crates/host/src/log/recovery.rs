@@ -21,7 +21,7 @@ use crate::files::{File, Files};
 use crate::small::SortedMap;
 
 /// The frame at the end of the log.
-struct Last {
+struct LastFrame {
     /// Whether the frame may not be durable. It is then written again when the log is opened.
     may_be_lost: bool,
     header: SegmentHeader,
@@ -71,9 +71,9 @@ impl<F: Files> Log<F> {
         // The reserve is a file that keeps space for a full disk. If it is missing and cannot be created, the disk counts as full.
         log.find_reserve().map_err(io_error_of("."))?;
         log.reserve();
-        let extent = log.end.extent;
+        let durable_range = log.end.durable_range;
         // If the file `end` records the last write, that write is durable and need not be repeated.
-        let is_recorded = extent.is_some_and(|it| it.last_write == log.next_sequence - 1);
+        let is_recorded = durable_range.is_some_and(|it| it.last_write == log.next_sequence - 1);
         // On a full disk, the log has to continue in its last file.
         let last = last.filter(|last| last.may_be_lost && !is_recorded || log.is_disk_full());
         if let Some(last) = last {
@@ -131,14 +131,16 @@ impl<F: Files> Log<F> {
         if let Some(pair) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
             return Err(LogError::missing(pair[0] + 1));
         }
-        let Some(extent) = self.end.extent else {
+        let Some(durable_range) = self.end.durable_range else {
             return Ok(());
         };
         match numbers.first().zip(numbers.last()) {
-            None => Err(LogError::missing(extent.last_file)),
-            Some((_, &last)) if last < extent.last_file => Err(LogError::missing(last + 1)),
+            None => Err(LogError::missing(durable_range.last_file)),
+            Some((_, &last)) if last < durable_range.last_file => Err(LogError::missing(last + 1)),
             // If there are newer files, a release that does not update the record may have removed old ones.
-            Some((&first, &last)) if last == extent.last_file && first > extent.first_file => {
+            Some((&first, &last))
+                if last == durable_range.last_file && first > durable_range.first_file =>
+            {
                 Err(LogError::missing(first - 1))
             }
             Some(_) => Ok(()),
@@ -147,9 +149,9 @@ impl<F: Files> Log<F> {
 
     /// Checks that the log contains all writes and all kept files that were durable. `last` is the last valid frame of the newest log
     /// file.
-    fn check_end(&self, last: Option<&Last>) -> Result<(), LogError> {
-        let extent = self.end.extent;
-        let is_short = extent.is_some_and(|it| it.last_write >= self.next_sequence);
+    fn check_end(&self, last: Option<&LastFrame>) -> Result<(), LogError> {
+        let durable_range = self.end.durable_range;
+        let is_short = durable_range.is_some_and(|it| it.last_write >= self.next_sequence);
         // A log file has its name only when its first frame is durable.
         if is_short && !planted!(DamagedEnd) || last.is_none() && !self.sizes.is_empty() {
             let end = last.map(|last| last.start + last.frame.len() as u64);
@@ -194,7 +196,7 @@ impl<F: Files> Log<F> {
         &mut self,
         header: SegmentHeader,
         next: Option<u64>,
-    ) -> Result<Option<Last>, LogError> {
+    ) -> Result<Option<LastFrame>, LogError> {
         let number = header.number;
         let Some(file) = self.shared.file(number) else {
             return Ok(None);
@@ -229,7 +231,7 @@ impl<F: Files> Log<F> {
             let mut frame = vec![0; batch.end];
             file.read_at(&mut frame, start).map_err(io_error(number))?;
             frame.resize((end - start) as usize, 0);
-            Ok(Last {
+            Ok(LastFrame {
                 may_be_lost,
                 header,
                 start,
@@ -247,7 +249,7 @@ impl<F: Files> Log<F> {
     ///
     /// The old copy of the batch stays unchanged, because a crash during another write could destroy it. But if the disk is full,
     /// there is no space for a new file. In this case, the batch is written to the same place again.
-    fn repeat(&mut self, last: &Last) -> Result<(), LogError> {
+    fn repeat(&mut self, last: &LastFrame) -> Result<(), LogError> {
         if self.is_disk_full() {
             return self.rewrite(last);
         }
@@ -259,7 +261,7 @@ impl<F: Files> Log<F> {
     }
 
     /// Writes the last frame again, at its old position in its file. Later writes to the log continue after this frame.
-    fn rewrite(&mut self, last: &Last) -> Result<(), LogError> {
+    fn rewrite(&mut self, last: &LastFrame) -> Result<(), LogError> {
         let number = last.header.number;
         let Some(file) = self.shared.file(number) else {
             return Ok(());

@@ -89,7 +89,7 @@ impl<F: Files> Log<F> {
 
     /// Renames a log file that is about to be removed, so that a later log file can reuse its space. Does nothing if reuse is not
     /// allowed, or if the file is smaller than half a segment or larger than a whole one.
-    pub(super) fn set_aside(&mut self, number: u64) {
+    pub(super) fn retain_for_reuse(&mut self, number: u64) {
         let full = self.options.segment_bytes;
         let size = self.sizes.get(&number).copied();
         let size = size.filter(|it| (full / 2..=full).contains(it));

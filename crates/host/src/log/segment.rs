@@ -94,21 +94,21 @@ impl SegmentHeader {
     pub(super) fn frame(self, sequence: u64, batch: &[u8], to: &mut Vec<u8>) -> io::Result<()> {
         let length = u32::try_from(batch.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
         // The salt keeps user data from looking like a frame with this sequence number.
-        let mark = (sequence ^ self.salt).to_le_bytes();
-        to.extend(checksum(length, mark, batch).to_le_bytes());
+        let salted_sequence = (sequence ^ self.salt).to_le_bytes();
+        to.extend(checksum(length, salted_sequence, batch).to_le_bytes());
         to.extend(length.to_le_bytes());
-        to.extend(mark);
+        to.extend(salted_sequence);
         to.extend_from_slice(batch);
         to.resize(to.len().next_multiple_of(ALIGNMENT as usize), 0);
         Ok(())
     }
 }
 
-/// Returns the CRC-32 of a frame. `mark` is its sequence number, combined with the salt by XOR.
-fn checksum(length: u32, mark: [u8; 8], batch: &[u8]) -> u32 {
+/// Returns the CRC-32 of a frame. `salted_sequence` is its sequence number, combined with the salt by XOR.
+fn checksum(length: u32, salted_sequence: [u8; 8], batch: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&length.to_le_bytes());
-    hasher.update(&mark);
+    hasher.update(&salted_sequence);
     hasher.update(batch);
     hasher.finalize()
 }
@@ -191,16 +191,17 @@ impl<'a, F: File> FrameReader<'a, F> {
     fn find(&mut self, offset: u64, is_wanted: impl Fn(u64) -> bool) -> io::Result<Option<usize>> {
         let header = self.read(offset, FRAME_HEADER_BYTES)?;
         let u32_at = |at| array_at(header, at).map(u32::from_le_bytes);
-        let (Some(expected), Some(length), Some(mark)) =
+        let (Some(expected), Some(length), Some(salted_sequence)) =
             (u32_at(0), u32_at(4), array_at(header, 8))
         else {
             return Ok(None);
         };
-        if !is_wanted(u64::from_le_bytes(mark) ^ self.header.salt) {
+        if !is_wanted(u64::from_le_bytes(salted_sequence) ^ self.header.salt) {
             return Ok(None);
         }
         let batch = self.read(offset + FRAME_HEADER_BYTES as u64, length as usize)?;
-        let is_sound = batch.len() == length as usize && checksum(length, mark, batch) == expected;
+        let is_sound =
+            batch.len() == length as usize && checksum(length, salted_sequence, batch) == expected;
         Ok(is_sound.then_some(length as usize))
     }
 

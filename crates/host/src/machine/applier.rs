@@ -19,20 +19,20 @@ use parking_lot::Mutex;
 use twox_hash::XxHash64;
 
 use super::callers::{Caller, Callers, answer};
-use super::command::{child_in, is_thaw, is_verify};
+use super::command::{child_in, is_split_completion, is_verify};
 use super::replica::{Applied, Task};
 use super::saving::{SaveStep, Saved, Saving};
 use super::service::StepCounter;
 use super::shared::{AnyReplica, StateSummary, guarded};
 use super::streaming::SnapshotPacer;
-use super::{Flaw, Inspection, Leave};
+use super::{EncodingFlaw, EncodingMonitor, ReplacementReasons};
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
 use crate::log::GroupId;
 use crate::membership::ReplicaKey;
 use crate::snapshots::Snapshots;
 use crate::status::problem::Operation;
-use crate::tuning::{INLINE_APPLY_TIME, MAX_DOUBTS, SLICE_TIME};
+use crate::tuning::{INLINE_APPLY_TIME, MAX_NEEDED_FAST_TASKS, SLICE_TIME};
 
 /// The result of a job of a state machine.
 pub(crate) enum MachineReport {
@@ -57,7 +57,7 @@ pub(crate) struct TrialEncoding {
     pub(crate) key: ReplicaKey,
     /// Whether the state is so large that only a snapshot can try it.
     pub(crate) result: io::Result<bool>,
-    pub(crate) flaw: Option<Flaw>,
+    pub(crate) flaw: Option<EncodingFlaw>,
 }
 
 /// The reason why the state of a group has to be saved.
@@ -82,14 +82,14 @@ pub(crate) struct Applier {
     /// Whether the replica applies nothing any more. It can still save its state.
     is_paused: AtomicBool,
     /// The number of further tasks that have to be fast enough for an inline job, before this is expected of the next one.
-    doubts: AtomicU8,
+    needed_fast_tasks: AtomicU8,
     /// The children of the last split whose command had to wait, and of the last one whose command may be applied.
     awaited_child: AtomicU64,
     released_child: AtomicU64,
     /// Whether the state has to be set aside before that command.
     keeps_state: AtomicBool,
     /// Whether a trial encoding is running.
-    is_tried: AtomicBool,
+    is_trial_running: AtomicBool,
 }
 
 struct ApplyProgress {
@@ -125,11 +125,11 @@ impl Applier {
             }),
             is_stopped: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
-            doubts: AtomicU8::new(1),
+            needed_fast_tasks: AtomicU8::new(1),
             awaited_child: AtomicU64::new(0),
             released_child: AtomicU64::new(0),
             keeps_state: AtomicBool::new(false),
-            is_tried: AtomicBool::new(false),
+            is_trial_running: AtomicBool::new(false),
         }
     }
 
@@ -151,7 +151,7 @@ impl Applier {
 
     /// Returns whether the state machine is in memory, and has been fast recently. The engine then runs its jobs inline.
     pub(crate) fn is_fast(&self) -> bool {
-        self.doubts.load(Ordering::Relaxed) == 0
+        self.needed_fast_tasks.load(Ordering::Relaxed) == 0
     }
 
     /// Makes all jobs end soon, without their remaining work.
@@ -278,9 +278,14 @@ impl Applier {
             if let Some(Task::Apply(runs)) = task.filter(|_| !self.replica.has_disk()) {
                 let count: usize = runs.iter().map(Entries::len).sum();
                 // Each `INLINE_APPLY_TIME` that this task took demands one fast task before the jobs run inline again.
-                let new = (took.div_duration_f64(INLINE_APPLY_TIME) as u8).min(MAX_DOUBTS);
-                let old = self.doubts.load(Ordering::Relaxed).saturating_sub(1);
-                self.doubts.store(old.max(new), Ordering::Relaxed);
+                let new =
+                    (took.div_duration_f64(INLINE_APPLY_TIME) as u8).min(MAX_NEEDED_FAST_TASKS);
+                let old = self
+                    .needed_fast_tasks
+                    .load(Ordering::Relaxed)
+                    .saturating_sub(1);
+                self.needed_fast_tasks
+                    .store(old.max(new), Ordering::Relaxed);
                 // The next batch gets as many entries as fit into `SLICE_TIME`, but grows at most to twice the size of this one.
                 let fitting = count as f64 * SLICE_TIME.div_duration_f64(took);
                 progress.slice = (fitting as usize).clamp(1, progress.slice.max(2 * count));
@@ -296,7 +301,7 @@ impl Applier {
                 let mut entries = runs.iter().flatten().take(slice).enumerate();
                 entries.find_map(|(at, it)| match &it.payload {
                     Payload::Data(data) if is_verify(data) => Some(at + 1),
-                    Payload::Data(data) if is_thaw(data) && at > 0 => Some(at),
+                    Payload::Data(data) if is_split_completion(data) && at > 0 => Some(at),
                     Payload::Data(_) | Payload::Change(_) => None,
                 })
             }
@@ -345,8 +350,8 @@ impl Applier {
     pub(crate) fn save(
         &self,
         purpose: SaveReason,
-        leave: Leave,
-        inspection: Arc<Inspection>,
+        leave: ReplacementReasons,
+        inspection: Arc<EncodingMonitor>,
     ) -> SaveReport {
         if purpose == SaveReason::Log && self.replica.has_disk() {
             match self.replica.flush() {
@@ -367,10 +372,12 @@ impl Applier {
     /// Encodes the state and discards the bytes, to find encoding errors before a snapshot is needed. Returns `None` if the group is
     /// stopping, or if an earlier attempt still runs.
     pub(crate) fn try_to_encode(&self) -> Option<TrialEncoding> {
-        if self.is_stopped.load(Ordering::Relaxed) || self.is_tried.swap(true, Ordering::Relaxed) {
+        if self.is_stopped.load(Ordering::Relaxed)
+            || self.is_trial_running.swap(true, Ordering::Relaxed)
+        {
             return None;
         }
-        let inspection = Inspection::streaming(self.snapshots.large_bytes);
+        let inspection = EncodingMonitor::streaming(self.snapshots.large_bytes);
         let captured = self.replica.capture(Arc::clone(&inspection));
         let result = captured.and_then(|((_, mut content), _)| {
             let Err(error) = io::copy(&mut content, &mut io::sink()) else {
@@ -384,7 +391,7 @@ impl Applier {
                 Ok(true)
             })
         });
-        self.is_tried.store(false, Ordering::Relaxed);
+        self.is_trial_running.store(false, Ordering::Relaxed);
         Some(TrialEncoding {
             key: self.key,
             result,

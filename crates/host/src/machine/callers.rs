@@ -14,7 +14,7 @@ use super::fence::Guard;
 use super::replica::Applied;
 use super::results::{MAX_UNFINISHED, Origin};
 use crate::error::{ReadError, WriteError};
-use crate::flow::Patience;
+use crate::flow::Deadline;
 use crate::jobs::reply;
 use crate::membership::HostId;
 use crate::small::grow_queue;
@@ -34,7 +34,7 @@ pub(crate) struct Caller {
     /// The memory that is reserved for this request. When the permit is dropped, other writes can use that memory.
     pub(crate) _permit: OwnedSemaphorePermit,
     pub(crate) guard: Option<Box<Guard>>,
-    pub(crate) patience: Patience,
+    pub(crate) deadline: Deadline,
 }
 
 impl Caller {
@@ -234,7 +234,7 @@ mod tests {
                     Caller {
                         result,
                         _permit: permit,
-                        patience: Patience::default(),
+                        deadline: Deadline::default(),
                         guard: None,
                     },
                     Some(vec![number].into()),

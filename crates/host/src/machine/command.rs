@@ -11,7 +11,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::fence::{Guard, Period, mark_applied};
+use super::fence::{Guard, Period, applied_result};
 use super::results::{Origin, RequestId};
 use crate::log::GroupId;
 use crate::membership::{ClusterChange, Directive, Features, NamesChange, ReplicaId, Reset};
@@ -33,7 +33,7 @@ const CHANGE_CLUSTER: u8 = 6;
 /// The kind of a [`Directive`], as JSON. It has no origin.
 const DIRECTIVE: u8 = 7;
 /// The kind of the write that completes a split. It has no origin, and its number is the id of the new group.
-const THAW: u8 = 8;
+const COMPLETE_SPLIT: u8 = 8;
 
 /// The kind of a [`Reset`], as JSON. It has no origin. Only a recovery writes it.
 const RESET: u8 = 9;
@@ -49,7 +49,7 @@ const RESPONSE: u8 = 13;
 const HEADER_BYTES: usize = 1 + 8 + 4 + 8 + 4;
 
 /// The size of a block of memory, in bytes. Several small commands share one block, which saves allocations.
-const CHUNK_BYTES: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 
 /// The content of a log entry: a request of a caller, and the data that identifies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub(crate) enum Content {
     Verify,
     ChangeCluster(ClusterChange),
     Directive(Directive),
-    Thaw,
+    CompleteSplit,
     Reset(Box<Reset>),
 }
 
@@ -125,12 +125,12 @@ fn split_response(content: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Returns the result of a valid write for which the state machine has returned this output. For a transaction, this is the response in
-/// its entry instead. `mark_applied` adds a leading byte, because an empty result means that the fence has refused the write.
+/// its entry instead. `applied_result` adds a leading byte, because an empty result means that the fence has refused the write.
 #[inline]
 pub(super) fn result_of(command: &[u8], output: Bytes) -> Bytes {
     match command[0] {
-        FENCED_WRITE => mark_applied(&output),
-        TRANSACTION | RESPONSE => mark_applied(
+        FENCED_WRITE => applied_result(&output),
+        TRANSACTION | RESPONSE => applied_result(
             split_response(&command[HEADER_BYTES..]).map_or(&[], |(response, _)| response),
         ),
         _ => output,
@@ -164,13 +164,13 @@ pub(crate) fn is_routed(command: &[u8]) -> bool {
 }
 
 /// Returns whether this command completes a split, and so lets the frozen parent group accept writes again.
-pub(crate) fn is_thaw(command: &[u8]) -> bool {
-    command.first() == Some(&THAW)
+pub(crate) fn is_split_completion(command: &[u8]) -> bool {
+    command.first() == Some(&COMPLETE_SPLIT)
 }
 
 /// Returns the id of the new group, if a command completes a split.
 pub(crate) fn child_in(command: &[u8]) -> Option<GroupId> {
-    let decoded = is_thaw(command).then(|| Decoded::of(command))??;
+    let decoded = is_split_completion(command).then(|| Decoded::of(command))??;
     Some(GroupId(decoded.id.number))
 }
 
@@ -290,11 +290,11 @@ impl LogCommand {
     /// at most `id.number`.
     #[must_use]
     pub fn create_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
-        Self::about_group(CREATE_GROUP, id, oldest, group)
+        Self::encode_group_id(CREATE_GROUP, id, oldest, group)
     }
 
     pub(crate) fn delete_group(id: RequestId, oldest: u64, group: GroupId) -> Bytes {
-        Self::about_group(DELETE_GROUP, id, oldest, group)
+        Self::encode_group_id(DELETE_GROUP, id, oldest, group)
     }
 
     /// Encodes the command at which all replicas compare their states.
@@ -345,8 +345,8 @@ impl LogCommand {
     }
 
     /// Encodes the entry that completes the split into `child`. The state machine of the parent applies `command` at this entry.
-    pub(crate) fn thaw(child: GroupId, command: &[u8]) -> Bytes {
-        Self::without_origin(THAW, child.0, command)
+    pub(crate) fn complete_split(child: GroupId, command: &[u8]) -> Bytes {
+        Self::without_origin(COMPLETE_SPLIT, child.0, command)
     }
 
     /// Encodes a command that belongs to no caller, so its origin is zero.
@@ -360,7 +360,7 @@ impl LogCommand {
     }
 
     /// Encodes a command whose only content is the id of a group.
-    fn about_group(kind: u8, id: RequestId, oldest: u64, group: GroupId) -> Bytes {
+    fn encode_group_id(kind: u8, id: RequestId, oldest: u64, group: GroupId) -> Bytes {
         let content = group.0.to_le_bytes();
         Self::encode(&mut BytesMut::new(), kind, id, oldest, &content)
     }
@@ -371,7 +371,7 @@ impl LogCommand {
         let length = HEADER_BYTES + content.len();
         if chunk.capacity() < length {
             // A few commands would keep a whole block alive, and large blocks are slow to allocate.
-            let least = CHUNK_BYTES.min(length.saturating_mul(unfinished as usize));
+            let least = BLOCK_BYTES.min(length.saturating_mul(unfinished as usize));
             *chunk = BytesMut::with_capacity(length.max(least));
         }
         chunk.put_u8(kind);
@@ -403,7 +403,7 @@ impl LogCommand {
             | Content::ChangeCluster(_)
             | Content::Directive(_)
             | Content::Reset(_)
-            | Content::Thaw => return None,
+            | Content::CompleteSplit => return None,
         };
         Some(Self {
             id: decoded.id,
@@ -445,7 +445,7 @@ impl Decoded {
             FENCED_WRITE => Content::FencedWrite(Period::decode(bytes)?),
             TRANSACTION => Content::FencedWrite(split_response(bytes).and(Period::decode(bytes))?),
             RESPONSE => Content::Response(split_response(bytes).and(Period::decode(bytes))?),
-            THAW => Content::Thaw,
+            COMPLETE_SPLIT => Content::CompleteSplit,
             _ => Content::from_json(kind, bytes)?,
         };
         let origin = Origin { replica, start };
@@ -489,7 +489,7 @@ fn the_released_bytes_stay() {
         LogCommand::verify(id, 3),
         LogCommand::change_cluster(id, 3, &ClusterChange::EnablePlacement),
         LogCommand::directive(&Directive::Freeze(GroupId(5))),
-        LogCommand::thaw(GroupId(5), b"data"),
+        LogCommand::complete_split(GroupId(5), b"data"),
         LogCommand::reset(&Reset::default()),
         LogCommand::write_of_recovery(5, b"data"),
     ];

@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Agenda, Command, Inspection, Output, Rules, Stamp, StateMachine};
+use super::{
+    Command, EncodingMonitor, Output, ServiceHooks, ServiceSchedule, StateMachine, Timestamp,
+};
 
 /// A state machine that stores its state on a disk itself, for example in a database. Pass it to the host as [`OnDisk`].
 ///
@@ -164,11 +166,11 @@ pub trait Machine: Send + Sync + 'static {
 
     /// Returns `None` unless this is a service.
     #[doc(hidden)]
-    fn rules(&self) -> Option<Rules> {
+    fn rules(&self) -> Option<ServiceHooks> {
         None
     }
 
-    /// Receives the [first state](Agenda::first_state) of a leader. Returns the reason if it is unknown.
+    /// Receives the [first state](ServiceSchedule::first_state) of a leader. Returns the reason if it is unknown.
     #[doc(hidden)]
     fn begin_with(&mut self, _first_state: &[u8]) -> Result<(), String> {
         Ok(())
@@ -176,14 +178,14 @@ pub trait Machine: Send + Sync + 'static {
 
     /// Receives each write before it is applied, also if it repeats an earlier one. Returns the reason if it is unknown.
     #[doc(hidden)]
-    fn prepare(&mut self, _command: &Command<'_>, _stamp: Option<Stamp>) -> Result<(), String> {
+    fn prepare(&mut self, _command: &Command<'_>, _stamp: Option<Timestamp>) -> Result<(), String> {
         Ok(())
     }
 
     /// Returns the time, the version and the next timer of a service. Other state machines return the default.
     #[doc(hidden)]
-    fn agenda(&self) -> Agenda {
-        Agenda::default()
+    fn agenda(&self) -> ServiceSchedule {
+        ServiceSchedule::default()
     }
 
     /// Prepares a state from a backup for another cluster or group, while it has no other replica yet. A service drops the fields that
@@ -227,7 +229,10 @@ pub trait Machine: Send + Sync + 'static {
 
     /// Like `save`. A service also reports the progress and the errors of its encoding through the inspection.
     #[doc(hidden)]
-    fn save_inspected(&self, _inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
+    fn save_inspected(
+        &self,
+        _inspection: Arc<EncodingMonitor>,
+    ) -> io::Result<Box<dyn Read + Send>> {
         self.save()
     }
 
@@ -265,7 +270,7 @@ impl<M: StateMachine> Machine for M {
 
     const HAS_DISK: bool = false;
 
-    fn prepare(&mut self, command: &Command<'_>, _: Option<Stamp>) -> Result<(), String> {
+    fn prepare(&mut self, command: &Command<'_>, _: Option<Timestamp>) -> Result<(), String> {
         known(self.knows(command.data))
     }
 
@@ -295,7 +300,7 @@ impl<M: DiskStateMachine> Machine for OnDisk<M> {
 
     const HAS_DISK: bool = true;
 
-    fn prepare(&mut self, command: &Command<'_>, _: Option<Stamp>) -> Result<(), String> {
+    fn prepare(&mut self, command: &Command<'_>, _: Option<Timestamp>) -> Result<(), String> {
         known(self.0.knows(command.data))
     }
 

@@ -69,7 +69,7 @@ impl Period {
 }
 
 /// Returns the result of a fenced write that was applied. The leading byte distinguishes an empty output from a refusal.
-pub(crate) fn mark_applied(output: &[u8]) -> Bytes {
+pub(crate) fn applied_result(output: &[u8]) -> Bytes {
     [&[APPLIED], output].concat().into()
 }
 

@@ -28,10 +28,10 @@ pub(crate) struct FilePrefix {
 }
 
 /// The id of a group, and what has last happened to it.
-pub(crate) type GroupFileRecord = (GroupId, Fate);
+pub(crate) type GroupFileRecord = (GroupId, ListedState);
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Fate {
+pub(crate) enum ListedState {
     /// Contains the first voters.
     Created(Vec<ReplicaId>),
     Deleted,

@@ -11,14 +11,14 @@ use std::sync::Arc;
 
 use almadia::NodeId;
 
-use super::group_file::{self, Fate, FilePrefix, GroupFile};
+use super::group_file::{self, FilePrefix, GroupFile, ListedState};
 use crate::files::Files;
 use crate::log::GroupId;
 use crate::membership::ReplicaId;
 
 /// The changes in the list of groups. After a snapshot, it repeats the earlier ones.
 #[derive(Default, PartialEq)]
-pub(crate) struct GroupNews {
+pub(crate) struct GroupListChanges {
     /// Each new group, and whether it was created before this replica has joined.
     pub(crate) created: Vec<(GroupId, bool)>,
     pub(crate) deleted: Vec<GroupId>,
@@ -34,7 +34,7 @@ pub(crate) struct GroupList(Option<Box<ListContent>>);
 #[derive(Debug, Default)]
 struct ListContent {
     ids: Ids,
-    /// The groups that have changed since the last [`GroupNews`].
+    /// The groups that have changed since the last [`GroupListChanges`].
     unreported: Vec<GroupId>,
     /// The part of the list that is in its file, and the groups that have changed since.
     filed: Option<(FilePrefix, Vec<GroupId>)>,
@@ -58,13 +58,13 @@ pub(crate) static NO_IDS: Ids = Ids {
 
 impl Ids {
     /// Returns whether a group exists, was deleted, or has become a placed group. Returns `None` for an unknown id.
-    fn fate(&self, id: GroupId) -> Option<Fate> {
+    fn state_of(&self, id: GroupId) -> Option<ListedState> {
         match self.created.get(&id) {
-            Some(voters) => Some(Fate::Created(
+            Some(voters) => Some(ListedState::Created(
                 voters.iter().copied().map(ReplicaId::of).collect(),
             )),
-            None if self.deleted.contains(&id) => Some(Fate::Deleted),
-            None => self.adopted.contains(&id).then_some(Fate::Adopted),
+            None if self.deleted.contains(&id) => Some(ListedState::Deleted),
+            None => self.adopted.contains(&id).then_some(ListedState::Adopted),
         }
     }
 }
@@ -80,27 +80,27 @@ impl GroupList {
         ids.created.len() + ids.deleted.len() + ids.adopted.len()
     }
 
-    /// Records what has happened to a group. Also queues the change for `take_news`, and for the file if there is one.
-    pub(crate) fn set(&mut self, id: GroupId, fate: Fate) {
+    /// Records what has happened to a group. Also queues the change for `take_changes`, and for the file if there is one.
+    pub(crate) fn set(&mut self, id: GroupId, fate: ListedState) {
         let content = self.0.get_or_insert_default();
         let ids = &mut content.ids;
         ids.created.remove(&id);
         match fate {
-            Fate::Created(voters) => {
+            ListedState::Created(voters) => {
                 let voters: Arc<[_]> = voters.into_iter().filter_map(ReplicaId::node).collect();
                 // Most groups have the voters of their neighbor.
                 let neighbor = ids.created.range(..id).next_back().map(|it| it.1);
                 let same = neighbor.filter(|it| **it == voters).cloned();
                 ids.created.insert(id, same.unwrap_or(voters));
             }
-            Fate::Deleted => drop(ids.deleted.insert(id)),
-            Fate::Adopted => drop(ids.adopted.insert(id)),
+            ListedState::Deleted => drop(ids.deleted.insert(id)),
+            ListedState::Adopted => drop(ids.adopted.insert(id)),
         }
         content.unreported.push(id);
         content.filed.iter_mut().for_each(|it| it.1.push(id));
     }
 
-    /// Removes a group that is not deleted, as if it had never existed, and queues this for `take_news`. The file has no record for
+    /// Removes a group that is not deleted, as if it had never existed, and queues this for `take_changes`. The file has no record for
     /// such a change, so the list stops using it.
     pub(crate) fn forget(&mut self, id: GroupId) {
         let content = self.0.get_or_insert_default();
@@ -110,11 +110,11 @@ impl GroupList {
         content.filed = None;
     }
 
-    /// Makes `take_news` report the groups that only the `earlier` list has, after a snapshot has replaced that list. The snapshot may
+    /// Makes `take_changes` report the groups that only the `earlier` list has, after a snapshot has replaced that list. The snapshot may
     /// have skipped the recovery entry that removed them.
-    pub(super) fn follow(&mut self, earlier: &Self) {
+    pub(super) fn report_missing_from(&mut self, earlier: &Self) {
         for &id in earlier.ids().created.keys() {
-            if self.ids().fate(id).is_none() {
+            if self.ids().state_of(id).is_none() {
                 self.0.get_or_insert_default().unreported.push(id);
             }
         }
@@ -129,14 +129,16 @@ impl GroupList {
 
     /// Returns the changes since the last call. `replica` is the id of this replica. A new group is flagged if that replica is not
     /// among its first voters.
-    pub(super) fn take_news(&mut self, replica: ReplicaId) -> GroupNews {
-        let mut news = GroupNews::default();
+    pub(super) fn take_changes(&mut self, replica: ReplicaId) -> GroupListChanges {
+        let mut news = GroupListChanges::default();
         let changed = self.0.as_mut().map(|it| std::mem::take(&mut it.unreported));
         for id in changed.into_iter().flatten() {
-            match self.ids().fate(id) {
-                Some(Fate::Created(voters)) => news.created.push((id, !voters.contains(&replica))),
-                Some(Fate::Deleted) => news.deleted.push(id),
-                Some(Fate::Adopted) => news.adopted.push(id),
+            match self.ids().state_of(id) {
+                Some(ListedState::Created(voters)) => {
+                    news.created.push((id, !voters.contains(&replica)))
+                }
+                Some(ListedState::Deleted) => news.deleted.push(id),
+                Some(ListedState::Adopted) => news.adopted.push(id),
                 None => news.forgotten.push(id),
             }
         }
@@ -148,7 +150,7 @@ impl GroupList {
     }
 
     /// Returns the mark of the file, if the file contains the whole list.
-    pub(crate) fn mark(&self) -> Option<FilePrefix> {
+    pub(crate) fn file_prefix(&self) -> Option<FilePrefix> {
         let (mark, unfiled) = self.0.as_ref()?.filed.as_ref()?;
         unfiled.is_empty().then_some(*mark)
     }
@@ -167,7 +169,9 @@ impl GroupList {
             return Ok(());
         };
         if let Some((mark, unfiled)) = filed.as_mut().filter(|it| !it.1.is_empty()) {
-            let records = unfiled.iter().filter_map(|&id| Some((id, ids.fate(id)?)));
+            let records = unfiled
+                .iter()
+                .filter_map(|&id| Some((id, ids.state_of(id)?)));
             *mark = file.append(*mark, records)?;
             *unfiled = Vec::new();
         }
@@ -181,7 +185,7 @@ impl GroupList {
             list.set(id, fate);
         }
         let content = list.0.get_or_insert_default();
-        // The file can have several records for a group, but `take_news` should report it once.
+        // The file can have several records for a group, but `take_changes` should report it once.
         content.unreported.sort_unstable();
         content.unreported.dedup();
         content.filed = Some((mark, Vec::new()));

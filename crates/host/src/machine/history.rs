@@ -17,13 +17,13 @@ use serde::{Deserialize, Serialize};
 
 use super::losses::{LossRecord, Losses};
 use super::replica::{Replica, ReplicaBackup};
-use super::{Inspection, Machine};
+use super::{EncodingMonitor, Machine};
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
 use crate::log::GroupLog;
 use crate::snapshots::{Snapshots, is_permanent};
 use crate::storage::GroupStorage;
-use crate::storage::pieces::Joined;
+use crate::storage::chunks::ChunkReader;
 
 const ENTRIES_BYTES: u64 = 4 << 20;
 
@@ -87,7 +87,7 @@ pub(super) fn entries_of(
             )))
         }))
     });
-    Joined::new(entries)
+    ChunkReader::new(entries)
 }
 
 impl History {
@@ -110,7 +110,7 @@ impl History {
         &self,
         label: &str,
         last: LogIndex,
-        inspection: &Inspection,
+        inspection: &EncodingMonitor,
     ) -> io::Result<()> {
         let (group, name) = (self.log.id(), format!("{label}-{}", last.0));
         let write = |mut it| {
@@ -136,7 +136,7 @@ impl History {
         &self,
         name: &str,
         last: LogIndex,
-        inspection: &Inspection,
+        inspection: &EncodingMonitor,
     ) -> io::Result<()> {
         let Some(id) = self.snapshot_id()?.filter(|_| !planted!(RemainsDropped)) else {
             return Ok(());
@@ -188,7 +188,7 @@ impl History {
     }
 
     /// Lets a replica that was just opened continue with a provisional snapshot, if it has a usable one.
-    pub(super) fn skip_ahead<M: Machine>(
+    pub(super) fn restore_provisional<M: Machine>(
         &self,
         replica: &mut Replica<M>,
     ) -> Result<(), ReplicaError> {

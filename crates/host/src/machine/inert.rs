@@ -25,7 +25,7 @@ fn read_head(from: &mut dyn Read) -> io::Result<(ReplicatedState, Option<u64>)> 
 }
 
 /// Returns the content of a backup. If `is_inert`, rewrites its header to record that the group must run no timers and no effects.
-pub(crate) fn marked(mut backup: impl Read, is_inert: bool) -> io::Result<impl Read> {
+pub(crate) fn with_inert_flag(mut backup: impl Read, is_inert: bool) -> io::Result<impl Read> {
     let mut head = Vec::new();
     if is_inert {
         let (mut state, rest) = read_head(&mut backup)?;

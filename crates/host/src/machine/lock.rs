@@ -19,7 +19,7 @@ pub(crate) struct StateLock<T> {
     state: RwLock<T>,
     readers: Mutex<Readers>,
     /// Whether a reader waits for a disk, which can take very long.
-    is_held_long: AtomicBool,
+    has_slow_reader: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -60,14 +60,14 @@ impl<T> StateLock<T> {
         Self {
             state: RwLock::new(state),
             readers: Mutex::default(),
-            is_held_long: AtomicBool::new(false),
+            has_slow_reader: AtomicBool::new(false),
         }
     }
 
     /// Locks the state for reading. Usually, a reader lets a waiting change go first. But that change cannot begin during
     /// [`read_long`](Self::read_long), so readers then go first.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
-        match self.is_held_long.load(Ordering::Relaxed) {
+        match self.has_slow_reader.load(Ordering::Relaxed) {
             true => self.state.read_recursive(),
             false => self.state.read(),
         }
@@ -75,7 +75,7 @@ impl<T> StateLock<T> {
 
     /// Like `read`, but returns `None` instead of waiting.
     pub(crate) fn try_read(&self) -> Option<RwLockReadGuard<'_, T>> {
-        match self.is_held_long.load(Ordering::Relaxed) {
+        match self.has_slow_reader.load(Ordering::Relaxed) {
             true => self.state.try_read_recursive(),
             false => self.state.try_read(),
         }
@@ -102,8 +102,8 @@ impl<T> StateLock<T> {
 
     /// Calls `read` with the state, for work that may hang. Other readers do not wait for it.
     pub(crate) fn read_long<R>(&self, read: impl FnOnce(&T) -> R) -> R {
-        self.is_held_long.store(true, Ordering::Relaxed);
-        let _end = Finally(|| self.is_held_long.store(false, Ordering::Relaxed));
+        self.has_slow_reader.store(true, Ordering::Relaxed);
+        let _end = Finally(|| self.has_slow_reader.store(false, Ordering::Relaxed));
         read(&self.read())
     }
 

@@ -20,7 +20,7 @@ const MAX_VALUES: usize = 256;
 
 /// What a state lacks, compared with the history of its replica.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Lacks {
+pub(crate) struct LossSummary {
     program: u32,
     /// Whether the program has a higher version than the group, so that it can still be taken back.
     is_ahead: bool,
@@ -39,7 +39,7 @@ pub(crate) struct Lacks {
 
 /// The reasons for which a snapshot may replace a history early.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Leave {
+pub(crate) struct ReplacementReasons {
     /// No host has run a newer program for a long time, so its upgrade was taken back.
     pub(crate) is_upgrade_undone: bool,
     /// The kept entries of this host have reached their limit.
@@ -48,12 +48,12 @@ pub(crate) struct Leave {
     pub(crate) is_history_lost: bool,
 }
 
-impl Lacks {
+impl LossSummary {
     /// Returns whether the last snapshot and the later entries must stay, so that a new snapshot must not replace them.
     ///
     /// They stay while this program can still be rolled back, or while it has ignored fields of a newer program whose upgrade
     /// continues. They do not stay if their snapshot is lost, or if they exceed their size limit and no lost field had a value.
-    pub(crate) fn keeps_history(self, leave: Leave) -> bool {
+    pub(crate) fn keeps_history(self, leave: ReplacementReasons) -> bool {
         let waits = self.is_ahead || self.has_ignored && !leave.is_upgrade_undone;
         waits
             && (self.has_values || !leave.is_over_limit)
@@ -88,7 +88,7 @@ impl Lacks {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LossRecord {
-    pub(crate) lacks: Lacks,
+    pub(crate) lacks: LossSummary,
     /// The flag is true for the fields of a newer program.
     values: Vec<(LostValue, bool)>,
 }
@@ -112,7 +112,7 @@ impl Losses {
         losses
     }
 
-    pub(crate) fn lacks(&self) -> Lacks {
+    pub(crate) fn summary(&self) -> LossSummary {
         self.record.lock().lacks
     }
 
@@ -151,7 +151,7 @@ impl Losses {
 
     /// Records that a snapshot has replaced the state. Clears the flags of the earlier losses. `version` is the version of the group in
     /// the snapshot, and `dropped_by` is its value for the field of that name.
-    pub(crate) fn begin_again(&self, version: u32, dropped_by: u32) {
+    pub(crate) fn reset_for_snapshot(&self, version: u32, dropped_by: u32) {
         let lacks = &mut self.record.lock().lacks;
         lacks.forget(dropped_by);
         (lacks.events, lacks.is_ahead) = (lacks.events + 1, lacks.program > version);
@@ -193,7 +193,7 @@ impl Losses {
     }
 
     /// Clears the recorded losses after a snapshot has replaced the history. `saved` describes the state at the time of its copy.
-    pub(crate) fn replaced(&self, saved: Lacks) {
+    pub(crate) fn replaced(&self, saved: LossSummary) {
         let lacks = &mut self.record.lock().lacks;
         lacks.first_state &= !saved.first_state;
         // A state that has lost further values since then still lacks those.
@@ -205,7 +205,7 @@ impl Losses {
     }
 }
 
-impl Lacks {
+impl LossSummary {
     /// Clears the flags of all losses, and sets the version of the last program whose snapshot has dropped values.
     const fn forget(&mut self, dropped_by: u32) {
         (self.has_ignored, self.has_dropped, self.has_values) = (false, false, false);
@@ -219,9 +219,9 @@ mod tests {
 
     #[test]
     fn no_lost_value_leaves_the_history_without_a_copy() {
-        let over_limit = Leave {
+        let over_limit = ReplacementReasons {
             is_over_limit: true,
-            ..Leave::default()
+            ..ReplacementReasons::default()
         };
         for (writer, is_blank) in [(1, false), (1, true), (3, false), (3, true)] {
             let (losses, (field, path)) = (Losses::new(2), Default::default());
@@ -232,8 +232,8 @@ mod tests {
                 is_blank,
             };
             losses.add(writer, vec![value]);
-            let lacks = losses.lacks();
-            assert!(lacks.keeps_history(Leave::default()) && lacks.needs_copy());
+            let lacks = losses.summary();
+            assert!(lacks.keeps_history(ReplacementReasons::default()) && lacks.needs_copy());
             assert_eq!(lacks.keeps_history(over_limit), !is_blank);
         }
     }

@@ -18,7 +18,7 @@ use super::recovery::{begin_with_state, replace_log, replay};
 use super::replica::Replica;
 use super::results::Origin;
 use super::state::Owner;
-use super::{Machine, Rules};
+use super::{Machine, ServiceHooks};
 use crate::error::OpenError;
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
@@ -35,7 +35,7 @@ use crate::storage::{
 pub type Backup = Box<dyn FnOnce() -> Result<Box<dyn Read>, OpenError> + Send>;
 
 /// Where the first state of a group comes from.
-pub(crate) enum Beginning {
+pub(crate) enum StateSource {
     /// The group begins empty.
     Empty,
     /// The group begins with a state that no log entries contain. The flag says whether the state machine of this host has it.
@@ -44,13 +44,13 @@ pub(crate) enum Beginning {
     Backup(Backup),
     /// The catalog begins empty.
     Catalog,
-    Placed(Box<PlacedBeginning>),
+    Placed(Box<PlacedSource>),
 }
 
 /// Opens the state machine of a placed replica.
 pub(crate) type Create = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-pub(crate) struct PlacedBeginning {
+pub(crate) struct PlacedSource {
     pub(crate) replica: ReplicaId,
     pub(crate) founders: ConfState,
     pub(crate) create: Create,
@@ -61,8 +61,8 @@ pub(crate) struct PlacedBeginning {
     pub(crate) is_inert: bool,
 }
 
-impl Beginning {
-    pub(crate) fn placed(&self) -> Option<&PlacedBeginning> {
+impl StateSource {
+    pub(crate) fn placed(&self) -> Option<&PlacedSource> {
         let Self::Placed(placed) = self else {
             return None;
         };
@@ -77,7 +77,7 @@ impl Beginning {
 
 /// Everything that is needed to restore the state of one group.
 pub(crate) struct Opening {
-    pub(crate) beginning: Beginning,
+    pub(crate) beginning: StateSource,
     /// The voters and the members with which the group was created.
     pub(crate) voters: ConfState,
     pub(crate) members: Arc<Members>,
@@ -98,7 +98,7 @@ impl Opening {
     /// Calls the function that opens the state machine of a placed replica, at most once. Other groups already have their state
     /// machine.
     pub(super) fn create_machine(&mut self) -> Result<(), OpenError> {
-        let Beginning::Placed(placed) = &mut self.beginning else {
+        let StateSource::Placed(placed) = &mut self.beginning else {
             return Ok(());
         };
         std::mem::replace(&mut placed.create, Box::new(|| Ok(())))()
@@ -107,7 +107,7 @@ impl Opening {
 
     /// Returns the access to the stored snapshot and entries of a service. The service needs them while its state lacks fields of
     /// another program version.
-    pub(super) fn history(&self, rules: &Rules) -> History {
+    pub(super) fn history(&self, rules: &ServiceHooks) -> History {
         History {
             log: self.log.clone(),
             snapshots: Arc::clone(&self.snapshots),
@@ -124,16 +124,16 @@ impl Opening {
         mut machine: M,
         history: Option<&History>,
     ) -> Result<(Replica<M>, GroupStorage<AnyFiles>), OpenError> {
-        let beginning = std::mem::replace(&mut self.beginning, Beginning::Empty);
+        let beginning = std::mem::replace(&mut self.beginning, StateSource::Empty);
         self.check(&machine).map_err(OpenError::State)?;
         if is_to_recover(&self.log) {
             machine = self.recover(machine)?;
         }
         machine = match beginning {
-            Beginning::Empty | Beginning::Catalog => machine,
-            Beginning::Placed(placed) => self.begin_placed(machine, *placed)?,
-            Beginning::Derived(has_state) => self.derive(machine, has_state)?,
-            Beginning::Backup(open) => {
+            StateSource::Empty | StateSource::Catalog => machine,
+            StateSource::Placed(placed) => self.begin_placed(machine, *placed)?,
+            StateSource::Derived(has_state) => self.derive(machine, has_state)?,
+            StateSource::Backup(open) => {
                 let mut replica = self.replica(machine);
                 replica
                     .restore_backup(self.watched(open()?))
@@ -142,7 +142,7 @@ impl Opening {
                     // This group counts its writes from 0, so the stored results would make them look like duplicates.
                     replica.forget_results();
                 }
-                self.begin_again(replica)?
+                self.restart_log(replica)?
             }
         };
         let mut replica = self.replica(machine);
@@ -152,7 +152,9 @@ impl Opening {
         if let Some(history) = history {
             // A provisional snapshot of the same program saves applying the entries again. It can have later members, with which the
             // Raft node then has to start.
-            history.skip_ahead(&mut replica).map_err(OpenError::State)?;
+            history
+                .restore_provisional(&mut replica)
+                .map_err(OpenError::State)?;
             storage.begin_with(replica.replicas().clone());
         }
         if self.is_disk_full {
@@ -214,7 +216,7 @@ impl Opening {
 
     /// Wraps a reader, so that each read counts as progress of this opening.
     fn watched(&self, state: Box<dyn Read>) -> impl Read + use<> {
-        io::BufReader::new(self.snapshots.traffic.watch(self.log.id(), state))
+        io::BufReader::new(self.snapshots.progress.watch(self.log.id(), state))
     }
 
     /// Wraps a state machine in a replica that refuses the stored data of other groups and clusters.
@@ -242,11 +244,7 @@ impl Opening {
 
     /// Loads the first state of a placed replica from a backup or from the parent of a split. Then makes the log begin after that
     /// state. Returns the state machine unchanged if the replica begins empty.
-    fn begin_placed<M: Machine>(
-        &self,
-        machine: M,
-        placed: PlacedBeginning,
-    ) -> Result<M, OpenError> {
+    fn begin_placed<M: Machine>(&self, machine: M, placed: PlacedSource) -> Result<M, OpenError> {
         let Some(copy) = placed.copy else {
             return Ok(machine);
         };
@@ -274,12 +272,12 @@ impl Opening {
         let opened = replica.open(&mut storage, &self.snapshots, Members::default());
         opened.map_err(OpenError::State)?;
         replay(&mut replica, &self.log).map_err(OpenError::State)?;
-        self.begin_again(replica)
+        self.restart_log(replica)
     }
 
     /// Replaces the whole log by a snapshot of the current state. From now on, the group has its new first voters. Also advances the
     /// state by one index, and removes the mark that demands a recovery.
-    fn begin_again<M: Machine>(&self, mut replica: Replica<M>) -> Result<M, OpenError> {
+    fn restart_log<M: Machine>(&self, mut replica: Replica<M>) -> Result<M, OpenError> {
         replica.continue_with(self.voters.clone());
         let mut batch =
             replace_log(&replica, &self.log, &self.snapshots).map_err(OpenError::State)?;

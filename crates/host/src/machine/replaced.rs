@@ -113,7 +113,7 @@ impl Replaced {
             let (last, _) = self.scan(after.ok_or(io::ErrorKind::NotFound)?)?;
             snapshots.write_state_aside(
                 &name,
-                &mut super::marked(
+                &mut super::with_inert_flag(
                     backup_of(log, snapshots, id, last)?,
                     self.is_inert && id.is_some(),
                 )?,

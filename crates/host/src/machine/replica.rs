@@ -23,11 +23,11 @@ use bytes::Bytes;
 use super::command::{Content, Decoded, result_of, written_data};
 use super::fence::Period;
 use super::group_file::GroupFile;
-use super::group_list::{GroupList, GroupNews};
+use super::group_list::{GroupList, GroupListChanges};
 use super::items::Items;
 use super::results::{Admission, Origin, RequestId};
 use super::state::{Owner, ReplicatedState};
-use super::{Command, Machine, Output, Stamp};
+use super::{Command, Machine, Output, Timestamp};
 use crate::error::replica::{ReplicaError, is_unknown};
 use crate::log::{Files, GroupId};
 use crate::membership::{ClusterChange, Members, ReplicaId, SplitStage};
@@ -267,8 +267,8 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Returns how the list of groups has changed since the last call. `replica` is the id of this replica.
-    pub(super) fn take_group_news(&mut self, replica: ReplicaId) -> GroupNews {
-        self.state.groups.take_news(replica)
+    pub(super) fn take_group_changes(&mut self, replica: ReplicaId) -> GroupListChanges {
+        self.state.groups.take_changes(replica)
     }
 
     /// Returns the indexes of the first and of the last command that the state machine is applying.
@@ -357,28 +357,29 @@ impl<M: Machine> Replica<M> {
                 let command = Decoded::of(data).ok_or(ReplicaError::UnknownCommand(entry.id))?;
                 let frozen = self.state.frozen();
                 let is_write = matches!(command.content, Content::Write | Content::FencedWrite(_));
-                let is_thaw = matches!(command.content, Content::Thaw);
+                let is_split_completion = matches!(command.content, Content::CompleteSplit);
                 if is_write && frozen.is_some() && !planted!(PlacedFrozenWrites)
-                    || is_thaw && frozen.is_none_or(|it| it.child != GroupId(command.id.number))
+                    || is_split_completion
+                        && frozen.is_none_or(|it| it.child != GroupId(command.id.number))
                 {
                     // The host of a write sends it again after the split.
                     self.state.last_applied = entry.id;
                     return Ok(());
                 }
-                if is_write || is_thaw {
+                if is_write || is_split_completion {
                     self.prepare(
                         &Command::new(entry.id.index, written_data(data)),
                         &entry.context,
                     )?;
                 }
                 let id = command.id;
-                if let Some(mut split) = frozen.filter(|_| is_thaw) {
+                if let Some(mut split) = frozen.filter(|_| is_split_completion) {
                     split.stage = SplitStage::Done;
                     self.state.directed_mut().split = Some(split);
                 }
                 // The listed kinds belong to no caller, so they bypass the detection of duplicates. For all others, `admit` also drops
                 // the results that the sender no longer needs.
-                let admission = match is_thaw
+                let admission = match is_split_completion
                     || matches!(
                         command.content,
                         Content::Directive(_)
@@ -415,7 +416,7 @@ impl<M: Machine> Replica<M> {
     /// leader of a service has assigned.
     #[inline]
     fn prepare(&mut self, write: &Command<'_>, context: &[u8]) -> Result<(), ReplicaError> {
-        if let Some(first) = Stamp::first_state_in(context) {
+        if let Some(first) = Timestamp::first_state_in(context) {
             let unknown = |why| ReplicaError::NeedsUpgrade(format!("the first state: {why}"));
             self.machine.begin_with(first).map_err(unknown)?;
         }
@@ -423,7 +424,7 @@ impl<M: Machine> Replica<M> {
             ReplicaError::NeedsUpgrade(format!("the command with index {}: {why}", write.index.0))
         };
         self.machine
-            .prepare(write, Stamp::decode(context))
+            .prepare(write, Timestamp::decode(context))
             .map_err(unknown)
     }
 
@@ -443,7 +444,7 @@ impl<M: Machine> Replica<M> {
         let index = entry.index;
         let result = match content {
             _ if self.refuses(entry, &content) => Bytes::new(),
-            Content::Write | Content::FencedWrite(_) | Content::Thaw => {
+            Content::Write | Content::FencedWrite(_) | Content::CompleteSplit => {
                 self.applying = Some(index);
                 let command = Command::new(index, written_data(data));
                 let result = self.machine.apply_now(&command).map(Output::into_bytes);
@@ -701,7 +702,7 @@ impl<M: Machine> Replica<M> {
         io::copy(from, &mut io::sink())?;
         self.stored = state.last_applied;
         // This queues a report for each group that only the old list contains.
-        state.groups.follow(&self.state.groups);
+        state.groups.report_missing_from(&self.state.groups);
         self.state = state;
         self.pending.clear();
         self.applying = None;
@@ -727,12 +728,15 @@ mod tests {
             let mut replica = Replica::new(());
             replica.state.replicas = ConfState::of_voters(NodeId::new(1));
             (2..4).for_each(|id| drop(replica.state.create_group(GroupId(id))));
-            replica.take_group_news(ReplicaId(1));
+            replica.take_group_changes(ReplicaId(1));
             replica
         });
         ahead.state.groups.forget(GroupId(2));
         let (snapshot, content) = ahead.snapshot().unwrap();
         behind.restore(&snapshot, content).unwrap();
-        assert_eq!(behind.take_group_news(ReplicaId(1)).forgotten, [GroupId(2)]);
+        assert_eq!(
+            behind.take_group_changes(ReplicaId(1)).forgotten,
+            [GroupId(2)]
+        );
     }
 }

@@ -12,16 +12,16 @@ use std::sync::Arc;
 use almadia::Snapshot;
 
 use super::history::History;
-use super::losses::{Lacks, Leave, LossRecord};
+use super::losses::{LossRecord, LossSummary, ReplacementReasons};
 use super::shared::StateCopy;
 use super::streaming::{SnapshotPacer, ToFile};
-use super::{Flaw, Inspection};
+use super::{EncodingFlaw, EncodingMonitor};
 use crate::files::AnyFiles;
 use crate::log::GroupId;
 use crate::membership::CATALOG;
-use crate::snapshots::{PIECE_BYTES, Partial, Snapshots, WithChecksum, Writing};
+use crate::snapshots::{CHUNK_BYTES, Partial, Snapshots, WithChecksum, Writing};
 
-const FIRST_PIECE_BYTES: u64 = 16 << 10;
+const FIRST_CHUNK_BYTES: u64 = 16 << 10;
 
 /// A saved state. Unless it is provisional, it replaces all log entries up to its position.
 pub(crate) enum Saved {
@@ -39,15 +39,15 @@ pub(crate) struct Saving {
     content: WithChecksum<Box<dyn Read + Send>>,
     /// `None` before the first step.
     file: Option<(Partial<AnyFiles>, Writing)>,
-    service: Option<OfService>,
-    inspection: Arc<Inspection>,
+    service: Option<ServiceSave>,
+    inspection: Arc<EncodingMonitor>,
 }
 
-struct OfService {
+struct ServiceSave {
     history: History,
-    lacks: Lacks,
-    leave: Leave,
-    inspection: Arc<Inspection>,
+    lacks: LossSummary,
+    leave: ReplacementReasons,
+    inspection: Arc<EncodingMonitor>,
 }
 
 pub(crate) enum SaveStep {
@@ -62,8 +62,8 @@ impl Saving {
     pub(super) fn new(
         (snapshot, mut content): StateCopy,
         service: Option<(History, LossRecord)>,
-        leave: Leave,
-        inspection: Arc<Inspection>,
+        leave: ReplacementReasons,
+        inspection: Arc<EncodingMonitor>,
     ) -> Box<Self> {
         let mut of_service = None;
         if let Some((history, record)) = service {
@@ -71,7 +71,7 @@ impl Saving {
             if lacks.keeps_history(leave) {
                 content = Box::new(Cursor::new(History::preface(&snapshot, record)).chain(content));
             }
-            of_service = Some(OfService {
+            of_service = Some(ServiceSave {
                 history,
                 lacks,
                 leave,
@@ -108,7 +108,7 @@ impl Saving {
         let mut has_ended = false;
         while !has_ended && file.size_bytes() < end {
             // Most snapshots are small.
-            let size = (4 * file.size_bytes()).clamp(FIRST_PIECE_BYTES, PIECE_BYTES as u64);
+            let size = (4 * file.size_bytes()).clamp(FIRST_CHUNK_BYTES, CHUNK_BYTES as u64);
             piece.resize(size.min(file.bytes_until_sync()) as usize, 0);
             let mut length = 0;
             while !has_ended && length < piece.len() {
@@ -148,7 +148,7 @@ impl Saving {
     }
 }
 
-impl OfService {
+impl ServiceSave {
     /// Gives the complete snapshot file of a service its name. The snapshot is only provisional if the history has to stay. Otherwise
     /// it replaces the history, which is first set aside if the snapshot lacks some of its values.
     fn finish(self, file: Partial<AnyFiles>, snapshot: Snapshot) -> io::Result<Saved> {
@@ -178,7 +178,7 @@ impl OfService {
         if self.lacks.needs_copy() {
             return Ok(Some(format!("before-upgrade-{group}")));
         }
-        let Some(Flaw::Changes(mismatch)) = self.inspection.flaw() else {
+        let Some(EncodingFlaw::Changes(mismatch)) = self.inspection.flaw() else {
             return Ok(None);
         };
         // A cache that is not encoded changes in each snapshot.

@@ -9,15 +9,15 @@ use parking_lot::Mutex;
 
 use super::losses::Losses;
 
-const STAMP_BYTES: usize = 8 + 4 + 8;
+const TIMESTAMP_BYTES: usize = 8 + 4 + 8;
 /// Precedes the lineage. No first state begins so, because its version is at least 1.
 const LINEAGE: &[u8] = &[0; 4];
 
 /// The time and the version of a group. The leader puts them into the context of an entry, and they apply from this entry on.
 ///
-/// In the first such entry, the [first state](Agenda::first_state) follows the stamp. Earlier releases ignore it, and the lineage.
+/// In the first such entry, the [first state](ServiceSchedule::first_state) follows the stamp. Earlier releases ignore it, and the lineage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stamp {
+pub struct Timestamp {
     /// The milliseconds since 1970.
     pub time: u64,
     /// The version that all members have.
@@ -29,7 +29,7 @@ pub struct Stamp {
     pub lineage: u64,
 }
 
-impl Stamp {
+impl Timestamp {
     /// Encodes the context of an entry. `first_state` is the initial state of the service, or empty if the entry does not carry it.
     pub(crate) fn encode(self, first_state: &[u8]) -> Bytes {
         let (time, passed) = (self.time.to_le_bytes(), self.passed.to_le_bytes());
@@ -40,7 +40,7 @@ impl Stamp {
 
     /// Returns the lineage in a context, or 0, and the bytes after it.
     fn extras_in(context: &[u8]) -> (u64, &[u8]) {
-        let extras = context.get(STAMP_BYTES..).unwrap_or_default();
+        let extras = context.get(TIMESTAMP_BYTES..).unwrap_or_default();
         let split = extras
             .strip_prefix(LINEAGE)
             .and_then(<[u8]>::split_first_chunk);
@@ -82,13 +82,13 @@ pub(crate) type HasKey = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// The properties of a service that never change.
 #[derive(Clone)]
-pub struct Rules {
+pub struct ServiceHooks {
     /// The version of the program.
     pub version: u32,
     /// A hash of the type and the version of the service.
     pub program: u64,
     /// A command without any effect.
-    pub stamp_command: Bytes,
+    pub noop_command: Bytes,
     /// Returns the version that a command needs.
     pub needs: NeedsVersion,
     /// Returns whether a command has a key.
@@ -101,12 +101,12 @@ pub struct Rules {
 
 /// The part of the state of a service that the leader acts on.
 #[derive(Clone, Debug, Default)]
-pub struct Agenda {
+pub struct ServiceSchedule {
     /// The current time, in milliseconds since 1970.
     pub time: u64,
     /// The current version.
     pub version: u32,
-    /// The sum of [`Stamp::passed`] in all entries.
+    /// The sum of [`Timestamp::passed`] in all entries.
     pub passed: u64,
     /// The time of the next timer, and its command or the reason why that cannot be encoded.
     pub timer: Option<(u64, Result<Bytes, String>)>,
@@ -144,7 +144,7 @@ pub(crate) struct Mismatch {
 
 /// What is wrong with the encoding of a state.
 #[derive(Clone, Debug)]
-pub(crate) enum Flaw {
+pub(crate) enum EncodingFlaw {
     Unsavable,
     Changes(Mismatch),
 }
@@ -157,13 +157,13 @@ pub(crate) trait Spool: Read + Write {
 
 /// Writes the rest of a large snapshot, and checks it. See [`streaming`](super::streaming).
 pub(crate) type SnapshotRest =
-    Box<dyn FnOnce(&mut dyn Spool, &Inspection) -> io::Result<()> + Send>;
+    Box<dyn FnOnce(&mut dyn Spool, &EncodingMonitor) -> io::Result<()> + Send>;
 
 /// What the host and the encoding of one snapshot tell each other.
 #[derive(Default)]
-pub struct Inspection {
+pub struct EncodingMonitor {
     pub(crate) steps: StepCounter,
-    flaw: Mutex<Option<Flaw>>,
+    flaw: Mutex<Option<EncodingFlaw>>,
     /// A state with more bytes becomes a stream.
     max_bytes: Option<u64>,
     stream: Mutex<Option<SnapshotRest>>,
@@ -172,7 +172,7 @@ pub struct Inspection {
     pub(crate) yields: AtomicBool,
 }
 
-impl Inspection {
+impl EncodingMonitor {
     /// Creates an inspection with which a state above `max_bytes` is streamed instead of being encoded in memory. The reader of such a
     /// snapshot returns an error, and the caller then has to call `take_stream`.
     pub(crate) fn streaming(max_bytes: u64) -> Arc<Self> {
@@ -189,11 +189,11 @@ impl Inspection {
     }
 
     /// Stores the function that writes a state which is too large to be encoded in memory.
-    pub(crate) fn continue_with(&self, stream: SnapshotRest) {
+    pub(crate) fn set_stream(&self, stream: SnapshotRest) {
         *self.stream.lock() = Some(stream);
     }
 
-    /// Removes and returns the function that `continue_with` has stored. After an error of the reader, `None` means that the error is
+    /// Removes and returns the function that `set_stream` has stored. After an error of the reader, `None` means that the error is
     /// real.
     pub(crate) fn take_stream(&self) -> Option<SnapshotRest> {
         self.stream.lock().take()
@@ -210,12 +210,12 @@ impl Inspection {
     }
 
     /// Records what is wrong with the encoding of the state. `None` means that no error was found.
-    pub(crate) fn conclude(&self, flaw: Option<Flaw>) {
+    pub(crate) fn set_flaw(&self, flaw: Option<EncodingFlaw>) {
         *self.flaw.lock() = flaw;
     }
 
     /// Returns what is wrong with the encoding of the state. Call this after the reader of the snapshot has returned.
-    pub(crate) fn flaw(&self) -> Option<Flaw> {
+    pub(crate) fn flaw(&self) -> Option<EncodingFlaw> {
         self.flaw.lock().clone()
     }
 }
@@ -224,7 +224,7 @@ impl Inspection {
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    let stamp = Stamp {
+    let stamp = Timestamp {
         time: 1,
         version: 2,
         passed: 3,

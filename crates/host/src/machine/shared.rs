@@ -18,15 +18,15 @@ use tokio::sync::Notify;
 
 use super::disk::panic_message;
 use super::fence::Period;
-use super::group_list::GroupNews;
+use super::group_list::GroupListChanges;
 use super::history::History;
 use super::items::Items;
-use super::losses::{Lacks, LossRecord};
+use super::losses::{LossRecord, LossSummary};
 use super::opening::Opening;
 use super::replica::{Applied, Replica, Task};
 use super::results::{Origin, RequestId};
 use super::service::StepCounter;
-use super::{Agenda, Inspection, Machine, Rules};
+use super::{EncodingMonitor, Machine, ServiceHooks, ServiceSchedule};
 use crate::error::OpenError;
 use crate::error::replica::ReplicaError;
 use crate::files::AnyFiles;
@@ -40,7 +40,7 @@ use crate::storage::GroupStorage;
 pub(crate) type StateCopy = (Snapshot, Box<dyn Read + Send>);
 
 /// The reader of a copy that is to be compared, and the progress of its encoding.
-pub(crate) type ComparedCopy = (io::Result<Box<dyn Read + Send>>, Arc<Inspection>);
+pub(crate) type ComparedCopy = (io::Result<Box<dyn Read + Send>>, Arc<EncodingMonitor>);
 
 /// What the engine needs to know about a state after a change.
 pub(crate) struct StateSummary {
@@ -51,15 +51,15 @@ pub(crate) struct StateSummary {
     /// See [`Replica::large_origins`].
     pub(crate) large_origins: Vec<ReplicaId>,
     /// Only the first group has a list of groups.
-    pub(crate) groups: Option<Box<GroupNews>>,
+    pub(crate) groups: Option<Box<GroupListChanges>>,
     /// The rules of a service that was just opened.
-    pub(crate) rules: Option<Box<Rules>>,
+    pub(crate) rules: Option<Box<ServiceHooks>>,
     /// `None` if the state machine is no service, its results are not compared, and it knows all commands.
-    pub(crate) findings: Option<Box<ServiceFindings>>,
+    pub(crate) findings: Option<Box<TaskOutput>>,
 }
 
 #[derive(Default)]
-pub(crate) struct ServiceFindings {
+pub(crate) struct TaskOutput {
     /// The results of the task. `None` if they are not compared, or if the task has restored a snapshot.
     pub(crate) results: Option<Items>,
     /// A copy of the state, if the last entry has requested a comparison.
@@ -67,7 +67,7 @@ pub(crate) struct ServiceFindings {
     /// Whether the state machine has chosen this copy in place of its snapshot.
     pub(crate) is_chosen: bool,
     /// Only a service has one.
-    pub(crate) agenda: Option<Box<Agenda>>,
+    pub(crate) schedule: Option<Box<ServiceSchedule>>,
     /// The command or the snapshot that the program does not know.
     pub(crate) unknown: Option<String>,
 }
@@ -103,7 +103,7 @@ pub(crate) trait AnyReplica: Send + Sync {
     /// Returns a copy of any state. A service also returns its history, and what the copy lacks.
     fn capture(
         &self,
-        inspection: Arc<Inspection>,
+        inspection: Arc<EncodingMonitor>,
     ) -> io::Result<(StateCopy, Option<(History, LossRecord)>)>;
     /// Returns the first voters of another group, if this state lists it and is not being changed.
     fn first_voters(&self, group: GroupId) -> Option<Bytes>;
@@ -151,8 +151,8 @@ impl<M: Machine> ReplicaSlot<M> {
 
     /// Returns false while a service lacks values that another version of its program has stored.
     fn is_complete(&self) -> bool {
-        let lacks = self.history.as_ref().map(|it| it.losses.lacks());
-        !lacks.is_some_and(Lacks::is_incomplete) || planted!(ServiceIncompleteCopy)
+        let lacks = self.history.as_ref().map(|it| it.losses.summary());
+        !lacks.is_some_and(LossSummary::is_incomplete) || planted!(ServiceIncompleteCopy)
     }
 
     /// Collects the data for the consistency checks after a task, and the next timer of a service. Returns `None` if nothing needs
@@ -162,12 +162,12 @@ impl<M: Machine> ReplicaSlot<M> {
         &mut self,
         has_results: bool,
         unknown: Option<String>,
-    ) -> Result<Option<Box<ServiceFindings>>, ReplicaError> {
+    ) -> Result<Option<Box<TaskOutput>>, ReplicaError> {
         let is_compared = self.replica.as_ref().is_some_and(|it| it.results.is_some());
         if unknown.is_some() {
-            let findings = ServiceFindings {
+            let findings = TaskOutput {
                 unknown,
-                ..ServiceFindings::default()
+                ..TaskOutput::default()
             };
             return Ok(Some(Box::new(findings)));
         }
@@ -175,21 +175,21 @@ impl<M: Machine> ReplicaSlot<M> {
         if !is_service && !is_compared {
             return Ok(None);
         }
-        let mut findings = Box::<ServiceFindings>::default();
+        let mut findings = Box::<TaskOutput>::default();
         self.change(|replica| {
             let results = replica.results.as_mut().filter(|_| has_results);
             findings.results = results.map(Items::take);
             // The last entry has requested a comparison of the states. The state machine can choose other data than its snapshot for
             // it.
             if replica.verified.take() == Some(replica.last_applied().index) && is_compared {
-                let inspection = Arc::<Inspection>::default();
+                let inspection = Arc::<EncodingMonitor>::default();
                 let chosen = guarded(|| replica.machine().chosen_data()).transpose();
                 findings.is_chosen = chosen.is_some();
                 let snapshot = || replica.machine().save_inspected(Arc::clone(&inspection));
                 let copy = chosen.unwrap_or_else(|| guarded(snapshot));
                 findings.copy = Some((copy.map(|it| Box::new(Guarded(it)) as _), inspection));
             }
-            findings.agenda = is_service.then(|| replica.machine().agenda().into());
+            findings.schedule = is_service.then(|| replica.machine().agenda().into());
             Ok(())
         })?;
         Ok(Some(findings))
@@ -203,7 +203,7 @@ impl<M: Machine> ReplicaSlot<M> {
     ) -> Result<StateSummary, ReplicaError> {
         let findings = self.findings(has_results, unknown)?;
         let replica = self.replica.as_mut().ok_or_else(stopped)?;
-        let news = replica.take_group_news(self.id);
+        let news = replica.take_group_changes(self.id);
         Ok(StateSummary {
             last_applied: replica.last_applied(),
             members: Arc::clone(replica.members()),
@@ -212,7 +212,7 @@ impl<M: Machine> ReplicaSlot<M> {
             directed: replica.directed(),
             large_origins: replica.large_origins(),
             findings,
-            groups: (news != GroupNews::default()).then(|| Box::new(news)),
+            groups: (news != GroupListChanges::default()).then(|| Box::new(news)),
         })
     }
 
@@ -517,7 +517,7 @@ impl<M: Machine> AnyReplica for SharedReplica<M> {
 
     fn capture(
         &self,
-        inspection: Arc<Inspection>,
+        inspection: Arc<EncodingMonitor>,
     ) -> io::Result<(StateCopy, Option<(History, LossRecord)>)> {
         let slot = self.slot.read();
         let copy = copy_of(self.readable(&slot), |it| it.save_inspected(inspection))?;

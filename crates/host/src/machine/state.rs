@@ -19,14 +19,14 @@ use almadia_proto::Encode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::group_file::{Fate, FilePrefix};
+use super::group_file::{FilePrefix, ListedState};
 use super::group_list::{GroupList, NO_IDS};
 use super::results::Requests;
 use crate::error::replica::ReplicaError;
 use crate::log::GroupId;
 use crate::membership::{
-    CATALOG, Census, ClusterChange, Directed, HostId, Member, Members, NamesChange, RESERVED,
-    ReplicaId, Reset, Roles, Split,
+    CATALOG, ClusterChange, ClusterInventory, Directed, HostId, Member, Members, NamesChange,
+    RESERVED, ReplicaId, Reset, Roles, Split,
 };
 use crate::small::SortedMap;
 
@@ -150,7 +150,7 @@ impl ReplicatedState {
             ClusterChange::Adopt(group) => {
                 let ids = self.groups.ids();
                 if !ids.deleted.contains(&group) && !ids.adopted.contains(&group) {
-                    self.groups.set(group, Fate::Adopted);
+                    self.groups.set(group, ListedState::Adopted);
                 }
                 true
             }
@@ -182,7 +182,8 @@ impl ReplicatedState {
         let ids = self.groups.ids();
         if !ids.deleted.contains(&group) && !ids.created.contains_key(&group) {
             let voters = self.replicas.voters.iter().copied().map(ReplicaId::of);
-            self.groups.set(group, Fate::Created(voters.collect()));
+            self.groups
+                .set(group, ListedState::Created(voters.collect()));
         }
         self.first_voters(group).unwrap_or_default()
     }
@@ -196,7 +197,7 @@ impl ReplicatedState {
     /// Deletes a group, unless the catalog manages it. Returns whether the group is deleted now, also by an earlier request.
     pub(crate) fn delete_group(&mut self, group: GroupId) -> bool {
         if !self.belongs_to_catalog(group) && self.groups.ids().created.contains_key(&group) {
-            self.groups.set(group, Fate::Deleted);
+            self.groups.set(group, ListedState::Deleted);
         }
         self.groups.ids().deleted.contains(&group)
     }
@@ -233,7 +234,7 @@ impl ReplicatedState {
 
     /// Adds the hosts that have survived a recovery to the known members. Makes `voter` a wanted member that is neither a learner nor
     /// draining, so that the only voter keeps its vote.
-    fn continue_on(&mut self, voter: HostId, census: &Census) {
+    fn continue_on(&mut self, voter: HostId, census: &ClusterInventory) {
         let members = Arc::make_mut(&mut self.members);
         for (&id, member) in &census.hosts {
             members.known.entry(id).or_insert_with(|| member.clone());
@@ -248,7 +249,7 @@ impl ReplicatedState {
     }
 
     /// Makes the list of groups match those that the remaining hosts have. A group without any data gets new first voters when it is opened.
-    fn keep_groups(&mut self, census: &Census) {
+    fn keep_groups(&mut self, census: &ClusterInventory) {
         let mut others = BTreeSet::from_iter(self.groups.ids().created.keys().copied());
         for (voters, id) in census
             .groups
@@ -258,7 +259,7 @@ impl ReplicatedState {
             // This adds a group that a host has but the list lacks. `forget` first removes a record that it was adopted.
             if !others.remove(id) && !voters.is_empty() && !self.groups.ids().deleted.contains(id) {
                 self.groups.forget(*id);
-                self.groups.set(*id, Fate::Created(voters.clone()));
+                self.groups.set(*id, ListedState::Created(voters.clone()));
             }
         }
         // No remaining host has these groups. A lost catalog is created again at once.
@@ -276,7 +277,7 @@ impl ReplicatedState {
         let position = Snapshot {
             last_included: self.last_applied,
             conf_state: self.replicas.clone(),
-            data: self.encode(self.groups.mark()).into(),
+            data: self.encode(self.groups.file_prefix()).into(),
         };
         position.encode()
     }
@@ -366,9 +367,19 @@ impl ReplicatedState {
         self.groups = GroupList::default();
         groups
             .into_iter()
-            .map(|(id, voters)| (id, Fate::Created(voters)))
-            .chain(extras.deleted.into_iter().map(|id| (id, Fate::Deleted)))
-            .chain(extras.adopted.into_iter().map(|id| (id, Fate::Adopted)))
+            .map(|(id, voters)| (id, ListedState::Created(voters)))
+            .chain(
+                extras
+                    .deleted
+                    .into_iter()
+                    .map(|id| (id, ListedState::Deleted)),
+            )
+            .chain(
+                extras
+                    .adopted
+                    .into_iter()
+                    .map(|id| (id, ListedState::Adopted)),
+            )
             .for_each(|(id, fate)| self.groups.set(id, fate));
         self.last_applied = last_applied;
         Ok(extras.file)

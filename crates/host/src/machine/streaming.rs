@@ -1,13 +1,13 @@
 //! The way of a large state of a service into its file.
 //!
 //! serde cannot pause an encoding, so a reader would need all its bytes in memory. Such a reader returns an error instead, and leaves a
-//! [`SnapshotRest`] in its [`Inspection`]. The stream writes the rest of the content in one call.
+//! [`SnapshotRest`] in its [`EncodingMonitor`]. The stream writes the rest of the content in one call.
 
 use std::io::{self, Read, Write};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::service::{Inspection, SnapshotRest, Spool};
+use super::service::{EncodingMonitor, SnapshotRest, Spool};
 use crate::files::AnyFiles;
 use crate::snapshots::Partial;
 use crate::tuning::{MAX_SAVE_PAUSE_TICKS, SAVE_PAUSE_FACTOR};
@@ -29,7 +29,7 @@ pub(crate) fn pause_after(work: Duration, tick: Duration) -> Duration {
 pub(super) struct ToFile<'a> {
     pub(super) file: &'a mut Partial<AnyFiles>,
     pub(super) checksum: &'a mut crc32fast::Hasher,
-    pub(super) inspection: &'a Inspection,
+    pub(super) inspection: &'a EncodingMonitor,
     pub(super) pace: &'a SnapshotPacer<'a>,
     pub(super) check_running: &'a dyn Fn() -> io::Result<()>,
 }
@@ -59,7 +59,7 @@ impl ToFile<'_> {
         let inspection = spool.to.inspection;
         let result = stream(&mut spool, inspection);
         spool.error.map_or(result, |error| {
-            spool.to.inspection.conclude(None);
+            spool.to.inspection.set_flaw(None);
             Err(error)
         })
     }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 pub struct Features(u32);
 
 impl Features {
-    /// The receiver of frames answers with a byte from time to time. Also `Frame::Ping`, `Frame::Unfit` and
-    /// `Life::is_unfit`.
+    /// The receiver of frames answers with a byte from time to time. Also `Frame::Ping`, `Frame::Ineligible` and
+    /// `Keepalive::is_ineligible`.
     pub(crate) const SUPERVISION: Self = Self(1);
     /// An interrupted transfer of a snapshot continues where it has stopped.
     pub(crate) const RESUMPTION: Self = Self(2);
@@ -18,7 +18,7 @@ impl Features {
     pub(crate) const KEPT_FILES: Self = Self(8);
     /// `Frame::Note`, and the command that compares states.
     pub(crate) const NOTES: Self = Self(16);
-    /// `Frame::Sign` and `Frame::Epoch`.
+    /// `Frame::SleepSignal` and `Frame::Epoch`.
     pub(crate) const SLEEP: Self = Self(32);
     /// Learners, placed groups and `Frame::Relay`.
     pub(crate) const PLACEMENT: Self = Self(64);
@@ -26,8 +26,8 @@ impl Features {
     pub(crate) const RECOVERY: Self = Self(128);
     /// The versions of kinds in the catalog.
     pub(crate) const VERSIONS: Self = Self(256);
-    /// `Frame::Checkup`, and the commands that keep a number of voters.
-    pub(crate) const CHECKUP: Self = Self(512);
+    /// `Frame::HealthCheck`, and the commands that keep a number of voters.
+    pub(crate) const HEALTH_CHECK: Self = Self(512);
     /// `Frame::Clock`, `Frame::Saving`, the notes that settle results, and a lull without a heartbeat.
     /// A service sends digest reports only while it needs answers.
     pub(crate) const QUIET: Self = Self(1024);
@@ -52,7 +52,7 @@ impl Features {
     /// The terms in a `Hello`, the record that ends an upgrade, the second hash in notes, and the relays about deleted groups and kept
     /// results. As a stored format: the bounds of calls with keys.
     pub(crate) const BOUNDS: Self = Self(1048576);
-    /// `Frame::Mark` with its receipts, `Frame::SyncTime` and `Frame::Backlog`. A follower with a full disk sleeps without all entries.
+    /// `Frame::AckRequest` with its receipts, `Frame::SyncTime` and `Frame::ApplyLag`. A follower with a full disk sleeps without all entries.
     pub(crate) const FLOW: Self = Self(2097152);
     /// The requests and the entries of transactions.
     pub(crate) const TRANSACTIONS: Self = Self(4194304);

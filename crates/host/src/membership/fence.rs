@@ -27,7 +27,7 @@ pub(crate) struct FenceStatus<'a> {
     pub(crate) host: HostId,
     pub(crate) fence: Option<&'a HostFence>,
     /// Whether no host has ever sent data to this directory.
-    pub(crate) is_blank: bool,
+    pub(crate) has_no_history: bool,
 }
 
 impl HostFence {
@@ -40,7 +40,7 @@ impl HostFence {
     /// remaining, has this fence or a later one, or is blank and was not declared lost.
     pub(crate) fn excludes(&self, other: FenceStatus<'_>) -> bool {
         let knows_this = |it: &Self| it.id == self.id || it.follows(Some(self));
-        let is_new = other.is_blank && !self.lost.contains(&other.host);
+        let is_new = other.has_no_history && !self.lost.contains(&other.host);
         !(self.remaining.contains(&other.host) || other.fence.is_some_and(knows_this) || is_new)
     }
 }
@@ -72,11 +72,11 @@ mod tests {
             fence(7, &[], &[1, 2], &[3]),
             fence(8, &[7], &[1, 4], &[2, 3]),
         );
-        let excludes = |own: &HostFence, host, fence, is_blank| {
+        let excludes = |own: &HostFence, host, fence, has_no_history| {
             own.excludes(FenceStatus {
                 host,
                 fence,
-                is_blank,
+                has_no_history,
             })
         };
         assert!(

@@ -13,7 +13,7 @@ use almadia::NodeId;
 use super::ids::{HostId, ReplicaId, known_host};
 use crate::clock::Tick;
 use crate::small::SortedMap;
-use crate::tuning::{ELECTION_TICKS, GO_BETWEEN_TICKS, SILENCE_TICKS};
+use crate::tuning::{ELECTION_TICKS, RELAY_TICKS, SILENCE_TICKS};
 
 /// The number of ticks between two keepalive messages of a host with several groups.
 pub const ALIVE_TICKS: u32 = 2;
@@ -26,22 +26,22 @@ pub struct Liveness {
     /// The hosts whose disks are full.
     full: BTreeSet<HostId>,
     /// The hosts that must not become leaders, because they are about to stop or their log does not work.
-    unfit: BTreeSet<HostId>,
+    ineligible: BTreeSet<HostId>,
     /// The hosts that still have to bring many replicas up to date.
     behind: BTreeSet<HostId>,
     /// The hosts whose disks are clearly faster, and clearly slower, than that of this one.
     pub(crate) faster: Vec<HostId>,
     pub(crate) slower: Vec<HostId>,
-    cuts: Cuts,
+    partitions: PartialPartitions,
     /// For each host that is cut off from this one, a host that reaches both.
-    detours: SortedMap<HostId, HostId>,
+    relays: SortedMap<HostId, HostId>,
 }
 
 /// The pairs of running hosts that cannot reach each other, in both orders.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Cuts(BTreeSet<(HostId, HostId)>);
+pub(crate) struct PartialPartitions(BTreeSet<(HostId, HostId)>);
 
-impl Cuts {
+impl PartialPartitions {
     pub(crate) fn new(pairs: impl IntoIterator<Item = (HostId, HostId)>) -> Self {
         let both_orders = |(first, second)| [(first, second), (second, first)];
         Self(pairs.into_iter().flat_map(both_orders).collect())
@@ -95,10 +95,10 @@ impl Liveness {
     }
 
     /// Records whether a host must not become a leader, because it is about to stop or its log does not work.
-    pub(crate) fn set_unfit(&mut self, host: HostId, is_unfit: bool) {
-        match is_unfit {
-            true => self.unfit.insert(host),
-            false => self.unfit.remove(&host),
+    pub(crate) fn set_ineligible(&mut self, host: HostId, is_ineligible: bool) {
+        match is_ineligible {
+            true => self.ineligible.insert(host),
+            false => self.ineligible.remove(&host),
         };
     }
 
@@ -126,13 +126,13 @@ impl Liveness {
     /// because it gets no keepalives that would update these reports.
     pub(crate) fn forget_conditions(&mut self) {
         self.full.clear();
-        self.unfit.clear();
+        self.ineligible.clear();
         self.behind.clear();
     }
 
     /// Returns the hosts that have reported something that keeps them from working as leaders.
     pub(crate) fn unable_to_lead(&self) -> impl Iterator<Item = HostId> {
-        self.full.union(&self.unfit).copied()
+        self.full.union(&self.ineligible).copied()
     }
 
     /// Returns the hosts that are not [lost](Self::is_lost).
@@ -140,28 +140,32 @@ impl Liveness {
         self.heard.keys().copied().filter(|&it| !self.is_lost(it))
     }
 
-    pub(crate) const fn cuts(&self) -> &Cuts {
-        &self.cuts
+    pub(crate) const fn partitions(&self) -> &PartialPartitions {
+        &self.partitions
     }
 
     /// Replaces the known partial partitions, and the hosts through which this one reaches those that it cannot reach directly.
-    pub(crate) fn set_cuts(&mut self, cuts: Cuts, detours: SortedMap<HostId, HostId>) {
-        (self.cuts, self.detours) = (cuts, detours);
+    pub(crate) fn set_partitions(
+        &mut self,
+        partitions: PartialPartitions,
+        relays: SortedMap<HostId, HostId>,
+    ) {
+        (self.partitions, self.relays) = (partitions, relays);
     }
 
     /// Returns whether a host is heard, directly or through another one.
     pub(crate) fn is_alive(&self, host: HostId) -> bool {
-        !self.is_lost(host) || self.detours.contains_key(&host)
+        !self.is_lost(host) || self.relays.contains_key(&host)
     }
 
     /// Returns a host that may still reach a lost one. The running hosts take turns, because some of them may be cut off from it too.
     /// Prefers a known detour. Otherwise returns `None` if the host is not lost, or if no other host runs.
-    pub(crate) fn go_between(&self, host: HostId) -> Option<HostId> {
-        if let Some(&known) = self.detours.get(&host) {
+    pub(crate) fn relay_for(&self, host: HostId) -> Option<HostId> {
+        if let Some(&known) = self.relays.get(&host) {
             return Some(known);
         }
         let count = self.is_lost(host).then(|| self.running().count())?;
-        let turn = (self.now.since_start() / GO_BETWEEN_TICKS).checked_rem(count as u64)?;
+        let turn = (self.now.since_start() / RELAY_TICKS).checked_rem(count as u64)?;
         self.running().nth(turn as usize)
     }
 

@@ -1,6 +1,6 @@
 //! The entry with which a recovery gives a group new members, and the term in which it does so.
 //!
-//! A recovery uses the next multiple of [`ERA`] as its term. The lost replicas never reach such a term, so each message shows whether it
+//! A recovery uses the next multiple of [`RECOVERY_TERM_STEP`] as its term. The lost replicas never reach such a term, so each message shows whether it
 //! belongs to the history before a recovery or after it.
 
 use std::collections::BTreeMap;
@@ -13,16 +13,16 @@ use super::ids::{HostId, ReplicaId};
 use super::placed::Target;
 use crate::log::GroupId;
 
-const ERA: u64 = 1_000_000_000;
+const RECOVERY_TERM_STEP: u64 = 1_000_000_000;
 
 /// Returns the term of the last recovery up to this term, or 0.
-pub(crate) const fn era_of(term: u64) -> u64 {
-    term - term % ERA
+pub(crate) const fn recovery_term_of(term: u64) -> u64 {
+    term - term % RECOVERY_TERM_STEP
 }
 
 /// Returns the term for a recovery of replicas that have at most this term.
-pub(crate) const fn next_era(term: u64) -> u64 {
-    era_of(term) + ERA
+pub(crate) const fn next_recovery_term(term: u64) -> u64 {
+    recovery_term_of(term) + RECOVERY_TERM_STEP
 }
 
 /// Replaces all members of a group. The recovery appends it to the log of the only new voter, as a committed entry.
@@ -33,12 +33,12 @@ pub(crate) struct Reset {
     /// The voters that a placed group has to get next.
     pub(crate) target: Option<Target>,
     /// Only the first group has this.
-    pub(crate) cluster: Option<Box<Census>>,
+    pub(crate) cluster: Option<Box<ClusterInventory>>,
 }
 
 /// The hosts and the groups that a recovery has found. The first group can be older than they are.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Census {
+pub(crate) struct ClusterInventory {
     pub(crate) hosts: BTreeMap<HostId, Member>,
     /// The ids of the groups on all hosts, by their first voters. These are empty if no host has them.
     pub(crate) groups: Vec<(Vec<ReplicaId>, Vec<GroupId>)>,

@@ -37,7 +37,7 @@ pub(crate) struct Goal {
 }
 
 /// What a leader knows about the replicas.
-pub(crate) struct Mover<'a> {
+pub(crate) struct LeaderView<'a> {
     pub(crate) leader: NodeId,
     pub(crate) members: &'a Membership,
     /// Whether the group can count on a replica.
@@ -48,7 +48,7 @@ pub(crate) struct Mover<'a> {
     pub(crate) can_lead: &'a dyn Fn(NodeId) -> bool,
 }
 
-impl Mover<'_> {
+impl LeaderView<'_> {
     /// Returns the next membership change or leadership transfer towards the goal, or `None` if there is nothing to do now. The order is:
     /// remove unwanted learners, add future voters as learners, promote them, remove surplus voters, add permanent learners.
     pub(crate) fn next_step(&self, goal: &Goal) -> Option<Step> {
@@ -181,7 +181,7 @@ mod tests {
             learners: nodes(learners),
             ..ConfState::of_voters(nodes(voters))
         };
-        let mover = Mover {
+        let mover = LeaderView {
             leader: nodes(&[1])[0],
             members: &Membership::try_from(&members).unwrap(),
             works: &|id| !stopped.contains(&id.get()),

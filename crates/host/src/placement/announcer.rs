@@ -9,7 +9,7 @@
 use std::sync::{Arc, Weak};
 
 use super::inbox::{EffectSource, Inbox};
-use super::reconciler::{Reconciler, ReplicaMark};
+use super::reconciler::{Reconciler, ReplicaMetadata};
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::CATALOG;
@@ -20,12 +20,19 @@ pub(crate) struct Announcer(Vec<(String, Weak<Inbox>)>);
 
 /// Passes a group to a runner of effects, if it has the runner's kind, is led by this host, and may run effects. The child of an
 /// unfinished split may run none, nor may an inert group, such as one that is being restored.
-fn announce(mark: &ReplicaMark, group: &RunningGroup, (kind, inbox): &(String, Weak<Inbox>)) {
-    let is_due = mark.kind == *kind && group.is_leader() && !group.is_unborn() && !group.is_inert();
+fn announce(
+    metadata: &ReplicaMetadata,
+    group: &RunningGroup,
+    (kind, inbox): &(String, Weak<Inbox>),
+) {
+    let is_due = metadata.kind == *kind
+        && group.is_leader()
+        && !group.is_tentative_child()
+        && !group.is_inert();
     if let Some(inbox) = inbox.upgrade().filter(|_| is_due) {
         inbox.add(EffectSource {
             id: group.id(),
-            name: Some(mark.name.as_str().into()),
+            name: Some(metadata.name.as_str().into()),
             replica: Arc::clone(&group.applier.replica),
             status: Arc::clone(&group.status),
         });
@@ -42,7 +49,7 @@ impl Announcer {
     ) {
         // The id of the catalog selects all placed replicas.
         let running = reconciler.running(CATALOG, groups);
-        running.for_each(|(mark, group)| announce(mark, group, &runner));
+        running.for_each(|(metadata, group)| announce(metadata, group, &runner));
         self.0.retain(|it| it.1.strong_count() > 0);
         self.0.push(runner);
     }
@@ -50,8 +57,8 @@ impl Announcer {
     /// Offers a group to each runner, after it has applied entries or has ceased to be inert.
     pub(crate) fn applied(&self, id: GroupId, reconciler: &Reconciler, groups: &GroupsView) {
         for runner in &self.0 {
-            if let Some((mark, group)) = reconciler.mark_of(id).zip(groups.get(id)) {
-                announce(mark, group, runner);
+            if let Some((metadata, group)) = reconciler.metadata_of(id).zip(groups.get(id)) {
+                announce(metadata, group, runner);
             }
         }
     }

@@ -19,7 +19,7 @@ pub(crate) use self::amendment::{Amendment, Orphan};
 pub(crate) use self::reservations::{Reservation, ReservationPurpose};
 pub(crate) use self::retirements::Retirement;
 
-use super::record::{BackupTicket, Description, Record, Seed, hosts_of};
+use super::record::{BackupToken, Description, InitialSource, Record, hosts_of};
 use super::trailing::serialize_trailing;
 use super::weight::Weight;
 use super::{MoveReason, Policy};
@@ -29,24 +29,24 @@ use crate::small::SortedMap;
 
 /// A copy of the members in the first group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Roster {
-    pub(crate) version: RosterVersion,
+pub(crate) struct MemberList {
+    pub(crate) version: MemberListVersion,
     pub(crate) names: SortedMap<HostId, String>,
     pub(crate) draining: BTreeMap<String, u64>,
 }
 
 /// The state of the first group from which a roster comes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RosterVersion {
+pub(crate) struct MemberListVersion {
     pub(crate) cluster: u64,
     /// The last applied entry.
     pub(crate) index: u64,
 }
 
-impl Roster {
+impl MemberList {
     /// Returns whether this copy of the members is older than `other`, or comes from another cluster id.
     /// A recovered cluster can continue with a lower index.
-    pub(super) const fn is_before(&self, other: RosterVersion) -> bool {
+    pub(super) const fn is_before(&self, other: MemberListVersion) -> bool {
         self.version.cluster != other.cluster || self.version.index < other.index
     }
 
@@ -58,7 +58,7 @@ impl Roster {
 }
 
 /// The key among the programs of a host for the version that it holds. Earlier releases take it for a kind that no host has.
-pub(super) const HELD: &str = "\0held";
+pub(super) const PIN_KEY: &str = "\0held";
 
 /// What a host reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -66,7 +66,7 @@ pub(crate) struct Profile {
     pub(crate) zone: String,
     pub(crate) kinds: BTreeSet<String>,
     pub(super) is_nearly_full: bool,
-    /// The kinds that are services with a version above 1, and [`HELD`].
+    /// The kinds that are services with a version above 1, and [`PIN_KEY`].
     #[serde(default)]
     pub(super) programs: SortedMap<String, Program>,
     /// The kinds of which a new replica would probably not open.
@@ -107,7 +107,8 @@ pub(crate) struct Head {
     pub(crate) index: u64,
     pub(super) created: u64,
     pub(crate) is_paused: bool,
-    pub(super) roster: Arc<Roster>,
+    #[serde(rename = "roster")]
+    pub(super) member_list: Arc<MemberList>,
     pub(super) profiles: Arc<SortedMap<HostId, Profile>>,
     /// The kinds whose version has risen.
     #[serde(default)]
@@ -117,7 +118,7 @@ pub(crate) struct Head {
     balancing: Option<bool>,
 }
 
-serialize_trailing!(Head: index, created, is_paused, roster, profiles; versions, balancing);
+serialize_trailing!(Head: index, created, is_paused, member_list, profiles; versions, balancing);
 
 impl Head {
     /// Returns whether the planner may balance, which it does unless an operator has turned this off.
@@ -135,7 +136,7 @@ impl Head {
         &self,
         kind: &str,
     ) -> impl Iterator<Item = (HostId, Option<Program>)> {
-        self.roster
+        self.member_list
             .names
             .keys()
             .filter_map(move |&host| match self.profiles.get(&host) {
@@ -145,9 +146,9 @@ impl Head {
     }
 
     /// Returns the members that hold a version, with this version.
-    pub(super) fn holds(&self) -> impl Iterator<Item = (HostId, u32)> {
+    pub(super) fn pins(&self) -> impl Iterator<Item = (HostId, u32)> {
         let profiles = self.profiles.iter();
-        profiles.filter_map(|(&host, it)| Some((host, it.programs.get(HELD)?.version)))
+        profiles.filter_map(|(&host, it)| Some((host, it.programs.get(PIN_KEY)?.version)))
     }
 
     /// Returns whether the catalog already has data that earlier releases cannot read.
@@ -229,18 +230,19 @@ impl Loads {
 /// A command of the catalog. In each list of hosts, the first one is the wanted leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum CatalogChange {
-    Roster(Roster),
+    #[serde(rename = "Roster")]
+    MemberList(MemberList),
     Register(HostId, Profile),
     Pause(bool),
     /// Creates a group. With the ticket of a backup, it begins only on the first host.
-    Create(Description, Vec<HostId>, Option<BackupTicket>),
+    Create(Description, Vec<HostId>, Option<BackupToken>),
     /// Takes over a group on all hosts, with its target.
     Adopt(Description, GroupId, Adoption),
     /// Changes a group, unless an epoch is given and the group has another one.
     Group(GroupId, Option<u64>, GroupChange),
     Amend(Amendment),
     /// Creates a group for these hosts. It begins on the further host, which has the backup with this ticket.
-    Restore(Description, Vec<HostId>, HostId, BackupTicket),
+    Restore(Description, Vec<HostId>, HostId, BackupToken),
     /// Reserves names for the groups of a backup.
     Reserve(Vec<(String, Reservation)>),
     /// Gives up all unfinished restores.
@@ -260,12 +262,12 @@ impl CatalogChange {
     /// Returns whether the command gives a group a name for which `condition` holds, or reserves one.
     pub(super) fn takes_name(&self, condition: impl Fn(&String) -> bool) -> bool {
         match self {
-            Self::Create(about, ..) | Self::Adopt(about, ..) | Self::Restore(about, ..) => {
-                condition(&about.name)
-            }
+            Self::Create(description, ..)
+            | Self::Adopt(description, ..)
+            | Self::Restore(description, ..) => condition(&description.name),
             Self::Group(.., GroupChange::Split(name, _)) => condition(name),
             Self::Reserve(names) => names.iter().any(|(name, _)| condition(name)),
-            Self::Roster(_)
+            Self::MemberList(_)
             | Self::Register(..)
             | Self::Pause(_)
             | Self::Group(..)
@@ -370,7 +372,7 @@ impl Catalog {
 
     /// Returns the name of each member.
     pub(crate) fn members(&self) -> &SortedMap<HostId, String> {
-        &self.head.roster.names
+        &self.head.member_list.names
     }
 
     /// Returns the description of each group that is not being restored.
@@ -388,8 +390,8 @@ impl Catalog {
             .collect();
         (
             self.groups()
-                .filter(|it| !self.is_unfinished(it.1))
-                .map(|(id, it)| (id, Some(it.about.clone())))
+                .filter(|it| !self.is_restore_unfinished(it.1))
+                .map(|(id, it)| (id, Some(it.description.clone())))
                 .collect(),
             splitting,
         )
@@ -425,14 +427,14 @@ impl Catalog {
     pub(crate) fn set(&mut self, id: GroupId, record: Option<Arc<Record>>) {
         if let Some(old) = self.records.remove(&id).filter(|it| !it.is_deleted()) {
             // In a snapshot, another group can have taken the name first.
-            if self.names.get(&old.about.name) == Some(&id) {
-                self.names.remove(&old.about.name);
+            if self.names.get(&old.description.name) == Some(&id) {
+                self.names.remove(&old.description.name);
             }
             self.moving.remove(&id);
             self.count(&old, -1);
         }
         if let Some(new) = record.as_ref().filter(|it| !it.is_deleted()) {
-            self.names.insert(new.about.name.clone(), id);
+            self.names.insert(new.description.name.clone(), id);
             self.moving.extend(new.moving.is_some().then_some(id));
             self.count(new, 1);
         }
@@ -456,16 +458,19 @@ impl Catalog {
             return None;
         }
         let head = &mut self.head;
-        let stays = |&host: &HostId| head.roster.stays(host);
+        let stays = |&host: &HostId| head.member_list.stays(host);
         match change {
-            CatalogChange::Roster(roster) => {
-                head.roster.is_before(roster.version).then_some(())?;
-                Arc::make_mut(&mut head.profiles).retain(|id, _| roster.names.contains_key(id));
-                head.roster = Arc::new(roster);
+            CatalogChange::MemberList(member_list) => {
+                head.member_list
+                    .is_before(member_list.version)
+                    .then_some(())?;
+                Arc::make_mut(&mut head.profiles)
+                    .retain(|id, _| member_list.names.contains_key(id));
+                head.member_list = Arc::new(member_list);
                 head.raise_versions();
             }
             CatalogChange::Register(host, profile) => {
-                head.roster.names.get(&host)?;
+                head.member_list.names.get(&host)?;
                 // A host reports its room only if all members know balancing by weights, so the catalog uses that from now on.
                 head.balancing = head.balancing.or(profile.room_bytes.map(|_| true));
                 Arc::make_mut(&mut head.profiles).insert(host, profile);
@@ -480,31 +485,31 @@ impl Catalog {
             CatalogChange::Pause(is_paused) => head.is_paused = is_paused,
             CatalogChange::Balance(is_on) => head.balancing = Some(is_on),
             CatalogChange::Weigh(weights) => self.weigh(weights),
-            CatalogChange::Create(about, hosts, None) => {
+            CatalogChange::Create(description, hosts, None) => {
                 hosts.iter().all(stays).then_some(())?;
                 return self
-                    .add(None, Record::new(about, &hosts, false)?)
+                    .add(None, Record::new(description, &hosts, false)?)
                     .map(|id| id.0);
             }
-            CatalogChange::Create(about, hosts, Some(ticket)) => {
+            CatalogChange::Create(description, hosts, Some(token)) => {
                 let founder = *hosts.first()?;
-                return self.apply(CatalogChange::Restore(about, hosts, founder, ticket));
+                return self.apply(CatalogChange::Restore(description, hosts, founder, token));
             }
-            CatalogChange::Restore(about, hosts, founder, ticket) => {
+            CatalogChange::Restore(description, hosts, founder, token) => {
                 hosts.iter().chain([&founder]).all(stays).then_some(())?;
                 // Only the founder has the backup. It begins as the only voter, and a move adds the others.
-                let mut record = Record::new(about, &[founder], false)?;
-                record.seed = Some(Box::new(Seed::Backup(ticket)));
+                let mut record = Record::new(description, &[founder], false)?;
+                record.initial_source = Some(Box::new(InitialSource::Backup(token)));
                 record.retarget(&hosts, MoveReason::Operator)?;
                 return self
                     .add(None, record)
                     .inspect(|&id| self.begin_restored(id))
                     .map(|id| id.0);
             }
-            CatalogChange::Adopt(about, id, adoption) => {
+            CatalogChange::Adopt(description, id, adoption) => {
                 let mut hosts = adoption.voters.iter().chain(&adoption.target);
                 hosts.all(stays).then_some(())?;
-                let mut record = Record::new(about, &adoption.voters, true)?;
+                let mut record = Record::new(description, &adoption.voters, true)?;
                 record.founders = adoption.founders;
                 record.retarget(&adoption.target, MoveReason::Operator)?;
                 return self.add(Some(id), record).map(|id| id.0);
@@ -541,7 +546,7 @@ impl Catalog {
     fn add(&mut self, id: Option<GroupId>, record: Record) -> Option<GroupId> {
         let next = Some(placed_group(self.head.created + 1)).filter(|it| RESERVED.contains(it));
         let id = id.or(next)?;
-        if !self.may_take_name(&record.about) || self.records.contains_key(&id) {
+        if !self.may_take_name(&record.description) || self.records.contains_key(&id) {
             return None;
         }
         self.head.created += 1;
@@ -563,7 +568,7 @@ impl Catalog {
         match change {
             GroupChange::Retarget(hosts, reason) => {
                 let is_allowed = |&host: &HostId| {
-                    self.head.roster.stays(host) || record.replica_on(host).is_some()
+                    self.head.member_list.stays(host) || record.replica_on(host).is_some()
                 };
                 let is_paused = self.head.is_paused && reason != MoveReason::Operator
                     || !self.head.is_balancing() && reason.is_balancing();
@@ -574,7 +579,7 @@ impl Catalog {
             GroupChange::Confirm(replica, epoch) => record.confirm(replica, epoch)?,
             GroupChange::Lead(host) => record.leader = (!self.head.is_paused).then_some(host)?,
             GroupChange::Policy(policy) => {
-                record.about.policy = policy;
+                record.description.policy = policy;
                 record.drop_spares();
             }
             GroupChange::Broken(replica, is_broken) => {
@@ -584,25 +589,29 @@ impl Catalog {
                     .extend((is_broken && record.replicas.contains(&replica)).then_some(replica));
             }
             GroupChange::Split(name, commands) => {
-                let about = record.is_at_rest().then(|| record.about.of_child(name))?;
-                let mut child = Record::new(about, &hosts_of(&record.voters), false)?;
+                let description = record
+                    .is_at_rest()
+                    .then(|| record.description.of_child(name))?;
+                let mut child = Record::new(description, &hosts_of(&record.voters), false)?;
                 child.leader = record.leader;
                 // Without an estimate, a large child could move for the numbers of replicas.
                 child.weight.bytes = record.weight.bytes / 2;
-                child.seed = Some(Box::new(Seed::Split(Some(id), commands)));
+                child.initial_source = Some(Box::new(InitialSource::Split(Some(id), commands)));
                 result = self.add(None, child)?;
                 record.child = Some(result);
             }
             GroupChange::SplitEnded(child, is_done) => {
                 record.child.take_if(|it| *it == child)?;
                 let mut begun = Record::clone(self.get(child)?);
-                if let Some(Seed::Split(parent, _)) = begun.seed.as_deref_mut() {
+                if let Some(InitialSource::Split(parent, _)) = begun.initial_source.as_deref_mut() {
                     *parent = None;
                 }
                 self.set(child, is_done.then(|| Arc::new(begun)));
             }
             // The child of a split keeps its seed until its parent has completed the split.
-            GroupChange::Began => record.seed = record.parent().is_none().then_some(None)?,
+            GroupChange::Began => {
+                record.initial_source = record.parent().is_none().then_some(None)?
+            }
             GroupChange::Recover(replica) => {
                 (record.recovered_from, record.is_adopting) = (Some(replica), false);
                 record.found_on(&[replica.host()])?;

@@ -1,7 +1,7 @@
 //! Which hosts are best for a group. Zones come first, and then what the hosts already store and lead.
 //!
 //! A host is well if it answers, and has no known fault. Its burden orders hosts by lack of room, stored bytes and number of replicas.
-//! `cuts.misses` counts the hosts that it cannot reach because of partial partitions.
+//! `partitions.misses` counts the hosts that it cannot reach because of partial partitions.
 
 use std::cmp::Reverse;
 
@@ -29,7 +29,7 @@ pub(super) struct HostChooser<'a> {
 
 /// The faults of a host for a replica, with the worst one first. The default has none.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Misfit {
+pub(super) struct ZonePenalty {
     /// The number of the other hosts of the group in its zone.
     neighbors: usize,
     /// Whether the zone of the leader stays empty.
@@ -38,7 +38,7 @@ pub(super) struct Misfit {
 
 /// The faults of a host for the leader, with the worst one first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LeaderMisfit {
+pub(super) struct LeaderPenalty {
     /// The number of the other hosts of the group that it cannot reach.
     misses: usize,
     is_in_wrong_zone: bool,
@@ -52,12 +52,12 @@ impl HostChooser<'_> {
     }
 
     /// Rates how badly a replica on `host` would meet the zone rules, if the group also has replicas on `hosts`. Lower is better.
-    pub(super) fn misfit(&self, host: HostId, hosts: &[HostId]) -> Misfit {
+    pub(super) fn zone_penalty(&self, host: HostId, hosts: &[HostId]) -> ZonePenalty {
         let zone = self.view.zone(host);
         let is_neighbor = |&&it: &&HostId| it != host && self.view.is_in_zone(it, zone);
         let mut all = hosts.iter().chain([&host]);
         let lacks_leader = !all.any(|&it| self.is_for_leader(it));
-        Misfit {
+        ZonePenalty {
             neighbors: hosts.iter().filter(is_neighbor).count(),
             lacks_leader,
         }
@@ -72,9 +72,21 @@ impl HostChooser<'_> {
     ) -> Option<HostId> {
         let others = candidates.iter().copied().filter(|it| !hosts.contains(it));
         others.min_by_key(|&it| {
-            let (is_unwell, misfit) = (!self.view.is_well(it), self.misfit(it, hosts));
-            let is_cut = self.view.health.cuts.misses(it, hosts.iter().copied()) > 0;
-            (is_unwell, is_cut, misfit, cost(it), shuffle(self.salt, it))
+            let (is_ineligible, zone_penalty) =
+                (!self.view.is_eligible(it), self.zone_penalty(it, hosts));
+            let is_cut = self
+                .view
+                .health
+                .partitions
+                .misses(it, hosts.iter().copied())
+                > 0;
+            (
+                is_ineligible,
+                is_cut,
+                zone_penalty,
+                cost(it),
+                shuffle(self.salt, it),
+            )
         })
     }
 
@@ -95,11 +107,11 @@ impl HostChooser<'_> {
             let view = self.view;
             let worst = hosts.iter().copied().max_by_key(|&it| {
                 (
-                    !view.is_well(it),
-                    view.health.cuts.misses(it, hosts.iter().copied()),
-                    self.misfit(it, hosts),
+                    !view.is_eligible(it),
+                    view.health.partitions.misses(it, hosts.iter().copied()),
+                    self.zone_penalty(it, hosts),
                     !self.is_for_leader(it),
-                    view.burden(it, self.weight.bytes),
+                    view.fill_level(it, self.weight.bytes),
                 )
             });
             hosts.retain(|&it| Some(it) != worst);
@@ -116,8 +128,8 @@ impl HostChooser<'_> {
     ) -> Vec<HostId> {
         let view = self.view;
         let is_doubtful = |it| view.is_avoided(it, kind);
-        let cost = |it| (is_doubtful(it), view.burden(it, 0));
-        let works = |&&it: &&HostId| view.is_well(it) && !is_doubtful(it);
+        let cost = |it| (is_doubtful(it), view.fill_level(it, 0));
+        let works = |&&it: &&HostId| view.is_eligible(it) && !is_doubtful(it);
         let working = Vec::from_iter(candidates.iter().filter(works).copied());
         let mut hosts = Vec::from_iter(first);
         while hosts.iter().filter(works).count() <= self.policy.replicas / 2
@@ -131,15 +143,19 @@ impl HostChooser<'_> {
         self.resize(&mut hosts, candidates, cost);
         if first.is_none() {
             self.put_leader_first(&mut hosts, None);
-            sort_by_key(&mut hosts, |&it| (!view.is_well(it), is_doubtful(it)));
+            sort_by_key(&mut hosts, |&it| (!view.is_eligible(it), is_doubtful(it)));
         }
         hosts
     }
 
     /// Returns how badly a host can lead.
-    pub(super) fn leader_misfit(&self, host: HostId, hosts: &[HostId]) -> LeaderMisfit {
-        let misses = self.view.health.cuts.misses(host, hosts.iter().copied());
-        LeaderMisfit {
+    pub(super) fn leader_penalty(&self, host: HostId, hosts: &[HostId]) -> LeaderPenalty {
+        let misses = self
+            .view
+            .health
+            .partitions
+            .misses(host, hosts.iter().copied());
+        LeaderPenalty {
             misses,
             is_in_wrong_zone: !self.is_for_leader(host),
         }
@@ -155,11 +171,11 @@ impl HostChooser<'_> {
             // The current leader is replaced only when its host is lost, but a new one must be well.
             let is_away = match is_current {
                 true => self.view.is_lost(it),
-                false => !self.view.is_well(it),
+                false => !self.view.is_eligible(it),
             };
             (
                 is_away,
-                self.leader_misfit(it, &all),
+                self.leader_penalty(it, &all),
                 Reverse(is_current && ignores_numbers),
                 (self.weight.calls > 0).then(|| self.view.calls(it)),
                 self.view.leaders(it) - isize::from(is_current),

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use metrics::{counter, gauge};
 
-use super::catalog::{CatalogChange, GroupChange, Profile, Roster, RosterVersion};
-use super::copy::{Author, CatalogCopy};
+use super::catalog::{CatalogChange, GroupChange, MemberList, MemberListVersion, Profile};
+use super::copy::{CatalogCopy, Proposer};
 use super::drains::Drains;
 use super::health::{Observations, PlacementHealth};
 use super::planner::{BalanceScope, Imbalance, plan};
@@ -29,7 +29,7 @@ use crate::status::problem::Problem;
 use crate::storage::Storage;
 use crate::transport::Transport;
 use crate::tuning::{
-    CALM_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS, UNEVEN_PERIODS,
+    BALANCE_DELAY_TICKS, ELECTION_TICKS, MAX_NAMED, PLAN_TICKS, SPACE_TICKS, UNEVEN_PERIODS,
 };
 
 /// The result of a job.
@@ -51,7 +51,7 @@ pub(crate) struct Coordinator {
     /// The ticks since which all plans have found uneven sizes, and uneven loads.
     uneven_since: [Option<Tick>; 2],
     /// The tick from which the planner may balance.
-    calm_from: Tick,
+    stable_from: Tick,
     observations: Observations,
     drains: Drains,
     /// The groups that lack replicas, and some of those that the planner cannot repair.
@@ -65,7 +65,7 @@ pub(crate) struct Coordinator {
 
 /// Collects the members that are silent, lost or unable to lead now, and the partial partitions. `Observations::judge` adds the rest.
 fn health(
-    roster: &Roster,
+    member_list: &MemberList,
     hosts: &Liveness,
     groups: &GroupsView,
     storage: &Storage,
@@ -75,35 +75,39 @@ fn health(
             it.non_zero()
                 .is_some_and(|it| !hosts.is_alive(it) && hosts.silence(it) >= ticks)
         };
-        let members = roster.names.keys().copied();
+        let members = member_list.names.keys().copied();
         members
             .filter(|&it| it != storage.me() && is_silent(it))
             .collect()
     };
-    let mut unfit: BTreeSet<HostId> = hosts.unable_to_lead().collect();
-    unfit.extend((!groups.is_host_fit(storage)).then_some(storage.me()));
-    unfit.retain(|it| roster.names.contains_key(it));
+    let mut ineligible: BTreeSet<HostId> = hosts.unable_to_lead().collect();
+    ineligible.extend((!groups.is_host_eligible(storage)).then_some(storage.me()));
+    ineligible.retain(|it| member_list.names.contains_key(it));
     PlacementHealth {
         silent: silent_for(ELECTION_TICKS),
         lost: silent_for(groups.settings.repair_ticks()),
-        unfit,
-        cuts: hosts.cuts().clone(),
+        ineligible,
+        partitions: hosts.partitions().clone(),
         ..PlacementHealth::default()
     }
 }
 
 /// Returns the members of the first group, if they differ from the copy in the catalog.
-fn new_roster(view: &ClusterView, groups: &GroupsView, storage: &Storage) -> Option<Roster> {
+fn new_member_list(
+    view: &ClusterView,
+    groups: &GroupsView,
+    storage: &Storage,
+) -> Option<MemberList> {
     // Otherwise the Raft node and the state would describe different times.
     let first = groups
         .get(FIRST_GROUP)
         .filter(|it| it.applied == it.committed())?;
-    let version = RosterVersion {
+    let version = MemberListVersion {
         cluster: storage.cluster(),
         index: first.applied.0,
     };
     let wanted = groups.wanted();
-    let known = Some(&view.catalog.head.roster).filter(|it| it.is_before(version))?;
+    let known = Some(&view.catalog.head.member_list).filter(|it| it.is_before(version))?;
     let members = groups.member_ids().into_iter();
     let named = members.filter_map(|id| Some((id, first.host_name(id)?)));
     let mut names: SortedMap<HostId, String> = named
@@ -118,7 +122,7 @@ fn new_roster(view: &ClusterView, groups: &GroupsView, storage: &Storage) -> Opt
         }
     }
     let draining = wanted.roles().draining.clone();
-    ((&names, &draining) != (&known.names, &known.draining)).then_some(Roster {
+    ((&names, &draining) != (&known.names, &known.draining)).then_some(MemberList {
         version,
         names,
         draining,
@@ -150,7 +154,7 @@ impl Coordinator {
             return Vec::new();
         }
         let view = &mut catalog.view;
-        let mut health = health(&view.catalog.head.roster, hosts, groups, storage);
+        let mut health = health(&view.catalog.head.member_list, hosts, groups, storage);
         let members = view.catalog.members().keys();
         let starts = members
             .map(|&it| (it, transport.starts.count(it)))
@@ -175,7 +179,7 @@ impl Coordinator {
             .is_some_and(|it| it.is_leader() && it.is_current());
         // Balancing waits while a host is silent but not yet lost, or has not reported its profile.
         if !leads || view.health.silent != view.health.lost || !view.has_profiles() {
-            self.calm_from = now + CALM_TICKS;
+            self.stable_from = now + BALANCE_DELAY_TICKS;
         }
         let records = view.catalog.records.len();
         // Many groups are examined seldom. But an operator who sees no problem stops the next host, so bad news cannot wait.
@@ -197,8 +201,11 @@ impl Coordinator {
             (self.drains, self.uneven_since) = Default::default();
             return Vec::new();
         }
-        if let Some(roster) = new_roster(view, groups, storage) {
-            catalog.propose(Author::Planner, vec![CatalogChange::Roster(roster)]);
+        if let Some(member_list) = new_member_list(view, groups, storage) {
+            catalog.propose(
+                Proposer::Planner,
+                vec![CatalogChange::MemberList(member_list)],
+            );
         }
         // The interval between plans grows with the number of groups.
         if settings.limits.is_time_for(records, PLAN_TICKS, now) {
@@ -244,8 +251,11 @@ impl Coordinator {
             failing: reconciler.failing_kinds().filter(|_| may_warn).collect(),
             room_bytes: self.room_bytes.filter(|_| needs_room),
         };
-        if head.roster.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {
-            catalog.propose(Author::Profile, vec![CatalogChange::Register(me, profile)]);
+        if head.member_list.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {
+            catalog.propose(
+                Proposer::Profile,
+                vec![CatalogChange::Register(me, profile)],
+            );
         }
     }
 
@@ -260,12 +270,12 @@ impl Coordinator {
             .uneven_since
             .map(|it| it.is_some_and(|since| now - since >= patience));
         let scope = BalanceScope {
-            is_calm: now >= self.calm_from,
+            is_stable: now >= self.stable_from,
             lasting: Imbalance { sizes, loads },
         };
         let (view, head) = (&catalog.view, &catalog.view.catalog.head);
         let input = Some((head.index, view.health.clone(), scope));
-        let is_busy = self.is_planning || catalog.authors.contains(&Author::Planner);
+        let is_busy = self.is_planning || catalog.proposers.contains(&Proposer::Planner);
         // A paused planner still ends the moves that have begun.
         let has_work = !head.is_paused || !view.catalog.moving.is_empty();
         if !is_busy && has_work && self.planned != input {
@@ -315,7 +325,7 @@ impl Coordinator {
                             .increment(1);
                     }
                 }
-                catalog.propose(Author::Planner, changes);
+                catalog.propose(Proposer::Planner, changes);
             }
         }
     }
@@ -338,23 +348,24 @@ impl Coordinator {
             .filter(|it| {
                 view.catalog
                     .reserved
-                    .get(&it.1.about.name)
+                    .get(&it.1.description.name)
                     .is_none_or(|it| it.is_kept)
             })
-            .filter(|it| !is_isolated && view.is_stranded(it.1, own(it.0, it.1)));
+            .filter(|it| !is_isolated && view.has_lost_majority(it.1, own(it.0, it.1)));
         let stranded = stranded.map(|(group, it)| Problem::MajorityLost {
             group: group.0,
-            name: it.about.name.clone(),
+            name: it.description.name.clone(),
             have_all_failed: it.voters.len() > 1
                 && it.voters.iter().all(|id| it.broken.contains(id)),
         });
         self.problems = stranded.take(MAX_NAMED).collect();
         let mut lacking = view.catalog.groups().filter(|&(id, record)| {
             let stuck = view.stuck_in_move(record, own(id, record));
-            view.missing(record, stuck.as_slice()) > 0 && !view.catalog.is_unfinished(record)
+            view.missing(record, stuck.as_slice()) > 0
+                && !view.catalog.is_restore_unfinished(record)
         });
         let names = lacking.by_ref().take(MAX_NAMED);
-        let names = Vec::from_iter(names.map(|it| it.1.about.name.clone()));
+        let names = Vec::from_iter(names.map(|it| it.1.description.name.clone()));
         let count = names.len() + lacking.count();
         self.problems.extend(
             (count > 0 && !is_isolated).then_some(Problem::ReplicasMissing { count, names }),

@@ -19,30 +19,30 @@ use super::error::PlacementError;
 use super::machine::{CatalogMachine, Updates, decode_result, encode};
 use super::orders::Order;
 use super::record::{Description, Record, hosts_of};
-use super::request::{Orderer, Outlook, Watcher};
+use super::request::{OrderSender, WatchContext, Watcher};
 use super::steps::log_change;
 use super::view::ClusterView;
 use super::weight::Weight;
 use crate::clock::Tick;
 use crate::cluster::PlacedGroups;
 use crate::error::OpenError;
+use crate::event_log::EventLog;
 use crate::group::{
     Groups, GroupsView, LifeCycle, OpenRequest, Opened, OwnCommand, Proposals, RunningGroup,
     WriteResult,
 };
 use crate::jobs::reply;
-use crate::journal::Journal;
 use crate::log::GroupId;
-use crate::machine::{Beginning, SharedReplica};
+use crate::machine::{SharedReplica, StateSource};
 use crate::membership::{CATALOG, Features, HostId, Members, NamesChange, ReplicaId};
 use crate::status::problem::Problem;
 use crate::status::published::Published;
-use crate::storage::{Storage, Written, read_acted, write_acted};
+use crate::storage::{Storage, Written, read_acted_index, write_acted_index};
 use crate::tuning::ELECTION_TICKS;
 
 /// The part of the engine that sends a command. It decides again only when all its commands have their results.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Author {
+pub(super) enum Proposer {
     Planner,
     Profile,
     Meter,
@@ -52,8 +52,8 @@ pub(super) enum Author {
 struct Proposal {
     change: CatalogChange,
     /// Only the last command of a plan has an author.
-    author: Option<Author>,
-    caller: Option<Orderer>,
+    proposer: Option<Proposer>,
+    caller: Option<OrderSender>,
 }
 
 pub(crate) struct CatalogCopy {
@@ -68,13 +68,13 @@ pub(crate) struct CatalogCopy {
     pub(crate) is_outdated: bool,
     /// The highest index of the catalog on which this host has acted.
     acted: u64,
-    journal: Journal,
+    event_log: EventLog,
     updates: Arc<Mutex<Updates>>,
     opening: Option<Receiver<Result<Opened, OpenError>>>,
     next_opening: Tick,
     error: Option<String>,
     proposals: Proposals<Proposal>,
-    pub(super) authors: BTreeSet<Author>,
+    pub(super) proposers: BTreeSet<Proposer>,
     /// Each watcher, with the tick at which it has begun.
     watchers: Vec<(Watcher, Tick)>,
     /// The groups whose records have changed since the engine has last taken this list.
@@ -88,13 +88,13 @@ pub(crate) struct CatalogCopy {
 impl CatalogCopy {
     /// Continues placement if this directory has had it. The first group may learn only from a leader that it is enabled.
     pub(crate) fn new(storage: &Storage, published: Arc<Published>) -> Self {
-        let acted = read_acted(&storage.log(CATALOG));
+        let acted = read_acted_index(&storage.log(CATALOG));
         if acted.is_some() {
             published.enable_placement();
         }
         Self {
             view: ClusterView {
-                records_retirements: storage.about.formats.has(Features::RETIREMENTS),
+                records_retirements: storage.metadata.formats.has(Features::RETIREMENTS),
                 ..ClusterView::default()
             },
             versions: BTreeMap::new(),
@@ -105,11 +105,11 @@ impl CatalogCopy {
             acted: acted.unwrap_or(0),
             updates: Arc::default(),
             opening: None,
-            journal: storage.journal.clone(),
+            event_log: storage.event_log.clone(),
             next_opening: Tick::START,
             error: None,
             proposals: Proposals::new(),
-            authors: BTreeSet::new(),
+            proposers: BTreeSet::new(),
             watchers: Vec::new(),
             changed: Vec::new(),
             delays_splits: false,
@@ -150,7 +150,7 @@ impl CatalogCopy {
 
     /// Returns the running members that have replicas.
     pub(crate) fn storing_hosts(&self) -> impl Iterator<Item = HostId> {
-        self.roster()
+        self.member_ids()
             .filter(|&it| self.view.is_running(it) && self.has_replicas_on(it))
     }
 
@@ -164,7 +164,7 @@ impl CatalogCopy {
         Some(format!("{replica}, {:?}", self.view.health))
     }
 
-    pub(crate) fn roster(&self) -> impl Iterator<Item = HostId> {
+    pub(crate) fn member_ids(&self) -> impl Iterator<Item = HostId> {
         self.view.catalog.members().keys().copied()
     }
 
@@ -194,12 +194,12 @@ impl CatalogCopy {
     /// the event that reports when this is durable.
     pub(super) fn store_acted(&mut self, written: Written, storage: &mut Storage) {
         self.acted = self.view.catalog.head.index;
-        write_acted(storage.report(written), self.acted);
+        write_acted_index(storage.report(written), self.acted);
     }
 
     /// Persists the current index of the catalog, if the copy has reached one of these `indexes` and has not stored it yet. Returns the
     /// durable index: even after a restart, this host never acts on an older catalog.
-    pub(super) fn secure(
+    pub(super) fn persist_index(
         &mut self,
         mut indexes: impl Iterator<Item = u64>,
         storage: &mut Storage,
@@ -207,7 +207,7 @@ impl CatalogCopy {
         if self.is_usable() && indexes.any(|it| it > self.acted && it <= self.catalog().index()) {
             self.store_acted(Written::Nothing, storage);
         }
-        read_acted(&storage.log(CATALOG)).unwrap_or(0)
+        read_acted_index(&storage.log(CATALOG)).unwrap_or(0)
     }
 
     /// Notes whether the replica of the catalog runs, and whether it is lost: removed, paused, or ended. When the replica begins to run,
@@ -243,7 +243,7 @@ impl CatalogCopy {
                 return Some(OpenRequest {
                     group: CATALOG,
                     replica,
-                    beginning: Beginning::Catalog,
+                    beginning: StateSource::Catalog,
                     caller,
                 });
             }
@@ -261,7 +261,7 @@ impl CatalogCopy {
         // After a restart, the catalog applies old commands again.
         if self.is_usable() && self.view.catalog.head.index > 0 {
             for (&id, record) in &updates.records {
-                log_change(id, record.as_deref(), &self.view, &self.journal);
+                log_change(id, record.as_deref(), &self.view, &self.event_log);
             }
         }
         updates.apply_to(&mut self.view.catalog);
@@ -290,11 +290,16 @@ impl CatalogCopy {
     }
 
     /// Queues a command for `send`.
-    fn add(&mut self, change: CatalogChange, author: Option<Author>, caller: Option<Orderer>) {
+    fn add(
+        &mut self,
+        change: CatalogChange,
+        proposer: Option<Proposer>,
+        caller: Option<OrderSender>,
+    ) {
         self.count_planned(&change, 1);
         self.proposals.add(Proposal {
             change,
-            author,
+            proposer,
             caller,
         });
     }
@@ -302,8 +307,8 @@ impl CatalogCopy {
     /// Ends a proposal: its author may decide again, and its caller receives the result.
     fn conclude(&mut self, proposal: Proposal, result: Result<Option<u64>, PlacementError>) {
         self.count_planned(&proposal.change, -1);
-        if let Some(author) = proposal.author {
-            self.authors.remove(&author);
+        if let Some(proposer) = proposal.proposer {
+            self.proposers.remove(&proposer);
         }
         if let Some(caller) = proposal.caller {
             reply(caller, result);
@@ -311,17 +316,17 @@ impl CatalogCopy {
     }
 
     /// Sends commands, unless earlier ones of this author have no results yet.
-    pub(super) fn propose(&mut self, author: Author, mut changes: Vec<CatalogChange>) {
-        if let Some(last) = changes.pop().filter(|_| self.authors.insert(author)) {
+    pub(super) fn propose(&mut self, proposer: Proposer, mut changes: Vec<CatalogChange>) {
+        if let Some(last) = changes.pop().filter(|_| self.proposers.insert(proposer)) {
             changes.into_iter().for_each(|it| self.add(it, None, None));
-            self.add(last, Some(author), None);
+            self.add(last, Some(proposer), None);
         }
     }
 
     /// Proposes a change of a group for its local replica. Does nothing while an earlier change of that replica has no result.
     pub(super) fn propose_for(&mut self, id: GroupId, change: GroupChange) {
         self.propose(
-            Author::Replica(id),
+            Proposer::Replica(id),
             vec![CatalogChange::Group(id, None, change)],
         );
     }
@@ -332,7 +337,7 @@ impl CatalogCopy {
     }
 
     /// Turns the call of a user into a command, and proposes it. If the call has to wait, the caller receives `Ok(None)` and retries.
-    pub(crate) fn order(&mut self, order: Order, caller: Orderer) {
+    pub(crate) fn order(&mut self, order: Order, caller: OrderSender) {
         match self.view.decide(order) {
             Ok(Some(CatalogChange::Group(.., GroupChange::Split(..)))) if self.delays_splits => {
                 reply(caller, Ok(None))
@@ -346,7 +351,12 @@ impl CatalogCopy {
     }
 
     /// Proposes that a group on all hosts becomes a placed group, beginning with its current voters.
-    pub(crate) fn adopt(&mut self, about: Description, group: &RunningGroup, caller: Orderer) {
+    pub(crate) fn adopt(
+        &mut self,
+        description: Description,
+        group: &RunningGroup,
+        caller: OrderSender,
+    ) {
         let founders = group.founders().into_iter().map(ReplicaId::of).collect();
         let voters = group
             .members()
@@ -354,7 +364,10 @@ impl CatalogCopy {
             .into_iter()
             .map(HostId::of_member)
             .collect();
-        self.order(Order::Adopt(about, group.id(), founders, voters), caller);
+        self.order(
+            Order::Adopt(description, group.id(), founders, voters),
+            caller,
+        );
     }
 
     /// Passes the waiting commands to the catalog. Ends them if this host no longer takes part in it.
@@ -375,7 +388,7 @@ impl CatalogCopy {
     /// usable copy. A lost catalog drops it, which ends its call.
     pub(crate) fn watch(&mut self, mut watcher: Watcher, since: Tick, groups: &GroupsView) {
         let replica = groups.get(CATALOG);
-        let outlook = Outlook {
+        let context = WatchContext {
             view: &self.view,
             wanted: groups.wanted(),
             versions: &self.versions,
@@ -383,7 +396,7 @@ impl CatalogCopy {
             has_leader: replica.is_some_and(|it| it.leader().is_some()),
             waited: groups.now() - since,
         };
-        let is_done = self.is_lost || (!self.is_enabled() || self.is_usable()) && watcher(&outlook);
+        let is_done = self.is_lost || (!self.is_enabled() || self.is_usable()) && watcher(&context);
         if !is_done {
             self.watchers.push((watcher, since));
         }
@@ -418,7 +431,7 @@ impl CatalogCopy {
     /// Asserts that no author waits for a command that has ended, and that each group has at most one replica on a host. Also asserts that
     /// each voter is a listed replica, and that only a restored group has a reserved name.
     pub(crate) fn check_invariants(&self) {
-        let are_sent = self.authors.len() <= self.proposals.len();
+        let are_sent = self.proposers.len() <= self.proposals.len();
         assert!(are_sent, "an author never decides again");
         for (id, record) in self.view.catalog.groups() {
             let hosts = BTreeSet::from_iter(hosts_of(&record.replicas));
@@ -427,8 +440,8 @@ impl CatalogCopy {
             let mut needed = record.voters.iter().chain(record.target());
             let are_kept = needed.all(|it| record.replicas.contains(it));
             assert!(are_kept, "group {id} lets a voter be destroyed");
-            let reserved = self.view.catalog.reserved.get(&record.about.name);
-            let is_own = reserved.is_none_or(|it| Some(it.origin) == record.about.origin);
+            let reserved = self.view.catalog.reserved.get(&record.description.name);
+            let is_own = reserved.is_none_or(|it| Some(it.origin) == record.description.origin);
             assert!(is_own, "group {id} has taken a reserved name");
         }
     }
@@ -456,10 +469,12 @@ impl PlacedGroups for CatalogCopy {
     /// each removed one has no replicas left. Without placement, or with a stopped catalog, there is nothing to wait for.
     fn is_ready_for(&self, change: &NamesChange, members: &Members) -> bool {
         let Head {
-            roster, profiles, ..
+            member_list,
+            profiles,
+            ..
         } = &self.view.catalog.head;
         let registered = || {
-            roster
+            member_list
                 .names
                 .iter()
                 .filter(|&(host, _)| profiles.contains_key(host))

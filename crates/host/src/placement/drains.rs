@@ -58,7 +58,7 @@ fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
             .voters
             .iter()
             .filter(|&&it| view.is_member(it.host()));
-        record.about.policy.replicas > remaining
+        record.description.policy.replicas > remaining
             && record.moving.is_none()
             && hosts.count() > remaining
     })
@@ -67,7 +67,7 @@ fn lacks_receivers(view: &ClusterView, wanted: &Wanted) -> bool {
 /// Returns the commands that remove the draining members without replicas.
 /// The catalog gives no replicas to a host that it knows as draining. So a host that has none now stays without any.
 fn releases(catalog: &CatalogCopy, wanted: &Wanted) -> Vec<ClusterChange> {
-    let mut draining = catalog.view.catalog.head.roster.draining.clone();
+    let mut draining = catalog.view.catalog.head.member_list.draining.clone();
     // The catalog and the first group must mean the same removal, because the member may have been added and removed again.
     draining.retain(|name, index| wanted.roles().draining.get(name) == Some(index));
     draining.retain(|name, _| catalog.replicas_of(name, &wanted.members) == 0);

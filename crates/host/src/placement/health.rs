@@ -9,9 +9,9 @@ use super::catalog::Catalog;
 use super::record::Record;
 use crate::clock::Tick;
 use crate::log::GroupId;
-use crate::membership::{Cuts, HostId, ReplicaId};
+use crate::membership::{HostId, PartialPartitions, ReplicaId};
 use crate::small::SortedMap;
-use crate::tuning::{ELECTION_TICKS, MAX_RESTARTS, MAX_SETBACKS, STEADY_TICKS};
+use crate::tuning::{ELECTION_TICKS, MAX_BACKOFF_DOUBLINGS, MAX_RESTARTS, STABLE_RUN_TICKS};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PlacementHealth {
@@ -19,10 +19,10 @@ pub(crate) struct PlacementHealth {
     pub(crate) silent: BTreeSet<HostId>,
     pub(crate) lost: BTreeSet<HostId>,
     /// The members that store nothing, do not follow the catalog, keep restarting, or are about to stop.
-    pub(crate) unfit: BTreeSet<HostId>,
-    pub(crate) cuts: Cuts,
+    pub(crate) ineligible: BTreeSet<HostId>,
+    pub(crate) partitions: PartialPartitions,
     /// The unfit members that have been so for an election timeout, and for the time after which they are repaired.
-    pub(super) sick: BTreeSet<HostId>,
+    pub(super) unhealthy: BTreeSet<HostId>,
     pub(super) given_up: BTreeSet<HostId>,
     /// The groups whose moves have already taken the time after which replicas are repaired.
     pub(super) overdue: BTreeSet<GroupId>,
@@ -38,13 +38,13 @@ impl PlacementHealth {
     /// Returns whether each host either works or is replaced.
     pub(crate) fn is_settled(&self) -> bool {
         let is_replaced = |it| self.lost.contains(it) || self.given_up.contains(it);
-        self.silent == self.lost && self.unfit.iter().all(is_replaced)
+        self.silent == self.lost && self.ineligible.iter().all(is_replaced)
     }
 }
 
 /// The failures of one group on one host.
 #[derive(Default)]
-struct Setback {
+struct FailureHistory {
     /// The last replica that has failed, and the tick at which this host has learned of it.
     replica: ReplicaId,
     tick: Tick,
@@ -56,17 +56,17 @@ struct Restarts {
     starts: u32,
     in_row: u32,
     /// The tick since which the host has neither restarted nor been silent.
-    steady_from: Tick,
+    stable_since: Tick,
 }
 
 /// What a host has to remember to judge the [`PlacementHealth`].
 #[derive(Default)]
 pub(super) struct Observations {
     restarts: SortedMap<HostId, Restarts>,
-    unfit_since: SortedMap<HostId, Tick>,
+    ineligible_since: SortedMap<HostId, Tick>,
     moving_since: SortedMap<GroupId, Tick>,
     /// By the group and the host.
-    setbacks: SortedMap<(GroupId, HostId), Setback>,
+    failures: SortedMap<(GroupId, HostId), FailureHistory>,
 }
 
 /// Keeps the tick since which each key has been among the `current` ones.
@@ -93,10 +93,10 @@ impl Observations {
     /// Counts each newly broken replica as a failure of its group on its host, so that the planner avoids this host for a while.
     pub(super) fn record_changed(&mut self, id: GroupId, record: &Record, now: Tick) {
         for &replica in &record.broken {
-            let last = self.setbacks.entry((id, replica.host())).or_default();
+            let last = self.failures.entry((id, replica.host())).or_default();
             if last.replica != replica {
                 (last.replica, last.tick) = (replica, now);
-                last.count = (last.count + 1).min(MAX_SETBACKS);
+                last.count = (last.count + 1).min(MAX_BACKOFF_DOUBLINGS);
             }
         }
     }
@@ -113,17 +113,17 @@ impl Observations {
             let last = self.restarts.entry(host).or_insert(Restarts {
                 starts,
                 in_row: 0,
-                steady_from: now,
+                stable_since: now,
             });
             if starts != last.starts || health.silent.contains(&host) {
                 // A count of 0 means that the host was unknown, so its first reported start is no restart.
                 last.in_row += u32::from(starts != last.starts && last.starts > 0);
-                (last.starts, last.steady_from) = (starts, now);
-            } else if now - last.steady_from > STEADY_TICKS {
+                (last.starts, last.stable_since) = (starts, now);
+            } else if now - last.stable_since > STABLE_RUN_TICKS {
                 last.in_row = 0;
             }
             health
-                .unfit
+                .ineligible
                 .extend((last.in_row > MAX_RESTARTS).then_some(host));
         }
     }
@@ -137,13 +137,13 @@ impl Observations {
         repair_ticks: u64,
         now: Tick,
     ) -> PlacementHealth {
-        follow(&mut self.unfit_since, &health.unfit, now);
+        follow(&mut self.ineligible_since, &health.ineligible, now);
         follow(&mut self.moving_since, &catalog.moving, now);
 
-        health.sick = lasting(&self.unfit_since, ELECTION_TICKS, now);
-        health.given_up = lasting(&self.unfit_since, repair_ticks, now);
+        health.unhealthy = lasting(&self.ineligible_since, ELECTION_TICKS, now);
+        health.given_up = lasting(&self.ineligible_since, repair_ticks, now);
         health.overdue = lasting(&self.moving_since, repair_ticks, now);
-        self.setbacks.retain(|&(group, host), it| {
+        self.failures.retain(|&(group, host), it| {
             let pause = repair_ticks.saturating_mul(1 << it.count);
             health
                 .suspect
@@ -174,13 +174,13 @@ mod tests {
     #[test]
     fn an_unfit_host_is_given_up_only_if_it_stays_so() {
         let mut seen = Observations::default();
-        let mut judge = |is_unfit: bool, now| {
+        let mut judge = |is_ineligible: bool, now| {
             let health = PlacementHealth {
-                unfit: is_unfit.then_some(HostId(7)).into_iter().collect(),
+                ineligible: is_ineligible.then_some(HostId(7)).into_iter().collect(),
                 ..PlacementHealth::default()
             };
             let health = seen.judge(health, &Catalog::default(), REPAIR, Tick::after_start(now));
-            (health.sick.len(), health.given_up.len())
+            (health.unhealthy.len(), health.given_up.len())
         };
         assert_eq!(judge(true, 0), (0, 0));
         assert_eq!(judge(true, REPAIR - 1), (1, 0));
@@ -191,13 +191,13 @@ mod tests {
 
     #[test]
     fn the_pauses_after_failures_grow_up_to_a_limit() {
-        let about = Description {
+        let description = Description {
             name: "group".to_owned(),
             kind: "kind".to_owned(),
             policy: Policy::replicas(1),
             origin: None,
         };
-        let mut record = Record::new(about, &[HostId(7)], false).unwrap();
+        let mut record = Record::new(description, &[HostId(7)], false).unwrap();
         let (mut seen, mut now) = (Observations::default(), 0);
         for (incarnation, pause) in (1..).zip([2, 4, 8, 16, 16]) {
             record.broken = vec![HostId(7).replica(incarnation)];
@@ -224,6 +224,6 @@ mod tests {
             REPAIR,
             Tick::after_start(3 * now),
         );
-        assert!(seen.setbacks.is_empty());
+        assert!(seen.failures.is_empty());
     }
 }

@@ -73,7 +73,7 @@ fn limited(bytes: Vec<u8>) -> Result<Bytes, String> {
 ///
 /// If the program does not know the whole question, or cannot encode the answer.
 pub fn answer_of<M: Placeable>(machine: &M, question: &[u8]) -> Result<Bytes, String> {
-    let answer = machine.answer(reading::question(question)?);
+    let answer = machine.answer(reading::query(question)?);
     limited(sets::encode_sorted(&answer)?)
 }
 

@@ -113,7 +113,7 @@ impl LeadershipEvents {
 /// A placed group counts only when its name leads to a handle, and so not in the middle of its split or its restore.
 fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) -> Option<LeadershipEvent> {
     let group = groups.get(id).filter(|it| it.is_leader())?;
-    let name = match catalog.record(id).map(|it| &it.about.name) {
+    let name = match catalog.record(id).map(|it| &it.description.name) {
         Some(name) => Some(catalog.view.find(name).ok().map(|_| name.clone())?),
         // The program sees neither the catalog, nor a placed group without a record.
         None if group.is_placed() || id == CATALOG && catalog.is_enabled() => return None,

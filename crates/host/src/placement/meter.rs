@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::catalog::{CatalogChange, GroupWeight};
-use super::copy::{Author, CatalogCopy};
+use super::copy::{CatalogCopy, Proposer};
 use super::reconciler::Reconciler;
 use super::sizes::{Measured, MeasurementNumber, Sizes};
 use super::weight::Trend;
@@ -124,7 +124,7 @@ impl Meter {
         let changes = weights
             .chunks(MAX_WEIGHTS)
             .map(|it| CatalogChange::Weigh(it.to_vec()));
-        catalog.propose(Author::Meter, changes.collect());
+        catalog.propose(Proposer::Meter, changes.collect());
     }
 
     /// Starts a job that measures the sizes of the active groups whose states have changed, unless one is running.
@@ -138,7 +138,7 @@ impl Meter {
             // No job is running, so an unfinished one hangs at some group.
             ((!it.is_measured || it.job.is_some()) && self.sizes.can_measure(id)).then_some(())?;
             let group = groups.get(id).filter(|it| !it.is_machine_stuck())?;
-            let kind = reconciler.kind_of(reconciler.mark_of(id)?)?;
+            let kind = reconciler.kind_of(reconciler.metadata_of(id)?)?;
             (it.is_measured, it.job) = (true, Some(number));
             Some((id, kind, Arc::clone(&group.applier.replica)))
         });

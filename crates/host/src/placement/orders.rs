@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::catalog::{Adoption, Amendment, CatalogChange, GroupChange};
 use super::choice::HostChooser;
 use super::error::{MAX_NAME_BYTES, MAX_SPLIT_BYTES, PlacementError};
-use super::record::{BackupTicket, Description, Record, hosts_of};
+use super::record::{BackupToken, Description, Record, hosts_of};
 use super::view::ClusterView;
 use super::weight::Weight;
 use super::{MoveReason, Policy};
@@ -26,9 +26,9 @@ const UNUSABLE: &str =
 pub(crate) enum Order {
     Create(Description),
     /// Creates a group on this host from the backup with this ticket.
-    Restore(Description, HostId, BackupTicket),
+    Restore(Description, HostId, BackupToken),
     /// Like `Restore`, for a reserved name. The group leaves this host unless it belongs there, and need not meet its policy.
-    RestoreSaved(Description, HostId, BackupTicket),
+    RestoreSaved(Description, HostId, BackupToken),
     /// Adopts a group with these first voters, whose current voters are on these hosts.
     Adopt(Description, GroupId, Vec<ReplicaId>, Vec<HostId>),
     Pause(bool),
@@ -94,37 +94,43 @@ impl ClusterView {
     /// Returns the command for an order, or `None` if the order has to wait.
     pub(crate) fn decide(&self, order: Order) -> Result<Option<CatalogChange>, PlacementError> {
         Ok(match order {
-            Order::Create(about) => self
-                .first_hosts(&about, None, true)?
-                .map(|it| CatalogChange::Create(about, it, None)),
-            Order::Restore(about, host, ticket) => {
+            Order::Create(description) => self
+                .first_hosts(&description, None, true)?
+                .map(|it| CatalogChange::Create(description, it, None)),
+            Order::Restore(description, host, token) => {
                 // This only validates the name and the policy. A restore then chooses among the working hosts.
-                let is_possible = self.first_hosts(&about, Some(host), true)?.is_some();
+                let is_possible = self.first_hosts(&description, Some(host), true)?.is_some();
                 let hosts = self
-                    .restoring_hosts(&about, Some(host))?
+                    .restoring_hosts(&description, Some(host))?
                     .filter(|_| is_possible);
-                hosts.map(|it| CatalogChange::Create(about, it, Some(ticket)))
+                hosts.map(|it| CatalogChange::Create(description, it, Some(token)))
             }
-            Order::RestoreSaved(about, host, ticket) => self
-                .restoring_hosts(&about, None)?
-                .map(|it| CatalogChange::Restore(about, it, host, ticket)),
+            Order::RestoreSaved(description, host, token) => self
+                .restoring_hosts(&description, None)?
+                .map(|it| CatalogChange::Restore(description, it, host, token)),
             Order::Decided(change) => Some(change),
-            Order::Adopt(about, id, founders, voters) => {
+            Order::Adopt(description, id, founders, voters) => {
                 if self.catalog.records.contains_key(&id) {
                     return Err(PlacementError::Group(id.to_string(), "is placed already"));
                 }
-                if !voters.iter().all(|&it| self.catalog.head.roster.stays(it)) {
+                if !voters
+                    .iter()
+                    .all(|&it| self.catalog.head.member_list.stays(it))
+                {
                     let reason = "is changing its members. Try again afterwards";
-                    return Err(PlacementError::Group(about.name, reason));
+                    return Err(PlacementError::Group(description.name, reason));
                 }
                 // All voters have to open the group again before it can move.
-                if let Some(&host) = voters.iter().find(|&&it| self.lacks_kind(it, &about.kind)) {
+                if let Some(&host) = voters
+                    .iter()
+                    .find(|&&it| self.lacks_kind(it, &description.kind))
+                {
                     let reason = "votes in the group, so it must register the kind first";
                     return Err(PlacementError::Member(self.name(host), reason));
                 }
-                self.first_hosts(&about, None, false)?.map(|target| {
+                self.first_hosts(&description, None, false)?.map(|target| {
                     CatalogChange::Adopt(
-                        about,
+                        description,
                         id,
                         Adoption {
                             founders,
@@ -196,16 +202,18 @@ impl ClusterView {
     /// can be lost members. Returns `Ok(None)` in place of an error about hosts while some have not reported their profiles.
     pub(super) fn first_hosts(
         &self,
-        about: &Description,
+        description: &Description,
         first: Option<HostId>,
         may_lack: bool,
     ) -> Result<Option<Vec<HostId>>, PlacementError> {
-        self.check_name(&about.name)?;
-        let mut usable: Vec<HostId> = self.usable(&about.kind).collect();
-        let wanted = about.policy.replicas;
+        self.check_name(&description.name)?;
+        let mut usable: Vec<HostId> = self.usable(&description.kind).collect();
+        let wanted = description.policy.replicas;
         if may_lack && (wanted / 2 + 1..wanted).contains(&usable.len()) {
             // The group begins like one whose host was lost afterwards.
-            let lost = self.suitable(&about.kind).filter(|&it| self.is_lost(it));
+            let lost = self
+                .suitable(&description.kind)
+                .filter(|&it| self.is_lost(it));
             let lost = Vec::from_iter(lost.take(wanted - usable.len()));
             if usable.len() + lost.len() == wanted {
                 usable.extend(lost);
@@ -213,28 +221,28 @@ impl ClusterView {
         }
         let checked = match first.filter(|it| !usable.contains(it)) {
             Some(host) => Err(PlacementError::Member(self.name(host), UNUSABLE)),
-            None => self.check_policy(&about.policy, usable.len()),
+            None => self.check_policy(&description.policy, usable.len()),
         };
         if checked.is_err() && !self.has_profiles() {
             return Ok(None);
         }
-        checked.map(|()| Some(self.choose_hosts(about, first, &usable)))
+        checked.map(|()| Some(self.choose_hosts(description, first, &usable)))
     }
 
     /// Chooses the hosts of a new group among the `usable` ones, with its leader first. That is `first`, if it is given.
     pub(super) fn choose_hosts(
         &self,
-        about: &Description,
+        description: &Description,
         first: Option<HostId>,
         usable: &[HostId],
     ) -> Vec<HostId> {
         let choice = HostChooser {
             view: self,
-            policy: &about.policy,
+            policy: &description.policy,
             weight: Weight::default(),
-            salt: crc32fast::hash(about.name.as_bytes()).into(),
+            salt: crc32fast::hash(description.name.as_bytes()).into(),
         };
-        choice.founders(&about.kind, first, usable)
+        choice.founders(&description.kind, first, usable)
     }
 
     /// Returns the change for an order about one group. Returns `Ok(None)` if the order has to wait, for example for a move or a split.
@@ -243,7 +251,12 @@ impl ClusterView {
         record: &Record,
         order: GroupOrder,
     ) -> Result<Option<GroupChange>, PlacementError> {
-        let refuse = |reason| Err(PlacementError::Group(record.about.name.clone(), reason));
+        let refuse = |reason| {
+            Err(PlacementError::Group(
+                record.description.name.clone(),
+                reason,
+            ))
+        };
         Ok(match order {
             GroupOrder::Delete(_) if record.child.is_some() => {
                 let reason = "is being split. Try again afterwards. If it has no copy, recover the new group first, which may have its data";
@@ -261,8 +274,9 @@ impl ClusterView {
             GroupOrder::Delete(epoch) => (epoch == record.epoch).then_some(GroupChange::Delete),
             GroupOrder::Policy(policy) => {
                 let mut hosts = hosts_of(record.target());
-                hosts.retain(|&it| self.catalog.head.roster.stays(it));
-                let usable = BTreeSet::from_iter(self.usable(&record.about.kind).chain(hosts));
+                hosts.retain(|&it| self.catalog.head.member_list.stays(it));
+                let usable =
+                    BTreeSet::from_iter(self.usable(&record.description.kind).chain(hosts));
                 self.check_policy(&policy, usable.len())?;
                 Some(GroupChange::Policy(policy))
             }
@@ -318,10 +332,10 @@ impl ClusterView {
         }
         let old = hosts.iter().position(|&it| self.name(it) == from);
         let old = old.ok_or(PlacementError::Member(from, "has no replica of the group"))?;
-        let mut usable = self.usable(&record.about.kind);
+        let mut usable = self.usable(&record.description.kind);
         // Each new replica on a host needs an unused incarnation number.
         let new = usable.find(|&it| {
-            self.name(it) == to && self.is_well(it) && record.next_incarnation(it).is_some()
+            self.name(it) == to && self.is_eligible(it) && record.next_incarnation(it).is_some()
         });
         hosts[old] = new.ok_or(PlacementError::Member(to, UNUSABLE))?;
         Ok(GroupChange::Retarget(hosts, MoveReason::Operator))

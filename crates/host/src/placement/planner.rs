@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use super::MoveReason;
 use super::catalog::{CatalogChange, GroupChange};
-use super::choice::{HostChooser, Misfit};
+use super::choice::{HostChooser, ZonePenalty};
 use super::record::{Record, hosts_of};
 use super::view::ClusterView;
 use crate::log::GroupId;
@@ -39,14 +39,14 @@ pub(crate) struct Imbalance {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct BalanceScope {
     /// False while hosts are joining or away. Only the numbers of leaders are balanced then.
-    pub(super) is_calm: bool,
+    pub(super) is_stable: bool,
     /// The hosts report at different times, so an imbalance counts only when it has lasted.
     pub(super) lasting: Imbalance,
 }
 
 impl BalanceScope {
     pub(super) const ALL: Self = Self {
-        is_calm: true,
+        is_stable: true,
         lasting: Imbalance {
             sizes: true,
             loads: true,
@@ -78,11 +78,11 @@ pub(super) fn plan(
     let mut records = Vec::from_iter(std::mem::take(&mut view.catalog.records));
     records.retain(|(_, it)| !it.is_deleted() && !it.is_splitting());
     let is_paused = view.catalog.head.is_paused;
-    let kinds: BTreeSet<&String> = records.iter().map(|it| &it.1.about.kind).collect();
+    let kinds: BTreeSet<&String> = records.iter().map(|it| &it.1.description.kind).collect();
     let candidates = |kind: &String| {
         let hosts = view
             .usable(kind)
-            .filter(|&it| !is_paused && view.is_well(it));
+            .filter(|&it| !is_paused && view.is_eligible(it));
         (kind.clone(), hosts.collect())
     };
     let candidates = kinds.into_iter().map(candidates).collect();
@@ -122,7 +122,7 @@ pub(super) fn plan(
     ] {
         planner.step(&mut records, reason);
     }
-    if scope.is_calm && planner.view.catalog.head.is_balancing() {
+    if scope.is_stable && planner.view.catalog.head.is_balancing() {
         planner.step(&mut records, MoveReason::Size);
         // The moves for size will change the numbers.
         if !planner.uneven.sizes || scope.lasting.sizes {
@@ -172,7 +172,7 @@ impl Planner {
     fn choice<'a>(&'a self, id: GroupId, record: &'a Record) -> HostChooser<'a> {
         HostChooser {
             view: &self.view,
-            policy: &record.about.policy,
+            policy: &record.description.policy,
             weight: record.weight,
             salt: id.0,
         }
@@ -217,10 +217,11 @@ impl Planner {
                     && !self.view.health.barred.contains(&(id, host))
             }
         };
-        let mut hosts = self.candidates[&record.about.kind].clone();
+        let mut hosts = self.candidates[&record.description.kind].clone();
         // A voter that was about to leave can stay, even on a nearly full disk.
-        let can_stay =
-            |&it: &HostId| self.view.is_well(it) && self.view.catalog.head.roster.stays(it);
+        let can_stay = |&it: &HostId| {
+            self.view.is_eligible(it) && self.view.catalog.head.member_list.stays(it)
+        };
         hosts.extend(hosts_of(&record.voters).into_iter().filter(can_stay));
         hosts.retain(is_possible);
         hosts
@@ -230,8 +231,12 @@ impl Planner {
     /// voters that remain of a shrinking group reaches all others.
     fn is_cut_off(&self, id: GroupId, record: &Record, replica: ReplicaId) -> bool {
         let (health, target) = (&self.view.health, record.target());
-        let misses =
-            |from, to: &[ReplicaId]| health.cuts.misses(from, to.iter().map(|it| it.host())) > 0;
+        let misses = |from, to: &[ReplicaId]| {
+            health
+                .partitions
+                .misses(from, to.iter().map(|it| it.host()))
+                > 0
+        };
         let cannot_lead = |it: &ReplicaId| record.voters.contains(it) && misses(it.host(), target);
         health.overdue.contains(&id)
             && match record.voters.contains(&replica) {
@@ -253,7 +258,7 @@ impl Planner {
         {
             return Some(MoveReason::Repair);
         }
-        (!view.catalog.head.roster.stays(host)).then_some(MoveReason::Drain)
+        (!view.catalog.head.member_list.stays(host)).then_some(MoveReason::Drain)
     }
 
     /// Plans a move of a group for this reason, and counts it for the further decisions. Returns `None` if the group needs no such move,
@@ -264,14 +269,18 @@ impl Planner {
         record: &Record,
         reason: MoveReason,
     ) -> Option<GroupChange> {
-        let (target, wanted) = (record.target(), record.about.policy.replicas);
+        let (target, wanted) = (record.target(), record.description.policy.replicas);
         let is_faulty = |&replica: &ReplicaId| self.fault(id, record, replica) == Some(reason);
         let mut hosts = match reason {
-            MoveReason::Repair if target.len() < wanted => self.mend(id, record, reason)?,
-            MoveReason::Repair | MoveReason::Drain if target.iter().any(is_faulty) => {
-                self.mend(id, record, reason)?
+            MoveReason::Repair if target.len() < wanted => {
+                self.repaired_hosts(id, record, reason)?
             }
-            MoveReason::Policy if target.len() > wanted => self.mend(id, record, reason)?,
+            MoveReason::Repair | MoveReason::Drain if target.iter().any(is_faulty) => {
+                self.repaired_hosts(id, record, reason)?
+            }
+            MoveReason::Policy if target.len() > wanted => {
+                self.repaired_hosts(id, record, reason)?
+            }
             MoveReason::Zones | MoveReason::Balance => self.improve(id, record, reason)?,
             MoveReason::Space => self.make_space(id, record)?,
             MoveReason::Size => self.even_sizes(id, record)?,
@@ -306,7 +315,7 @@ impl Planner {
             .filter(|it| !moving.confirmed.contains(it));
         awaited.find(|it| is_faulty(it))?;
         self.complete(id, record).or_else(|| {
-            let mut hosts = self.mend(id, record, MoveReason::Repair)?;
+            let mut hosts = self.repaired_hosts(id, record, MoveReason::Repair)?;
             self.choice(id, record)
                 .put_leader_first(&mut hosts, Some(record.leader));
             // A paused catalog refuses all other reasons.
@@ -351,7 +360,12 @@ impl Planner {
 
     /// Returns new hosts for a group, which replace its faulty replicas and correct their number. Returns `None` if the hosts would stay
     /// the same or be too few, or if a move must not begin now.
-    fn mend(&self, id: GroupId, record: &Record, reason: MoveReason) -> Option<Vec<HostId>> {
+    fn repaired_hosts(
+        &self,
+        id: GroupId,
+        record: &Record,
+        reason: MoveReason,
+    ) -> Option<Vec<HostId>> {
         let (view, target) = (&self.view, record.target());
         // A replica of a suspect group has just failed. If the program is at fault, the others follow, and a move would not help.
         let is_suspect = view.health.suspect.contains(&id);
@@ -368,9 +382,9 @@ impl Planner {
             let delays_repair = reason == MoveReason::Repair && is_busy;
             (
                 is_new,
-                view.is_avoided(it, &record.about.kind),
+                view.is_avoided(it, &record.description.kind),
                 delays_repair,
-                view.burden(it, record.weight.bytes),
+                view.fill_level(it, record.weight.bytes),
                 is_busy,
             )
         };
@@ -381,7 +395,7 @@ impl Planner {
         // Without a replacement, a voter stays if it works or may come back. A broken one makes room for a new incarnation on its host.
         let may_return = |it| {
             !record.broken.contains(&it)
-                && (view.catalog.head.roster.stays(it.host()) || !view.is_lost(it.host()))
+                && (view.catalog.head.member_list.stays(it.host()) || !view.is_lost(it.host()))
         };
         let is_leaving = |&&it: &&ReplicaId| !target.contains(&it) && !hosts.contains(&it.host());
         // But the move would never end with a voter that cannot confirm it. Once the target is without faults, no such voter returns.
@@ -391,11 +405,11 @@ impl Planner {
         faulty.retain(|&it| may_return(it) && (!needs_work || view.works(record, it)));
         sort_by_key(&mut faulty, |&it| !view.works(record, it));
         hosts.extend(hosts_of(&faulty));
-        hosts.truncate(record.about.policy.replicas);
+        hosts.truncate(record.description.policy.replicas);
         let is_same =
             hosts.len() == target.len() && target.iter().all(|&it| hosts.contains(&it.host()));
         // The target becomes too small only if the rest is a running majority, or if the group keeps all its voters.
-        let wanted = record.about.policy.replicas;
+        let wanted = record.description.policy.replicas;
         let is_enough = hosts.len() >= wanted.min(target.len())
             || hosts.len() > wanted / 2 && hosts.iter().all(|&it| view.is_running(it))
             || record.voters.iter().all(|&it| hosts.contains(&it.host()));
@@ -405,10 +419,11 @@ impl Planner {
     /// Returns whether a group may move for an optimization: no move, split or restore runs, and it has exactly the wanted voters, all
     /// working.
     fn is_healthy(&self, id: GroupId, record: &Record) -> bool {
-        let works =
-            |&it: &ReplicaId| self.fault(id, record, it).is_none() && self.view.is_well(it.host());
+        let works = |&it: &ReplicaId| {
+            self.fault(id, record, it).is_none() && self.view.is_eligible(it.host())
+        };
         record.is_at_rest()
-            && record.voters.len() == record.about.policy.replicas
+            && record.voters.len() == record.description.policy.replicas
             && record.voters.iter().all(works)
     }
 
@@ -421,7 +436,7 @@ impl Planner {
             let bytes = record.weight.bytes + self.arriving.get(it).unwrap_or(&0);
             !voters.contains(it)
                 && !health.avoided.contains(it)
-                && !health.cuts.touches(*it)
+                && !health.partitions.touches(*it)
                 && (reason == MoveReason::Zones || self.view.has_room_for(*it, bytes))
         });
         hosts
@@ -437,7 +452,7 @@ impl Planner {
             return None;
         }
         let is_for_zones = reason == MoveReason::Zones;
-        let fits = |&host: &HostId| choice.misfit(host, &hosts) == Misfit::default();
+        let fits = |&host: &HostId| choice.zone_penalty(host, &hosts) == ZonePenalty::default();
         if is_for_zones && hosts.iter().all(fits) || hosts.iter().all(|&it| self.is_busy(it)) {
             return None;
         }
@@ -445,9 +460,12 @@ impl Planner {
         let exchange = |&old: &HostId| {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);
-            let cost = |it| (view.burden(it, record.weight.bytes), self.is_busy(it));
+            let cost = |it| (view.fill_level(it, record.weight.bytes), self.is_busy(it));
             let new = choice.best(&others, &candidates, cost)?;
-            let (before, after) = (choice.misfit(old, &others), choice.misfit(new, &others));
+            let (before, after) = (
+                choice.zone_penalty(old, &others),
+                choice.zone_penalty(new, &others),
+            );
             let gain = view.replicas(old) - view.replicas(new);
             let is_better = match is_for_zones {
                 true => after < before,
@@ -466,7 +484,7 @@ impl Planner {
         self.choice(id, record)
             .put_leader_first(&mut hosts, Some(record.leader));
         let is_new =
-            |&it: &HostId| it != record.leader && record.is_at_rest() && self.view.is_well(it);
+            |&it: &HostId| it != record.leader && record.is_at_rest() && self.view.is_eligible(it);
         let leader = hosts.first().copied().filter(is_new)?;
         self.count_change(record, &hosts);
         Some(GroupChange::Lead(leader))

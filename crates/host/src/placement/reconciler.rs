@@ -7,7 +7,7 @@
 //! A *mark* in the log names the *incarnation* of a group on this host. It is written first and removed last, so a restart finds all
 //! data, and repeats an interrupted destruction. The next incarnation begins only when the mark is gone.
 //!
-//! The life cycle of groups does the opening, the closing and the clearing. `seeds` prepares the first states. `duties` completes
+//! The life cycle of groups does the opening, the closing and the clearing. `opening` prepares the first states. `running` completes
 //! the moves of running replicas, and `splits` their splits. `children` keeps both halves of a split on this host.
 //! `versions` connects the replicas of services with the versions of their kinds. `replaced` keeps the writes that a recovery has dropped.
 //!
@@ -16,9 +16,9 @@
 //! replica. An adoption turns a group on all hosts into a placed one.
 
 mod children;
-mod duties;
+mod opening;
 mod replaced;
-mod seeds;
+mod running;
 mod splits;
 #[cfg(test)]
 mod tests;
@@ -33,18 +33,18 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot::Sender;
 
 use self::children::Refusals;
-use self::seeds::PendingOpen;
+use self::opening::PendingOpen;
 use self::versions::Versions;
 use super::catalog::GroupChange;
 use super::copy::CatalogCopy;
 use super::kinds::{Kind, Kinds};
 use super::machine::{decode, encode};
-use super::record::{BackupTicket, Record};
+use super::record::{BackupToken, Record};
 use super::{GroupInfo, PlacementError};
 use crate::clock::Tick;
+use crate::event_log::LogLine;
 use crate::files::AnyFiles;
 use crate::group::{Groups, GroupsView, LifeCycle, LifeDone, RunningGroup};
-use crate::journal::LogLine;
 use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED, ReplicaId};
@@ -55,7 +55,7 @@ use crate::storage::{PLACED, Storage, Written, read_on_disk, write_to_recover};
 use crate::tuning::{ELECTION_TICKS, MAX_REOPEN_TICKS};
 
 /// The parts that the reconciler directs.
-pub(crate) struct Local<'a> {
+pub(crate) struct ReconcilerContext<'a> {
     pub(crate) catalog: &'a mut CatalogCopy,
     pub(crate) groups: &'a mut Groups,
     pub(crate) life_cycle: &'a mut LifeCycle,
@@ -63,7 +63,7 @@ pub(crate) struct Local<'a> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ReplicaMark {
+pub(crate) struct ReplicaMetadata {
     pub(crate) replica: ReplicaId,
     pub(crate) name: String,
     pub(crate) kind: String,
@@ -72,24 +72,24 @@ pub(crate) struct ReplicaMark {
     pub(crate) is_inert: bool,
 }
 
-pub(crate) fn read_mark(log: &GroupLog<AnyFiles>) -> Option<ReplicaMark> {
+pub(crate) fn read_replica_metadata(log: &GroupLog<AnyFiles>) -> Option<ReplicaMetadata> {
     decode(&log.value(PLACED)?)
 }
 
-pub(crate) fn write_mark(batch: &mut Batch, id: GroupId, mark: &ReplicaMark) {
-    batch.put(id, PLACED, &encode(mark));
+pub(crate) fn write_replica_metadata(batch: &mut Batch, id: GroupId, metadata: &ReplicaMetadata) {
+    batch.put(id, PLACED, &encode(metadata));
 }
 
-impl Local<'_> {
+impl ReconcilerContext<'_> {
     /// Returns whether a recovery has frozen the local replica, and the copy of the catalog does not have its result yet.
     fn awaits_recovery(&self, id: GroupId, record: &Record) -> bool {
-        let (log, hold) = (self.storage.log(id), self.storage.hold(id));
+        let (log, hold) = (self.storage.log(id), self.storage.recovery_freeze(id));
         planted!(ChosenDestroyed => return record.awaits(hold.filter(|hold| log.term(log.last_index()).is_ok_and(|it| it.0 < hold.term))));
         record.awaits(hold)
     }
 }
 
-impl ReplicaMark {
+impl ReplicaMetadata {
     pub(super) fn info(&self, id: GroupId) -> GroupInfo {
         GroupInfo {
             id: id.0,
@@ -100,21 +100,21 @@ impl ReplicaMark {
 }
 
 enum ReplicaStage {
-    Marking,
+    WritingMetadata,
     Closed,
     Opening(Box<PendingOpen>),
     Running,
     Closing,
-    Condemning,
-    Condemned,
+    PersistingRemoval,
+    RemovalPending,
     /// The job stores the name of its file here. The flag says whether the replica is condemned, or only closed.
     SettingAside(Arc<OnceLock<String>>, bool),
-    Clearing,
-    Forgetting,
+    RemovingData,
+    RemovingMetadata,
 }
 
 struct Incarnation {
-    mark: ReplicaMark,
+    metadata: ReplicaMetadata,
     stage: ReplicaStage,
     /// Whether the state machine has data that belongs to no log.
     has_leftovers: bool,
@@ -156,7 +156,7 @@ pub(crate) struct Reconciler {
     /// The groups that may be frozen for a child, and the tick since which their commands wait for it.
     parents: SortedMap<GroupId, Option<Tick>>,
     /// The backups from which groups will begin, by their tickets.
-    backups: SortedMap<BackupTicket, (Backup, Sender<String>)>,
+    backups: SortedMap<BackupToken, (Backup, Sender<String>)>,
     /// The notices about the last replicas that were set aside.
     pub(crate) set_aside: Vec<Notice>,
     /// The commands for the first group.
@@ -169,8 +169,8 @@ impl Reconciler {
     /// Finds the marks in the log after a start.
     pub(crate) fn resume(&mut self, life_cycle: &mut LifeCycle, storage: &Storage) {
         for id in storage.logged_groups() {
-            if let Some(mark) = read_mark(&storage.log(id)) {
-                self.add(id, mark, ReplicaStage::Closed, life_cycle);
+            if let Some(metadata) = read_replica_metadata(&storage.log(id)) {
+                self.add(id, metadata, ReplicaStage::Closed, life_cycle);
                 self.due.insert(id);
             }
         }
@@ -180,13 +180,13 @@ impl Reconciler {
     fn add(
         &mut self,
         id: GroupId,
-        mark: ReplicaMark,
+        metadata: ReplicaMetadata,
         stage: ReplicaStage,
         life_cycle: &mut LifeCycle,
     ) {
         life_cycle.set_placed(id, true);
         let incarnation = Incarnation {
-            mark,
+            metadata,
             stage,
             has_leftovers: false,
             lacks_state: false,
@@ -214,11 +214,11 @@ impl Reconciler {
         matches!(
             stage,
             Some(
-                ReplicaStage::Condemning
-                    | ReplicaStage::Condemned
+                ReplicaStage::PersistingRemoval
+                    | ReplicaStage::RemovalPending
                     | ReplicaStage::SettingAside(_, true)
-                    | ReplicaStage::Clearing
-                    | ReplicaStage::Forgetting
+                    | ReplicaStage::RemovingData
+                    | ReplicaStage::RemovingMetadata
             )
         )
     }
@@ -229,8 +229,8 @@ impl Reconciler {
         all.filter(|it| it.1.lacks_state).map(|it| *it.0)
     }
 
-    pub(crate) fn mark_of(&self, id: GroupId) -> Option<&ReplicaMark> {
-        self.incarnations.get(&id).map(|it| &it.mark)
+    pub(crate) fn metadata_of(&self, id: GroupId) -> Option<&ReplicaMetadata> {
+        self.incarnations.get(&id).map(|it| &it.metadata)
     }
 
     /// Returns why the replica of a group has stopped, or cannot be opened.
@@ -242,11 +242,11 @@ impl Reconciler {
     pub(super) fn failed(&self, groups: &GroupsView) -> impl Iterator<Item = (GroupInfo, &String)> {
         let ids = self.failures.keys().copied();
         let stopped = ids.filter(|&it| !groups.contains(it) && !self.is_leaving(it));
-        stopped.filter_map(|id| Some((self.mark_of(id)?.info(id), self.error_of(id)?)))
+        stopped.filter_map(|id| Some((self.metadata_of(id)?.info(id), self.error_of(id)?)))
     }
 
-    pub(super) fn kind_of(&self, mark: &ReplicaMark) -> Option<Arc<Kind>> {
-        self.kinds.0.get(&mark.kind).cloned()
+    pub(super) fn kind_of(&self, metadata: &ReplicaMetadata) -> Option<Arc<Kind>> {
+        self.kinds.0.get(&metadata.kind).cloned()
     }
 
     /// Returns the running replica of a group. For the catalog, returns all placed ones.
@@ -254,9 +254,9 @@ impl Reconciler {
         &'a self,
         of: GroupId,
         groups: &'a GroupsView,
-    ) -> impl Iterator<Item = (&'a ReplicaMark, &'a RunningGroup)> {
+    ) -> impl Iterator<Item = (&'a ReplicaMetadata, &'a RunningGroup)> {
         let all = self.incarnations_of(of);
-        all.filter_map(|(&id, it)| Some((&it.mark, groups.get(id)?)))
+        all.filter_map(|(&id, it)| Some((&it.metadata, groups.get(id)?)))
     }
 
     /// Returns the local replica of a group, in any stage. For the id of the catalog, returns those of all groups.
@@ -289,12 +289,12 @@ impl Reconciler {
 
     /// Records whether replicas of this kind open on this host. After a success, only the failure of an empty replica counts against the
     /// kind, because any other one can fail because of its own data.
-    fn note_opening(&mut self, id: GroupId, has_opened: bool, local: &Local<'_>) {
+    fn note_opening(&mut self, id: GroupId, has_opened: bool, local: &ReconcilerContext<'_>) {
         let is_blank = || {
             let record = local.catalog.record(id);
-            !local.storage.has_entries(id) && record.is_some_and(|it| it.seed.is_none())
+            !local.storage.has_entries(id) && record.is_some_and(|it| it.initial_source.is_none())
         };
-        let kind = self.incarnations[&id].mark.kind.clone();
+        let kind = self.incarnations[&id].metadata.kind.clone();
         let opens = self.opens.entry(kind).or_default();
         *opens = has_opened || *opens && !is_blank();
     }
@@ -334,7 +334,7 @@ impl Reconciler {
     }
 
     /// Takes the next step with each replica that is due.
-    pub(crate) fn review(&mut self, local: &mut Local<'_>) {
+    pub(crate) fn review(&mut self, local: &mut ReconcilerContext<'_>) {
         if local.catalog.is_usable() {
             for id in mem::take(&mut self.due) {
                 // Both calls must run, and each returns whether the next tick has to review the group again.
@@ -347,27 +347,29 @@ impl Reconciler {
 
     /// Compares the local replica of a group with the catalog, and takes the next step to create, open, close or destroy it. Returns
     /// whether the next tick has to review the group again.
-    fn review_one(&mut self, id: GroupId, local: &mut Local<'_>) -> bool {
+    fn review_one(&mut self, id: GroupId, local: &mut ReconcilerContext<'_>) -> bool {
         let record = local.catalog.view.catalog.records.get(&id).cloned();
         let (record, now) = (record.as_deref(), local.groups.now());
         let assigned = record.and_then(|it| Some((it.replica_on(local.storage.me())?, it)));
-        let Some(Incarnation { mark, stage, .. }) = self.incarnations.get(&id).map(Box::as_ref)
+        let Some(Incarnation {
+            metadata, stage, ..
+        }) = self.incarnations.get(&id).map(Box::as_ref)
         else {
             // Only an adopted group has an id outside the range of the catalog. It can already have data on this host.
             let adopted = record.filter(|_| !RESERVED.contains(&id));
             let waits = adopted.and_then(|it| self.take_over(id, it, local));
             return waits.unwrap_or_else(|| {
-                assigned.is_some_and(|(replica, it)| self.mark(id, replica, it, local))
+                assigned.is_some_and(|(replica, it)| self.create_replica(id, replica, it, local))
             });
         };
-        let own = mark.replica;
+        let own = metadata.replica;
         let wanted = record.filter(|it| it.is_adopting || it.replicas.contains(&own));
         match (stage, wanted) {
             (
-                ReplicaStage::Marking
-                | ReplicaStage::Condemning
-                | ReplicaStage::Clearing
-                | ReplicaStage::Forgetting,
+                ReplicaStage::WritingMetadata
+                | ReplicaStage::PersistingRemoval
+                | ReplicaStage::RemovingData
+                | ReplicaStage::RemovingMetadata,
                 _,
             ) => {
                 return false;
@@ -399,8 +401,8 @@ impl Reconciler {
                 }
             }
             (ReplicaStage::Closed, None) => self.dispose(id, own, record, local),
-            (ReplicaStage::Condemned, _) if self.may_retry(id, now) => self.clear(id, local),
-            (ReplicaStage::Condemned | ReplicaStage::SettingAside(..), _) => {}
+            (ReplicaStage::RemovalPending, _) if self.may_retry(id, now) => self.clear(id, local),
+            (ReplicaStage::RemovalPending | ReplicaStage::SettingAside(..), _) => {}
         }
         true
     }
@@ -411,7 +413,7 @@ impl Reconciler {
         id: GroupId,
         own: ReplicaId,
         record: Option<&Record>,
-        local: &mut Local<'_>,
+        local: &mut ReconcilerContext<'_>,
     ) {
         // A recovery may choose this replica.
         if record.is_some_and(|it| local.awaits_recovery(id, it)) {
@@ -419,14 +421,14 @@ impl Reconciler {
         }
         match record.and_then(|it| Some((it.replica_on(local.storage.me())?, it))) {
             // A host that was given up has returned. Its replica is the last copy if the recovered one gets lost too.
-            None if record.is_some_and(Record::is_short) => {
+            None if record.is_some_and(Record::lacks_voters_since_recovery) => {
                 self.begin_setting_aside(id, local);
             }
             // A recovery continues with this data, under a new id.
             Some((new, record))
                 if record.recovered_from == Some(own) && record.founders == [new] =>
             {
-                if !self.mark(id, new, record, local) {
+                if !self.create_replica(id, new, record, local) {
                     // The flag lets the next opening continue with this replica as the only member.
                     write_to_recover(&mut local.storage.batch, id, true);
                 }
@@ -434,7 +436,7 @@ impl Reconciler {
             Some(_) | None => {
                 self.failures.remove(&id);
                 self.on_probation.remove(&id);
-                self.enter(id, ReplicaStage::Condemning);
+                self.enter(id, ReplicaStage::PersistingRemoval);
                 local
                     .catalog
                     .store_acted(Written::Incarnation(id), local.storage);
@@ -443,15 +445,22 @@ impl Reconciler {
     }
 
     /// Begins to remove the data of a replica. Only its kind knows the data of a state machine with its own disk, so the mark waits for it.
-    fn clear(&mut self, id: GroupId, local: &mut Local<'_>) {
+    fn clear(&mut self, id: GroupId, local: &mut ReconcilerContext<'_>) {
         if self.begin_setting_aside(id, local).is_some() {
             return;
         }
-        let mark = &self.incarnations[&id].mark;
+        let metadata = &self.incarnations[&id].metadata;
         // A recovery can forbid the removal, because the disk of the state machine may have the latest state.
-        let keeps_data = local.storage.hold(id).is_some_and(|it| it.keeps_data);
+        let keeps_data = local
+            .storage
+            .recovery_freeze(id)
+            .is_some_and(|it| it.keeps_data);
         let has_data = read_on_disk(&local.storage.log(id)).is_some();
-        let (group, kind, name) = (mark.info(id), self.kind_of(mark), mark.kind.clone());
+        let (group, kind, name) = (
+            metadata.info(id),
+            self.kind_of(metadata),
+            metadata.kind.clone(),
+        );
         let remove = move || match kind {
             _ if keeps_data => Ok(()),
             Some(kind) => (kind.remove)(&group),
@@ -459,13 +468,18 @@ impl Reconciler {
             None => Ok(()),
         };
         local.life_cycle.remove_files(id, Some(Box::new(remove)));
-        self.enter(id, ReplicaStage::Clearing);
+        self.enter(id, ReplicaStage::RemovingData);
     }
 
     /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is none, or else whether to try again. The
     /// first group records the adoption, the old replica closes, and then its data gets a mark. If the first group has deleted the group
     /// meanwhile, the catalog is asked to delete it too.
-    fn take_over(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) -> Option<bool> {
+    fn take_over(
+        &mut self,
+        id: GroupId,
+        record: &Record,
+        local: &mut ReconcilerContext<'_>,
+    ) -> Option<bool> {
         if local.life_cycle.is_deleted(id) {
             if !record.is_deleted() {
                 local.catalog.propose_for(id, GroupChange::Delete);
@@ -479,33 +493,41 @@ impl Reconciler {
             local.life_cycle.close_at_once(id, local.groups);
         } else {
             local.life_cycle.listed().contains(&id).then_some(())?;
-            self.mark(id, local.storage.me().member(), record, local);
+            self.create_replica(id, local.storage.me().member(), record, local);
         }
         Some(true)
     }
 
     /// Begins a new replica on this host by writing its mark to the WAL. Returns true if this has to wait because the disk is full: the
     /// remaining space is reserved for votes.
-    fn mark(
+    fn create_replica(
         &mut self,
         id: GroupId,
         replica: ReplicaId,
         record: &Record,
-        local: &mut Local<'_>,
+        local: &mut ReconcilerContext<'_>,
     ) -> bool {
         if !local.storage.is_disk_full() {
-            let (name, kind) = (record.about.name.clone(), record.about.kind.clone());
-            let mark = ReplicaMark {
+            let (name, kind) = (
+                record.description.name.clone(),
+                record.description.kind.clone(),
+            );
+            let metadata = ReplicaMetadata {
                 replica,
                 name,
                 kind,
-                is_inert: record.about.is_inert(),
+                is_inert: record.description.is_inert(),
             };
-            write_mark(&mut local.storage.batch, id, &mark);
+            write_replica_metadata(&mut local.storage.batch, id, &metadata);
             local
                 .catalog
                 .store_acted(Written::Incarnation(id), local.storage);
-            self.add(id, mark, ReplicaStage::Marking, local.life_cycle);
+            self.add(
+                id,
+                metadata,
+                ReplicaStage::WritingMetadata,
+                local.life_cycle,
+            );
         }
         local.storage.is_disk_full()
     }
@@ -518,13 +540,13 @@ impl Reconciler {
         storage: &mut Storage,
     ) {
         match self.incarnations.get(&id).map(|it| &it.stage) {
-            Some(ReplicaStage::Marking) => self.enter(id, ReplicaStage::Closed),
-            Some(ReplicaStage::Condemning) => self.enter(id, ReplicaStage::Condemned),
-            Some(ReplicaStage::Forgetting) => {
+            Some(ReplicaStage::WritingMetadata) => self.enter(id, ReplicaStage::Closed),
+            Some(ReplicaStage::PersistingRemoval) => self.enter(id, ReplicaStage::RemovalPending),
+            Some(ReplicaStage::RemovingMetadata) => {
                 self.incarnations.remove(&id);
                 life_cycle.set_placed(id, false);
                 // The WAL now has garbage, whose cleanup is not urgent.
-                storage.was_cut(false);
+                storage.note_entries_removed(false);
             }
             Some(_) | None => {}
         }
@@ -549,14 +571,14 @@ impl Reconciler {
                 Some(format!("its data cannot be removed: {error}")),
                 now,
             );
-            return self.enter(id, ReplicaStage::Condemned);
+            return self.enter(id, ReplicaStage::RemovalPending);
         }
         storage
-            .journal
+            .event_log
             .record(LogLine::info("this host has destroyed its replica").group(id));
         self.failures.remove(&id);
         self.on_probation.remove(&id);
-        self.enter(id, ReplicaStage::Forgetting);
+        self.enter(id, ReplicaStage::RemovingMetadata);
         storage.report(Written::Incarnation(id)).remove(id);
     }
 
@@ -584,7 +606,7 @@ impl Reconciler {
                 continue;
             }
             let is_open = self.incarnations.get(&id).is_some_and(|it| {
-                it.mark.replica == replica
+                it.metadata.replica == replica
                     && matches!(it.stage, ReplicaStage::Opening(_) | ReplicaStage::Running)
             });
             assert!(
@@ -599,5 +621,5 @@ impl Reconciler {
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    samples::pin::<ReplicaMark>("mark", encode, decode);
+    samples::pin::<ReplicaMetadata>("mark", encode, decode);
 }

@@ -13,8 +13,8 @@ use super::trailing::serialize_trailing;
 use super::weight::Weight;
 use super::{MoveReason, Policy};
 use crate::log::GroupId;
-use crate::membership::{HostId, ROUTE, ReplicaId, Target, era_of, next_era};
-use crate::storage::{EntryId, Hold};
+use crate::membership::{HostId, ROUTE, ReplicaId, Target, next_recovery_term, recovery_term_of};
+use crate::storage::{EntryId, RecoveryFreeze};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Description {
@@ -38,7 +38,7 @@ pub(crate) struct RestoreOrigin {
 /// A random number under which a host keeps a backup, until the catalog has created the group for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct BackupTicket(pub(crate) u64);
+pub(crate) struct BackupToken(pub(crate) u64);
 
 impl RestoreOrigin {
     /// The origin of an inert group that names no backup.
@@ -68,7 +68,8 @@ impl Description {
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(crate) struct Record {
-    pub(crate) about: Description,
+    #[serde(rename = "about")]
+    pub(crate) description: Description,
     /// Rises with each change, so that a decision from an older record is refused.
     pub(crate) epoch: u64,
     /// The voters at the beginning of the log.
@@ -83,7 +84,8 @@ pub(crate) struct Record {
     /// The last incarnation on each host.
     incarnations: LiteMap<HostId, u16>,
     pub(crate) moving: Option<Box<Move>>,
-    pub(crate) seed: Option<Box<Seed>>,
+    #[serde(rename = "seed")]
+    pub(crate) initial_source: Option<Box<InitialSource>>,
     /// The group that is being split off.
     pub(crate) child: Option<GroupId>,
     /// The former id of the only founder, which continues with the data of that replica.
@@ -98,7 +100,7 @@ pub(crate) struct Record {
 }
 
 serialize_trailing!(
-    Record: about, epoch, founders, voters, replicas, broken, leader, incarnations, moving, seed,
+    Record: description, epoch, founders, voters, replicas, broken, leader, incarnations, moving, initial_source,
     child, recovered_from, is_adopting; recovery, weight
 );
 
@@ -122,9 +124,9 @@ pub(crate) struct Move {
 
 /// The source of the first state of a group that has not begun yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Seed {
+pub(crate) enum InitialSource {
     /// The only founder has a backup under this ticket.
-    Backup(BackupTicket),
+    Backup(BackupToken),
     /// The parent until it has completed the split, and the commands for the parent and for the child.
     Split(Option<GroupId>, [Bytes; 2]),
     /// A split that cannot end, because its commands or its parent are lost. The child keeps all data of the parent.
@@ -137,9 +139,13 @@ pub(super) fn hosts_of(replicas: &[ReplicaId]) -> Vec<HostId> {
 
 impl Record {
     /// Creates the record of a group whose first voters are on these hosts. The first one leads.
-    pub(super) fn new(about: Description, hosts: &[HostId], is_adopting: bool) -> Option<Self> {
+    pub(super) fn new(
+        description: Description,
+        hosts: &[HostId],
+        is_adopting: bool,
+    ) -> Option<Self> {
         let mut record = Self {
-            about,
+            description,
             epoch: 0,
             founders: Vec::new(),
             voters: Vec::new(),
@@ -148,7 +154,7 @@ impl Record {
             leader: HostId::NONE,
             incarnations: LiteMap::new(),
             moving: None,
-            seed: None,
+            initial_source: None,
             child: None,
             recovered_from: None,
             is_adopting,
@@ -184,17 +190,19 @@ impl Record {
 
     /// Returns the group from which this one is being split off, until the catalog knows that this parent has completed the split.
     pub(crate) fn parent(&self) -> Option<GroupId> {
-        match self.seed.as_deref()? {
-            Seed::Split(parent, _) => *parent,
-            Seed::Backup(_) | Seed::LostSplit => None,
+        match self.initial_source.as_deref()? {
+            InitialSource::Split(parent, _) => *parent,
+            InitialSource::Backup(_) | InitialSource::LostSplit => None,
         }
     }
 
     /// Returns whether a child may have continued without its command. That is so if its split is lost, or if it has no seed any more but
     /// was recovered.
     pub(crate) fn has_lost_split(&self) -> bool {
-        let seed = self.seed.as_deref();
-        seed.map_or(self.recovery.is_some(), |it| *it == Seed::LostSplit)
+        let initial_source = self.initial_source.as_deref();
+        initial_source.map_or(self.recovery.is_some(), |it| {
+            *it == InitialSource::LostSplit
+        })
     }
 
     /// Returns whether the replica on a host begins with the state that the group had at its creation.
@@ -214,24 +222,27 @@ impl Record {
     pub(super) fn has_unfinished_split(&self) -> bool {
         self.child.is_some()
             || matches!(
-                self.seed.as_deref(),
-                Some(Seed::Split(..) | Seed::LostSplit)
+                self.initial_source.as_deref(),
+                Some(InitialSource::Split(..) | InitialSource::LostSplit)
             )
     }
 
     /// Returns whether the group has its first state, and does not move. For a group from a backup, all its voters then have the data.
     pub(crate) const fn is_restored(&self) -> bool {
-        self.seed.is_none() && self.moving.is_none()
+        self.initial_source.is_none() && self.moving.is_none()
     }
 
     /// Returns whether the group comes from a backup, and must not serve callers yet.
     pub(crate) fn is_restoring(&self) -> bool {
-        matches!(self.seed.as_deref(), Some(Seed::Backup(_)))
+        matches!(
+            self.initial_source.as_deref(),
+            Some(InitialSource::Backup(_))
+        )
     }
 
     /// Returns whether a majority of the replicas that the policy wants has the data.
     pub(crate) fn is_durable(&self) -> bool {
-        self.moving.is_none() && self.voters.len() > self.about.policy.replicas / 2
+        self.moving.is_none() && self.voters.len() > self.description.policy.replicas / 2
     }
 
     /// Returns whether the data of a restored group can still be on its first host only. Its restore is not complete until this ends.
@@ -244,7 +255,7 @@ impl Record {
 
     /// Returns whether no move, split or restore of the group is in progress.
     pub(crate) const fn is_at_rest(&self) -> bool {
-        self.moving.is_none() && self.seed.is_none() && self.child.is_none()
+        self.moving.is_none() && self.initial_source.is_none() && self.child.is_none()
     }
 
     /// Returns 0 if the group never had a replica on the host.
@@ -308,7 +319,7 @@ impl Record {
         if self.moving.is_some() {
             return;
         }
-        let lacks_voters = self.voters.len() < self.about.policy.replicas;
+        let lacks_voters = self.voters.len() < self.description.policy.replicas;
         let recovery = self.recovery.as_mut();
         let is_short = recovery.is_some_and(|it| {
             it.is_short &= lacks_voters;
@@ -326,7 +337,7 @@ impl Record {
     }
 
     /// Returns whether the group has lacked voters ever since its last recovery.
-    pub(crate) fn is_short(&self) -> bool {
+    pub(crate) fn lacks_voters_since_recovery(&self) -> bool {
         !self.is_deleted() && self.recovery.is_some_and(|it| it.is_short)
     }
 
@@ -348,7 +359,7 @@ impl Record {
     }
 
     /// Returns whether the recovery with this hold has not reached this copy of the catalog yet. The replica can already have continued.
-    pub(super) fn awaits(&self, hold: Option<Hold>) -> bool {
+    pub(super) fn awaits(&self, hold: Option<RecoveryFreeze>) -> bool {
         !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term())
     }
 
@@ -359,7 +370,7 @@ impl Record {
 
     /// Returns the entry after which a log that ends with `last` may have writes that a recovery has dropped. `None` if it has none.
     /// `LogId::ZERO` means that any of its entries may be affected.
-    pub(super) fn dropped_after(&self, last: LogId, hold: Option<Hold>) -> Option<LogId> {
+    pub(super) fn dropped_after(&self, last: LogId, hold: Option<RecoveryFreeze>) -> Option<LogId> {
         let has_missed = |it: &Recovered| last.index.0 > 0 && last.term.0 < it.term;
         let recovery = self
             .recovery
@@ -367,11 +378,11 @@ impl Record {
             .filter(|_| !self.is_deleted())?;
         match recovery.kept {
             // Raft 5.4.1: a log that is at least as up to date has all entries that the other one has committed.
-            Some(kept) if era_of(kept.term) == era_of(last.term.0) => {
+            Some(kept) if recovery_term_of(kept.term) == recovery_term_of(last.term.0) => {
                 Some(kept.log_id()).filter(|&it| it < last)
             }
             // The recovery has compared this log with the one that it has chosen.
-            None if next_era(last.term.0) == recovery.term
+            None if next_recovery_term(last.term.0) == recovery.term
                 && hold.is_some_and(|it| it.term == recovery.term) =>
             {
                 None
@@ -419,7 +430,8 @@ impl Record {
         (self.epoch, self.recovered_from, self.is_adopting) =
             (term.max(self.epoch + 1), None, false);
         // The founder would delete the group, because it no longer has the backup.
-        self.seed.take_if(|it| matches!(**it, Seed::Backup(_)));
+        self.initial_source
+            .take_if(|it| matches!(**it, InitialSource::Backup(_)));
         self.recovery = Some(Recovered {
             term,
             is_short: true,
@@ -444,7 +456,8 @@ pub(crate) struct Continuation {
     /// The term of the recovery. It is also the epoch of the target.
     pub(crate) term: u64,
     /// Only for a group that the catalog does not know.
-    pub(crate) about: Option<Description>,
+    #[serde(rename = "about")]
+    pub(crate) description: Option<Description>,
     /// The first replica is the only voter, and the others follow it.
     pub(crate) target: Vec<ReplicaId>,
     /// The replicas whose files are set aside.

@@ -1,7 +1,7 @@
 //! The messages between the host of a caller and the replicas of a placed group, as MessagePack.
 //!
 //! A host that calls a group sends `Calls` to its leader, and gets `Results` for writes and an `Answer` for each read request (a
-//! *question*). A `Ticket` is the id of a request. A backup fetches a copy of the state in chunks (*pieces*).
+//! *question*). A `RpcId` is the id of a request. A backup fetches a copy of the state in chunks (*pieces*).
 
 use std::collections::VecDeque;
 
@@ -9,42 +9,46 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::machine::encode;
-use super::view::Sighting;
-pub(crate) use crate::cluster::roll_calls::Ticket;
+use super::view::ReplicaSummary;
+pub(crate) use crate::cluster::scatter_gather::RpcId;
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
 use crate::transport::Frame;
 
 /// The last byte of a chunk that is not the final one. It asks for a checksum in the next request.
-pub(super) const CHECKS_PIECES: u8 = 2;
+pub(super) const CHECKS_CHUNKS: u8 = 2;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Relay {
     /// Commands and questions for the replica with this id. Without any, this asks whether the replica leads.
-    Calls(ReplicaId, Vec<Bytes>, Vec<(Ticket, ReadRequest)>),
+    Calls(ReplicaId, Vec<Bytes>, Vec<(RpcId, ReadRequest)>),
     /// This replica leads.
     Leads(ReplicaId),
     /// This replica does not lead, or has dropped the calls that it has received.
     Dropped(ReplicaId),
     /// The results of writes. `None` if a result is lost.
-    Results(Vec<(Ticket, Option<Bytes>)>),
-    Answer(Ticket, Result<Bytes, String>),
+    Results(Vec<(RpcId, Option<Bytes>)>),
+    Answer(RpcId, Result<Bytes, String>),
     /// Asks for the replica of the group. For the catalog, asks for all replicas that lead.
-    Survey(Ticket),
-    Sightings(Ticket, Vec<Sighting>),
-    /// Precedes `Sightings`, and lists groups with their replicas that make no progress. Earlier releases ignore it, like the next one.
-    Stalled(Ticket, Vec<(GroupId, ReplicaId)>),
+    #[serde(rename = "Survey")]
+    Status(RpcId),
+    #[serde(rename = "Sightings")]
+    Summaries(RpcId, Vec<ReplicaSummary>),
+    /// Precedes `Summaries`, and lists groups with their replicas that make no progress. Earlier releases ignore it, like the next one.
+    Stalled(RpcId, Vec<(GroupId, ReplicaId)>),
     /// A message from the first host for the second one, which a third one passes on.
     Via(HostId, HostId, Bytes),
     /// This replica holds a question. Unless it sends `Dropped`, it will answer.
-    Held(ReplicaId, Ticket),
+    #[serde(rename = "Held")]
+    LongPolling(ReplicaId, RpcId),
     /// The callers of these held questions have given up.
-    Quit(Vec<Ticket>),
-    /// Like `Survey` for the catalog, but only about this group.
-    Describe(Ticket),
+    #[serde(rename = "Quit")]
+    Cancel(Vec<RpcId>),
+    /// Like `Status` for the catalog, but only about this group.
+    Describe(RpcId),
     /// Asks the receiver to stop using the replicas of the group that the catalog has dropped before this index.
-    Retire(Ticket, u64),
-    Retired(Ticket),
+    Retire(RpcId, u64),
+    Retired(RpcId),
     /// This replica leads, and keeps large results of the writes of the receiver.
     Keeps(ReplicaId),
 }
@@ -56,9 +60,10 @@ pub(crate) enum ReadRequest {
     ///
     /// The answer is empty if the leader no longer has the copy. Otherwise it ends with one byte, which is 1 after the last piece.
     ///
-    /// A question that is sent again can take a second copy, with other bytes. So if that byte is [`CHECKS_PIECES`], the upper half of the next
+    /// A question that is sent again can take a second copy, with other bytes. So if that byte is [`CHECKS_CHUNKS`], the upper half of the next
     /// number is the CRC-32 of this answer. Earlier releases end the answer with 0.
-    Piece(u64, u64),
+    #[serde(rename = "Piece")]
+    Chunk(u64, u64),
     /// Like `Query`, but the leader does not rely on its lease.
     Confirmed(Bytes),
     /// Like `Confirmed`, but the leader holds the question while the answer has this digest.
@@ -93,15 +98,15 @@ impl ReadRequest {
     pub(super) fn size_bytes(&self) -> u64 {
         32 + match self {
             Self::Query(it) | Self::Confirmed(it) | Self::Watch(it, _) => it.len() as u64,
-            Self::Piece(..) | Self::Ready | Self::Verify | Self::KeySpan(_) => 0,
+            Self::Chunk(..) | Self::Ready | Self::Verify | Self::KeySpan(_) => 0,
         }
     }
 
-    /// Returns the number of the [piece](Self::Piece) after the one with this number and this answer.
+    /// Returns the number of the [piece](Self::Chunk) after the one with this number and this answer.
     /// The lower half counts the chunks. The upper half is the CRC-32 of `answer` if the leader has asked for it, and otherwise 0.
-    pub(crate) fn next_piece(number: u64, answer: &[u8]) -> u64 {
+    pub(crate) fn next_chunk(number: u64, answer: &[u8]) -> u64 {
         let checksum = match answer.last() {
-            Some(&CHECKS_PIECES) => crc32fast::hash(answer),
+            Some(&CHECKS_CHUNKS) => crc32fast::hash(answer),
             _ => 0,
         };
         u64::from(checksum) << 32 | u64::from(number as u32 + 1)
@@ -110,7 +115,7 @@ impl ReadRequest {
     /// Returns whether `next` asks for the piece after the one with this number and this answer.
     /// A number without a checksum is accepted too, because a caller with an earlier release sends none.
     pub(super) fn continues(next: u64, number: u64, answer: &[u8]) -> bool {
-        next == Self::next_piece(number, answer) || next == u64::from(number as u32 + 1)
+        next == Self::next_chunk(number, answer) || next == u64::from(number as u32 + 1)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The report that shows where the groups live, and what is moving.
 //!
-//! A *record* is the entry of a group in the catalog. Its *target* is the set of voters after its current move. A `Sighting` is what a
+//! A *record* is the entry of a group in the catalog. Its *target* is the set of voters after its current move. A `ReplicaSummary` is what a
 //! running replica has reported about its group in a survey of the hosts.
 
 use std::fmt;
@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::planner::{BalanceScope, plan};
 use super::record::Record;
-use super::view::{ClusterView, Sighting, SurveyResults};
+use super::view::{ClusterView, CollectedStatus, ReplicaSummary};
 use super::{MoveReason, Policy};
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
@@ -119,18 +119,18 @@ pub struct MoveReport {
 impl ClusterView {
     /// Builds the report from the catalog and from the answers of the hosts. If two replicas claim to lead, the higher term counts.
     /// `is_current` says whether the leader of the catalog has confirmed this copy.
-    pub(crate) fn report(mut self, findings: SurveyResults, is_current: bool) -> PlacementReport {
-        let SurveyResults {
-            mut sightings,
+    pub(crate) fn report(mut self, findings: CollectedStatus, is_current: bool) -> PlacementReport {
+        let CollectedStatus {
+            mut summaries,
             stalled,
         } = findings;
-        sightings.retain(|it| {
+        summaries.retain(|it| {
             let record = self.catalog.get(it.group);
             record.is_some_and(|record| record.replicas.contains(&it.replica))
         });
-        sort_by_key(&mut sightings, |it| it.term);
-        let leaders: SortedMap<GroupId, &Sighting> =
-            sightings.iter().map(|it| (it.group, it)).collect();
+        sort_by_key(&mut summaries, |it| it.term);
+        let leaders: SortedMap<GroupId, &ReplicaSummary> =
+            summaries.iter().map(|it| (it.group, it)).collect();
         let describe = |(id, record)| {
             let stalled = stalled.get(&id).map_or(&[][..], Vec::as_slice);
             self.describe(id, record, leaders.get(&id).copied(), stalled)
@@ -145,25 +145,30 @@ impl ClusterView {
                 .count()
         };
         let describe = |&host| self.describe_host(host, leading(host));
-        let mut hosts: Vec<_> = head.roster.names.keys().map(describe).collect();
+        let mut hosts: Vec<_> = head.member_list.names.keys().map(describe).collect();
         sort_by(&mut hosts, |first, second| first.name.cmp(&second.name));
         // A group is calm if its record is at rest and it has a leader. That must be the planned leader, unless the planned one is
-        // unhealthy. While the planner is paused, a partial partition (`cuts`) of the planned leader is an excuse too.
-        let is_calm = |(id, it): (GroupId, &Record)| {
+        // unhealthy. While the planner is paused, a partial partition (`partitions`) of the planned leader is an excuse too.
+        let is_stable = |(id, it): (GroupId, &Record)| {
             let is_led = leaders.get(&id).is_some_and(|leader| {
                 leader.replica.host() == it.leader
-                    || !self.is_well(it.leader)
-                    || head.is_paused && self.health.cuts.touches(it.leader)
+                    || !self.is_eligible(it.leader)
+                    || head.is_paused && self.health.partitions.touches(it.leader)
             });
             it.is_at_rest() && is_led
         };
         let (is_paused, is_balancing) = (head.is_paused, head.is_balancing());
-        let is_calm = self.has_profiles() && self.catalog.groups().all(is_calm);
+        let is_stable = self.has_profiles() && self.catalog.groups().all(is_stable);
         // Recent failures and partial partitions only postpone moves. The trial run of the planner ignores them, and must find no change.
         let health = &mut self.health;
-        (health.avoided, health.barred, health.suspect, health.cuts) = Default::default();
+        (
+            health.avoided,
+            health.barred,
+            health.suspect,
+            health.partitions,
+        ) = Default::default();
         // `is_settled` means that each host either works or is already being replaced.
-        let is_at_rest = is_calm
+        let is_at_rest = is_stable
             && (is_paused
                 || self.health.is_settled() && plan(self, 1, BalanceScope::ALL).0.is_empty());
         PlacementReport {
@@ -185,9 +190,9 @@ impl ClusterView {
             replicas: self.catalog.loads.of(host).stored.unsigned_abs(),
             leaders,
             is_reachable: self.is_running(host),
-            is_draining: !self.catalog.head.roster.stays(host),
+            is_draining: !self.catalog.head.member_list.stays(host),
             is_nearly_full: self.profile(host).is_some_and(|it| it.is_nearly_full),
-            is_sick: self.is_running(host) && self.health.sick.contains(&host),
+            is_sick: self.is_running(host) && self.health.unhealthy.contains(&host),
             size_bytes: self.bytes(host).unsigned_abs(),
             calls_per_second: self.calls(host).unsigned_abs(),
             room_bytes: self.profile(host).and_then(|it| it.room_bytes),
@@ -207,7 +212,7 @@ impl ClusterView {
         &self,
         id: GroupId,
         record: &Record,
-        leader: Option<&Sighting>,
+        leader: Option<&ReplicaSummary>,
         stalled: &[ReplicaId],
     ) -> GroupReport {
         // A learner has the progress that the leader reports, and a current voter is complete. Any other replica counts as 0.
@@ -219,15 +224,15 @@ impl ClusterView {
         let (voters, target) = (&record.voters, record.target());
         GroupReport {
             id: id.0,
-            name: record.about.name.clone(),
-            kind: record.about.kind.clone(),
-            policy: record.about.policy.clone(),
+            name: record.description.name.clone(),
+            kind: record.description.kind.clone(),
+            policy: record.description.policy.clone(),
             replicas: self.names_without(voters, &[]),
             leader: leader.map(|it| self.name(it.replica.host())),
             missing: self.missing(record, stalled),
             size_bytes: leader.and_then(|it| it.size_bytes),
             calls_per_second: record.weight.calls.into(),
-            is_inert: record.about.is_inert(),
+            is_inert: record.description.is_inert(),
             is_splitting: record.is_splitting(),
             moving: record.moving.as_ref().map(|it| MoveReport {
                 reason: it.reason,

@@ -9,10 +9,10 @@ use tokio::sync::oneshot::Sender;
 
 use super::inbox::Inbox;
 use super::orders::Order;
-use super::record::{BackupTicket, Description};
+use super::record::{BackupToken, Description};
 use super::relay::ReadRequest;
 use super::report::PlacementReport;
-use super::view::{ClusterView, SurveyResults};
+use super::view::{ClusterView, CollectedStatus};
 use super::{GroupInfo, PlacementError};
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Backup, Reader};
@@ -20,10 +20,10 @@ use crate::membership::{HostId, Wanted};
 use crate::status::published::GroupStatus;
 
 /// Receives the id of the group that an order has created or changed. `None` if the order has to be given again.
-pub(crate) type Orderer = Sender<Result<Option<u64>, PlacementError>>;
+pub(crate) type OrderSender = Sender<Result<Option<u64>, PlacementError>>;
 
 /// Runs at once and then at each tick, until it returns true.
-pub(crate) type Watcher = Box<dyn FnMut(&Outlook<'_>) -> bool + Send>;
+pub(crate) type Watcher = Box<dyn FnMut(&WatchContext<'_>) -> bool + Send>;
 
 /// A replica on this host, and whether it leads.
 pub(crate) type LocalParts = (
@@ -34,7 +34,7 @@ pub(crate) type LocalParts = (
 );
 
 /// What a [`Watcher`] sees.
-pub(crate) struct Outlook<'a> {
+pub(crate) struct WatchContext<'a> {
     pub(crate) view: &'a ClusterView,
     pub(crate) wanted: &'a Wanted,
     /// The version of each kind of services, as far as this host knows it.
@@ -51,30 +51,30 @@ pub(crate) enum PlacementRequest {
     /// Answer when the copy of the catalog is recent enough for a linearizable read.
     Read(Reader),
     Watch(Watcher),
-    Order(Order, Orderer),
+    Order(Order, OrderSender),
     /// Answer when these hosts no longer use the replicas of a group that a deletion or a recovery has dropped.
     Retire(GroupId, Vec<HostId>, Sender<()>),
     /// Returns whether this is the backup of an inert group.
     IsInert(Backup, Sender<bool>),
     /// The function gets this host and the ticket of the backup. The first sender receives the reason if the backup cannot be restored.
     Restore(
-        Box<dyn FnOnce(HostId, BackupTicket) -> Order + Send>,
+        Box<dyn FnOnce(HostId, BackupToken) -> Order + Send>,
         Backup,
         Sender<String>,
-        Orderer,
+        OrderSender,
     ),
     /// Returns whether all members know reservations.
     CanReserve(Sender<bool>),
-    Adopt(Description, GroupId, Orderer),
+    Adopt(Description, GroupId, OrderSender),
     /// These two concern one placed group, or all for the catalog. The flag is true if the copy of the catalog is current.
-    Survey(GroupId, Sender<SurveyResults>),
-    Report((GroupId, SurveyResults, bool), Sender<PlacementReport>),
+    Status(GroupId, Sender<CollectedStatus>),
+    Report((GroupId, CollectedStatus, bool), Sender<PlacementReport>),
     Locals(Sender<Vec<LocalParts>>),
     /// Returns a number that no other call receives.
     Number(Sender<u64>),
     Ask(GroupId, ReadRequest, AnswerSender),
     /// A caller of this group has given up.
-    Quit(GroupId),
+    Cancel(GroupId),
     /// Adds a runner for the effects of a kind.
     Announce((String, Weak<Inbox>)),
 }

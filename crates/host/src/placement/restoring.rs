@@ -19,7 +19,7 @@ pub(crate) const NONE_UNFINISHED: &str = "the cluster has no unfinished restore"
 
 /// What a restore finds under the name of one of its groups.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Occupant {
+pub(crate) enum NameUse {
     Nothing,
     /// An earlier attempt has reserved the name, or has completed the group.
     Own,
@@ -36,9 +36,9 @@ pub(crate) enum RestoreStep {
 }
 
 /// Returns the error for a group of this restore that the catalog no longer has.
-fn vanished(about: &Description) -> PlacementError {
+fn vanished(description: &Description) -> PlacementError {
     PlacementError::Group(
-        about.name.clone(),
+        description.name.clone(),
         "was deleted, or its restore was given up",
     )
 }
@@ -60,13 +60,17 @@ impl ClusterView {
 
     /// Checks all groups of a restore before it changes anything, and returns what exists under each name. With `skips`, an existing
     /// group is left alone instead of being an error.
-    pub(crate) fn occupants(
+    pub(crate) fn name_uses(
         &self,
         groups: &[Description],
         skips: bool,
-    ) -> Result<Vec<Occupant>, PlacementError> {
-        let reserved =
-            |about: &Description| self.catalog.reserved.get(&about.name).map(|it| it.origin);
+    ) -> Result<Vec<NameUse>, PlacementError> {
+        let reserved = |description: &Description| {
+            self.catalog
+                .reserved
+                .get(&description.name)
+                .map(|it| it.origin)
+        };
         if let Some(other) = groups
             .iter()
             .find(|it| reserved(it).is_some() && reserved(it) != it.origin)
@@ -76,11 +80,11 @@ impl ClusterView {
         }
         // The groups of a restore that has ended can have any later writes.
         let continues = self.awaits_any(groups);
-        let occupant = |about: &Description| {
-            let refuse = |reason| Err(PlacementError::Group(about.name.clone(), reason));
+        let occupant = |description: &Description| {
+            let refuse = |reason| Err(PlacementError::Group(description.name.clone(), reason));
             // `depends_on_founder` means that only the first host of a restored group may have its data yet.
-            match (reserved(about), self.catalog.named(&about.name)) {
-                (Some(_), _) => Ok(Occupant::Own),
+            match (reserved(description), self.catalog.named(&description.name)) {
+                (Some(_), _) => Ok(NameUse::Own),
                 (None, Some((_, it)))
                     if it.depends_on_founder() && !planted!(RestoreUnfinished) =>
                 {
@@ -88,14 +92,16 @@ impl ClusterView {
                         "is being restored from the backup of one group. Wait for that, or delete it",
                     )
                 }
-                (None, Some(_)) if skips => Ok(Occupant::Skipped),
-                (None, Some((_, it))) if continues && it.about.origin == about.origin => {
-                    Ok(Occupant::Own)
+                (None, Some(_)) if skips => Ok(NameUse::Skipped),
+                (None, Some((_, it)))
+                    if continues && it.description.origin == description.origin =>
+                {
+                    Ok(NameUse::Own)
                 }
                 (None, _) => {
                     // This fails if the name is invalid, or if another group has it.
-                    self.check_name(&about.name)?;
-                    self.needed_hosts(about).map(|_| Occupant::Nothing)
+                    self.check_name(&description.name)?;
+                    self.needed_hosts(description).map(|_| NameUse::Nothing)
                 }
             }
         };
@@ -104,18 +110,21 @@ impl ClusterView {
 
     /// Returns the number of members that could have a replica of a kind, if all of them worked.
     pub(crate) fn members_with(&self, kind: &str) -> usize {
-        let roster = &self.catalog.head.roster;
-        roster
+        let member_list = &self.catalog.head.member_list;
+        member_list
             .names
             .keys()
-            .filter(|&&it| roster.stays(it) && !self.lacks_kind(it, kind))
+            .filter(|&&it| member_list.stays(it) && !self.lacks_kind(it, kind))
             .count()
     }
 
     /// Returns the size of a majority of the replicas that a group can have in this cluster. Fails if too few hosts can take one.
-    fn needed_hosts(&self, about: &Description) -> Result<usize, PlacementError> {
-        let (wanted, usable) = (about.policy.replicas, self.suitable(&about.kind).count());
-        let needed = wanted.min(self.members_with(&about.kind)) / 2 + 1;
+    fn needed_hosts(&self, description: &Description) -> Result<usize, PlacementError> {
+        let (wanted, usable) = (
+            description.policy.replicas,
+            self.suitable(&description.kind).count(),
+        );
+        let needed = wanted.min(self.members_with(&description.kind)) / 2 + 1;
         let unknown = self
             .catalog
             .members()
@@ -131,25 +140,28 @@ impl ClusterView {
 
     /// Returns whether a host answers, and has no lasting fault such as a disk that stores nothing.
     fn can_store(&self, host: HostId) -> bool {
-        self.is_running(host) && !self.health.sick.contains(&host)
+        self.is_running(host) && !self.health.unhealthy.contains(&host)
     }
 
     /// Chooses working hosts for a restored group. The planner adds the other replicas later. Returns `None` while no majority works.
     /// `first` is a host that has to be among them.
     pub(super) fn restoring_hosts(
         &self,
-        about: &Description,
+        description: &Description,
         first: Option<HostId>,
     ) -> Result<Option<Vec<HostId>>, PlacementError> {
-        let needed = self.needed_hosts(about)?;
-        let mut working = Vec::from_iter(self.usable(&about.kind).filter(|&it| self.can_store(it)));
+        let needed = self.needed_hosts(description)?;
+        let mut working = Vec::from_iter(
+            self.usable(&description.kind)
+                .filter(|&it| self.can_store(it)),
+        );
         // Hosts on which a replica of this kind may well fail are used only if the others are no majority.
-        let can_open = |&it: &HostId| !self.is_avoided(it, &about.kind);
+        let can_open = |&it: &HostId| !self.is_avoided(it, &description.kind);
         if working.iter().copied().filter(can_open).count() >= needed {
             working.retain(can_open);
         }
         let hosts = (working.len() >= needed && self.has_profiles())
-            .then(|| self.choose_hosts(about, first, &working));
+            .then(|| self.choose_hosts(description, first, &working));
         Ok(hosts)
     }
 
@@ -170,10 +182,10 @@ impl ClusterView {
     }
 
     /// Returns the group that has the name and the origin of a description.
-    fn own_group(&self, about: &Description) -> Option<(GroupId, &Record)> {
+    fn own_group(&self, description: &Description) -> Option<(GroupId, &Record)> {
         self.catalog
-            .named(&about.name)
-            .filter(|it| it.1.about.origin == about.origin)
+            .named(&description.name)
+            .filter(|it| it.1.description.origin == description.origin)
     }
 
     /// Returns the groups from this backup that have lost their majority since they were complete. Fails if one of them is gone, or if a
@@ -185,14 +197,16 @@ impl ClusterView {
         skipped: &BTreeSet<String>,
     ) -> Result<Vec<String>, PlacementError> {
         let mut lost = Vec::new();
-        for about in groups.iter().filter(|_| !planted!(RestoreUnfinished)) {
-            match self.own_group(about) {
-                Some((_, it)) if self.catalog.is_unfinished(it) => {
-                    return Err(PlacementError::Restoring(about.name.clone()));
+        for description in groups.iter().filter(|_| !planted!(RestoreUnfinished)) {
+            match self.own_group(description) {
+                Some((_, it)) if self.catalog.is_restore_unfinished(it) => {
+                    return Err(PlacementError::Restoring(description.name.clone()));
                 }
-                Some((_, it)) => lost.extend((!self.has_majority(it)).then(|| about.name.clone())),
-                None if skipped.contains(&about.name) => {}
-                None => return Err(vanished(about)),
+                Some((_, it)) => {
+                    lost.extend((!self.has_majority(it)).then(|| description.name.clone()))
+                }
+                None if skipped.contains(&description.name) => {}
+                None => return Err(vanished(description)),
             }
         }
         Ok(lost)
@@ -201,34 +215,36 @@ impl ClusterView {
     /// Returns the next step with which the host `me` restores one group, or `Ok(None)` if it has to wait.
     pub(crate) fn restore_step(
         &self,
-        about: &Description,
+        description: &Description,
         me: HostId,
     ) -> Result<Option<RestoreStep>, PlacementError> {
         let reserved = self
             .catalog
             .reserved
-            .get(&about.name)
-            .filter(|it| Some(it.origin) == about.origin);
+            .get(&description.name)
+            .filter(|it| Some(it.origin) == description.origin);
         // A recovery may have brought back a reservation that had ended (`is_kept`). Such a group can have new writes, so it is never
         // discarded.
-        match (reserved, self.own_group(about)) {
+        match (reserved, self.own_group(description)) {
             (None, Some((_, record))) => {
                 Ok((!record.depends_on_founder()).then_some(RestoreStep::Done))
             }
-            (None, None) => Err(vanished(about)),
+            (None, None) => Err(vanished(description)),
             (Some(_), _) if !self.can_store(me) => Ok(None),
-            (Some(_), None) if !self.catalog.head.roster.stays(me) => Err(PlacementError::Member(
-                self.name(me),
-                "is being removed, so it cannot restore groups",
-            )),
+            (Some(_), None) if !self.catalog.head.member_list.stays(me) => {
+                Err(PlacementError::Member(
+                    self.name(me),
+                    "is being removed, so it cannot restore groups",
+                ))
+            }
             (Some(_), None) => Ok(self
-                .restoring_hosts(about, None)?
+                .restoring_hosts(description, None)?
                 .map(|_| RestoreStep::Create)),
             (Some(reservation), Some((_, record)))
-                if reservation.is_kept && self.is_stranded(record, None) =>
+                if reservation.is_kept && self.has_lost_majority(record, None) =>
             {
                 Err(PlacementError::Group(
-                    about.name.clone(),
+                    description.name.clone(),
                     "has lost its majority after a recovery. Recover it, or delete it",
                 ))
             }
@@ -274,9 +290,9 @@ impl ClusterView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::BackupTicket;
-    use crate::placement::catalog::Roster;
-    use crate::placement::catalog::RosterVersion;
+    use crate::placement::BackupToken;
+    use crate::placement::catalog::MemberList;
+    use crate::placement::catalog::MemberListVersion;
     use crate::placement::{Policy, Reservation, ReservationPurpose, RestoreOrigin};
 
     /// Returns a cluster with one host, which has reserved the name of a group of the backup 7. Also returns this group.
@@ -286,44 +302,53 @@ mod tests {
             group: GroupId(1),
             is_inert: false,
         };
-        let about = Description {
+        let description = Description {
             name: "a".to_owned(),
             kind: "kind".to_owned(),
             policy: Policy::replicas(1),
             origin: Some(origin),
         };
-        let roster = Roster {
-            version: RosterVersion {
+        let member_list = MemberList {
+            version: MemberListVersion {
                 cluster: 1,
                 index: 1,
             },
             names: [(HostId(1), "1".to_owned())].into(),
-            ..Roster::default()
+            ..MemberList::default()
         };
         let reservation = Reservation::new(origin, 1000, ReservationPurpose::Cluster);
         let mut view = ClusterView::default();
-        view.catalog.apply(CatalogChange::Roster(roster)).unwrap();
-        let reserve = CatalogChange::Reserve(vec![(about.name.clone(), reservation)]);
+        view.catalog
+            .apply(CatalogChange::MemberList(member_list))
+            .unwrap();
+        let reserve = CatalogChange::Reserve(vec![(description.name.clone(), reservation)]);
         view.catalog.apply(reserve).unwrap();
-        (view, about)
+        (view, description)
     }
 
     #[test]
     fn a_restore_waits_until_a_new_catalog_knows_its_hosts() {
-        let (without_profiles, about) = reserved();
+        let (without_profiles, description) = reserved();
         for view in [ClusterView::default(), without_profiles] {
-            assert_eq!(view.restoring_hosts(&about, Some(HostId(1))), Ok(None));
+            assert_eq!(
+                view.restoring_hosts(&description, Some(HostId(1))),
+                Ok(None)
+            );
         }
     }
 
     /// A recovery can bring back such a catalog after the restore has seen the complete group.
     #[test]
     fn a_group_whose_name_is_still_reserved_is_not_reported() {
-        let (mut view, about) = reserved();
-        let begin =
-            CatalogChange::Restore(about.clone(), vec![HostId(1)], HostId(1), BackupTicket(0));
+        let (mut view, description) = reserved();
+        let begin = CatalogChange::Restore(
+            description.clone(),
+            vec![HostId(1)],
+            HostId(1),
+            BackupToken(0),
+        );
         view.catalog.apply(begin).unwrap();
-        let (groups, skipped) = ([about], BTreeSet::new());
+        let (groups, skipped) = ([description], BTreeSet::new());
         let unfinished = PlacementError::Restoring("a".to_owned());
         assert_eq!(view.lost_since(&groups, &skipped), Err(unfinished));
         view.catalog.set_reservation("a".to_owned(), None);

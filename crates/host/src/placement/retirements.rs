@@ -5,7 +5,7 @@
 //!    recovered group serves no call.
 //! 2. The leader of the catalog asks the hosts. A host answers when it has this catalog durably, and runs no dropped replica. It then routes
 //!    no new call to one, and a restart would not open one again. This needs no work of the group's state machine.
-//! 3. When all have answered, or have had `SURVEY_TICKS` for it, the leader commits the end of the retirement.
+//! 3. When all have answered, or have had `SCATTER_GATHER_TICKS` for it, the leader commits the end of the retirement.
 //!
 //! A new leader of the catalog repeats the second step. Until an upgrade has ended, the catalog has no retirements, and only the caller asks.
 
@@ -15,28 +15,28 @@ use std::mem;
 use tokio::sync::oneshot::Sender;
 
 use super::copy::CatalogCopy;
-use super::reconciler::{Local, Reconciler};
-use super::relay::{Relay, RelayOutbox, Ticket};
+use super::reconciler::{Reconciler, ReconcilerContext};
+use super::relay::{Relay, RelayOutbox, RpcId};
 use crate::clock::Tick;
-use crate::cluster::roll_calls::RollCalls;
+use crate::cluster::scatter_gather::ScatterGather;
+use crate::event_log::LogLine;
 use crate::group::GroupsView;
 use crate::jobs::reply;
-use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, Features, HostId, Liveness};
 use crate::small::SortedMap;
 use crate::storage::Storage;
 use crate::transport::Transport;
-use crate::tuning::{RETIREMENT_TICKS, SURVEY_TICKS};
+use crate::tuning::{RETIREMENT_TICKS, SCATTER_GATHER_TICKS};
 
 const UNCONFIRMED: &str =
     "a member has not confirmed a deletion or a recovery, and can still use the old replicas";
 
 #[derive(Default)]
 pub(crate) struct Retirements {
-    /// The requests of this host, each with the group and the index of the catalog. `RollCalls` tracks their answers, retries and
+    /// The requests of this host, each with the group and the index of the catalog. `ScatterGather` tracks their answers, retries and
     /// timeouts.
-    calls: RollCalls<(GroupId, u64), (), (GroupId, Waiter)>,
+    calls: ScatterGather<(GroupId, u64), (), (GroupId, RetirementWaiter)>,
     /// The requests for this host, each with its group and the tick of its arrival.
     asked: SortedMap<RetireRequest, (GroupId, Tick)>,
     /// The retirements in the copy of the catalog, by their names.
@@ -48,7 +48,7 @@ pub(crate) struct Retirements {
 }
 
 /// What waits for the answers of the hosts.
-enum Waiter {
+enum RetirementWaiter {
     Caller(Sender<()>),
     /// The retirement of this name that began after this index.
     Catalog(String, u64),
@@ -69,7 +69,7 @@ struct RetireRequest {
     /// The catalog has dropped them before this index.
     index: u64,
     from: HostId,
-    ticket: Ticket,
+    rpc_id: RpcId,
 }
 
 impl Retirements {
@@ -85,7 +85,7 @@ impl Retirements {
         self.ask(
             id,
             hosts,
-            Waiter::Caller(caller),
+            RetirementWaiter::Caller(caller),
             catalog,
             liveness,
             storage,
@@ -96,20 +96,21 @@ impl Retirements {
         &mut self,
         id: GroupId,
         mut hosts: Vec<HostId>,
-        waiter: Waiter,
+        waiter: RetirementWaiter,
         catalog: &CatalogCopy,
         liveness: &Liveness,
         storage: &Storage,
     ) {
         // A host that has long been silent is not asked, because it would only delay the waiter until the timeout.
-        let may_answer = |it| liveness.is_alive(it) || liveness.silence(it) <= 2 * SURVEY_TICKS;
+        let may_answer =
+            |it| liveness.is_alive(it) || liveness.silence(it) <= 2 * SCATTER_GATHER_TICKS;
         hosts.retain(|&it| it == storage.me() || it.non_zero().is_some_and(may_answer));
         let questions = hosts
             .into_iter()
             .map(|it| (it, (id, catalog.catalog().index())));
         // The number of this start of the host keeps the request ids apart from those of earlier processes.
         self.calls
-            .begin(storage.about.starts, questions, (id, waiter));
+            .begin(storage.metadata.starts, questions, (id, waiter));
     }
 
     /// Returns whether a recovered group must not serve calls yet. Its callers would take it for the only one.
@@ -118,7 +119,7 @@ impl Retirements {
             return false;
         }
         let record = catalog.record(id);
-        let pending = record.and_then(|it| self.pending.get(&it.about.name));
+        let pending = record.and_then(|it| self.pending.get(&it.description.name));
         pending.is_some_and(|it| it.group == id && it.delays_calls)
     }
 
@@ -142,7 +143,7 @@ impl Retirements {
     }
 
     /// Asks the hosts of the due retirements, if this host leads the catalog.
-    pub(crate) fn lead(&mut self, local: &Local<'_>, liveness: &Liveness) {
+    pub(crate) fn lead(&mut self, local: &ReconcilerContext<'_>, liveness: &Liveness) {
         let due = mem::take(&mut self.due);
         if due.is_empty() || !local.catalog.is_usable() {
             return;
@@ -159,7 +160,7 @@ impl Retirements {
                 // A recovery of the catalog can lose the command that ends the retirement.
                 pending.next_request = now + 2 * RETIREMENT_TICKS;
                 let (id, hosts) = (retirement.group, retirement.hosts.clone());
-                let waiter = Waiter::Catalog(name, retirement.began_after);
+                let waiter = RetirementWaiter::Catalog(name, retirement.began_after);
                 self.ask(id, hosts, waiter, local.catalog, liveness, local.storage);
             }
         }
@@ -168,7 +169,7 @@ impl Retirements {
     /// Stores the request of a host to confirm that this host no longer uses such replicas. `advance` answers it.
     pub(crate) fn asked(
         &mut self,
-        (from, ticket): (HostId, Ticket),
+        (from, rpc_id): (HostId, RpcId),
         (id, index): (GroupId, u64),
         now: Tick,
     ) {
@@ -176,15 +177,15 @@ impl Retirements {
             RetireRequest {
                 index,
                 from,
-                ticket,
+                rpc_id,
             },
             (id, now),
         );
     }
 
-    /// Records that a host has confirmed the request `ticket`. `advance` ends the wait when all hosts have.
-    pub(crate) fn answered(&mut self, ticket: Ticket) {
-        self.calls.receive(ticket, (), |_| true);
+    /// Records that a host has confirmed the request `rpc_id`. `advance` ends the wait when all hosts have.
+    pub(crate) fn answered(&mut self, rpc_id: RpcId) {
+        self.calls.receive(rpc_id, (), |_| true);
     }
 
     /// Retries or ends the unanswered requests of this host, and drops the received ones whose senders have stopped waiting.
@@ -193,7 +194,8 @@ impl Retirements {
         let now = groups.now();
         let leads = groups.get(CATALOG).is_some_and(|it| it.is_leader());
         self.calls.tick();
-        self.asked.retain(|_, it| now - it.1 <= SURVEY_TICKS);
+        self.asked
+            .retain(|_, it| now - it.1 <= SCATTER_GATHER_TICKS);
         for (name, pending) in &mut self.pending {
             if pending.delays_calls && now - pending.since > RETIREMENT_TICKS {
                 pending.delays_calls = false;
@@ -209,50 +211,50 @@ impl Retirements {
     /// after a restart. Call this after the reconciler has reviewed its replicas.
     pub(crate) fn advance(
         &mut self,
-        local: &mut Local<'_>,
+        local: &mut ReconcilerContext<'_>,
         reconciler: &Reconciler,
         transport: &Transport,
         outbox: &mut RelayOutbox,
     ) {
-        while let Some((host, ticket, (id, index))) = self.calls.next_question() {
+        while let Some((host, rpc_id, (id, index))) = self.calls.next_request() {
             // A host without this feature does not know the request. It is not asked, so the caller waits until the timeout.
             if transport.all_have(host.non_zero().as_slice(), Features::BOUNDS) {
-                outbox.push_back((host, id, Relay::Retire(ticket, index)));
+                outbox.push_back((host, id, Relay::Retire(rpc_id, index)));
             }
         }
         while let Some(((id, waiter), responses)) = self.calls.next_result() {
             for late in responses.iter().filter(|it| !it.is_complete) {
                 let line = LogLine::warn(UNCONFIRMED).group(id).host(late.host);
-                local.storage.journal.record(line);
+                local.storage.event_log.record(line);
             }
             match waiter {
-                Waiter::Caller(caller) => reply(caller, ()),
-                Waiter::Catalog(name, after) => local.catalog.end_retirement(name, after),
+                RetirementWaiter::Caller(caller) => reply(caller, ()),
+                RetirementWaiter::Catalog(name, after) => local.catalog.end_retirement(name, after),
             }
         }
         let Some(&RetireRequest { index: first, .. }) = self.asked.keys().next() else {
             return;
         };
-        // `secure` starts to persist the index of the local catalog, and returns the durable one. No restart acts on an older catalog.
+        // `persist_index` starts to persist the index of the local catalog, and returns the durable one. No restart acts on an older catalog.
         let durable = local
             .catalog
-            .secure(self.asked.keys().map(|it| it.index), local.storage);
+            .persist_index(self.asked.keys().map(|it| it.index), local.storage);
         if first <= durable {
             self.asked.retain(
                 |&RetireRequest {
                      index,
                      from,
-                     ticket,
+                     rpc_id,
                  },
                  &mut (id, _)| {
-                    let own = local.catalog.record(id).zip(reconciler.mark_of(id));
+                    let own = local.catalog.record(id).zip(reconciler.metadata_of(id));
                     let is_dropped =
                         own.is_none_or(|(it, own)| !it.replicas.contains(&own.replica));
                     let is_open = local.groups.contains(id)
                         || local.life_cycle.is_opening(id)
                         || local.life_cycle.is_queued(id);
                     let may_serve = index > durable || is_dropped && is_open;
-                    outbox.extend((!may_serve).then_some((from, id, Relay::Retired(ticket))));
+                    outbox.extend((!may_serve).then_some((from, id, Relay::Retired(rpc_id))));
                     may_serve
                 },
             );

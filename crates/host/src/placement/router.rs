@@ -161,9 +161,9 @@ impl Router {
     }
 
     /// Notes that a caller has given up. If the leader holds requests of this route, a later tick cancels those without a caller.
-    pub(crate) fn quit(&mut self, id: GroupId, now: Tick) {
-        if let Some(route) = self.routes.get_mut(&id).filter(|it| it.has_held()) {
-            route.has_quitters = true;
+    pub(crate) fn cancel(&mut self, id: GroupId, now: Tick) {
+        if let Some(route) = self.routes.get_mut(&id).filter(|it| it.has_long_polls()) {
+            route.has_abandoned_polls = true;
             self.active.extend(route.resume(now).then_some(id));
         }
     }
@@ -240,26 +240,26 @@ impl Router {
             Relay::Results(results) => {
                 let own = results.into_iter().filter(|it| it.0.start == start);
                 route.finish(
-                    own.map(|(ticket, result)| (ticket.number, result)),
+                    own.map(|(rpc_id, result)| (rpc_id.number, result)),
                     &mut self.finished,
                 );
             }
-            Relay::Answer(ticket, answer) if ticket.start == start => {
-                route.answer(ReadNumber(ticket.number), answer)
+            Relay::Answer(rpc_id, answer) if rpc_id.start == start => {
+                route.answer(ReadNumber(rpc_id.number), answer)
             }
-            Relay::Held(replica, ticket) if ticket.start == start => {
-                route.hold(replica, ReadNumber(ticket.number), now)
+            Relay::LongPolling(replica, rpc_id) if rpc_id.start == start => {
+                route.begin_long_poll(replica, ReadNumber(rpc_id.number), now)
             }
             Relay::Answer(..)
-            | Relay::Held(..)
-            | Relay::Quit(_)
+            | Relay::LongPolling(..)
+            | Relay::Cancel(_)
             | Relay::Describe(_)
             | Relay::Retire(..)
             | Relay::Retired(_)
             | Relay::Keeps(_)
             | Relay::Calls(..)
-            | Relay::Survey(_)
-            | Relay::Sightings(..)
+            | Relay::Status(_)
+            | Relay::Summaries(..)
             | Relay::Stalled(..)
             | Relay::Via(..) => {}
         }
@@ -273,7 +273,7 @@ impl Router {
     }
 
     /// Looks for the leaders again that are on this host, because frames from it or to it may be lost.
-    pub(crate) fn doubt(&mut self, host: HostId) {
+    pub(crate) fn suspect(&mut self, host: HostId) {
         for (&id, route) in self.routes.iter_mut() {
             let doubted = route.leader.take_if(|it| it.host() == host);
             self.touched.extend(doubted.map(|_| id));

@@ -3,7 +3,7 @@
 //! Only the leader serves them. It keeps nothing that matters: whenever it drops calls, it informs their hosts, which send them again.
 //! It holds `watches` and `verifications` until they have an answer.
 //!
-//! A *question* is a read request, and a `Ticket` is its id. The *guests* of a replica are the hosts that have called it. Its *mark* is
+//! A *question* is a read request, and a `RpcId` is its id. The *guests* of a replica are the hosts that have called it. Its *mark* is
 //! the stored identity of the local replica: its id, and the name and the kind of its group. `group.queries` counts the running jobs for
 //! queries. The group stays awake for them, and notices a state machine that hangs in one.
 
@@ -26,7 +26,7 @@ pub(crate) use self::verifications::decode_verification;
 use self::watches::{Asked, Changes, WatchedQuery, Watches};
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
-use super::relay::{CHECKS_PIECES, ReadRequest, Relay, RelayOutbox, Ticket};
+use super::relay::{CHECKS_CHUNKS, ReadRequest, Relay, RelayOutbox, RpcId};
 use crate::clock::Tick;
 
 use crate::error::{MAX_WRITE_BYTES, ReadError};
@@ -37,7 +37,7 @@ use crate::machine::{Applied, Delivery, is_transaction_request};
 use crate::membership::{HostId, ReplicaId};
 use crate::small::{IdMap, SortedMap, grow_map};
 use crate::transport::in_parts;
-use crate::tuning::{ELECTION_TICKS, GUEST_TICKS};
+use crate::tuning::{CLIENT_IDLE_TICKS, ELECTION_TICKS};
 
 /// A larger result does not fit into a frame, and counts as lost.
 const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;
@@ -46,7 +46,7 @@ const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;
 struct WaitingQueries {
     read: Receiver<Result<Delivery, ReadError>>,
     from: HostId,
-    questions: Vec<(Ticket, ReadRequest)>,
+    questions: Vec<(RpcId, ReadRequest)>,
     kind: Arc<Kind>,
 }
 
@@ -55,11 +55,11 @@ impl WaitingQueries {
     /// if it hangs. The first chunk of a large state can take long on each replica.
     fn has_only_queries(&self) -> bool {
         let mut questions = self.questions.iter();
-        questions.all(|it| !matches!(it.1, ReadRequest::Piece(..)))
+        questions.all(|it| !matches!(it.1, ReadRequest::Chunk(..)))
     }
 }
 
-/// The id that the caller of a backup has chosen for its copy, as in `ReadRequest::Piece`.
+/// The id that the caller of a backup has chosen for its copy, as in `ReadRequest::Chunk`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct CopyId(u64);
 
@@ -73,7 +73,7 @@ struct BackupCopy {
 
 /// The callers of one replica.
 #[derive(Default)]
-struct Guests {
+struct ReplicaClients {
     replica: ReplicaId,
     /// The term in which the hosts take this replica for the leader.
     term: Option<Term>,
@@ -96,7 +96,7 @@ enum ServerJobResult {
 
 #[derive(Default)]
 pub(crate) struct Server {
-    guests: IdMap<GroupId, Guests>,
+    clients: IdMap<GroupId, ReplicaClients>,
     verifications: Verifications,
     pub(crate) jobs: Jobs<Answered>,
 }
@@ -104,31 +104,31 @@ pub(crate) struct Server {
 impl BackupCopy {
     /// Returns the chunk with this number, with up to `size` bytes and a final marker byte. Chunk 0 takes the copy, and a retry gets the
     /// last chunk again. The result is empty if the request does not continue this copy.
-    fn piece(
+    fn chunk(
         &mut self,
         take_copy: impl FnOnce() -> io::Result<Box<dyn Read + Send>>,
         number: u64,
         size: u64,
     ) -> io::Result<Bytes> {
         match &self.last {
-            Some((last, piece)) if *last == number => return Ok(piece.clone()),
-            Some((last, piece)) if ReadRequest::continues(number, *last, piece) => {}
+            Some((last, chunk)) if *last == number => return Ok(chunk.clone()),
+            Some((last, chunk)) if ReadRequest::continues(number, *last, chunk) => {}
             None if number == 0 => self.reader = Some(take_copy()?),
             Some(_) | None => return Ok(Bytes::new()),
         }
-        let (Some(mut reader), mut piece) = (self.reader.take(), Vec::new()) else {
+        let (Some(mut reader), mut chunk) = (self.reader.take(), Vec::new()) else {
             return Ok(Bytes::new());
         };
-        let is_last = (reader.by_ref().take(size).read_to_end(&mut piece)? as u64) < size;
-        piece.push(if is_last { 1 } else { CHECKS_PIECES });
+        let is_last = (reader.by_ref().take(size).read_to_end(&mut chunk)? as u64) < size;
+        chunk.push(if is_last { 1 } else { CHECKS_CHUNKS });
         self.reader = (!is_last).then_some(reader);
-        Ok(self.last.insert((number, piece.into())).1.clone())
+        Ok(self.last.insert((number, chunk.into())).1.clone())
     }
 }
 
 /// Returns the message with an answer. Without one, the replica has ended, and the message makes the caller's host retry.
-fn reply_of(replica: ReplicaId, ticket: Ticket, answer: Option<Result<Bytes, String>>) -> Relay {
-    answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(ticket, it))
+fn reply_of(replica: ReplicaId, rpc_id: RpcId, answer: Option<Result<Bytes, String>>) -> Relay {
+    answer.map_or(Relay::Dropped(replica), |it| Relay::Answer(rpc_id, it))
 }
 
 /// Removes the requests of transactions from `commands`, and returns them. Returns `None` if there are none.
@@ -159,11 +159,11 @@ pub(crate) fn send_results(
     for run in runs.filter(|it| it[0].id.origin.is_route() && leading_term(id, groups).is_some()) {
         let results = run.iter().map(|Applied { id, result }| {
             let result = result.clone().filter(|it| it.len() <= MAX_RESULT_BYTES);
-            let ticket = Ticket {
+            let rpc_id = RpcId {
                 start: id.origin.start,
                 number: id.number,
             };
-            (ticket, result)
+            (rpc_id, result)
         });
         let to = run[0].id.origin.replica_id().host();
         let max_bytes = groups.settings.max_message_bytes();
@@ -174,21 +174,21 @@ pub(crate) fn send_results(
 }
 
 impl Server {
-    /// Remembers a host that has called the local replica of a group, so that `dismiss` informs it.
-    fn note_guest(
+    /// Remembers a host that has called the local replica of a group, so that `make_clients_retry` informs it.
+    fn note_client(
         &mut self,
         (from, id, replica): (HostId, GroupId, ReplicaId),
         groups: &GroupsView,
     ) {
-        let guests = self.guests.get_or_insert_with(id, || Guests {
+        let clients = self.clients.get_or_insert_with(id, || ReplicaClients {
             term: leading_term(id, groups),
-            ..Guests::default()
+            ..ReplicaClients::default()
         });
-        guests.replica = replica;
-        grow_map(&mut guests.hosts, from).insert(from, groups.now());
+        clients.replica = replica;
+        grow_map(&mut clients.hosts, from).insert(from, groups.now());
     }
 
-    /// Drops the calls of the host `from` to a leader that must not serve yet. When it may, `dismiss` makes that host send them again.
+    /// Drops the calls of the host `from` to a leader that must not serve yet. When it may, `make_clients_retry` makes that host send them again.
     /// Returns false if the replica does not lead, so that `serve` has to refuse the calls.
     pub(crate) fn delay(
         &mut self,
@@ -197,11 +197,11 @@ impl Server {
         groups: &GroupsView,
     ) -> bool {
         let is_own = reconciler
-            .mark_of(id)
+            .metadata_of(id)
             .is_some_and(|it| it.replica == replica);
         let leads = is_own && leading_term(id, groups).is_some();
         if leads {
-            self.note_guest((from, id, replica), groups);
+            self.note_client((from, id, replica), groups);
         }
         leads
     }
@@ -212,15 +212,17 @@ impl Server {
     pub(crate) fn serve(
         &mut self,
         (from, id, replica): (HostId, GroupId, ReplicaId),
-        (mut commands, mut questions): (Vec<Bytes>, Vec<(Ticket, ReadRequest)>),
+        (mut commands, mut questions): (Vec<Bytes>, Vec<(RpcId, ReadRequest)>),
         reconciler: &Reconciler,
         groups: &mut Groups,
         outbox: &mut RelayOutbox,
     ) -> Option<Vec<Bytes>> {
-        let mark = reconciler.mark_of(id).filter(|it| it.replica == replica);
-        let term = mark.and_then(|_| leading_term(id, groups));
-        if mark.is_some() {
-            self.note_guest((from, id, replica), groups);
+        let metadata = reconciler
+            .metadata_of(id)
+            .filter(|it| it.replica == replica);
+        let term = metadata.and_then(|_| leading_term(id, groups));
+        if metadata.is_some() {
+            self.note_client((from, id, replica), groups);
         }
         if commands.is_empty() && questions.is_empty() {
             outbox.extend(term.map(|_| (from, id, Relay::Leads(replica))));
@@ -228,26 +230,26 @@ impl Server {
         }
         if term.is_none() {
             // The group may still wait to be woken for its first election. A caller makes that more urgent.
-            groups.hurry(id);
+            groups.prioritize_wake(id);
             outbox.push_back((from, id, Relay::Dropped(replica)));
             return None;
         }
-        let (guests, now) = (self.guests.get_mut(&id)?, groups.now());
-        let mut held = |ticket| outbox.push_back((from, id, Relay::Held(replica, ticket)));
+        let (clients, now) = (self.clients.get_mut(&id)?, groups.now());
+        let mut held = |rpc_id| outbox.push_back((from, id, Relay::LongPolling(replica, rpc_id)));
         // A watch that is already held is only renewed, and confirmed again.
-        if let Some(watches) = &mut guests.watches {
-            let mut renew = |ticket| watches.renew((from, ticket), now).then(|| held(ticket));
+        if let Some(watches) = &mut clients.watches {
+            let mut renew = |rpc_id| watches.renew((from, rpc_id), now).then(|| held(rpc_id));
             questions.retain(|it| renew(it.0).is_none());
         }
         (commands.len() + questions.len() > 0).then_some(())?;
         // This schedules the group, so that the engine collects its output. A sleeping group is queued for waking.
         let group = groups.touch_target(Some(groups.get(id)?.key()))?;
-        for (ticket, _) in questions
+        for (rpc_id, _) in questions
             .iter()
             .filter(|it| matches!(it.1, ReadRequest::Verify))
         {
-            self.verifications.begin((from, *ticket), group);
-            held(*ticket);
+            self.verifications.begin((from, *rpc_id), group);
+            held(*rpc_id);
         }
         questions.retain(|it| !matches!(it.1, ReadRequest::Verify));
         let requests = take_transactions(&mut commands);
@@ -255,12 +257,12 @@ impl Server {
             group.forward(commands);
         }
         if !questions.is_empty() {
-            let ((reader, read), kind) = (oneshot::channel(), reconciler.kind_of(mark?)?);
+            let ((reader, read), kind) = (oneshot::channel(), reconciler.kind_of(metadata?)?);
             let needs_majority = questions.iter().any(|it| it.1.needs_majority());
             // The engine needs granted reads at once, so the group must not deliver them through another thread.
-            group.has_guests = true;
+            group.serves_remote_reads = true;
             group.read(needs_majority, reader);
-            guests.waiting.push(WaitingQueries {
+            clients.waiting.push(WaitingQueries {
                 read,
                 from,
                 questions,
@@ -271,11 +273,11 @@ impl Server {
     }
 
     /// Drops the held questions whose callers have given up.
-    pub(crate) fn quit(&mut self, (from, id): (HostId, GroupId), tickets: &[Ticket]) {
-        let mut watches = self.guests.get_mut(&id).and_then(|it| it.watches.as_mut());
-        for &ticket in tickets {
-            watches.iter_mut().for_each(|it| it.release((from, ticket)));
-            self.verifications.release(id, (from, ticket));
+    pub(crate) fn cancel(&mut self, (from, id): (HostId, GroupId), rpc_ids: &[RpcId]) {
+        let mut watches = self.clients.get_mut(&id).and_then(|it| it.watches.as_mut());
+        for &rpc_id in rpc_ids {
+            watches.iter_mut().for_each(|it| it.release((from, rpc_id)));
+            self.verifications.release(id, (from, rpc_id));
         }
     }
 
@@ -288,14 +290,14 @@ impl Server {
     }
 
     fn watches(&mut self, id: GroupId) -> Option<&mut Watches> {
-        self.guests.get_mut(&id)?.watches.as_deref_mut()
+        self.clients.get_mut(&id)?.watches.as_deref_mut()
     }
 
     /// Lets a job look for the watches whose answers have changed, if that is due.
     /// It is due if the state has changed and no such job is running. The result only shows whether a job was started.
     fn review(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) -> Option<()> {
         let (kind, group) = (
-            reconciler.kind_of(reconciler.mark_of(id)?)?,
+            reconciler.kind_of(reconciler.metadata_of(id)?)?,
             groups.get_mut(id)?,
         );
         let watches = self.watches(id)?.begin_review()?;
@@ -320,23 +322,24 @@ impl Server {
     ) -> Option<()> {
         if let Some(group) = is_last.then(|| groups.get_mut(id)).flatten() {
             // This decrements `queries`, and counts as progress of the state machine.
-            group.note_answers();
+            group.note_query_job_ended();
         }
         match finding {
             ServerJobResult::Reply(to, relay) => outbox.push_back((to, id, relay)),
             ServerJobResult::Unchanged((replica, term), asked, watched) => {
-                let guests = self.guests.get_mut(&id);
-                // If the replica or its term has changed since the job began, `dismiss` has already made the host retry.
-                let guests = guests.filter(|it| (it.replica, it.term) == (replica, Some(term)))?;
-                let watches = guests.watches.get_or_insert_default();
-                watches.hold(asked, watched, groups.now());
-                outbox.push_back((asked.0, id, Relay::Held(replica, asked.1)));
+                let clients = self.clients.get_mut(&id);
+                // If the replica or its term has changed since the job began, `make_clients_retry` has already made the host retry.
+                let clients =
+                    clients.filter(|it| (it.replica, it.term) == (replica, Some(term)))?;
+                let watches = clients.watches.get_or_insert_default();
+                watches.begin_long_poll(asked, watched, groups.now());
+                outbox.push_back((asked.0, id, Relay::LongPolling(replica, asked.1)));
             }
             ServerJobResult::Reviewed(changes) => {
                 self.watches(id)?.end_review(&changes);
-                let own = self.guests.get(&id)?.replica;
-                for ((to, ticket), answer) in changes {
-                    outbox.push_back((to, id, reply_of(own, ticket, answer)));
+                let own = self.clients.get(&id)?.replica;
+                for ((to, rpc_id), answer) in changes {
+                    outbox.push_back((to, id, reply_of(own, rpc_id, answer)));
                 }
                 self.review(id, reconciler, groups);
             }
@@ -346,16 +349,16 @@ impl Server {
 
     /// Runs after a group has produced output. If its leadership has changed, the calling hosts have to retry. Otherwise, if reads were
     /// granted (`has_reads`), their requests are answered.
-    pub(crate) fn attend(
+    pub(crate) fn handle_output(
         &mut self,
         id: GroupId,
         has_reads: bool,
         groups: &mut Groups,
         outbox: &mut RelayOutbox,
     ) {
-        match self.guests.get(&id) {
-            Some(guests) if guests.term != leading_term(id, groups) => {
-                self.dismiss(id, groups, outbox)
+        match self.clients.get(&id) {
+            Some(clients) if clients.term != leading_term(id, groups) => {
+                self.make_clients_retry(id, groups, outbox)
             }
             Some(_) if has_reads => self.answer(id, groups),
             Some(_) | None => {}
@@ -364,36 +367,41 @@ impl Server {
 
     /// Makes the calling hosts send their calls again, because the leader or a split has changed, or the replica has ended.
     /// Drops their waiting reads, watches and verifications. A replica that leads announces this, and keeps the copies for backups.
-    pub(crate) fn dismiss(&mut self, id: GroupId, groups: &GroupsView, outbox: &mut RelayOutbox) {
-        if let Some(guests) = self.guests.get_mut(&id) {
-            guests.term = leading_term(id, groups);
-            guests.waiting.clear();
-            guests.watches.iter_mut().for_each(|it| it.release_all());
+    pub(crate) fn make_clients_retry(
+        &mut self,
+        id: GroupId,
+        groups: &GroupsView,
+        outbox: &mut RelayOutbox,
+    ) {
+        if let Some(clients) = self.clients.get_mut(&id) {
+            clients.term = leading_term(id, groups);
+            clients.waiting.clear();
+            clients.watches.iter_mut().for_each(|it| it.release_all());
             self.verifications.release_all(id);
-            guests.copies.retain(|_, _| guests.term.is_some());
-            for &host in guests.hosts.keys() {
-                outbox.push_back((host, id, Relay::Dropped(guests.replica)));
-                let leads = (host, id, Relay::Leads(guests.replica));
-                outbox.extend(guests.term.map(|_| leads));
+            clients.copies.retain(|_, _| clients.term.is_some());
+            for &host in clients.hosts.keys() {
+                outbox.push_back((host, id, Relay::Dropped(clients.replica)));
+                let leads = (host, id, Relay::Leads(clients.replica));
+                outbox.extend(clients.term.map(|_| leads));
             }
         }
     }
 
     /// Starts a job that answers the questions of each granted read. Drops the questions of a failed read, which their host then retries.
     fn answer(&mut self, id: GroupId, groups: &mut Groups) {
-        let Some((group, guests)) = groups.get(id).zip(self.guests.get_mut(&id)) else {
+        let Some((group, clients)) = groups.get(id).zip(self.clients.get_mut(&id)) else {
             return;
         };
         // The new group of an unfinished split answers nothing.
         // Its parent may still abort the split, and its state would then be outdated.
-        let is_unborn = group.is_unborn();
+        let is_unborn = group.is_tentative_child();
         let mut queries = 0;
-        for mut waiting in mem::take(&mut guests.waiting) {
+        for mut waiting in mem::take(&mut clients.waiting) {
             match waiting.read.try_recv() {
-                Err(TryRecvError::Empty) => guests.waiting.push(waiting),
+                Err(TryRecvError::Empty) => clients.waiting.push(waiting),
                 Ok(Ok(_)) if !is_unborn => {
                     queries += u32::from(waiting.has_only_queries());
-                    self.jobs.push(guests.answer_job(waiting, group, groups))
+                    self.jobs.push(clients.answer_job(waiting, group, groups))
                 }
                 Ok(_) | Err(TryRecvError::Closed) => {}
             }
@@ -410,24 +418,24 @@ impl Server {
         self.verifications.tick(groups, outbox);
         let (now, limits) = (groups.now(), &groups.settings.limits);
         // The cleanup runs once in an election timeout, and less often with very many groups.
-        if limits.is_time_for(self.guests.len(), ELECTION_TICKS, now) {
-            self.guests.retain(|&id, guests| {
-                guests.watches.take_if(|it| it.expire(now));
-                guests.hosts.retain(|&host, used| {
-                    now - *used < GUEST_TICKS
-                        || guests.watches.as_ref().is_some_and(|it| it.has_host(host))
+        if limits.is_time_for(self.clients.len(), ELECTION_TICKS, now) {
+            self.clients.retain(|&id, clients| {
+                clients.watches.take_if(|it| it.expire(now));
+                clients.hosts.retain(|&host, used| {
+                    now - *used < CLIENT_IDLE_TICKS
+                        || clients.watches.as_ref().is_some_and(|it| it.has_host(host))
                         || self.verifications.has_host(id, host)
                 });
-                guests
+                clients
                     .copies
-                    .retain(|_, (_, used)| now - *used < GUEST_TICKS);
-                !guests.hosts.is_empty()
+                    .retain(|_, (_, used)| now - *used < CLIENT_IDLE_TICKS);
+                !clients.hosts.is_empty()
             });
         }
     }
 }
 
-impl Guests {
+impl ReplicaClients {
     /// Returns the job that answers these requests on the apply thread of the group, after their read was granted. A watch whose answer
     /// is unchanged is reported as such, so that the server holds it.
     fn answer_job(
@@ -438,7 +446,7 @@ impl Guests {
     ) -> TypedJob<Answered> {
         // Each requested backup copy gets a slot before the job begins, and its expiry is postponed.
         for (_, question) in &waiting.questions {
-            if let ReadRequest::Piece(copy, _) = question {
+            if let ReadRequest::Chunk(copy, _) = question {
                 self.copies.entry(CopyId(*copy)).or_default().1 = groups.now();
             }
         }
@@ -451,18 +459,18 @@ impl Guests {
             let last = waiting
                 .has_only_queries()
                 .then_some(waiting.questions.len());
-            for (number, (ticket, question)) in (1..).zip(waiting.questions) {
+            for (number, (rpc_id, question)) in (1..).zip(waiting.questions) {
                 let answer = match &question {
                     ReadRequest::Query(it)
                     | ReadRequest::Confirmed(it)
                     | ReadRequest::Watch(it, _) => waiting.kind.answer(&*replica, it),
-                    &ReadRequest::Piece(copy, number) => {
-                        let piece =
+                    &ReadRequest::Chunk(copy, number) => {
+                        let chunk =
                             copies[&CopyId(copy)]
                                 .0
                                 .lock()
-                                .piece(|| replica.backup(), number, size);
-                        Some(piece.map_err(|it| it.to_string()))
+                                .chunk(|| replica.backup(), number, size);
+                        Some(chunk.map_err(|it| it.to_string()))
                     }
                     &ReadRequest::KeySpan(limits) => {
                         let span = waiting.kind.key_span(&*replica, limits);
@@ -474,7 +482,7 @@ impl Guests {
                     ReadRequest::Watch(it, Some(seen)) if watches::is_unchanged(&answer, seen) => {
                         ServerJobResult::Unchanged(
                             (own, term),
-                            (waiting.from, ticket),
+                            (waiting.from, rpc_id),
                             WatchedQuery {
                                 question: it,
                                 digest: seen,
@@ -482,13 +490,13 @@ impl Guests {
                         )
                     }
                     ReadRequest::Query(_)
-                    | ReadRequest::Piece(..)
+                    | ReadRequest::Chunk(..)
                     | ReadRequest::Confirmed(_)
                     | ReadRequest::Watch(..)
                     | ReadRequest::Ready
                     | ReadRequest::KeySpan(_)
                     | ReadRequest::Verify => {
-                        ServerJobResult::Reply(waiting.from, reply_of(own, ticket, answer))
+                        ServerJobResult::Reply(waiting.from, reply_of(own, rpc_id, answer))
                     }
                 };
                 (worker.report)(Answered(id, finding, Some(number) == last));
@@ -505,11 +513,11 @@ mod tests {
     fn a_backup_does_not_continue_with_another_copy() {
         let begin = |content: &'static [u8]| {
             let mut fetch = BackupCopy::default();
-            let first = fetch.piece(|| Ok(Box::new(content)), 0, 2).unwrap();
-            (fetch, ReadRequest::next_piece(0, &first))
+            let first = fetch.chunk(|| Ok(Box::new(content)), 0, 2).unwrap();
+            (fetch, ReadRequest::next_chunk(0, &first))
         };
         let ((mut own, next), (mut other, _)) = (begin(b"abc"), begin(b"xyz"));
-        assert_eq!(other.piece(|| unreachable!(), next, 2).unwrap(), b""[..]);
-        assert_eq!(own.piece(|| unreachable!(), next, 2).unwrap(), b"c\x01"[..]);
+        assert_eq!(other.chunk(|| unreachable!(), next, 2).unwrap(), b""[..]);
+        assert_eq!(own.chunk(|| unreachable!(), next, 2).unwrap(), b"c\x01"[..]);
     }
 }

@@ -32,7 +32,7 @@ pub(super) type MeasuredGroup = (GroupId, Arc<Kind>, Arc<dyn AnyReplica>);
 
 struct Measurement<T> {
     number: MeasurementNumber,
-    surveys: Vec<T>,
+    waiters: Vec<T>,
     /// The group that the job is measuring.
     current: Arc<AtomicU64>,
     /// The value at the last tick, and the tick since which it has stayed.
@@ -85,7 +85,7 @@ impl<T> Sizes<T> {
         let (number, current) = (MeasurementNumber(self.count), Arc::<AtomicU64>::default());
         self.running = Some(Measurement {
             number,
-            surveys: mem::take(&mut self.waiting),
+            waiters: mem::take(&mut self.waiting),
             current: Arc::clone(&current),
             seen: (GroupId::NONE, now),
         });
@@ -105,7 +105,7 @@ impl<T> Sizes<T> {
     pub(super) fn finish(&mut self, number: MeasurementNumber) -> Vec<T> {
         self.hanging.remove(&number);
         let running = self.running.take_if(|it| it.number == number);
-        running.map_or_else(Vec::new, |it| it.surveys)
+        running.map_or_else(Vec::new, |it| it.waiters)
     }
 
     /// Abandons a job that has stayed at one group for more than `MEASURE_TICKS`. Returns the surveys that have to be answered without
@@ -122,13 +122,13 @@ impl<T> Sizes<T> {
         if now - running.seen.1 <= MEASURE_TICKS {
             return Vec::new();
         }
-        let mut surveys = mem::take(&mut running.surveys);
+        let mut waiters = mem::take(&mut running.waiters);
         if has_room {
             self.hanging.insert(running.number, current);
             self.running = None;
         } else {
-            surveys.append(&mut self.waiting);
+            waiters.append(&mut self.waiting);
         }
-        surveys
+        waiters
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use super::MoveReason;
 use super::record::Record;
 use super::view::ClusterView;
-use crate::journal::{Journal, LogLine};
+use crate::event_log::{EventLog, LogLine};
 use crate::log::GroupId;
 use crate::membership::ReplicaId;
 
@@ -37,13 +37,20 @@ const fn explain(reason: MoveReason) -> &'static str {
 }
 
 /// Logs how the `new` record of a group differs from the old one. Call this while `view` still has the old record.
-pub(super) fn log_change(id: GroupId, new: Option<&Record>, view: &ClusterView, journal: &Journal) {
+pub(super) fn log_change(
+    id: GroupId,
+    new: Option<&Record>,
+    view: &ClusterView,
+    event_log: &EventLog,
+) {
     let log =
-        |line: LogLine, details: &dyn fmt::Display| journal.record_with(line.group(id), details);
+        |line: LogLine, details: &dyn fmt::Display| event_log.record_with(line.group(id), details);
     let old = view.catalog.get(id).filter(|it| !it.is_deleted());
     let (old, new) = match (old, new.filter(|it| !it.is_deleted())) {
         (None, None) => return,
-        (Some(old), None) => return log(LogLine::info("the group is deleted"), &old.about.name),
+        (Some(old), None) => {
+            return log(LogLine::info("the group is deleted"), &old.description.name);
+        }
         (None, Some(new)) => {
             return log(
                 LogLine::info("the group is created"),
@@ -87,7 +94,7 @@ pub(super) fn log_change(id: GroupId, new: Option<&Record>, view: &ClusterView, 
         }
     }
     // The seed names the backup or the parent from which a new group still has to get its state.
-    if old.seed.is_some() && new.seed.is_none() {
+    if old.initial_source.is_some() && new.initial_source.is_none() {
         log(
             LogLine::info("the group has its first state"),
             &format_args!("on {voters}"),

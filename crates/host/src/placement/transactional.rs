@@ -175,8 +175,8 @@ pub(crate) fn evaluate<M: Transactional + 'static>(
     has_all_latches: bool,
 ) -> io::Result<Option<Evaluation>> {
     let named = Keys::take_from(&mut request);
-    // `reading::question` and `reading::reply` decode MessagePack values of the user.
-    let request = reading::question(request).map_err(io::Error::other)?;
+    // `reading::query` and `reading::reply` decode MessagePack values of the user.
+    let request = reading::query(request).map_err(io::Error::other)?;
     if !has_all_latches && named != Some(M::keys(&request)) {
         return Ok(None);
     }

@@ -36,8 +36,8 @@ use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::jobs::{Jobs, Queue, TypedJob};
 use crate::log::GroupId;
 use crate::machine::{
-    Applied, Applier, Origin, Period, RequestId, TransactionRequest, WRITE_BYTES, guarded,
-    mark_applied,
+    Applied, Applier, Origin, Period, RequestId, TransactionRequest, WRITE_BYTES, applied_result,
+    guarded,
 };
 use crate::transport::report_undecodable;
 use crate::tuning::{EVALUATION_TIME, MAX_EVALUATION_TICKS, MAX_EVALUATIONS, MAX_FORWARDED_BYTES};
@@ -135,7 +135,7 @@ impl Transactions {
         let group = groups.get(id).filter(|it| !it.is_disk_full())?;
         let (period, kind) = (
             leading_period(group)?,
-            reconciler.kind_of(reconciler.mark_of(id)?)?,
+            reconciler.kind_of(reconciler.metadata_of(id)?)?,
         );
         let table = self.tables.entry(id).or_insert_with(|| Table {
             period,
@@ -198,7 +198,7 @@ impl Transactions {
         outbox: &mut RelayOutbox,
     ) -> Option<()> {
         // This decrements `queries`, and schedules the group, so that the engine collects the new entries.
-        groups.touch(done.group)?.note_answers();
+        groups.touch(done.group)?.note_query_job_ended();
         let table = self
             .table(done.group, groups)
             .filter(|it| it.period == done.period)?;
@@ -220,7 +220,7 @@ impl Transactions {
                     table.remove(id);
                     unlogged.push(Applied {
                         id,
-                        result: Some(mark_applied(&it.response)),
+                        result: Some(applied_result(&it.response)),
                     });
                 }
                 EvaluationOutcome::Done(it) => {

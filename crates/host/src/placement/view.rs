@@ -17,7 +17,7 @@ use crate::membership::{HostId, ReplicaId};
 use crate::settings::zone_key;
 use crate::situations::situation;
 use crate::small::SortedMap;
-use crate::storage::Reach;
+use crate::storage::LogExtent;
 
 #[derive(Clone, Default)]
 pub(crate) struct ClusterView {
@@ -56,12 +56,12 @@ impl ClusterView {
     }
 
     pub(super) fn working_hosts(&self) -> impl Iterator<Item = &HostId> {
-        let members = self.catalog.head.roster.names.keys();
-        members.filter(|&it| self.is_running(*it) && !self.health.sick.contains(it))
+        let members = self.catalog.head.member_list.names.keys();
+        members.filter(|&it| self.is_running(*it) && !self.health.unhealthy.contains(it))
     }
 
     pub(super) fn is_member(&self, host: HostId) -> bool {
-        self.catalog.head.roster.names.contains_key(&host)
+        self.catalog.head.member_list.names.contains_key(&host)
     }
 
     /// Returns whether a host is no member, or has been silent for so long that its replicas are replaced.
@@ -70,8 +70,8 @@ impl ClusterView {
     }
 
     /// Returns whether a host answers, and has no known fault such as a failing disk or repeated restarts.
-    pub(super) fn is_well(&self, host: HostId) -> bool {
-        self.is_running(host) && !self.health.unfit.contains(&host)
+    pub(super) fn is_eligible(&self, host: HostId) -> bool {
+        self.is_running(host) && !self.health.ineligible.contains(&host)
     }
 
     pub(super) fn profile(&self, host: HostId) -> Option<&Profile> {
@@ -150,13 +150,13 @@ impl ClusterView {
 
     /// Orders the hosts for a replica of this size. The best one has the lowest value.
     /// A host with room wins, then the one that stores fewer bytes (unless `bytes` is 0), and then the one with fewer replicas.
-    pub(super) fn burden(&self, host: HostId, bytes: u64) -> (bool, Option<i64>, isize) {
+    pub(super) fn fill_level(&self, host: HostId, bytes: u64) -> (bool, Option<i64>, isize) {
         let stored = (bytes > 0).then(|| self.bytes(host));
         (!self.has_room_for(host, bytes), stored, self.replicas(host))
     }
 
     pub(crate) fn name(&self, host: HostId) -> String {
-        let name = self.catalog.head.roster.names.get(&host).cloned();
+        let name = self.catalog.head.member_list.names.get(&host).cloned();
         name.unwrap_or_else(|| format!("former host {host}"))
     }
 
@@ -164,8 +164,8 @@ impl ClusterView {
     /// Right after `enable`, a short stall of its disk can make the only host unhealthy.
     pub(crate) fn has_profiles(&self) -> bool {
         let head = &self.catalog.head;
-        let is_known = |&host: &HostId| !self.is_well(host) || self.profile(host).is_some();
-        !head.profiles.is_empty() && head.roster.names.keys().all(is_known)
+        let is_known = |&host: &HostId| !self.is_eligible(host) || self.profile(host).is_some();
+        !head.profiles.is_empty() && head.member_list.names.keys().all(is_known)
     }
 
     /// Returns whether a replica can take part in a move. The disk of a host keeps room for this even if it is full.
@@ -175,7 +175,7 @@ impl ClusterView {
 
     /// Returns whether a replica is not reported as broken, and its host answers and has no lasting fault.
     pub(super) fn works(&self, record: &Record, replica: ReplicaId) -> bool {
-        self.can_vote(record, replica) && !self.health.sick.contains(&replica.host())
+        self.can_vote(record, replica) && !self.health.unhealthy.contains(&replica.host())
     }
 
     /// Returns whether a replica has not worked for the time after which it is repaired.
@@ -186,7 +186,7 @@ impl ClusterView {
     /// Returns the number of working voters that a group lacks for its policy. The catalog does not know yet that the `stalled` ones fail.
     pub(crate) fn missing(&self, record: &Record, stalled: &[ReplicaId]) -> usize {
         let works = |&&it: &&ReplicaId| self.works(record, it) && !stalled.contains(&it);
-        let (wanted, voters) = (record.about.policy.replicas, record.voters.len());
+        let (wanted, voters) = (record.description.policy.replicas, record.voters.len());
         // Surplus voters raise the majority. The group still has to bear as many failures as its policy promises.
         let needed = wanted.max(voters / 2 + 1 + wanted.saturating_sub(1) / 2);
         needed.saturating_sub(record.voters.iter().filter(works).count())
@@ -200,15 +200,15 @@ impl ClusterView {
 
     /// Returns whether a group needs an operator, because no majority is left that could repair it.
     /// `group` is the local replica, if there is one. During a move, it knows the voters better than the record.
-    pub(super) fn is_stranded(&self, record: &Record, group: Option<&RunningGroup>) -> bool {
+    pub(super) fn has_lost_majority(&self, record: &Record, group: Option<&RunningGroup>) -> bool {
         let remains = |replica| !self.is_gone(record, replica);
         record.voters.iter().filter(|&&it| remains(it)).count() <= record.voters.len() / 2
-            || Self::outvoted(record, group, remains).is_some()
+            || Self::replica_without_quorum(record, group, remains).is_some()
     }
 
     /// Returns the replica of a moving group on this host, if it has no leader and too few of its voters pass a test. In the middle of a
     /// move, only the replicas know their voters.
-    fn outvoted(
+    fn replica_without_quorum(
         record: &Record,
         group: Option<&RunningGroup>,
         counts: impl Fn(ReplicaId) -> bool,
@@ -226,20 +226,21 @@ impl ClusterView {
         record: &Record,
         group: Option<&RunningGroup>,
     ) -> Option<ReplicaId> {
-        Self::outvoted(record, group, |it| self.works(record, it))
+        Self::replica_without_quorum(record, group, |it| self.works(record, it))
     }
 
     /// Returns whether a group would lack hosts of its kind among the `remaining` members, and has or needs a replica on the member `name`.
     /// If so, that member cannot be removed. `remaining` has the names of the members that would stay.
     pub(crate) fn needs(&self, name: &str, remaining: &BTreeSet<&String>) -> bool {
-        let names = &self.catalog.head.roster.names;
+        let names = &self.catalog.head.member_list.names;
         self.catalog.groups().any(|(_, record)| {
             let is_unable = |&(&host, name): &(&HostId, &String)| {
-                remaining.contains(name) && self.lacks_kind(host, &record.about.kind)
+                remaining.contains(name) && self.lacks_kind(host, &record.description.kind)
             };
             let is_here = |&it: &ReplicaId| names.get(&it.host()).is_some_and(|it| it == name);
             // Each remaining member that lacks the kind raises the number of members that the policy needs.
-            let needed = || record.about.policy.replicas + names.iter().filter(is_unable).count();
+            let needed =
+                || record.description.policy.replicas + names.iter().filter(is_unable).count();
             let is_leaving = |&it: &ReplicaId| {
                 names
                     .get(&it.host())
@@ -247,17 +248,17 @@ impl ClusterView {
             };
             // The replica on a host that is drained needs a receiver.
             let can_receive = || {
-                names
-                    .iter()
-                    .any(|(&host, it)| it == name && !self.lacks_kind(host, &record.about.kind))
+                names.iter().any(|(&host, it)| {
+                    it == name && !self.lacks_kind(host, &record.description.kind)
+                })
             };
             let target = record.target();
             let is_short = || needed() > remaining.len();
             // So does a replica that the group still lacks, for example after its policy was raised.
             let awaits_replica = || {
-                target.len() < record.about.policy.replicas
+                target.len() < record.description.policy.replicas
                     && self
-                        .usable(&record.about.kind)
+                        .usable(&record.description.kind)
                         .any(|it| self.is_running(it) && self.name(it) == name)
             };
             // `situation` returns its condition, and only records for tests that the case has occurred.
@@ -283,21 +284,22 @@ impl ClusterView {
         let head = &self.catalog.head;
         let is_able = move |it: &Profile| !it.is_nearly_full && self.has_kind(it, kind);
         let able = head.profiles.iter().filter(move |(_, it)| is_able(it));
-        able.map(|it| *it.0).filter(|&it| head.roster.stays(it))
+        able.map(|it| *it.0)
+            .filter(|&it| head.member_list.stays(it))
     }
 }
 
 /// The answers to a survey.
 #[derive(Default)]
-pub(crate) struct SurveyResults {
-    pub(super) sightings: Vec<Sighting>,
+pub(crate) struct CollectedStatus {
+    pub(super) summaries: Vec<ReplicaSummary>,
     /// The replicas of each group that make no progress.
     pub(super) stalled: SortedMap<GroupId, Vec<ReplicaId>>,
 }
 
 /// What a running replica reports about its group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Sighting {
+pub(crate) struct ReplicaSummary {
     pub(crate) group: GroupId,
     pub(crate) replica: ReplicaId,
     pub(crate) term: u64,
@@ -308,5 +310,6 @@ pub(crate) struct Sighting {
     pub(crate) learners: Vec<(ReplicaId, u8)>,
     pub(crate) size_bytes: Option<u64>,
     /// Only a recovery asks for this.
-    pub(crate) reach: Option<Reach>,
+    #[serde(rename = "reach")]
+    pub(crate) extent: Option<LogExtent>,
 }

@@ -7,7 +7,7 @@
 //! inventory of a host, which lists its stored replicas. A *link* is the connection of one request between two hosts.
 
 mod changing;
-mod knowing;
+mod in_memory;
 mod pausing;
 
 use std::collections::VecDeque;
@@ -19,17 +19,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot::Sender;
 
-use self::changing::Changing;
-pub(crate) use self::knowing::describe_cluster;
+use self::changing::ReplicaChanges;
+pub(crate) use self::in_memory::describe_cluster;
 use self::pausing::Pauses;
 use super::copies::ServedCopy;
 use super::inventory::Disk;
 use super::protocol::{
-    AddressedRequest, CopyRequest, Failure, Inventory, Outcome, Pausing, Positions,
+    AddressedRequest, CopyRequest, Failure, Inventory, Outcome, PauseRequest, Positions,
     RecoveryRequest, RecoveryStep, Reply, SessionId, decode_outcome, encode, failed,
 };
 use crate::clock::Tick;
-use crate::cluster::roll_calls::{RollCalls, Ticket};
+use crate::cluster::scatter_gather::{RpcId, ScatterGather};
 use crate::group::{Groups, GroupsView, LifeCycle};
 use crate::jobs::{Jobs, TypedJob, reply};
 use crate::log::{Batch, GroupId};
@@ -57,9 +57,9 @@ pub(crate) struct LocalReplicas<'a> {
 }
 
 /// A request that needs more than the replicas. Each has a method of [`Agent`] with the same name.
-pub(crate) enum Errand {
-    Survey(Option<GroupId>),
-    Positions(Pausing),
+pub(crate) enum DelegatedRequest {
+    Inventory(Option<GroupId>),
+    Positions(PauseRequest),
     Change(Option<HostFence>, Vec<RecoveryStep>),
 }
 
@@ -76,7 +76,7 @@ type SharedFetch = Arc<Mutex<Option<ServedCopy>>>;
 
 enum Requester {
     Other(Link),
-    Own(Ticket),
+    Own(RpcId),
 }
 
 #[derive(Default)]
@@ -84,12 +84,12 @@ pub(crate) struct Agent {
     inbox: VecDeque<(Requester, RecoveryRequest)>,
     outbox: Vec<(Link, Outcome)>,
     /// The requests that this host serves, by their numbers.
-    askers: SortedMap<RequestNumber, Requester>,
-    changes: SortedMap<RequestNumber, Changing>,
+    requesters: SortedMap<RequestNumber, Requester>,
+    changes: SortedMap<RequestNumber, ReplicaChanges>,
     requests: u64,
     /// The requests that this host has sent, and their links.
-    calls: RollCalls<(Option<Member>, RecoveryRequest), Outcome, Sender<Vec<Outcome>>>,
-    sent: SortedMap<Link, Ticket>,
+    calls: ScatterGather<(Option<Member>, RecoveryRequest), Outcome, Sender<Vec<Outcome>>>,
+    sent: SortedMap<Link, RpcId>,
     /// Each pause, with the tick at which it ends.
     pauses: Vec<(Tick, Sender<()>)>,
     /// The state that each caller is fetching, by its session, and the tick at which it is given up.
@@ -126,17 +126,17 @@ impl Agent {
         storage: &Storage,
         transport: &mut Transport,
     ) {
-        let (questions, caller) = match call {
-            RecoveryCall::Ask(questions, caller) => (questions, caller),
+        let (requests, caller) = match call {
+            RecoveryCall::Ask(requests, caller) => (requests, caller),
             RecoveryCall::Pause(ticks, caller) => {
                 return self.pauses.push((now + ticks, caller));
             }
         };
-        let questions = questions
+        let requests = requests
             .into_iter()
             .map(|it| (it.to, (it.member, it.request)));
-        self.calls.begin(storage.about.starts, questions, caller);
-        while let Some((to, ticket, (member, request))) = self.calls.next_question() {
+        self.calls.begin(storage.metadata.starts, requests, caller);
+        while let Some((to, rpc_id, (member, request))) = self.calls.next_request() {
             match to.non_zero().filter(|_| to != storage.me()) {
                 Some(to) => {
                     // The requests of a backup change no stored data, so `ask_again` may reuse a link. The others need a new handshake,
@@ -152,9 +152,9 @@ impl Agent {
                         true => transport.ask_again(to, &encode(&request)),
                         false => transport.ask(to, member, &encode(&request)),
                     };
-                    self.sent.insert(link, ticket);
+                    self.sent.insert(link, rpc_id);
                 }
-                None => self.inbox.push_back((Requester::Own(ticket), request)),
+                None => self.inbox.push_back((Requester::Own(rpc_id), request)),
             }
         }
         self.answer_callers();
@@ -162,14 +162,14 @@ impl Agent {
 
     /// Handles another host's reply to a request of this host, or the lack of a reply.
     pub(crate) fn replied(&mut self, link: Link, result: Result<Bytes, NoReply>) {
-        if let Some(ticket) = self.sent.remove(&link) {
-            self.collect(ticket, decode_outcome(result));
+        if let Some(rpc_id) = self.sent.remove(&link) {
+            self.collect(rpc_id, decode_outcome(result));
         }
     }
 
     /// Records the outcome of one request of this host, and answers its caller if that was the last one.
-    fn collect(&mut self, ticket: Ticket, outcome: Outcome) {
-        self.calls.receive(ticket, outcome, |_| true);
+    fn collect(&mut self, rpc_id: RpcId, outcome: Outcome) {
+        self.calls.receive(rpc_id, outcome, |_| true);
         self.answer_callers();
     }
 
@@ -196,20 +196,20 @@ impl Agent {
 
     /// Serves the queued requests until one needs other parts of the engine, and returns that one with its number.
     /// Returns `None` when the queue is empty. A host without a cluster, or with an outdated directory, answers as if it were silent.
-    pub(crate) fn next_errand(
+    pub(crate) fn next_delegated(
         &mut self,
         has_cluster: bool,
         host: &LocalReplicas<'_>,
-    ) -> Option<(RequestNumber, Errand)> {
+    ) -> Option<(RequestNumber, DelegatedRequest)> {
         loop {
-            let (asker, request) = self.inbox.pop_front()?;
+            let (requester, request) = self.inbox.pop_front()?;
             self.requests += 1;
             let number = RequestNumber(self.requests);
-            self.askers.insert(number, asker);
+            self.requesters.insert(number, requester);
             if !has_cluster || host.life_cycle.failure() == Some(&State::Outdated) {
                 self.answer(number, Err(Failure::Silence));
-            } else if let Some(errand) = self.serve(number, request, host) {
-                return Some((number, errand));
+            } else if let Some(delegated) = self.serve(number, request, host) {
+                return Some((number, delegated));
             }
         }
     }
@@ -221,7 +221,7 @@ impl Agent {
         number: RequestNumber,
         request: RecoveryRequest,
         host: &LocalReplicas<'_>,
-    ) -> Option<Errand> {
+    ) -> Option<DelegatedRequest> {
         let disk = host.disk();
         let open = |id| {
             host.groups
@@ -237,11 +237,11 @@ impl Agent {
                 Box::new(move || disk.entries(id, LogIndex(after)))
             }
             RecoveryRequest::File(name, offset) => {
-                Box::new(move || disk.piece_of_file(&name, offset))
+                Box::new(move || disk.chunk_of_file(&name, offset))
             }
-            RecoveryRequest::State(session, id, piece) => {
+            RecoveryRequest::State(session, id, chunk) => {
                 let (fetch, replica) = (self.fetch(session, host.groups), open(id));
-                Box::new(move || disk.piece_of_state(&mut fetch.lock(), (id, piece), replica))
+                Box::new(move || disk.chunk_of_state(&mut fetch.lock(), (id, chunk), replica))
             }
             RecoveryRequest::Copies(session, wanted) => {
                 // The read of a state would wait for a state machine that hangs.
@@ -258,9 +258,13 @@ impl Agent {
                 let fetch = self.fetch(session, host.groups);
                 Box::new(move || Ok(Reply::Copies(disk.copies(&mut fetch.lock(), wanted))))
             }
-            RecoveryRequest::Survey(only) => return Some(Errand::Survey(only)),
-            RecoveryRequest::Positions(pausing) => return Some(Errand::Positions(pausing)),
-            RecoveryRequest::Change(fence, steps) => return Some(Errand::Change(fence, steps)),
+            RecoveryRequest::Inventory(only) => return Some(DelegatedRequest::Inventory(only)),
+            RecoveryRequest::Positions(pausing) => {
+                return Some(DelegatedRequest::Positions(pausing));
+            }
+            RecoveryRequest::Change(fence, steps) => {
+                return Some(DelegatedRequest::Change(fence, steps));
+            }
         };
         self.read(number, read);
         None
@@ -274,17 +278,17 @@ impl Agent {
     }
 
     /// Answers a survey: a job adds the stored replicas to `cluster`, which is what this host knows about the other hosts.
-    pub(crate) fn survey(
+    pub(crate) fn report_inventory(
         &mut self,
         number: RequestNumber,
         only: Option<GroupId>,
         cluster: Inventory,
         host: &LocalReplicas<'_>,
     ) {
-        let (knowledge, disk) = (host.knowledge(cluster, only), host.disk());
+        let (in_memory, disk) = (host.in_memory(cluster, only), host.disk());
         self.read(
             number,
-            Box::new(move || Ok(Reply::Inventory(Box::new(disk.inventory(knowledge, only)?)))),
+            Box::new(move || Ok(Reply::Inventory(Box::new(disk.inventory(in_memory, only)?)))),
         );
     }
 
@@ -293,7 +297,7 @@ impl Agent {
     pub(crate) fn positions(
         &mut self,
         number: RequestNumber,
-        pausing: Pausing,
+        pausing: PauseRequest,
         nonce: u64,
         hosts: &Liveness,
         host: &LocalReplicas<'_>,
@@ -320,7 +324,7 @@ impl Agent {
         match fence.map_or(Ok(()), |it| host.accept(it, hosts, transport)) {
             Ok(()) => drop(
                 self.changes
-                    .insert(number, Changing::new(steps, host.groups.now())),
+                    .insert(number, ReplicaChanges::new(steps, host.groups.now())),
             ),
             Err(failure) => self.answer(number, Err(failure)),
         }
@@ -343,9 +347,9 @@ impl Agent {
 
     /// Routes the outcome of a served request to the host that has sent it, which can be this one. Ignores a second outcome.
     fn answer(&mut self, number: RequestNumber, outcome: Outcome) {
-        match self.askers.remove(&number) {
+        match self.requesters.remove(&number) {
             Some(Requester::Other(link)) => self.outbox.push((link, outcome)),
-            Some(Requester::Own(ticket)) => self.collect(ticket, outcome),
+            Some(Requester::Own(rpc_id)) => self.collect(rpc_id, outcome),
             None => {}
         }
     }
@@ -361,12 +365,15 @@ impl Agent {
             self.changes.remove(&number);
             self.answer(number, outcome);
         }
-        host.life_cycle.is_suspended = self.changes.values().any(Changing::needs_closed_groups);
+        host.life_cycle.is_suspended = self
+            .changes
+            .values()
+            .any(ReplicaChanges::needs_closed_groups);
     }
 
     /// Continues a request whose changes have become durable.
     pub(crate) fn written(&mut self, number: RequestNumber, host: &mut LocalReplicas<'_>) {
-        self.changes.get_mut(&number).map(Changing::written);
+        self.changes.get_mut(&number).map(ReplicaChanges::written);
         self.advance(number, host);
     }
 

@@ -1,20 +1,21 @@
 //! The steps of a recovery for a replica that is closed. They return the changes of its log, which the caller has to write.
 //!
 //! A recovery first *holds* (freezes) a replica in a new term, and all later steps must have that term. The terms of recoveries are
-//! multiples of a large constant, and `era_of` rounds a term down to the last one. To *set aside* a damaged replica means to keep its
+//! multiples of a large constant, and `recovery_term_of` rounds a term down to the last one. To *set aside* a damaged replica means to keep its
 //! data in renamed files, and to empty it.
 
 use almadia::{AppendEntries, Entry, LogId, LogIndex, Payload, Term};
 use bytes::{Bytes, BytesMut};
 
 use super::inventory::Disk;
-use super::protocol::{Action, Failure, RecoveryStep, decode_entries, failed};
+use super::protocol::{Failure, RecoveryAction, RecoveryStep, decode_entries, failed};
 use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId, GroupLog};
 use crate::machine::ReplicaBackup;
-use crate::membership::{CATALOG, era_of};
+use crate::membership::{CATALOG, recovery_term_of};
 use crate::storage::{
-    Hold, entries_from, take_over, write_acted, write_blank, write_diverged, write_hold,
+    RecoveryFreeze, entries_from, take_over, write_acted_index, write_diverged, write_emptied,
+    write_recovery_freeze,
 };
 use crate::transport::wire::write_frame;
 
@@ -28,38 +29,50 @@ impl RecoveryStep {
         self.group
     }
 
-    /// Checks this step against the stored freeze (`hold`) and the current term of a replica.
+    /// Checks this step against the stored freeze (`freeze`) and the current term of a replica.
     /// Fails with `Superseded` if another recovery has come first. Returns the freeze to store, or `None` if it stays as it is.
-    pub(super) fn check(&self, hold: Option<Hold>, term: Term) -> Result<Option<Hold>, Failure> {
-        let hold = hold.unwrap_or_default();
-        let new = |chosen, keeps_data| Hold {
+    pub(super) fn check(
+        &self,
+        freeze: Option<RecoveryFreeze>,
+        term: Term,
+    ) -> Result<Option<RecoveryFreeze>, Failure> {
+        let freeze = freeze.unwrap_or_default();
+        let new = |chosen, keeps_data| RecoveryFreeze {
             term: self.term,
             chosen,
-            keeps_data: hold.keeps_data || keeps_data,
+            keeps_data: freeze.keeps_data || keeps_data,
         };
         match &self.action {
-            Action::Forget => Ok(None),
-            Action::Hold if hold.term.max(era_of(term.0)) < self.term => Ok(Some(new(None, false))),
-            Action::Hold => Err(Failure::Superseded),
-            _ if hold.term != self.term || term.0 > self.term => Err(Failure::Superseded),
-            Action::Follow(chosen) => Ok(Some(new(Some(chosen.clone()), false))),
-            Action::SetAside { keeps_data, .. } => Ok(Some(new(None, *keeps_data))),
-            Action::Append(_) | Action::Continue(_) => Ok(None),
+            RecoveryAction::Forget => Ok(None),
+            RecoveryAction::Freeze if freeze.term.max(recovery_term_of(term.0)) < self.term => {
+                Ok(Some(new(None, false)))
+            }
+            RecoveryAction::Freeze => Err(Failure::Superseded),
+            _ if freeze.term != self.term || term.0 > self.term => Err(Failure::Superseded),
+            RecoveryAction::Follow(chosen) => Ok(Some(new(Some(chosen.clone()), false))),
+            RecoveryAction::SetAside { keeps_data, .. } => Ok(Some(new(None, *keeps_data))),
+            RecoveryAction::Append(_) | RecoveryAction::Continue(_) => Ok(None),
         }
     }
 
     /// Returns whether this step changes the entries, so that no job may open the replica meanwhile.
     pub(super) const fn changes_log(&self) -> bool {
-        !matches!(self.action, Action::Hold | Action::Follow(_))
+        !matches!(
+            self.action,
+            RecoveryAction::Freeze | RecoveryAction::Follow(_)
+        )
     }
 
     /// Returns the entries that this step appends to a log that ends with `last`, or `None` if it appends nothing.
     /// The entries of `Continue` get the term of the recovery, and are committed at once.
     pub(super) fn entries(&self, last: LogId) -> Result<Option<AppendEntries>, Failure> {
         let commands = match &self.action {
-            Action::Append(entries) => return decode_entries(entries.clone()).map(Some),
-            Action::Continue(commands) => commands,
-            Action::Hold | Action::Follow(_) | Action::SetAside { .. } | Action::Forget => {
+            RecoveryAction::Append(entries) => return decode_entries(entries.clone()).map(Some),
+            RecoveryAction::Continue(commands) => commands,
+            RecoveryAction::Freeze
+            | RecoveryAction::Follow(_)
+            | RecoveryAction::SetAside { .. }
+            | RecoveryAction::Forget => {
                 return Ok(None);
             }
         };
@@ -78,32 +91,36 @@ impl RecoveryStep {
 
 impl Disk {
     /// Prepares one step for a closed replica, and returns the batch that the caller must write to the log.
-    /// `hold` is the stored freeze of the replica. `SetAside` moves the files at once.
-    pub(super) fn change(&self, step: &RecoveryStep, hold: Option<Hold>) -> Result<Batch, Failure> {
+    /// `freeze` is the stored freeze of the replica. `SetAside` moves the files at once.
+    pub(super) fn change(
+        &self,
+        step: &RecoveryStep,
+        freeze: Option<RecoveryFreeze>,
+    ) -> Result<Batch, Failure> {
         let (log, mut batch) = (self.log.other(step.id()), Batch::default());
-        let hold = step.check(hold, log.hard_state().current_term)?;
+        let freeze = step.check(freeze, log.hard_state().current_term)?;
         if let Some(entries) = step.entries(last_entry(&log)?)? {
             // `take_over` replaces the entries from the first difference on. It fails if the log lacks the entry before the new ones.
             batch = take_over(&log, &entries).ok_or_else(|| failed("its log has changed"))?;
         }
         match step.action {
-            Action::SetAside { usable_from, .. } => {
+            RecoveryAction::SetAside { usable_from, .. } => {
                 self.set_aside(&log, step.term)?;
                 // This removes the entries and the snapshot, and keeps the identity of the replica.
-                write_blank(&mut batch, &log, Term(step.term));
+                write_emptied(&mut batch, &log, Term(step.term));
                 if step.id() == CATALOG {
                     // The host must not act on its emptied catalog before that has reached this index again.
-                    write_acted(&mut batch, usable_from);
+                    write_acted_index(&mut batch, usable_from);
                 }
             }
             // A group is only forgotten while it has no entries.
-            Action::Forget if log.last_index() == LogIndex::ZERO => batch.remove(step.id()),
-            Action::Forget => return Err(Failure::Superseded),
+            RecoveryAction::Forget if log.last_index() == LogIndex::ZERO => batch.remove(step.id()),
+            RecoveryAction::Forget => return Err(Failure::Superseded),
             // This clears the flag that the state has diverged, because no majority is left from which it could differ.
-            Action::Continue(_) => write_diverged(&mut batch, step.id(), None),
-            Action::Hold | Action::Append(_) | Action::Follow(_) => {}
+            RecoveryAction::Continue(_) => write_diverged(&mut batch, step.id(), None),
+            RecoveryAction::Freeze | RecoveryAction::Append(_) | RecoveryAction::Follow(_) => {}
         }
-        hold.inspect(|it| write_hold(&mut batch, step.id(), it));
+        freeze.inspect(|it| write_recovery_freeze(&mut batch, step.id(), it));
         Ok(batch)
     }
 

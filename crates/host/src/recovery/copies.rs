@@ -20,11 +20,11 @@ use crate::placement::machine::CatalogMachine;
 use crate::storage::{EntryId, entries_from};
 
 /// The size of the pieces of states and files.
-pub(super) const PIECE_BYTES: u64 = 4 << 20;
+pub(super) const CHUNK_BYTES: u64 = 4 << 20;
 
-/// Returns whether a chunk ends its data. Only the last one is shorter than `PIECE_BYTES`, and it can be empty.
-pub(crate) const fn is_last_piece(piece: &[u8]) -> bool {
-    (piece.len() as u64) < PIECE_BYTES
+/// Returns whether a chunk ends its data. Only the last one is shorter than `CHUNK_BYTES`, and it can be empty.
+pub(crate) const fn is_last_chunk(chunk: &[u8]) -> bool {
+    (chunk.len() as u64) < CHUNK_BYTES
 }
 
 /// A state that another host fetches piece by piece.
@@ -80,7 +80,7 @@ impl Disk {
 
     /// Returns one chunk of a state; `next` has the group and the number of the chunk.
     /// Chunk 0 takes a new copy, which `fetch` keeps until its last chunk. A request out of order fails with `Superseded`.
-    pub(super) fn piece_of_state(
+    pub(super) fn chunk_of_state(
         &self,
         fetch: &mut Option<ServedCopy>,
         next: (GroupId, u64),
@@ -100,16 +100,16 @@ impl Disk {
             (Some(current), _) if current.next == next => current,
             _ => return Err(Failure::Superseded),
         };
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         let read = current
             .content
             .by_ref()
-            .take(PIECE_BYTES)
-            .read_to_end(&mut piece);
+            .take(CHUNK_BYTES)
+            .read_to_end(&mut chunk);
         let (length, position) = (read.map_err(failed)?, current.position.clone());
         current.next.1 += 1;
-        *fetch = (length as u64 == PIECE_BYTES).then_some(current);
-        Ok(Reply::Data(position, piece.into()))
+        *fetch = (length as u64 == CHUNK_BYTES).then_some(current);
+        Ok(Reply::Data(position, chunk.into()))
     }
 
     /// Serves the requests of a backup in order, until the answers have about the size of one chunk.
@@ -130,10 +130,10 @@ impl Disk {
                 None if !open.is_complete() && self.has_only_entries(group) => {
                     Some(Copied::State(EntryId::ZERO, Bytes::new()))
                 }
-                None => match self.piece_of_state(fetch, (group, 0), Some(open)) {
-                    Ok(Reply::Data(position, piece)) => {
+                None => match self.chunk_of_state(fetch, (group, 0), Some(open)) {
+                    Ok(Reply::Data(position, chunk)) => {
                         let last = Snapshot::decode(position).ok()?.last_included;
-                        Some(Copied::State(last.into(), piece))
+                        Some(Copied::State(last.into(), chunk))
                     }
                     Ok(_) | Err(_) => None,
                 },
@@ -142,7 +142,7 @@ impl Disk {
                 bytes += data.len() as u64;
             }
             copies.push(copied.unwrap_or(Copied::NotNow));
-            if bytes >= PIECE_BYTES {
+            if bytes >= CHUNK_BYTES {
                 break;
             }
         }
@@ -156,7 +156,7 @@ impl Disk {
         // An entry that is not durable yet can still replace the one in the files. One of the current term is not replaced.
         let is_stored =
             log.term(until).is_ok() && log.hard_state().current_term == log.term(until).ok()?;
-        let request = EntriesRequest::new(after.index.next(), until, PIECE_BYTES, Purpose::Scan);
+        let request = EntriesRequest::new(after.index.next(), until, CHUNK_BYTES, Purpose::Scan);
         let entries = (is_stored && after.index < until).then(|| log.entries(&request));
         if after.index < log.begins_after().index
             || is_stored && (after.index >= until || log.term(after.index) != Ok(after.term))
@@ -174,9 +174,9 @@ impl Disk {
     }
 
     /// Returns one chunk of a file that a recovery has set aside.
-    pub(super) fn piece_of_file(&self, name: &str, offset: u64) -> Outcome {
-        let piece = self.snapshots.read_set_aside(name, offset, PIECE_BYTES);
-        piece.map(data).map_err(failed)
+    pub(super) fn chunk_of_file(&self, name: &str, offset: u64) -> Outcome {
+        let chunk = self.snapshots.read_set_aside(name, offset, CHUNK_BYTES);
+        chunk.map(data).map_err(failed)
     }
 
     /// Returns the next entries after an index, or [`Reply::Done`] if the replica has removed them meanwhile.

@@ -1,24 +1,24 @@
 //! Which groups need a recovery, and with which copy each of them continues. These are pure functions of the inventories.
 //!
-//! An *inventory* lists the replicas (*copies*) that a host stores. A `Reach` describes a log: its last index, its commit index and its
-//! terms. A *lineup* is a Raft membership. Each recovery continues a group in a much higher term, its *era*, and `era_of` rounds a term
+//! An *inventory* lists the replicas (*copies*) that a host stores. A `LogExtent` describes a log: its last index, its commit index and its
+//! terms. A *lineup* is a Raft membership. Each recovery continues a group in a much higher term, its *era*, and `recovery_term_of` rounds a term
 //! down to it. A *placed* group runs on some hosts only: the catalog has a *record* of it, and its replicas have a *mark* with its name.
 //! A *doubtful* state has diverged, or may depend on a damaged snapshot.
 
 use std::collections::BTreeSet;
 
-use super::protocol::{Inventory, Lineup, StoredReplica};
+use super::protocol::{Inventory, StoredMembership, StoredReplica};
 use crate::log::GroupId;
-use crate::membership::{CATALOG, FIRST_GROUP, HostId, RESERVED, ReplicaId, era_of};
+use crate::membership::{CATALOG, FIRST_GROUP, HostId, RESERVED, ReplicaId, recovery_term_of};
 use crate::placement::{Catalog, Record};
 use crate::small::SortedMap;
-use crate::storage::Reach;
+use crate::storage::LogExtent;
 
 /// The inventory of each remaining host.
 pub(super) type Inventories = SortedMap<HostId, Inventory>;
 
 #[derive(Debug)]
-pub(super) enum GroupFate {
+pub(super) enum GroupDecision {
     Unaffected,
     Continues(Box<ChosenCopy>),
     /// No remaining host has a readable copy. These hosts have damaged ones.
@@ -30,7 +30,7 @@ pub(super) struct ChosenCopy {
     /// The replica that becomes the only voter.
     pub(super) survivor: StoredReplica,
     /// The replica with the latest log. The survivor first gets the entries that it lacks.
-    pub(super) donor: StoredReplica,
+    pub(super) log_source: StoredReplica,
 }
 
 /// What a recovery knows about one group.
@@ -46,29 +46,29 @@ pub(super) struct GroupCase<'a> {
 
 /// Returns the replica with the most up-to-date log.
 fn latest<'a>(copies: &[&'a StoredReplica]) -> Option<&'a StoredReplica> {
-    Reach::latest(copies, |it| &it.reach).copied()
+    LogExtent::latest(copies, |it| &it.extent).copied()
 }
 
 impl StoredReplica {
     pub(super) const fn has_data(&self) -> bool {
-        self.is_readable() && self.reach.index > 0
+        self.is_readable() && self.extent.index > 0
     }
 
     /// Returns whether this log can be completed with the entries of another one.
     /// The donor's log may be compacted. This one must reach its start, with committed entries or with the same entry at that index.
-    pub(super) fn can_follow(&self, donor: &Self) -> bool {
-        let (reach, start) = (&self.reach, donor.start());
-        reach.committed >= start.index.0
-            || reach.index >= start.index.0 && reach.id_at(start.index.0) == start
+    pub(super) fn can_follow(&self, log_source: &Self) -> bool {
+        let (extent, start) = (&self.extent, log_source.start());
+        extent.committed >= start.index.0
+            || extent.index >= start.index.0 && extent.id_at(start.index.0) == start
     }
 
     /// Returns whether this replica may have acknowledged writes that the other log lacks.
     /// This is so if its log is more up to date. It is also so if the other log lacks its last committed entry, and has committed nothing
     /// in a term after the end of this log.
-    pub(super) fn is_later_than(&self, other: &Reach) -> bool {
-        self.reach.last() > other.last()
-            || self.reach.last().term >= other.last_committed().term
-                && other.lacks(self.reach.last_committed())
+    pub(super) fn is_later_than(&self, other: &LogExtent) -> bool {
+        self.extent.last() > other.last()
+            || self.extent.last().term >= other.last_committed().term
+                && other.lacks(self.extent.last_committed())
     }
 }
 
@@ -91,30 +91,32 @@ impl<'a> GroupCase<'a> {
 
     /// Returns each membership that may be in effect: those from the commit index of the latest log to its end, preceded by those in the
     /// latest log of a voter. If no log shows a membership, uses the voters and the target in the catalog.
-    pub(super) fn lineups(&self) -> Vec<Lineup> {
+    pub(super) fn memberships(&self) -> Vec<StoredMembership> {
         let mut known = self.with_logs();
-        known.retain(|it| !it.lineups.is_empty());
+        known.retain(|it| !it.memberships.is_empty());
         let Some(best) = latest(&known) else {
             let lists = self.record.iter().flat_map(|it| [&*it.voters, it.target()]);
             return lists
-                .map(|it| Lineup {
+                .map(|it| StoredMembership {
                     voters: it.to_vec(),
-                    ..Lineup::default()
+                    ..StoredMembership::default()
                 })
                 .collect();
         };
         // The latest log can be that of a learner, which cannot pass it on. The voters then still use the memberships in their own logs.
-        let mut lineups = best.lineups.clone();
+        let mut memberships = best.memberships.clone();
         known.retain(|copy| {
-            best.lineups
+            best.memberships
                 .iter()
                 .any(|it| it.voters.contains(&copy.replica))
         });
-        lineups.splice(
+        memberships.splice(
             ..0,
-            latest(&known).into_iter().flat_map(|it| it.lineups.clone()),
+            latest(&known)
+                .into_iter()
+                .flat_map(|it| it.memberships.clone()),
         );
-        lineups
+        memberships
     }
 
     /// Returns whether the remaining hosts have a quorum in each membership that may be in effect.
@@ -124,7 +126,7 @@ impl<'a> GroupCase<'a> {
             |&&replica: &&ReplicaId| match self.copies.iter().find(|it| it.replica == replica) {
                 Some(copy) => {
                     copy.is_readable()
-                        && (copy.is_running || !copy.is_doubtful)
+                        && (copy.is_running || !copy.is_state_suspect)
                         && self.is_wanted(copy)
                 }
                 None if self.is_placed => {
@@ -136,19 +138,19 @@ impl<'a> GroupCase<'a> {
         let has = |voters: &[ReplicaId]| {
             voters.is_empty() || voters.iter().filter(remains).count() > voters.len() / 2
         };
-        let lineups = self.lineups();
-        !lineups.is_empty()
-            && lineups
+        let memberships = self.memberships();
+        !memberships.is_empty()
+            && memberships
                 .iter()
                 .all(|it| has(&it.voters) && has(&it.outgoing))
     }
 
     /// Returns the term of the last recovery that has begun.
-    pub(super) fn era(&self) -> u64 {
-        let eras = self
-            .copies
-            .iter()
-            .map(|it| it.era.max(era_of(it.reach.last().term.0)));
+    pub(super) fn recovery_term(&self) -> u64 {
+        let eras = self.copies.iter().map(|it| {
+            it.recovery_term
+                .max(recovery_term_of(it.extent.last().term.0))
+        });
         eras.chain(self.record.map(Record::recovery_term))
             .max()
             .unwrap_or(0)
@@ -157,31 +159,35 @@ impl<'a> GroupCase<'a> {
     /// Returns whether the group needs a recovery. It does if it lacks a quorum, or if an earlier recovery has begun but not ended.
     /// So does a placed group that the catalog lacks, and the child of a split whose parent has no data.
     pub(super) fn is_affected(&self, hosts: &Inventories) -> bool {
-        let ended = latest(&self.with_logs()).map_or(0, |it| era_of(it.reach.last().term.0));
+        let ended =
+            latest(&self.with_logs()).map_or(0, |it| recovery_term_of(it.extent.last().term.0));
         let is_unknown = self.is_placed && self.record.is_none();
-        ended < self.era() || is_unknown || self.has_lost_parent || !self.has_majority(hosts)
+        ended < self.recovery_term()
+            || is_unknown
+            || self.has_lost_parent
+            || !self.has_majority(hosts)
     }
 
     /// Returns whether an earlier recovery has continued without this replica, which therefore belongs to another history.
-    fn is_bygone(&self, copy: &StoredReplica) -> bool {
-        let era = self.record.map_or(0, Record::recovery_term);
-        !self.is_wanted(copy) && copy.reach.last().term.0 < era
+    fn is_left_behind(&self, copy: &StoredReplica) -> bool {
+        let recovery_term = self.record.map_or(0, Record::recovery_term);
+        !self.is_wanted(copy) && copy.extent.last().term.0 < recovery_term
     }
 
     /// Chooses the copy with which the group continues. Replicas that an earlier recovery has left behind are only the last resort.
-    /// `may_be_empty` also accepts a log without entries. `gatherer` is the stopped host that collects all data in an offline recovery.
-    pub(super) fn choose(&self, may_be_empty: bool, gatherer: Option<HostId>) -> GroupFate {
-        let (bygone, current) = self
+    /// `may_be_empty` also accepts a log without entries. `offline_host` is the stopped host that collects all data in an offline recovery.
+    pub(super) fn choose(&self, may_be_empty: bool, offline_host: Option<HostId>) -> GroupDecision {
+        let (left_behind, current) = self
             .with_logs()
             .into_iter()
-            .partition(|it| self.is_bygone(it));
-        let choice = [current, bygone]
+            .partition(|it| self.is_left_behind(it));
+        let choice = [current, left_behind]
             .into_iter()
-            .find_map(|logs| self.choose_among(logs, may_be_empty, gatherer));
+            .find_map(|logs| self.choose_among(logs, may_be_empty, offline_host));
         let damaged = self.copies.iter().filter(|it| !it.is_readable());
         choice.map_or_else(
-            || GroupFate::NoCopy(damaged.map(|it| it.host).collect()),
-            |it| GroupFate::Continues(Box::new(it)),
+            || GroupDecision::NoCopy(damaged.map(|it| it.host).collect()),
+            |it| GroupDecision::Continues(Box::new(it)),
         )
     }
 
@@ -191,26 +197,33 @@ impl<'a> GroupCase<'a> {
         &self,
         mut logs: Vec<&StoredReplica>,
         may_be_empty: bool,
-        gatherer: Option<HostId>,
+        offline_host: Option<HostId>,
     ) -> Option<ChosenCopy> {
         if planted!(RecoveryAlone) {
             logs.truncate(1);
         }
-        while let Some(donor) = latest(&logs).filter(|it| may_be_empty || it.reach.index > 0) {
+        while let Some(log_source) = latest(&logs).filter(|it| may_be_empty || it.extent.index > 0)
+        {
             let able = logs
                 .iter()
-                .filter(|it| it.has_state && it.can_follow(donor));
-            if let Some(&survivor) = able.max_by_key(|it| self.rank(it, donor, gatherer)) {
+                .filter(|it| it.has_state && it.can_follow(log_source));
+            if let Some(&survivor) = able.max_by_key(|it| self.rank(it, log_source, offline_host)) {
                 // A survivor whose log ends with the same entry is its own donor. The donor gets the highest commit index that any copy
                 // knows.
-                let is_same = survivor.reach.last() == donor.reach.last();
-                let mut donor = (if is_same { survivor } else { donor }).clone();
-                let committed = logs.iter().map(|it| it.reach.committed).max().unwrap_or(0);
-                donor.reach.committed = donor.reach.committed.max(committed.min(donor.reach.index));
+                let is_same = survivor.extent.last() == log_source.extent.last();
+                let mut log_source = (if is_same { survivor } else { log_source }).clone();
+                let committed = logs.iter().map(|it| it.extent.committed).max().unwrap_or(0);
+                log_source.extent.committed = log_source
+                    .extent
+                    .committed
+                    .max(committed.min(log_source.extent.index));
                 let survivor = survivor.clone();
-                return Some(ChosenCopy { survivor, donor });
+                return Some(ChosenCopy {
+                    survivor,
+                    log_source,
+                });
             }
-            logs.retain(|it| it.host != donor.host);
+            logs.retain(|it| it.host != log_source.host);
         }
         None
     }
@@ -220,11 +233,11 @@ impl<'a> GroupCase<'a> {
     fn rank(
         &self,
         copy: &StoredReplica,
-        donor: &StoredReplica,
-        gatherer: Option<HostId>,
+        log_source: &StoredReplica,
+        offline_host: Option<HostId>,
     ) -> impl Ord + use<> {
-        let is_voter = donor
-            .lineups
+        let is_voter = log_source
+            .memberships
             .last()
             .is_some_and(|it| it.voters.contains(&copy.replica));
         // Without a preference, the groups spread over the hosts.
@@ -233,13 +246,13 @@ impl<'a> GroupCase<'a> {
         // fetch the state. The planned leader wins a tie.
         (
             (
-                !copy.is_doubtful,
+                !copy.is_state_suspect,
                 copy.is_running || self.record.is_none_or(|it| !it.has_dropped(copy.replica)),
-                gatherer == Some(copy.host),
-                gatherer.is_some() && copy.can_send,
+                offline_host == Some(copy.host),
+                offline_host.is_some() && copy.can_send,
             ),
             (copy.is_working, self.is_wanted(copy), is_voter),
-            copy.reach.last() == donor.reach.last(),
+            copy.extent.last() == log_source.extent.last(),
             self.record.is_some_and(|it| it.leader == copy.host),
             spread,
         )
@@ -265,7 +278,7 @@ pub(super) fn catalog_founders(hosts: &Inventories) -> BTreeSet<HostId> {
     if founders.is_empty() {
         for copy in first.copies {
             founders.extend(&copy.first_voters);
-            founders.extend(copy.lineups.iter().flat_map(Lineup::members));
+            founders.extend(copy.memberships.iter().flat_map(StoredMembership::members));
         }
     }
     founders.into_iter().map(ReplicaId::member_host).collect()
@@ -286,14 +299,14 @@ pub(super) fn cases<'a>(
         .values()
         .flat_map(|host| host.replicas.iter().map(move |it| (host, it)))
     {
-        let (id, is_marked) = (copy.group(), copy.mark.is_some());
+        let (id, is_marked) = (copy.group(), copy.name_and_kind.is_some());
         let case = cases.entry(id).or_default();
         case.copies.push(copy);
         case.is_placed |= is_marked;
         // A placed replica without a record belongs to a deleted group. The exception is a host that has acted on a later catalog than
         // this one, which may have created the group.
-        let is_known =
-            catalog.records.contains_key(&id) || is_marked && inventory.acted <= catalog.index();
+        let is_known = catalog.records.contains_key(&id)
+            || is_marked && inventory.acted_index <= catalog.index();
         deleted.extend((case.record.is_none() && is_known).then_some(id));
     }
     cases.retain(|id, _| !deleted.contains(id));
@@ -313,23 +326,24 @@ pub(super) fn cases<'a>(
     cases
 }
 
-/// Decides about all groups. With a `gatherer`, all of them continue on this host, because the others may be emptied.
+/// Decides about all groups. With a `offline_host`, all of them continue on this host, because the others may be emptied.
 pub(super) fn decide(
     hosts: &Inventories,
     cases: &SortedMap<GroupId, GroupCase<'_>>,
-    gatherer: Option<HostId>,
-) -> SortedMap<GroupId, GroupFate> {
+    offline_host: Option<HostId>,
+) -> SortedMap<GroupId, GroupDecision> {
     let judge = |id: GroupId, case: &GroupCase<'_>, is_forced: bool| {
         let is_affected = case.is_affected(hosts);
         // With a majority, a group without entries has never committed any.
         // This excludes a group with a seed, whose first state comes from a backup or a split.
-        let is_new = case.record.is_some_and(|it| it.seed.is_none()) && case.has_majority(hosts);
-        match is_affected || is_forced || gatherer.is_some() {
-            true => case.choose(id == FIRST_GROUP || id == CATALOG || is_new, gatherer),
-            false => GroupFate::Unaffected,
+        let is_new =
+            case.record.is_some_and(|it| it.initial_source.is_none()) && case.has_majority(hosts);
+        match is_affected || is_forced || offline_host.is_some() {
+            true => case.choose(id == FIRST_GROUP || id == CATALOG || is_new, offline_host),
+            false => GroupDecision::Unaffected,
         }
     };
-    let mut fates: SortedMap<GroupId, GroupFate> = cases
+    let mut decisions: SortedMap<GroupId, GroupDecision> = cases
         .iter()
         .map(|(&id, case)| (id, judge(id, case, false)))
         .collect();
@@ -337,46 +351,48 @@ pub(super) fn decide(
     // catalog, which contains an index of the first group.
     let mut is_forced = cases
         .iter()
-        .any(|(id, case)| is_forgotten(*id, case, &fates[id]));
+        .any(|(id, case)| is_forgotten(*id, case, &decisions[id]));
     for (id, case) in [FIRST_GROUP, CATALOG]
         .into_iter()
         .filter_map(|id| Some((id, cases.get(&id)?)))
     {
-        let fate = match judge(id, case, is_forced) {
-            GroupFate::NoCopy(_) if id == CATALOG => empty_catalog(case, gatherer),
-            fate @ (GroupFate::Unaffected | GroupFate::Continues(_) | GroupFate::NoCopy(_)) => fate,
+        let decision = match judge(id, case, is_forced) {
+            GroupDecision::NoCopy(_) if id == CATALOG => empty_catalog(case, offline_host),
+            decision @ (GroupDecision::Unaffected
+            | GroupDecision::Continues(_)
+            | GroupDecision::NoCopy(_)) => decision,
         };
-        is_forced = !matches!(fate, GroupFate::Unaffected);
-        fates.insert(id, fate);
+        is_forced = !matches!(decision, GroupDecision::Unaffected);
+        decisions.insert(id, decision);
     }
-    fates
+    decisions
 }
 
 /// Returns whether the recovery drops a group on all hosts from the cluster, because no host has its data, not even damaged data.
 /// Such a group begins empty when the user opens it again.
-pub(super) fn is_forgotten(id: GroupId, case: &GroupCase<'_>, fate: &GroupFate) -> bool {
+pub(super) fn is_forgotten(id: GroupId, case: &GroupCase<'_>, decision: &GroupDecision) -> bool {
     !case.is_placed
         && id > FIRST_GROUP
         && !RESERVED.contains(&id)
-        && matches!(fate, GroupFate::NoCopy(damaged) if damaged.is_empty())
+        && matches!(decision, GroupDecision::NoCopy(damaged) if damaged.is_empty())
 }
 
 /// If all copies of the catalog are damaged, it begins again with the groups that the hosts have.
-/// Returns one of its replicas with an empty log as the survivor, preferably that on the `gatherer`.
-fn empty_catalog(case: &GroupCase<'_>, gatherer: Option<HostId>) -> GroupFate {
+/// Returns one of its replicas with an empty log as the survivor, preferably that on the `offline_host`.
+fn empty_catalog(case: &GroupCase<'_>, offline_host: Option<HostId>) -> GroupDecision {
     let Some(&copy) = case
         .copies
         .iter()
-        .max_by_key(|it| gatherer == Some(it.host))
+        .max_by_key(|it| offline_host == Some(it.host))
     else {
-        return GroupFate::NoCopy(Vec::new());
+        return GroupDecision::NoCopy(Vec::new());
     };
     let blank = StoredReplica {
-        reach: Reach::nothing(CATALOG.0),
+        extent: LogExtent::nothing(CATALOG.0),
         ..copy.clone()
     };
-    GroupFate::Continues(Box::new(ChosenCopy {
+    GroupDecision::Continues(Box::new(ChosenCopy {
         survivor: blank.clone(),
-        donor: blank,
+        log_source: blank,
     }))
 }

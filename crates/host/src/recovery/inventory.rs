@@ -1,8 +1,8 @@
 //! Reads what a host has stored. This changes nothing, and needs no state machine.
 //!
 //! The result is the *inventory* of the host, from which a recovery chooses the best copy of each group. A *lineup* is a Raft membership,
-//! and a `Reach` describes the extent of a log. The *mark* of a placed replica stores its id, name and kind. A *hold* stores the term in
-//! which a recovery has frozen a replica, and `era_of` rounds a term down to that of the last recovery.
+//! and a `LogExtent` describes the extent of a log. The *mark* of a placed replica stores its id, name and kind. A *hold* stores the term in
+//! which a recovery has frozen a replica, and `recovery_term_of` rounds a term down to that of the last recovery.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use std::sync::Arc;
 use almadia::{ConfState, LogIndex, Membership, NodeId, Payload, Snapshot, StorageError};
 use bytes::Bytes;
 
-use super::protocol::{Failure, Inventory, Lineup, StoredReplica, failed};
+use super::protocol::{Failure, Inventory, StoredMembership, StoredReplica, failed};
 use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::machine::{child_in, first_voters, reset_in};
-use crate::membership::{FIRST_GROUP, HostId, Members, ReplicaId, era_of};
-use crate::placement::read_mark;
+use crate::membership::{FIRST_GROUP, HostId, Members, ReplicaId, recovery_term_of};
+use crate::placement::read_replica_metadata;
 use crate::small::SortedMap;
 use crate::snapshots::Snapshots;
 use crate::storage::{
-    GroupStorage, Reach, entries_from, is_temporary, is_to_recover, read_acted, read_diverged,
-    read_first_voters, read_hold, read_on_disk,
+    GroupStorage, LogExtent, entries_from, is_temporary, is_to_recover, read_acted_index,
+    read_diverged, read_first_voters, read_on_disk, read_recovery_freeze,
 };
 
 /// The files of a host.
@@ -43,7 +43,7 @@ pub(super) struct OpenReplica {
 
 /// What a host knows beyond its files.
 #[derive(Default)]
-pub(super) struct Knowledge {
+pub(super) struct InMemoryState {
     /// Everything that does not come from the files.
     pub(super) inventory: Inventory,
     pub(super) open: SortedMap<GroupId, OpenReplica>,
@@ -59,8 +59,8 @@ fn ids(nodes: &[NodeId]) -> Vec<ReplicaId> {
     nodes.iter().copied().map(ReplicaId::of).collect()
 }
 
-fn lineup(members: &Membership) -> Lineup {
-    Lineup {
+fn stored_membership(members: &Membership) -> StoredMembership {
+    StoredMembership {
         voters: ids(members.incoming()),
         outgoing: ids(members.outgoing()),
         learners: ids(members.learners()),
@@ -74,8 +74,8 @@ pub(super) fn last_snapshot(log: &GroupLog<AnyFiles>) -> Result<Option<Snapshot>
 }
 
 /// The result of reading the entries of a replica.
-struct Scan {
-    lineups: Vec<Lineup>,
+struct LogScan {
+    memberships: Vec<StoredMembership>,
     names: Members,
     /// The index of each command that completes a split, and its child.
     splits: Vec<(LogIndex, GroupId)>,
@@ -88,13 +88,13 @@ fn scan(
     log: &GroupLog<AnyFiles>,
     base: Option<(LogIndex, ConfState)>,
     (first, commit): (LogIndex, LogIndex),
-) -> Result<Scan, StorageError> {
+) -> Result<LogScan, StorageError> {
     let after = base.as_ref().map_or(LogIndex::ZERO, |it| it.0);
     let mut members = base.and_then(|it| Membership::try_from(&it.1).ok());
     // The membership is unknown if it is empty, or if changes between `base` and `first` could be missing.
     members.take_if(|it| it.is_empty() || after.next() < first);
-    let mut scan = Scan {
-        lineups: Vec::from_iter(members.as_ref().map(lineup)),
+    let mut scan = LogScan {
+        memberships: Vec::from_iter(members.as_ref().map(stored_membership)),
         names: Members::default(),
         splits: Vec::new(),
         is_intact: true,
@@ -134,9 +134,10 @@ fn scan(
                 },
             };
             if entry.id.index <= commit {
-                scan.lineups.clear();
+                scan.memberships.clear();
             }
-            scan.lineups.extend(members.as_ref().map(lineup));
+            scan.memberships
+                .extend(members.as_ref().map(stored_membership));
         }
     }
     Ok(scan)
@@ -164,13 +165,13 @@ impl Disk {
     fn describe(
         &self,
         id: GroupId,
-        knowledge: &Knowledge,
+        in_memory: &InMemoryState,
     ) -> Result<(StoredReplica, Members), Failure> {
-        let (log, open) = (self.log.other(id), knowledge.open.get(&id));
+        let (log, open) = (self.log.other(id), in_memory.open.get(&id));
         // `on_disk` is the recorded position of a state machine that keeps its own data on a disk.
         let (snapshot, on_disk, start) =
             (last_snapshot(&log)?, read_on_disk(&log), log.begins_after());
-        let first = read_first_voters(&log).or_else(|| knowledge.listed.get(&id).cloned());
+        let first = read_first_voters(&log).or_else(|| in_memory.listed.get(&id).cloned());
         let first = first_voters(&first.unwrap_or_default());
         let positions = snapshot.iter().chain(&on_disk);
         let stored = positions
@@ -188,16 +189,16 @@ impl Disk {
             .or(stored)
             .unwrap_or((LogIndex::ZERO, first.clone()));
 
-        let mut reach = Reach::of(&log).map_err(failed)?;
+        let mut extent = LogExtent::of(&log).map_err(failed)?;
         // A state machine has applied only committed entries.
         let known = open.map_or(base.0, |it| it.commit).0;
-        reach.committed = reach.committed.max(known.min(reach.index));
+        extent.committed = extent.committed.max(known.min(extent.index));
         let applied = open.map_or(base.0, |it| it.applied);
         // An open replica needs only its unapplied entries, and a closed one may need all.
         let from = open
             .map_or(start.index, |_| applied.max(start.index))
             .next();
-        let scan = scan(&log, Some(base), (from, LogIndex(reach.committed))).map_err(failed)?;
+        let scan = scan(&log, Some(base), (from, LogIndex(extent.committed))).map_err(failed)?;
 
         let file = snapshot
             .as_ref()
@@ -211,23 +212,25 @@ impl Disk {
             .zip(on_disk)
             .is_some_and(|(file, it)| it.last_included >= file.last_included);
         let (is_damaged, is_diverged) = (file == Some(None), read_diverged(&log).is_some());
-        let mark = read_mark(&log);
-        let hold = read_hold(&log).map_or(0, |it| it.term);
+        let name_and_kind = read_replica_metadata(&log);
+        let hold = read_recovery_freeze(&log).map_or(0, |it| it.term);
         let unapplied = scan.splits.iter().filter(|it| it.0 > applied);
         let stored = StoredReplica {
             host: self.me,
-            replica: mark.as_ref().map_or(self.me.member(), |it| it.replica),
-            is_inert: mark.as_ref().is_some_and(|it| it.is_inert),
-            mark: mark.map(|it| (it.name, it.kind)),
+            replica: name_and_kind
+                .as_ref()
+                .map_or(self.me.member(), |it| it.replica),
+            is_inert: name_and_kind.as_ref().is_some_and(|it| it.is_inert),
+            name_and_kind: name_and_kind.map(|it| (it.name, it.kind)),
             first_voters: ids(&first.voters),
-            reach,
+            extent,
             begins_after: start.into(),
-            era: hold.max(era_of(log.hard_state().current_term.0)),
-            lineups: scan.lineups,
+            recovery_term: hold.max(recovery_term_of(log.hard_state().current_term.0)),
+            memberships: scan.memberships,
             children: Vec::from_iter(unapplied.map(|it| it.1).filter(|&it| it != id)),
             has_log: scan.is_intact,
-            has_state: !is_damaged || has_disk && !knowledge.without_state.contains(&id),
-            is_doubtful: is_diverged || is_damaged && !is_restored,
+            has_state: !is_damaged || has_disk && !in_memory.without_state.contains(&id),
+            is_state_suspect: is_diverged || is_damaged && !is_restored,
             has_disk,
             is_running: open.is_some(),
             is_working: open.is_some_and(|it| it.is_working),
@@ -237,24 +240,24 @@ impl Disk {
         Ok((stored, scan.names))
     }
 
-    /// Adds the stored replicas to the inventory in `knowledge`: that of the group `only`, or else all. Reads each one up to three times.
+    /// Adds the stored replicas to the inventory in `in_memory`: that of the group `only`, or else all. Reads each one up to three times.
     pub(super) fn inventory(
         &self,
-        mut knowledge: Knowledge,
+        mut in_memory: InMemoryState,
         only: Option<GroupId>,
     ) -> Result<Inventory, Failure> {
-        let mut inventory = std::mem::take(&mut knowledge.inventory);
+        let mut inventory = std::mem::take(&mut in_memory.inventory);
         let mut groups = BTreeSet::from_iter(self.log.groups());
-        groups.extend(knowledge.listed.keys().chain(knowledge.open.keys()));
+        groups.extend(in_memory.listed.keys().chain(in_memory.open.keys()));
         groups.retain(|it| *it >= FIRST_GROUP && only.is_none_or(|only| only == *it));
         // This omits the groups that are being removed, and those that an earlier release has marked for a recovery at their next opening.
         groups
-            .retain(|&it| !knowledge.leaving.contains(&it) && !is_to_recover(&self.log.other(it)));
+            .retain(|&it| !in_memory.leaving.contains(&it) && !is_to_recover(&self.log.other(it)));
         for id in groups {
             // The log of a working group can change while it is read.
-            let describe = |_| self.describe(id, &knowledge);
+            let describe = |_| self.describe(id, &in_memory);
             let (stored, names) = self
-                .describe(id, &knowledge)
+                .describe(id, &in_memory)
                 .or_else(describe)
                 .or_else(describe)?;
             inventory.replicas.push(stored);
@@ -262,7 +265,7 @@ impl Disk {
             inventory.names.extend(names);
         }
         // This is the highest index of the catalog on which this host has acted.
-        inventory.acted = read_acted(&self.log).unwrap_or(0);
+        inventory.acted_index = read_acted_index(&self.log).unwrap_or(0);
         inventory.set_aside = self.snapshots.files_set_aside().map_err(failed)?;
         Ok(inventory)
     }

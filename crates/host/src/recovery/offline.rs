@@ -4,7 +4,7 @@
 //!
 //! A *survey* collects the inventories, which list the replicas on each host. A *fence* makes the hosts refuse the lost ones. A *hold*
 //! freezes a replica in the term of the recovery. The *survivor* of a group is its best copy, and the *donor* has its latest log.
-//! `survey.hosts` is this stopped host, through which all requests go.
+//! `participants.hosts` is this stopped host, through which all requests go.
 
 mod stopped;
 
@@ -17,13 +17,13 @@ use std::task::{Context, Poll, Waker};
 use almadia::{HardState, LogIndex, Snapshot, Term};
 use almadia_proto::Decode;
 
-use self::stopped::Stopped;
-use super::copies::{PIECE_BYTES, is_last_piece};
-use super::decision::{GroupFate, case_of};
+use self::stopped::StoppedHost;
+use super::copies::{CHUNK_BYTES, is_last_chunk};
+use super::decision::{GroupDecision, case_of};
+use super::participants::{LostHosts, Participants};
 use super::plan::RecoveryOutcome;
 use super::procedure::{LogCopy, Recovery, StepsByHost};
-use super::protocol::{Action, HostClient, RecoveryRequest, SessionId, StoredReplica};
-use super::survey::{Lost, Survey};
+use super::protocol::{HostClient, RecoveryAction, RecoveryRequest, SessionId, StoredReplica};
 use crate::cluster::Network;
 use crate::error::OpenError;
 use crate::error::recovery::RecoveryError;
@@ -31,11 +31,13 @@ use crate::files::AnyFiles;
 use crate::log::{Batch, GroupId};
 use crate::machine::Machine;
 use crate::membership::{CATALOG, FIRST_GROUP};
-use crate::placement::{ReplicaMark, write_mark};
+use crate::placement::{ReplicaMetadata, write_replica_metadata};
 use crate::settings::Settings;
+use crate::storage::chunks::ChunkReader;
 use crate::storage::group::write;
-use crate::storage::pieces::Joined;
-use crate::storage::{Hold, write_acted, write_diverged, write_first_voters, write_hold};
+use crate::storage::{
+    RecoveryFreeze, write_acted_index, write_diverged, write_first_voters, write_recovery_freeze,
+};
 
 /// The log position at which a group continues after [`HostBuilder::recover`](crate::HostBuilder::recover).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,14 +55,14 @@ pub struct RecoveredGroup {
 
 /// Returns the action that moves the files of a replica out of the way. `keeps_data` protects the data of a state machine on a disk.
 /// A copy of the catalog stays unusable afterwards, until another index is stored.
-const fn set_aside(keeps_data: bool) -> Action {
-    Action::SetAside {
+const fn set_aside(keeps_data: bool) -> RecoveryAction {
+    RecoveryAction::SetAside {
         keeps_data,
         usable_from: u64::MAX,
     }
 }
 
-type Offline<'h, 'n> = Recovery<'h, Stopped<'n>>;
+type Offline<'h, 'n> = Recovery<'h, StoppedHost<'n>>;
 
 /// Runs a future of the shared recovery procedure without an executor. One poll is enough, because a stopped host blocks in each call.
 fn complete<T>(future: impl Future<Output = T>) -> T {
@@ -97,7 +99,7 @@ pub fn recover<M: Machine>(
     (lost, machine): (BTreeSet<String>, M),
     network: &mut dyn Network,
 ) -> Result<Vec<RecoveredGroup>, OpenError> {
-    let mut host = Stopped::open(settings, files, machine, network)?;
+    let mut host = StoppedHost::open(settings, files, machine, network)?;
     let result = run(&mut host, &lost);
     // An error of this host is more exact than its text in a reply.
     host.error.take().map_or(result, Err)
@@ -105,20 +107,27 @@ pub fn recover<M: Machine>(
 
 /// Runs the offline recovery: fences the lost hosts, copies the best replica of each group to this host, and makes it the only voter.
 /// Refuses if the first group needs no recovery, unless this call repeats an earlier one.
-fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredGroup>, OpenError> {
+fn run(
+    host: &mut StoppedHost<'_>,
+    lost: &BTreeSet<String>,
+) -> Result<Vec<RecoveredGroup>, OpenError> {
     let me = host.me();
-    let survey = complete(Survey::of_cluster(host, Lost::Named(lost)))?;
+    let participants = complete(Participants::of_cluster(host, LostHosts::Named(lost)))?;
     // A call repeats an earlier one if all hosts that the operator lists are fenced already.
-    let is_repeated = !survey.listed.is_empty() && survey.listed.is_subset(&survey.fenced());
-    let is_affected = case_of(FIRST_GROUP, &survey.inventories).is_affected(&survey.inventories);
+    let is_repeated =
+        !participants.listed.is_empty() && participants.listed.is_subset(&participants.fenced());
+    let is_affected =
+        case_of(FIRST_GROUP, &participants.inventories).is_affected(&participants.inventories);
     if !is_affected && !is_repeated && !planted!(RecoveryOfMajority) {
-        let other = survey.inventories.keys().find(|&&it| it != me);
-        return Err(OpenError::StillRuns(survey.name(*other.unwrap_or(&me))));
+        let other = participants.inventories.keys().find(|&&it| it != me);
+        return Err(OpenError::StillRuns(
+            participants.name(*other.unwrap_or(&me)),
+        ));
     }
-    let mut recovery = complete(Recovery::of_cluster(survey, Some(me)))?;
+    let mut recovery = complete(Recovery::of_cluster(participants, Some(me)))?;
     recovery.check_sources()?;
     // A trial read fails before any change. After the fence, `prepare` freezes the groups and completes the logs of their survivors.
-    complete(recovery.try_donors())?;
+    complete(recovery.check_log_sources())?;
     complete(recovery.fence())?;
     complete(recovery.prepare())?;
     let sources = recovery.sources();
@@ -131,7 +140,7 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
         );
         // The other host can compact its log between the state and the entries.
         for attempt in 0..3 {
-            if recovery.gather(source, attempt > 0)? {
+            if recovery.fetch_replica(source, attempt > 0)? {
                 break;
             }
         }
@@ -140,10 +149,10 @@ fn run(host: &mut Stopped<'_>, lost: &BTreeSet<String>) -> Result<Vec<RecoveredG
     complete(recovery.refresh())?;
     complete(recovery.prepare())?;
     if let Some(source) = recovery.sources().first() {
-        return Err(OpenError::LaterLog(recovery.survey.name(source.host)));
+        return Err(OpenError::LaterLog(recovery.participants.name(source.host)));
     }
     let plan = recovery.plan();
-    recovery.gather_damaged()?;
+    recovery.fetch_damaged_files()?;
     recovery.continue_alone()?;
     let groups = plan.groups.iter().map(|group| {
         let (committed, last_entry) = match group.outcome {
@@ -168,7 +177,7 @@ impl Offline<'_, '_> {
     fn sources(&self) -> Vec<StoredReplica> {
         let survivors = self.choices().map(|it| &it.1.survivor);
         survivors
-            .filter(|it| it.host != self.survey.hosts.me())
+            .filter(|it| it.host != self.participants.hosts.me())
             .cloned()
             .collect()
     }
@@ -177,18 +186,18 @@ impl Offline<'_, '_> {
     /// That is so if a source cannot send its state, or has a split whose child has no copy yet. It also refuses if the free space is too
     /// small for the sources and the files that other hosts have set aside.
     fn check_sources(&self) -> Result<(), OpenError> {
-        let (sources, host) = (self.sources(), &self.survey.hosts);
+        let (sources, host) = (self.sources(), &self.participants.hosts);
         // Only the host of a parent can still copy the child of its split.
         let is_uncopied = |id: &GroupId| {
             self.catalog.get(*id).is_some()
-                && matches!(self.fates.get(id), Some(GroupFate::NoCopy(_)))
+                && matches!(self.decisions.get(id), Some(GroupDecision::NoCopy(_)))
         };
         let is_needed = |it: &&StoredReplica| !it.can_send || it.children.iter().any(is_uncopied);
         if let Some(source) = sources.iter().find(is_needed) {
-            return Err(OpenError::LaterLog(self.survey.name(source.host)));
+            return Err(OpenError::LaterLog(self.participants.name(source.host)));
         }
         let others = self
-            .survey
+            .participants
             .inventories
             .iter()
             .filter(|it| *it.0 != host.me());
@@ -213,10 +222,14 @@ impl Offline<'_, '_> {
 
     /// Replaces this host's replica with a copy of `source`. Fetches the state if the source's log is compacted, or if `needs_state` is
     /// set for a retry. Returns false if the source has removed needed entries meanwhile.
-    fn gather(&mut self, source: &StoredReplica, needs_state: bool) -> Result<bool, OpenError> {
-        let (id, me) = (source.group(), self.survey.hosts.me());
+    fn fetch_replica(
+        &mut self,
+        source: &StoredReplica,
+        needs_state: bool,
+    ) -> Result<bool, OpenError> {
+        let (id, me) = (source.group(), self.participants.hosts.me());
         let term = self.term_of(id);
-        let own = self.survey.inventories[&me]
+        let own = self.participants.inventories[&me]
             .replicas
             .iter()
             .find(|it| it.group() == id)
@@ -234,17 +247,17 @@ impl Offline<'_, '_> {
         let mut batch = Batch::default();
         if own.is_none() || is_dropped {
             self.create(source, &mut batch);
-            write_hold(
+            write_recovery_freeze(
                 &mut batch,
                 id,
-                &Hold {
+                &RecoveryFreeze {
                     term,
-                    ..Hold::default()
+                    ..RecoveryFreeze::default()
                 },
             );
         }
         // A group on all hosts has no mark, and stores its first voters instead.
-        if source.mark.is_none() && !source.first_voters.is_empty() && id != FIRST_GROUP {
+        if source.name_and_kind.is_none() && !source.first_voters.is_empty() && id != FIRST_GROUP {
             let voters = source.first_voters.iter().flat_map(|it| it.0.to_le_bytes());
             write_first_voters(&mut batch, id, &Vec::from_iter(voters));
         }
@@ -261,8 +274,8 @@ impl Offline<'_, '_> {
         }
         // This clears any flag that the replaced state had diverged. The hold is recorded so that it is not requested again.
         write_diverged(&mut batch, id, None);
-        self.survey.hosts.write(&batch)?;
-        self.holds.entry(id).or_default().hosts.insert(me);
+        self.participants.hosts.write(&batch)?;
+        self.freezes.entry(id).or_default().hosts.insert(me);
         Ok(complete(self.copy_entries(LogCopy {
             group: id,
             from: source.host,
@@ -275,20 +288,20 @@ impl Offline<'_, '_> {
     /// Does nothing for a group on all hosts.
     fn create(&self, source: &StoredReplica, batch: &mut Batch) {
         let record = self.catalog.get(source.group());
-        let known = record.map(|it| (it.about.name.clone(), it.about.kind.clone()));
-        if let Some((name, kind)) = known.or_else(|| source.mark.clone()) {
-            let me = self.survey.hosts.me();
+        let known = record.map(|it| (it.description.name.clone(), it.description.kind.clone()));
+        if let Some((name, kind)) = known.or_else(|| source.name_and_kind.clone()) {
+            let me = self.participants.hosts.me();
             if record.is_none() {
                 // This makes the host count as ahead of the catalog. Otherwise a group without a record would count as deleted as soon as
                 // the other hosts are excluded.
-                write_acted(batch, u64::MAX);
+                write_acted_index(batch, u64::MAX);
             }
             // The replica gets the id that the record has for this host, or else the next unused one.
             let replica = record.map_or(me.replica(1), |it| it.next_replica_on(me));
-            write_mark(
+            write_replica_metadata(
                 batch,
                 source.group(),
-                &ReplicaMark {
+                &ReplicaMetadata {
                     replica,
                     name,
                     kind,
@@ -303,86 +316,90 @@ impl Offline<'_, '_> {
         let (group, host, session) = (
             source.group(),
             source.host,
-            SessionId(self.survey.hosts.me().0),
+            SessionId(self.participants.hosts.me().0),
         );
         let (position, first) = complete(
-            self.survey
+            self.participants
                 .read(host, RecoveryRequest::State(session, group, 0)),
         )?;
         let snapshot = Snapshot::decode(position)
-            .map_err(|_| RecoveryError::NeedsUpgrade(self.survey.name(host)))?;
-        let (snapshots, mut number) = (self.survey.hosts.disk.snapshots.clone(), 0);
-        // `Joined` reads the chunks as one stream, which only has I/O errors. `failure` keeps the original error of a request.
+            .map_err(|_| RecoveryError::NeedsUpgrade(self.participants.name(host)))?;
+        let (snapshots, mut number) = (self.participants.hosts.disk.snapshots.clone(), 0);
+        // `ChunkReader` reads the chunks as one stream, which only has I/O errors. `failure` keeps the original error of a request.
         let mut failure = None;
-        let mut pieces = Joined::new(successors(Some(Ok(first)), |last| {
-            last.as_ref().ok().filter(|it| !is_last_piece(it))?;
+        let mut chunks = ChunkReader::new(successors(Some(Ok(first)), |last| {
+            last.as_ref().ok().filter(|it| !is_last_chunk(it))?;
             number += 1;
-            let piece = complete(
-                self.survey
+            let chunk = complete(
+                self.participants
                     .read(host, RecoveryRequest::State(session, group, number)),
             );
-            let piece = piece.map(|it| it.1);
-            Some(piece.map_err(|it| io::Error::other(failure.insert(it).to_string())))
+            let chunk = chunk.map(|it| it.1);
+            Some(chunk.map_err(|it| io::Error::other(failure.insert(it).to_string())))
         }));
-        let written = snapshots.write(group, snapshot.last_included, &mut pieces);
+        let written = snapshots.write(group, snapshot.last_included, &mut chunks);
         failure.map_or(Ok(()), Err)?;
-        written.map_err(|it| self.survey.hosts.file_error(it))?;
+        written.map_err(|it| self.participants.hosts.file_error(it))?;
         Ok(snapshot)
     }
 
     /// Fences all other hosts, once this one has all data, and lets each group continue with this host as its only voter.
     fn continue_alone(&mut self) -> Result<(), OpenError> {
-        let (me, survey) = (self.survey.hosts.me(), &mut self.survey);
-        survey
+        let (me, participants) = (self.participants.hosts.me(), &mut self.participants);
+        participants
             .lost
-            .extend(survey.inventories.keys().filter(|&&it| it != me));
-        survey.inventories.retain(|&host, _| host == me);
+            .extend(participants.inventories.keys().filter(|&&it| it != me));
+        participants.inventories.retain(|&host, _| host == me);
         complete(self.refresh())?;
         complete(self.fence())?;
         complete(self.prepare())?;
         // This is the last index of the catalog after the recovery: its chosen log, the reset entry, and the commands for the placed
         // groups.
-        let acted = match self.fates.get(&CATALOG) {
-            Some(GroupFate::Continues(choice)) => {
-                choice.donor.reach.index + 1 + self.amendments().len() as u64
+        let acted_index = match self.decisions.get(&CATALOG) {
+            Some(GroupDecision::Continues(choice)) => {
+                choice.log_source.extent.index + 1 + self.amendments().len() as u64
             }
-            Some(GroupFate::Unaffected | GroupFate::NoCopy(_)) | None => {
+            Some(GroupDecision::Unaffected | GroupDecision::NoCopy(_)) | None => {
                 return Ok(complete(self.finish())?);
             }
         };
         // After its start, the host must not act on the catalog before that contains the recovery.
-        self.store_acted(acted.max(self.survey.inventories[&me].acted))?;
+        self.store_acted(acted_index.max(self.participants.inventories[&me].acted_index))?;
         complete(self.finish())?;
         // The earlier value can be higher, and belongs to a history that has now ended.
-        self.store_acted(acted)
+        self.store_acted(acted_index)
     }
 
     /// Persists the index that this host's catalog must reach before the host acts on it.
     fn store_acted(&mut self, index: u64) -> Result<(), OpenError> {
         let mut batch = Batch::default();
-        write_acted(&mut batch, index);
-        self.survey.hosts.write(&batch)
+        write_acted_index(&mut batch, index);
+        self.participants.hosts.write(&batch)
     }
 
     /// Lets the other hosts set their damaged replicas aside, and copies all such files.
-    fn gather_damaged(&mut self) -> Result<(), OpenError> {
-        let (me, mut steps) = (self.survey.hosts.me(), StepsByHost::new());
-        let all = self.survey.inventories.values().flat_map(|it| &it.replicas);
-        for copy in all
-            .filter(|it| it.host != me && !it.is_readable() && self.holds.contains_key(&it.group()))
-        {
+    fn fetch_damaged_files(&mut self) -> Result<(), OpenError> {
+        let (me, mut steps) = (self.participants.hosts.me(), StepsByHost::new());
+        let all = self
+            .participants
+            .inventories
+            .values()
+            .flat_map(|it| &it.replicas);
+        for copy in all.filter(|it| {
+            it.host != me && !it.is_readable() && self.freezes.contains_key(&it.group())
+        }) {
             steps
                 .entry(copy.host)
                 .or_default()
                 .push(self.step(copy.group(), set_aside(true)));
         }
         complete(self.change(steps))?;
-        complete(self.survey.refresh())?;
-        let own = self.survey.inventories[&self.survey.hosts.me()]
+        complete(self.participants.refresh())?;
+        let own = self.participants.inventories[&self.participants.hosts.me()]
             .set_aside
             .clone();
         let all = self
-            .survey
+            .participants
             .inventories
             .iter()
             .flat_map(|(&host, it)| it.set_aside.iter().map(move |file| (host, file.clone())));
@@ -394,16 +411,16 @@ impl Offline<'_, '_> {
         for (host, (name, size)) in
             Vec::from_iter(all.filter(|it| !own.contains(&it.1) && is_plain(&it.1.0)))
         {
-            let snapshots = self.survey.hosts.disk.snapshots.clone();
-            let pieces = (0..size).step_by(PIECE_BYTES as usize).map(|offset| {
-                let piece = complete(
-                    self.survey
+            let snapshots = self.participants.hosts.disk.snapshots.clone();
+            let chunks = (0..size).step_by(CHUNK_BYTES as usize).map(|offset| {
+                let chunk = complete(
+                    self.participants
                         .read(host, RecoveryRequest::File(name.clone(), offset)),
                 );
-                piece.map(|it| it.1).map_err(io::Error::other)
+                chunk.map(|it| it.1).map_err(io::Error::other)
             });
-            let written = snapshots.write_set_aside(&name, pieces);
-            written.map_err(|it| self.survey.hosts.file_error(it))?;
+            let written = snapshots.write_set_aside(&name, chunks);
+            written.map_err(|it| self.participants.hosts.file_error(it))?;
         }
         Ok(())
     }

@@ -5,9 +5,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::decision::{GroupCase, GroupFate};
+use super::decision::{GroupCase, GroupDecision};
+use super::participants::Participants;
 use super::protocol::HostClient;
-use super::survey::Survey;
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
 use crate::membership::HostId;
@@ -90,57 +90,64 @@ impl GroupRecovery {
 impl RecoveryPlan {
     /// Summarizes the decisions of a recovery for the operator, with the names of hosts in place of their ids.
     pub(super) fn new(
-        survey: &Survey<'_, impl HostClient>,
+        participants: &Participants<'_, impl HostClient>,
         cases: &SortedMap<GroupId, GroupCase<'_>>,
-        fates: &SortedMap<GroupId, GroupFate>,
+        decisions: &SortedMap<GroupId, GroupDecision>,
     ) -> Self {
         let names = |hosts: &mut dyn Iterator<Item = HostId>| {
-            Vec::from_iter(BTreeSet::from_iter(hosts.map(|it| survey.name(it))))
+            Vec::from_iter(BTreeSet::from_iter(hosts.map(|it| participants.name(it))))
         };
-        let group = |(&id, fate): (&GroupId, &GroupFate)| {
+        let group = |(&id, decision): (&GroupId, &GroupDecision)| {
             let case = &cases[&id];
-            // The survivor is the replica that becomes the only voter. It gets the log of the donor, whose extent is `reach`.
-            let (outcome, damaged) = match fate {
-                GroupFate::Unaffected => (RecoveryOutcome::Unaffected, Vec::new()),
-                GroupFate::NoCopy(damaged) => (RecoveryOutcome::NoCopy, damaged.clone()),
-                GroupFate::Continues(choice) => {
-                    let reach = &choice.donor.reach;
+            // The survivor is the replica that becomes the only voter. It gets the log of the donor, whose extent is `extent`.
+            let (outcome, damaged) = match decision {
+                GroupDecision::Unaffected => (RecoveryOutcome::Unaffected, Vec::new()),
+                GroupDecision::NoCopy(damaged) => (RecoveryOutcome::NoCopy, damaged.clone()),
+                GroupDecision::Continues(choice) => {
+                    let extent = &choice.log_source.extent;
                     let outcome = RecoveryOutcome::Continues {
-                        host: survey.name(choice.survivor.host),
-                        committed: reach.committed,
-                        last_entry: reach.index,
-                        term: reach.last().term.0,
+                        host: participants.name(choice.survivor.host),
+                        committed: extent.committed,
+                        last_entry: extent.index,
+                        term: extent.last().term.0,
                     };
                     let later = case
                         .copies
                         .iter()
-                        .filter(|it| !it.is_readable() && it.is_later_than(reach));
+                        .filter(|it| !it.is_readable() && it.is_later_than(extent));
                     (outcome, later.map(|it| it.host).collect())
                 }
             };
             // Without a record in the catalog, the name comes from the identity (mark) that a replica has stored.
-            let marked = || case.copies.iter().find_map(|it| Some(it.mark.clone()?.0));
+            let marked = || {
+                case.copies
+                    .iter()
+                    .find_map(|it| Some(it.name_and_kind.clone()?.0))
+            };
             GroupRecovery {
                 id: id.0,
-                name: case.record.map(|it| it.about.name.clone()).or_else(marked),
+                name: case
+                    .record
+                    .map(|it| it.description.name.clone())
+                    .or_else(marked),
                 outcome,
                 damaged: names(&mut damaged.into_iter()),
             }
         };
-        let remaining = names(&mut survey.inventories.keys().copied());
+        let remaining = names(&mut participants.inventories.keys().copied());
         // `listed` has the hosts that the operator has declared lost. One whose name a remaining host has is shown only if that host has
         // come back with an empty directory (`emptied`).
-        let gone = survey
+        let gone = participants
             .listed
             .iter()
-            .filter(|&&it| !remaining.contains(&survey.name(it)));
-        let lost = names(&mut gone.chain(&survey.emptied).copied());
+            .filter(|&&it| !remaining.contains(&participants.name(it)));
+        let lost = names(&mut gone.chain(&participants.emptied).copied());
         Self {
             remaining,
             lost,
-            groups: fates.iter().map(group).collect(),
-            remaining_ids: survey.inventories.keys().copied().collect(),
-            lost_ids: survey.lost.clone(),
+            groups: decisions.iter().map(group).collect(),
+            remaining_ids: participants.inventories.keys().copied().collect(),
+            lost_ids: participants.lost.clone(),
         }
     }
 

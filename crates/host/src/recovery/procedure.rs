@@ -5,7 +5,7 @@
 //! *survivor* of a group gets the latest log from the *donor*, and then a *reset* entry, which makes it the only voter.
 //!
 //! A *placed* group runs on some hosts only, and has a *record* in the catalog. An *amendment* is a command that updates such records. A
-//! `Reach` describes the extent of a log, and a *lineup* is a Raft membership.
+//! `LogExtent` describes the extent of a log, and a *lineup* is a Raft membership.
 
 use std::collections::BTreeSet;
 
@@ -13,16 +13,19 @@ use almadia::LogIndex;
 use bytes::Bytes;
 
 use super::decision::{
-    ChosenCopy, GroupCase, GroupFate, case_of, cases, catalog_founders, decide, is_forgotten,
+    ChosenCopy, GroupCase, GroupDecision, case_of, cases, catalog_founders, decide, is_forgotten,
 };
+use super::participants::{LostHosts, Participants, RecoveryResult};
 use super::plan::RecoveryPlan;
-use super::protocol::{Action, HostClient, RecoveryRequest, RecoveryStep, Reply, decode_entries};
-use super::survey::{Lost, RecoveryResult, Survey};
+use super::protocol::{
+    HostClient, RecoveryAction, RecoveryRequest, RecoveryStep, Reply, decode_entries,
+};
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
 use crate::machine::LogCommand;
 use crate::membership::{
-    CATALOG, Census, FIRST_GROUP, HostFence, HostId, RESERVED, ReplicaId, Reset, Target, next_era,
+    CATALOG, ClusterInventory, FIRST_GROUP, HostFence, HostId, RESERVED, ReplicaId, Reset, Target,
+    next_recovery_term,
 };
 use crate::placement::machine::{encode, restore_catalog};
 use crate::placement::{
@@ -50,7 +53,7 @@ pub(super) struct LogCopy {
 
 /// How one attempt of a recovery has frozen a group.
 #[derive(Default)]
-pub(super) struct GroupHold {
+pub(super) struct GroupFreeze {
     term: u64,
     /// The hosts whose replicas are held.
     pub(super) hosts: BTreeSet<HostId>,
@@ -58,15 +61,15 @@ pub(super) struct GroupHold {
 
 /// One attempt to recover a cluster or a group.
 pub(super) struct Recovery<'h, H> {
-    pub(super) survey: Survey<'h, H>,
+    pub(super) participants: Participants<'h, H>,
     pub(super) catalog: Catalog,
-    pub(super) fates: SortedMap<GroupId, GroupFate>,
+    pub(super) decisions: SortedMap<GroupId, GroupDecision>,
     /// The stopped host that has to get all data.
-    gatherer: Option<HostId>,
+    offline_host: Option<HostId>,
     /// `None` until the hosts are fenced, and for a single group.
     fence: Option<HostFence>,
     /// The affected groups.
-    pub(super) holds: SortedMap<GroupId, GroupHold>,
+    pub(super) freezes: SortedMap<GroupId, GroupFreeze>,
     /// Whether this is the recovery of a single group, with a given record.
     is_single: bool,
 }
@@ -76,8 +79,8 @@ pub(crate) async fn plan(
     hosts: &mut impl HostClient,
     lost: &BTreeSet<String>,
 ) -> RecoveryResult<RecoveryPlan> {
-    let survey = Survey::of_cluster(hosts, Lost::Named(lost)).await?;
-    Ok(Recovery::of_cluster(survey, None).await?.plan())
+    let participants = Participants::of_cluster(hosts, LostHosts::Named(lost)).await?;
+    Ok(Recovery::of_cluster(participants, None).await?.plan())
 }
 
 /// Carries out a plan. Returns what has happened, which can be better than the plan.
@@ -85,12 +88,12 @@ pub(crate) async fn apply(
     hosts: &mut impl HostClient,
     plan: &RecoveryPlan,
 ) -> RecoveryResult<RecoveryPlan> {
-    let survey = Survey::of_cluster(hosts, Lost::Known(plan.lost_ids())).await?;
-    let mut recovery = Recovery::of_cluster(survey, None).await?;
+    let participants = Participants::of_cluster(hosts, LostHosts::Known(plan.lost_ids())).await?;
+    let mut recovery = Recovery::of_cluster(participants, None).await?;
     if recovery.has_work() {
         // This fails if the remaining hosts have changed, or if a group would lose more data than the operator has approved.
         plan.check(&recovery.plan())?;
-        recovery.try_donors().await?;
+        recovery.check_log_sources().await?;
         recovery.fence().await?;
         recovery.prepare().await?;
         recovery.finish().await?;
@@ -100,42 +103,45 @@ pub(crate) async fn apply(
 
 impl<'h, H: HostClient> Recovery<'h, H> {
     fn new(
-        survey: Survey<'h, H>,
+        participants: Participants<'h, H>,
         catalog: Catalog,
-        gatherer: Option<HostId>,
+        offline_host: Option<HostId>,
         is_single: bool,
     ) -> Self {
         Self {
-            survey,
+            participants,
             catalog,
-            fates: SortedMap::new(),
-            gatherer,
+            decisions: SortedMap::new(),
+            offline_host,
             fence: None,
-            holds: SortedMap::new(),
+            freezes: SortedMap::new(),
             is_single,
         }
     }
 
-    /// Plans the recovery of all groups from a survey, and changes nothing yet. `gatherer` is the stopped host of an offline recovery.
+    /// Plans the recovery of all groups from a survey, and changes nothing yet. `offline_host` is the stopped host of an offline recovery.
     pub(super) async fn of_cluster(
-        survey: Survey<'h, H>,
-        gatherer: Option<HostId>,
+        participants: Participants<'h, H>,
+        offline_host: Option<HostId>,
     ) -> RecoveryResult<Self> {
-        let mut recovery = Self::new(survey, Catalog::default(), gatherer, false);
+        let mut recovery = Self::new(participants, Catalog::default(), offline_host, false);
         recovery.decide().await?;
         Ok(recovery)
     }
 
     /// Plans the recovery of one placed group, and changes nothing yet. `catalog` contains only the record of this group.
-    pub(super) async fn of_group(survey: Survey<'h, H>, catalog: Catalog) -> RecoveryResult<Self> {
-        let mut recovery = Self::new(survey, catalog, None, true);
+    pub(super) async fn of_group(
+        participants: Participants<'h, H>,
+        catalog: Catalog,
+    ) -> RecoveryResult<Self> {
+        let mut recovery = Self::new(participants, catalog, None, true);
         recovery.decide().await?;
         Ok(recovery)
     }
 
     /// Returns the copies and the record of each group that is not deleted.
     pub(super) fn cases(&self) -> SortedMap<GroupId, GroupCase<'_>> {
-        cases(&self.survey.inventories, &self.catalog)
+        cases(&self.participants.inventories, &self.catalog)
     }
 
     /// Computes the fate of each group from the current inventories.
@@ -144,11 +150,18 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         if !self.is_single {
             self.catalog = self.read_catalog().await?;
         }
-        self.fates = decide(&self.survey.inventories, &self.cases(), self.gatherer);
-        if let Some(GroupFate::NoCopy(damaged)) = self.fates.get(&FIRST_GROUP) {
-            let host = self
-                .survey
-                .name(damaged.first().copied().unwrap_or(self.survey.hosts.me()));
+        self.decisions = decide(
+            &self.participants.inventories,
+            &self.cases(),
+            self.offline_host,
+        );
+        if let Some(GroupDecision::NoCopy(damaged)) = self.decisions.get(&FIRST_GROUP) {
+            let host = self.participants.name(
+                damaged
+                    .first()
+                    .copied()
+                    .unwrap_or(self.participants.hosts.me()),
+            );
             return Err(RecoveryError::Host(
                 host,
                 "the first group is damaged on all remaining hosts".to_owned(),
@@ -159,34 +172,40 @@ impl<'h, H: HostClient> Recovery<'h, H> {
 
     /// Surveys the hosts again, and decides again about all groups.
     pub(super) async fn refresh(&mut self) -> RecoveryResult<()> {
-        self.survey.refresh().await?;
+        self.participants.refresh().await?;
         self.decide().await
     }
 
     /// Fetches the catalog from the host with its best copy. Returns an empty catalog if no readable copy has entries.
     async fn read_catalog(&mut self) -> RecoveryResult<Catalog> {
-        let GroupFate::Continues(choice) =
-            case_of(CATALOG, &self.survey.inventories).choose(false, None)
+        let GroupDecision::Continues(choice) =
+            case_of(CATALOG, &self.participants.inventories).choose(false, None)
         else {
             return Ok(Catalog::default());
         };
-        let host = if choice.donor.has_state {
-            choice.donor.host
+        let host = if choice.log_source.has_state {
+            choice.log_source.host
         } else {
             choice.survivor.host
         };
-        let (_, snapshot) = self.survey.read(host, RecoveryRequest::Catalog).await?;
+        let (_, snapshot) = self
+            .participants
+            .read(host, RecoveryRequest::Catalog)
+            .await?;
         // A catalog that this host cannot decode counts as that of a newer release.
-        restore_catalog(&snapshot)
-            .ok_or_else(|| RecoveryError::NeedsUpgrade(self.survey.name(self.survey.hosts.me())))
+        restore_catalog(&snapshot).ok_or_else(|| {
+            RecoveryError::NeedsUpgrade(self.participants.name(self.participants.hosts.me()))
+        })
     }
 
     /// Returns the groups that this recovery continues, each with its chosen copy.
     pub(super) fn choices(&self) -> impl Iterator<Item = (GroupId, &ChosenCopy)> {
-        self.fates.iter().filter_map(|(&id, fate)| match fate {
-            GroupFate::Continues(choice) => Some((id, &**choice)),
-            GroupFate::Unaffected | GroupFate::NoCopy(_) => None,
-        })
+        self.decisions
+            .iter()
+            .filter_map(|(&id, decision)| match decision {
+                GroupDecision::Continues(choice) => Some((id, &**choice)),
+                GroupDecision::Unaffected | GroupDecision::NoCopy(_) => None,
+            })
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -194,7 +213,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     }
 
     pub(super) fn plan(&self) -> RecoveryPlan {
-        RecoveryPlan::new(&self.survey, &self.cases(), &self.fates)
+        RecoveryPlan::new(&self.participants, &self.cases(), &self.decisions)
     }
 
     /// Sends each host its steps, with the fence if there is one. Returns when all hosts have made them durable.
@@ -202,24 +221,27 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         let requests = steps
             .into_iter()
             .map(|(host, steps)| (host, RecoveryRequest::Change(self.fence.clone(), steps)));
-        self.survey.ask_all(requests.collect()).await.map(drop)
+        self.participants
+            .ask_all(requests.collect())
+            .await
+            .map(drop)
     }
 
     /// Makes all remaining hosts refuse the others.
     /// The fence lists the ids of all earlier fences that it replaces. Its own id is the random number in this host's inventory.
     pub(super) async fn fence(&mut self) -> RecoveryResult<()> {
-        let inventories = &self.survey.inventories;
+        let inventories = &self.participants.inventories;
         let earlier = inventories.values().filter_map(|it| it.fence.as_ref());
         self.fence = Some(HostFence {
             id: inventories
-                .get(&self.survey.hosts.me())
+                .get(&self.participants.hosts.me())
                 .map_or(0, |it| it.nonce),
             earlier: earlier
                 .flat_map(|it| it.earlier.iter().chain([&it.id]))
                 .copied()
                 .collect(),
             remaining: inventories.keys().copied().collect(),
-            lost: self.survey.lost.clone(),
+            lost: self.participants.lost.clone(),
         });
         let all: StepsByHost = inventories.keys().map(|&it| (it, Vec::new())).collect();
         tracing::warn!(
@@ -233,32 +255,33 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     }
 
     /// Returns the steps that freeze those replicas of the affected groups that this attempt has not frozen yet, and records them in
-    /// `holds`. The first call for a group chooses its new term.
-    fn missing_holds(&mut self) -> StepsByHost {
-        let (mut holds, mut steps) = (std::mem::take(&mut self.holds), StepsByHost::new());
+    /// `freezes`. The first call for a group chooses its new term.
+    fn missing_freezes(&mut self) -> StepsByHost {
+        let (mut freezes, mut steps) = (std::mem::take(&mut self.freezes), StepsByHost::new());
         let cases = self.cases();
         // The hosts that will be emptied must not begin to serve a group that has no data yet.
-        let is_held =
-            |fate: &GroupFate| matches!(fate, GroupFate::Continues(_)) || self.gatherer.is_some();
-        for (&group, _) in self.fates.iter().filter(|it| is_held(it.1)) {
+        let is_held = |decision: &GroupDecision| {
+            matches!(decision, GroupDecision::Continues(_)) || self.offline_host.is_some()
+        };
+        for (&group, _) in self.decisions.iter().filter(|it| is_held(it.1)) {
             let case = &cases[&group];
-            let GroupHold { term, hosts } = holds.entry(group).or_insert_with(|| GroupHold {
-                term: next_era(case.era()),
+            let GroupFreeze { term, hosts } = freezes.entry(group).or_insert_with(|| GroupFreeze {
+                term: next_recovery_term(case.recovery_term()),
                 hosts: BTreeSet::new(),
             });
             // Each host of a continued group must be held. The catalog can continue without entries, and its first voters may not have
             // applied its creation yet. They have no copy then, but could later elect their own leader.
             let founders = match group == CATALOG && !planted!(LateFounderFree) {
-                true => catalog_founders(&self.survey.inventories),
+                true => catalog_founders(&self.participants.inventories),
                 false => BTreeSet::new(),
             };
-            let all = self.survey.inventories.keys().copied();
-            for host in all.filter(|&it| self.survey.takes_part(it)) {
+            let all = self.participants.inventories.keys().copied();
+            for host in all.filter(|&it| self.participants.takes_part(it)) {
                 let copy = case.copies.iter().find(|it| it.host == host);
                 let is_new = (founders.contains(&host) || copy.is_some()) && hosts.insert(host);
                 // A replica whose inventory shows another term gets the step again.
-                if is_new || copy.is_some_and(|it| it.era != *term) {
-                    let (term, action) = (*term, Action::Hold);
+                if is_new || copy.is_some_and(|it| it.recovery_term != *term) {
+                    let (term, action) = (*term, RecoveryAction::Freeze);
                     steps.entry(host).or_default().push(RecoveryStep {
                         group,
                         term,
@@ -267,7 +290,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 }
             }
         }
-        self.holds = holds;
+        self.freezes = freezes;
         steps
     }
 
@@ -275,10 +298,10 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     fn missing_entries(&self) -> Vec<LogCopy> {
         let behind = self
             .choices()
-            .filter(|it| it.1.survivor.host != it.1.donor.host);
+            .filter(|it| it.1.survivor.host != it.1.log_source.host);
         Vec::from_iter(behind.map(|(group, choice)| LogCopy {
             group,
-            from: choice.donor.host,
+            from: choice.log_source.host,
             to: choice.survivor.host,
             after: choice.first_missing(),
         }))
@@ -286,13 +309,13 @@ impl<'h, H: HostClient> Recovery<'h, H> {
 
     /// Makes one trial read on each host that has to supply entries.
     /// So a host that cannot read them fails the recovery before any change.
-    pub(super) async fn try_donors(&mut self) -> RecoveryResult<()> {
+    pub(super) async fn check_log_sources(&mut self) -> RecoveryResult<()> {
         let one_each = SortedMap::from_iter(
             self.missing_entries()
                 .into_iter()
                 .map(|it| (it.from, RecoveryRequest::Entries(it.group, it.after.0))),
         );
-        self.survey
+        self.participants
             .ask_all(one_each.into_iter().collect())
             .await
             .map(drop)
@@ -302,14 +325,14 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     /// Surveys again after each action, because logs can grow until they are frozen. Fails with `Superseded` if they do not settle.
     pub(super) async fn prepare(&mut self) -> RecoveryResult<()> {
         for _ in 0..MAX_ROUNDS {
-            let holds = self.missing_holds();
+            let freezes = self.missing_freezes();
             let missing = self.missing_entries();
-            if !holds.is_empty() {
+            if !freezes.is_empty() {
                 tracing::info!(
-                    groups = self.holds.len(),
+                    groups = self.freezes.len(),
                     "the recovery stops the affected groups"
                 );
-                self.change(holds).await?;
+                self.change(freezes).await?;
             } else if !missing.is_empty() {
                 // If a donor has removed the entries, the next survey makes it the survivor.
                 for copy in missing {
@@ -333,14 +356,15 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         } = copy;
         loop {
             let request = vec![(from, RecoveryRequest::Entries(group, after.0))];
-            let Some(Reply::Data(_, bytes)) = self.survey.ask_all(request).await?.pop() else {
+            let Some(Reply::Data(_, bytes)) = self.participants.ask_all(request).await?.pop()
+            else {
                 return Ok(false);
             };
             let entries = decode_entries(bytes.clone()).ok();
             let Some(last) = entries.and_then(|it| it.entries.last_id()) else {
                 return Ok(true);
             };
-            self.change([(to, vec![self.step(group, Action::Append(bytes))])].into())
+            self.change([(to, vec![self.step(group, RecoveryAction::Append(bytes))])].into())
                 .await?;
             after = last.index;
         }
@@ -348,11 +372,11 @@ impl<'h, H: HostClient> Recovery<'h, H> {
 
     /// Returns the term in which this attempt has frozen a group, or 0 if it has not.
     pub(super) fn term_of(&self, group: GroupId) -> u64 {
-        self.holds.get(&group).map_or(0, |it| it.term)
+        self.freezes.get(&group).map_or(0, |it| it.term)
     }
 
     /// Returns a step with the term of this attempt, which a replica accepts only while it is frozen in that term.
-    pub(super) fn step(&self, group: GroupId, action: Action) -> RecoveryStep {
+    pub(super) fn step(&self, group: GroupId, action: RecoveryAction) -> RecoveryStep {
         let term = self.term_of(group);
         RecoveryStep {
             group,
@@ -364,11 +388,19 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     /// Lets the frozen groups continue, after any leases of their old leaders have expired.
     /// The catalog is updated first, so that the hosts keep the chosen replicas of the other groups.
     pub(super) async fn finish(&mut self) -> RecoveryResult<()> {
-        if self.survey.inventories.values().any(|it| it.has_leases) {
-            self.survey.hosts.pause(2 * ELECTION_TICKS).await;
+        if self
+            .participants
+            .inventories
+            .values()
+            .any(|it| it.has_leases)
+        {
+            self.participants.hosts.pause(2 * ELECTION_TICKS).await;
         }
         let amendments = self.amendments();
-        if matches!(self.fates.get(&CATALOG), Some(GroupFate::Continues(_))) {
+        if matches!(
+            self.decisions.get(&CATALOG),
+            Some(GroupDecision::Continues(_))
+        ) {
             let term = self.term_of(CATALOG);
             // Each such write needs a higher number than those of earlier recoveries, so the numbers begin at the new term.
             let commands = (term..).zip(amendments).map(|(number, it)| {
@@ -378,7 +410,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 .await?;
         } else {
             for amendment in amendments {
-                self.survey.hosts.amend(amendment).await?;
+                self.participants.hosts.amend(amendment).await?;
             }
         }
         self.continue_groups(|id| id != CATALOG, Vec::new()).await?;
@@ -395,25 +427,30 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     ) -> RecoveryResult<()> {
         let (cases, mut others, mut resets) =
             (self.cases(), StepsByHost::new(), StepsByHost::new());
-        let due = Vec::from_iter(self.fates.iter().filter(|&(&id, _)| is_due(id)));
-        for (&id, fate) in due.into_iter().rev() {
+        let due = Vec::from_iter(self.decisions.iter().filter(|&(&id, _)| is_due(id)));
+        for (&id, decision) in due.into_iter().rev() {
             for copy in cases[&id]
                 .copies
                 .iter()
-                .filter(|it| self.survey.takes_part(it.host))
+                .filter(|it| self.participants.takes_part(it.host))
             {
                 // A damaged state on a disk is kept if it may have later writes. `usable_from` is the last index after the recovery. A
                 // closed replica learns the chosen log, and a group without any data is removed.
-                let action = match fate {
-                    GroupFate::Continues(choice) if !copy.is_readable() => Action::SetAside {
-                        keeps_data: copy.has_disk && copy.is_later_than(&choice.donor.reach),
-                        usable_from: choice.donor.reach.index + 1 + commands.len() as u64,
-                    },
-                    GroupFate::Continues(choice) if !copy.is_running => {
-                        Action::Follow(choice.donor.reach.clone())
+                let action = match decision {
+                    GroupDecision::Continues(choice) if !copy.is_readable() => {
+                        RecoveryAction::SetAside {
+                            keeps_data: copy.has_disk
+                                && copy.is_later_than(&choice.log_source.extent),
+                            usable_from: choice.log_source.extent.index + 1 + commands.len() as u64,
+                        }
                     }
-                    _ if is_forgotten(id, &cases[&id], fate) => Action::Forget,
-                    GroupFate::Continues(_) | GroupFate::Unaffected | GroupFate::NoCopy(_) => {
+                    GroupDecision::Continues(choice) if !copy.is_running => {
+                        RecoveryAction::Follow(choice.log_source.extent.clone())
+                    }
+                    _ if is_forgotten(id, &cases[&id], decision) => RecoveryAction::Forget,
+                    GroupDecision::Continues(_)
+                    | GroupDecision::Unaffected
+                    | GroupDecision::NoCopy(_) => {
                         continue;
                     }
                 };
@@ -422,10 +459,10 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                     .or_default()
                     .push(self.step(id, action));
             }
-            if let GroupFate::Continues(choice) = fate {
+            if let GroupDecision::Continues(choice) = decision {
                 let reset = LogCommand::reset(&self.reset(id, choice, &cases));
                 let action =
-                    Action::Continue([reset].into_iter().chain(commands.clone()).collect());
+                    RecoveryAction::Continue([reset].into_iter().chain(commands.clone()).collect());
                 resets
                     .entry(choice.survivor.host)
                     .or_default()
@@ -454,7 +491,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         let mut learners: BTreeSet<ReplicaId> = match &target {
             Some(target) => target.voters.iter().copied().collect(),
             None => case
-                .lineups()
+                .memberships()
                 .last()
                 .into_iter()
                 .flat_map(|it| it.members())
@@ -462,7 +499,11 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         };
 
         let remains = |it: &ReplicaId| {
-            case.is_placed || self.survey.inventories.contains_key(&it.member_host())
+            case.is_placed
+                || self
+                    .participants
+                    .inventories
+                    .contains_key(&it.member_host())
         };
         learners.retain(|it| *it != voter && remains(it));
         Reset {
@@ -476,10 +517,10 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     /// Lists the remaining hosts and the groups for the reset entry of the first group, whose own state may be older than they are.
     /// The groups on all hosts are listed by their first voters. `adopted` has those that began on all hosts and are placed now. Their
     /// ids lie outside of `RESERVED`, the range from which the catalog creates groups.
-    fn census(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> Census {
+    fn census(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> ClusterInventory {
         let mut groups: SortedMap<Vec<ReplicaId>, Vec<GroupId>> = SortedMap::new();
         let kept = cases.iter().filter(|(id, it)| {
-            **id > FIRST_GROUP && !it.is_placed && !is_forgotten(**id, it, &self.fates[id])
+            **id > FIRST_GROUP && !it.is_placed && !is_forgotten(**id, it, &self.decisions[id])
         });
         for (&id, case) in kept {
             let voters = case
@@ -494,11 +535,11 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
         let placed = cases.iter().filter(|it| it.1.is_placed).map(|it| it.0);
         let names = self
-            .survey
+            .participants
             .names
             .iter()
-            .filter(|it| self.survey.inventories.contains_key(it.0));
-        Census {
+            .filter(|it| self.participants.inventories.contains_key(it.0));
+        ClusterInventory {
             hosts: names.map(|(&id, it)| (id, it.clone())).collect(),
             groups: groups.into_iter().collect(),
             adopted: placed
@@ -516,18 +557,21 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         let placed = self.choices().filter(|it| cases[&it.0].is_placed);
         let all = Vec::from_iter(placed.map(|(id, choice)| {
             cases[&id].continuation(choice, self.term_of(id), self.is_single, |it| {
-                self.survey.takes_part(it)
+                self.participants.takes_part(it)
             })
         }));
         let mut amendments = Vec::from_iter(all.chunks(AMENDED_GROUPS).map(|it| Amendment {
             groups: it.to_vec(),
             ..Amendment::default()
         }));
-        if matches!(self.fates.get(&CATALOG), Some(GroupFate::Continues(_))) {
+        if matches!(
+            self.decisions.get(&CATALOG),
+            Some(GroupDecision::Continues(_))
+        ) {
             let unaffected = self
-                .fates
+                .decisions
                 .iter()
-                .filter(|it| matches!(it.1, GroupFate::Unaffected) && cases[it.0].is_placed);
+                .filter(|it| matches!(it.1, GroupDecision::Unaffected) && cases[it.0].is_placed);
             amendments.insert(
                 0,
                 Amendment {
@@ -545,7 +589,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     fn orphans(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> Vec<Orphan> {
         let is_orphan = |id: &GroupId| {
             !self.catalog.has_issued(*id)
-                && !matches!(self.fates.get(id), Some(GroupFate::Continues(_)))
+                && !matches!(self.decisions.get(id), Some(GroupDecision::Continues(_)))
         };
         let mut orphans = Vec::new();
         for (parent, ChosenCopy { survivor, .. }) in self.choices() {
@@ -553,7 +597,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             orphans.extend(BTreeSet::from_iter(children).into_iter().filter_map(|id| {
                 Some(Orphan {
                     id,
-                    about: cases[&parent].description()?,
+                    description: cases[&parent].description()?,
                     host: survivor.host,
                 })
             }));
@@ -566,7 +610,7 @@ impl ChosenCopy {
     /// Returns the index after which the survivor needs the entries of the donor.
     /// Its uncommitted entries may differ from the donor's, and the donor has no entries before the start of its log.
     fn first_missing(&self) -> LogIndex {
-        LogIndex(self.survivor.reach.committed).max(self.donor.start().index)
+        LogIndex(self.survivor.extent.committed).max(self.log_source.start().index)
     }
 }
 
@@ -590,11 +634,11 @@ impl GroupCase<'_> {
     /// Returns `None` if no replica has stored a name either.
     fn description(&self) -> Option<Description> {
         if let Some(record) = self.record {
-            return Some(record.about.clone());
+            return Some(record.description.clone());
         }
-        let (name, kind) = self.copies.iter().find_map(|it| it.mark.clone())?;
+        let (name, kind) = self.copies.iter().find_map(|it| it.name_and_kind.clone())?;
         // The policy is lost with the record.
-        let voters = self.lineups().into_iter().map(|it| it.voters.len());
+        let voters = self.memberships().into_iter().map(|it| it.voters.len());
         let policy = Policy::replicas(voters.fold(self.copies.len(), usize::max));
         // The backup of a restored group is no longer known. The origin only preserves that it is inert: it runs no timers and no
         // effects.
@@ -621,23 +665,23 @@ impl GroupCase<'_> {
         may_return: bool,
         takes_part: impl Fn(HostId) -> bool,
     ) -> Continuation {
-        let last = choice.donor.reach.last();
+        let last = choice.log_source.extent.last();
         let unreadable = || {
             self.copies
                 .iter()
                 .filter(|it| !it.is_readable() && (takes_part(it.host) || planted!(GivenUpKept)))
         };
-        // `about` is set only if the catalog has to create the record. `barred` has the hosts whose damaged disks may have later writes.
+        // `description` is set only if the catalog has to create the record. `barred` has the hosts whose damaged disks may have later writes.
         Continuation {
             id: choice.survivor.group(),
             term,
-            about: self.description().filter(|_| self.record.is_none()),
+            description: self.description().filter(|_| self.record.is_none()),
             target: self.target(choice),
             has_lost_parent: self.has_lost_parent,
             kept: may_return.then_some(last.into()),
             unreadable: unreadable().map(|it| it.replica).collect(),
             barred: unreadable()
-                .filter(|it| it.has_disk && it.is_later_than(&choice.donor.reach))
+                .filter(|it| it.has_disk && it.is_later_than(&choice.log_source.extent))
                 .map(|it| it.host)
                 .collect(),
         }

@@ -13,20 +13,21 @@ use crate::membership::{HostFence, HostId, Member, ReplicaId};
 use crate::placement::Amendment;
 use crate::service::own_types::decode_own;
 use crate::small::SortedMap;
-use crate::storage::{EntryId, Reach};
+use crate::storage::{EntryId, LogExtent};
 use crate::transport::{NoReply, report_undecodable};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RecoveryRequest {
     /// Asks for the [`Inventory`], with only this group or with all.
-    Survey(Option<GroupId>),
+    #[serde(rename = "Survey")]
+    Inventory(Option<GroupId>),
     /// Asks for the state of the catalog at the end of its log.
     Catalog,
     /// Asks for entries of a group after this index. The reply is [`Reply::Done`] if the log no longer has them.
     Entries(GroupId, u64),
     /// Asks for a piece of a state: the session of the caller, the group, and the number of the piece. Piece 0 takes a new copy.
     State(SessionId, GroupId, u64),
-    Positions(Pausing),
+    Positions(PauseRequest),
     /// Asks for the data of groups, with the session of the caller. The reply covers as many of them as fit into about one piece.
     Copies(SessionId, Vec<CopyRequest>),
     /// Asks for a piece of a file that was set aside, from this offset on.
@@ -41,16 +42,17 @@ pub(crate) struct RecoveryStep {
     pub(super) group: GroupId,
     /// The term of the recovery. A replica accepts only one hold for each term, and further steps only in the term of its hold.
     pub(super) term: u64,
-    pub(super) action: Action,
+    pub(super) action: RecoveryAction,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Action {
-    Hold,
+pub(crate) enum RecoveryAction {
+    #[serde(rename = "Hold")]
+    Freeze,
     /// Adds the entries of a later log.
     Append(Bytes),
     /// Tells a closed replica with which log the group continues.
-    Follow(Reach),
+    Follow(LogExtent),
     /// Moves the files of an unreadable replica out of the way.
     SetAside {
         keeps_data: bool,
@@ -75,7 +77,7 @@ pub(crate) enum Reply {
 
 /// What a request for positions does with the writes of a host. Each pause belongs to the session of a caller.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum Pausing {
+pub(crate) enum PauseRequest {
     /// Nothing, and the reply lists no replicas.
     OnlyMembers,
     No,
@@ -112,7 +114,8 @@ pub(crate) struct LeaderPosition {
     /// The voters, and the former voters during a joint change.
     pub(crate) voters: [Vec<ReplicaId>; 2],
     /// Whether the replica has led, and has appended no write, since the pause of the caller has begun.
-    pub(crate) is_steady: bool,
+    #[serde(rename = "is_steady")]
+    pub(crate) led_throughout_pause: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -169,7 +172,7 @@ pub(crate) trait HostClient {
     fn me(&self) -> HostId;
 
     /// Sends requests at the same time. Returns their outcomes in the same order.
-    async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome>;
+    async fn ask(&mut self, requests: Vec<AddressedRequest>) -> Vec<Outcome>;
 
     async fn pause(&mut self, ticks: u64);
 
@@ -193,7 +196,8 @@ pub(crate) struct Inventory {
     pub(super) outdated: BTreeSet<HostId>,
     pub(super) has_leases: bool,
     /// The highest index of the catalog on which the host has acted.
-    pub(super) acted: u64,
+    #[serde(rename = "acted")]
+    pub(super) acted_index: u64,
     pub(super) replicas: Vec<StoredReplica>,
     /// The names of the files that recoveries have set aside, with their sizes.
     pub(super) set_aside: Vec<(String, u64)>,
@@ -201,7 +205,7 @@ pub(crate) struct Inventory {
 
 /// The members of a group at one position of its log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Lineup {
+pub(crate) struct StoredMembership {
     pub(super) voters: Vec<ReplicaId>,
     /// The former voters during a joint change.
     pub(super) outgoing: Vec<ReplicaId>,
@@ -214,22 +218,27 @@ pub(crate) struct StoredReplica {
     pub(super) host: HostId,
     pub(super) replica: ReplicaId,
     /// The name and the kind of a placed group.
-    pub(super) mark: Option<(String, String)>,
+    #[serde(rename = "mark")]
+    pub(super) name_and_kind: Option<(String, String)>,
     pub(super) first_voters: Vec<ReplicaId>,
-    pub(super) reach: Reach,
+    #[serde(rename = "reach")]
+    pub(super) extent: LogExtent,
     /// The entry before the first one in the log.
     pub(super) begins_after: EntryId,
     /// The term of the last recovery that has held the replica, or 0.
-    pub(super) era: u64,
+    #[serde(rename = "era")]
+    pub(super) recovery_term: u64,
     /// The members at the commit index, and after each later change. Empty if only a closed state machine knows them.
-    pub(super) lineups: Vec<Lineup>,
+    #[serde(rename = "lineups")]
+    pub(super) memberships: Vec<StoredMembership>,
     /// The children of the splits whose commands the log contains, and the state does not.
     pub(super) children: Vec<GroupId>,
     /// Whether the entries, and the state before them, are undamaged.
     pub(super) has_log: bool,
     pub(super) has_state: bool,
     /// Whether the state has diverged, or may depend on a damaged snapshot.
-    pub(super) is_doubtful: bool,
+    #[serde(rename = "is_doubtful")]
+    pub(super) is_state_suspect: bool,
     pub(super) has_disk: bool,
     pub(super) is_running: bool,
     /// Whether the state machine applies commands.
@@ -241,7 +250,7 @@ pub(crate) struct StoredReplica {
     pub(super) is_inert: bool,
 }
 
-impl Lineup {
+impl StoredMembership {
     pub(super) fn members(&self) -> impl Iterator<Item = ReplicaId> {
         self.voters
             .iter()
@@ -252,9 +261,9 @@ impl Lineup {
 }
 
 impl StoredReplica {
-    /// Returns the id of the group, which the description of the log (`reach`) contains.
+    /// Returns the id of the group, which the description of the log (`extent`) contains.
     pub(super) const fn group(&self) -> GroupId {
-        self.reach.group_id()
+        self.extent.group_id()
     }
 
     /// Returns whether both the entries and the state are undamaged.

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use super::decision::GroupFate;
+use super::decision::GroupDecision;
+use super::participants::Participants;
 use super::procedure::Recovery;
 use super::protocol::{Failure, HostClient, StoredReplica};
-use super::survey::Survey;
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
 use crate::membership::{HostId, ReplicaId};
@@ -29,7 +29,7 @@ pub(crate) async fn recover_group(
     let Some((id, record)) = catalog.groups().next().map(|(id, it)| (id, it.clone())) else {
         return Ok(());
     };
-    let refuse = |reason| PlacementError::Group(record.about.name.clone(), reason);
+    let refuse = |reason| PlacementError::Group(record.description.name.clone(), reason);
     let members = catalog.members().clone();
     let is_listed = |host: &HostId| members.get(host).is_some_and(|it| lost.contains(it));
     let mut asked = Vec::from_iter(record.replicas.iter().copied().map(ReplicaId::host));
@@ -39,53 +39,55 @@ pub(crate) async fn recover_group(
         None => None,
     };
     // Only the log of the parent can end the split.
-    if parent == Some(Data::MayExist) {
+    if parent == Some(ParentData::MayExist) {
         return Err(refuse("is being split off. Recover its parent first"));
     }
-    let mut survey = Survey::new(hosts, Some(id));
-    survey.require(vec![survey.hosts.me()]).await?;
+    let mut participants = Participants::new(hosts, Some(id));
+    participants.require(vec![participants.hosts.me()]).await?;
     // A member that is not lost and whose release lacks the recovery protocol has to be upgraded first.
-    let is_old = survey
+    let is_old = participants
         .inventories
         .values()
         .flat_map(|it| &it.outdated)
         .any(|it| !is_listed(it));
     // While the group has lacked voters since its last recovery, other hosts can keep older replicas. They need not answer.
-    let others = members.keys().filter(|_| record.is_short());
+    let others = members
+        .keys()
+        .filter(|_| record.lacks_voters_since_recovery());
     let all = BTreeSet::from_iter(asked.iter().chain(others).copied());
-    let mut failures = survey.collect(all.into_iter()).await;
+    let mut failures = participants.collect(all.into_iter()).await;
     failures.retain(|host, _| asked.contains(host));
 
     // A host whose replica has failed can be listed, to give this replica up. That can be the survivor of an earlier recovery.
-    survey.give_up(is_listed);
-    let case = super::decision::cases(&survey.inventories, &catalog)
+    participants.give_up(is_listed);
+    let case = super::decision::cases(&participants.inventories, &catalog)
         .remove(&id)
         .unwrap_or_default();
-    if record.recovery_term() > 0 && !case.is_affected(&survey.inventories) {
+    if record.recovery_term() > 0 && !case.is_affected(&participants.inventories) {
         return Ok(());
     }
     let unreadable = case.copies.iter().filter(|it| !it.is_readable());
-    let no_copy = GroupFate::NoCopy(unreadable.map(|it| it.host).collect());
-    check_hosts(&survey, &failures, &members, is_listed)?;
+    let no_copy = GroupDecision::NoCopy(unreadable.map(|it| it.host).collect());
+    check_hosts(&participants, &failures, &members, is_listed)?;
 
-    let mut recovery = Recovery::of_group(survey, catalog).await?;
-    let fate = match recovery.fates.get(&id) {
+    let mut recovery = Recovery::of_group(participants, catalog).await?;
+    let decision = match recovery.decisions.get(&id) {
         // The empty replicas of the child are a majority, but wait in vain for their first state.
-        Some(GroupFate::Unaffected) if parent == Some(Data::Damaged) => Some(&no_copy),
-        fate => fate,
+        Some(GroupDecision::Unaffected) if parent == Some(ParentData::Damaged) => Some(&no_copy),
+        decision => decision,
     };
-    match fate {
-        Some(GroupFate::Continues(_)) if is_old => return Err(PlacementError::NeedsUpgrade),
-        Some(GroupFate::Continues(_)) => {}
-        Some(GroupFate::NoCopy(damaged)) if damaged.iter().all(is_listed) => {
-            return Err(PlacementError::NoData(record.about.name));
+    match decision {
+        Some(GroupDecision::Continues(_)) if is_old => return Err(PlacementError::NeedsUpgrade),
+        Some(GroupDecision::Continues(_)) => {}
+        Some(GroupDecision::NoCopy(damaged)) if damaged.iter().all(is_listed) => {
+            return Err(PlacementError::NoData(record.description.name));
         }
-        Some(GroupFate::NoCopy(_)) => {
+        Some(GroupDecision::NoCopy(_)) => {
             return Err(refuse(
                 "has only damaged copies. Keep the directories of their hosts, and restore a backup under another name",
             ));
         }
-        Some(GroupFate::Unaffected) | None => {
+        Some(GroupDecision::Unaffected) | None => {
             return Err(refuse(
                 "still has a majority, and needs no recovery. If it does not work, check the status of its hosts",
             ));
@@ -97,7 +99,7 @@ pub(crate) async fn recover_group(
 
 /// What some hosts have of a group.
 #[derive(Clone, Copy, PartialEq)]
-enum Data {
+enum ParentData {
     /// A host has readable data, or neither answers nor is listed as lost.
     MayExist,
     /// There is an unreadable copy, and all others are empty.
@@ -111,30 +113,35 @@ async fn data_of(
     group: GroupId,
     asked: &[HostId],
     is_listed: impl Fn(&HostId) -> bool,
-) -> Result<Data, RecoveryError> {
-    let mut survey = Survey::new(hosts, Some(group));
-    survey.require(vec![survey.hosts.me()]).await?;
-    let failures = survey.collect(asked.iter().copied()).await;
-    let copies = || survey.inventories.values().flat_map(|it| &it.replicas);
+) -> Result<ParentData, RecoveryError> {
+    let mut participants = Participants::new(hosts, Some(group));
+    participants.require(vec![participants.hosts.me()]).await?;
+    let failures = participants.collect(asked.iter().copied()).await;
+    let copies = || {
+        participants
+            .inventories
+            .values()
+            .flat_map(|it| &it.replicas)
+    };
     if !failures.keys().all(is_listed) || copies().any(StoredReplica::has_data) {
-        return Ok(Data::MayExist);
+        return Ok(ParentData::MayExist);
     }
     Ok(match copies().all(StoredReplica::is_readable) {
-        true => Data::Absent,
-        false => Data::Damaged,
+        true => ParentData::Absent,
+        false => ParentData::Damaged,
     })
 }
 
 /// Compares the operator's list of lost hosts with the answers to the survey.
 /// Fails if a listed host still runs its replica or refuses the request, or if a host that is not listed has sent no inventory.
 fn check_hosts(
-    survey: &Survey<'_, impl HostClient>,
+    participants: &Participants<'_, impl HostClient>,
     failures: &SortedMap<HostId, Failure>,
     members: &SortedMap<HostId, String>,
     is_listed: impl Fn(&HostId) -> bool,
 ) -> Result<(), PlacementError> {
     let name = |host: &HostId| members.get(host).cloned().unwrap_or_default();
-    let mut running = survey
+    let mut running = participants
         .inventories
         .iter()
         .filter(|it| it.1.replicas.iter().any(|it| it.is_running));

@@ -1,16 +1,17 @@
 use std::collections::BTreeSet;
 
-use super::decision::{GroupFate, Inventories, cases, catalog_founders, decide};
+use super::decision::{GroupDecision, Inventories, cases, catalog_founders, decide};
 use super::procedure::plan;
 use super::protocol::{
-    AddressedRequest, Failure, HostClient, Inventory, Lineup, Outcome, Reply, StoredReplica,
+    AddressedRequest, Failure, HostClient, Inventory, Outcome, Reply, StoredMembership,
+    StoredReplica,
 };
 use crate::error::recovery::RecoveryError;
 use crate::log::GroupId;
-use crate::membership::{CATALOG, FIRST_GROUP, HostId, Member, ReplicaId, next_era};
+use crate::membership::{CATALOG, FIRST_GROUP, HostId, Member, ReplicaId, next_recovery_term};
 use crate::placement::{Amendment, Catalog, CatalogChange, Continuation, Description, Policy};
 use crate::runtime::block_on;
-use crate::storage::{EntryId, Reach};
+use crate::storage::{EntryId, LogExtent};
 
 const GROUP: u64 = 7;
 
@@ -19,25 +20,25 @@ fn copy(host: u64, term: u64, index: u64) -> StoredReplica {
     StoredReplica {
         host: HostId(host),
         replica: ReplicaId(host),
-        mark: None,
+        name_and_kind: None,
         is_inert: false,
         first_voters: [1, 2, 3].map(ReplicaId).to_vec(),
-        reach: Reach {
+        extent: LogExtent {
             group: GROUP,
             committed: 1,
             index,
             terms: vec![(1, 1), (term, 2)],
         },
         begins_after: EntryId::ZERO,
-        era: 0,
-        lineups: vec![Lineup {
+        recovery_term: 0,
+        memberships: vec![StoredMembership {
             voters: [1, 2, 3].map(ReplicaId).to_vec(),
-            ..Lineup::default()
+            ..StoredMembership::default()
         }],
         children: Vec::new(),
         has_log: true,
         has_state: true,
-        is_doubtful: false,
+        is_state_suspect: false,
         has_disk: false,
         is_running: true,
         is_working: true,
@@ -46,15 +47,18 @@ fn copy(host: u64, term: u64, index: u64) -> StoredReplica {
     }
 }
 
-fn fate(copies: impl IntoIterator<Item = StoredReplica>, gatherer: Option<u64>) -> GroupFate {
-    fate_in(&Catalog::default(), copies, gatherer)
+fn decision(
+    copies: impl IntoIterator<Item = StoredReplica>,
+    offline_host: Option<u64>,
+) -> GroupDecision {
+    decision_in(&Catalog::default(), copies, offline_host)
 }
 
-fn fate_in(
+fn decision_in(
     catalog: &Catalog,
     copies: impl IntoIterator<Item = StoredReplica>,
-    gatherer: Option<u64>,
-) -> GroupFate {
+    offline_host: Option<u64>,
+) -> GroupDecision {
     let inventory = |it: StoredReplica| {
         (
             it.host,
@@ -65,16 +69,19 @@ fn fate_in(
         )
     };
     let hosts: Inventories = copies.into_iter().map(inventory).collect();
-    decide(&hosts, &cases(&hosts, catalog), gatherer.map(HostId))
+    decide(&hosts, &cases(&hosts, catalog), offline_host.map(HostId))
         .remove(&GroupId(GROUP))
         .unwrap()
 }
 
 /// Returns the hosts of the survivor and of the donor.
-fn chosen(copies: impl IntoIterator<Item = StoredReplica>, gatherer: Option<u64>) -> (u64, u64) {
-    match fate(copies, gatherer) {
-        GroupFate::Continues(choice) => (choice.survivor.host.0, choice.donor.host.0),
-        other @ (GroupFate::Unaffected | GroupFate::NoCopy(_)) => panic!("{other:?}"),
+fn chosen(
+    copies: impl IntoIterator<Item = StoredReplica>,
+    offline_host: Option<u64>,
+) -> (u64, u64) {
+    match decision(copies, offline_host) {
+        GroupDecision::Continues(choice) => (choice.survivor.host.0, choice.log_source.host.0),
+        other @ (GroupDecision::Unaffected | GroupDecision::NoCopy(_)) => panic!("{other:?}"),
     }
 }
 
@@ -86,14 +93,14 @@ fn a_failed_replica_counts_for_the_majority() {
         ..copy(2, 2, 9)
     };
     assert!(matches!(
-        fate([copy(1, 2, 5), failed], None),
-        GroupFate::Unaffected
+        decision([copy(1, 2, 5), failed], None),
+        GroupDecision::Unaffected
     ));
 }
 
 #[test]
 fn a_joint_membership_needs_both_majorities() {
-    let lineups = vec![Lineup {
+    let memberships = vec![StoredMembership {
         voters: [1, 2, 3].map(ReplicaId).to_vec(),
         outgoing: [1, 4, 5].map(ReplicaId).to_vec(),
         learners: Vec::new(),
@@ -102,7 +109,7 @@ fn a_joint_membership_needs_both_majorities() {
         chosen(
             [
                 StoredReplica {
-                    lineups,
+                    memberships,
                     ..copy(1, 2, 9)
                 },
                 copy(2, 2, 5)
@@ -134,7 +141,7 @@ fn an_intact_log_is_combined_with_another_state() {
 
 #[test]
 fn a_log_that_no_state_reaches_is_not_used() {
-    let reach = Reach {
+    let extent = LogExtent {
         group: GROUP,
         committed: 8,
         index: 9,
@@ -142,11 +149,11 @@ fn a_log_that_no_state_reaches_is_not_used() {
     };
     let later = StoredReplica {
         has_state: false,
-        reach,
+        extent,
         begins_after: EntryId { term: 2, index: 8 },
         ..copy(2, 2, 9)
     };
-    assert!(later.is_later_than(&copy(1, 2, 5).reach));
+    assert!(later.is_later_than(&copy(1, 2, 5).extent));
     assert_eq!(chosen([copy(1, 2, 5), later], None), (1, 1));
 }
 
@@ -156,7 +163,9 @@ fn only_damaged_copies_are_reported() {
         has_log: false,
         ..copy(1, 2, 9)
     };
-    assert!(matches!(fate([damaged], None), GroupFate::NoCopy(hosts) if hosts == [HostId(1)]));
+    assert!(
+        matches!(decision([damaged], None), GroupDecision::NoCopy(hosts) if hosts == [HostId(1)])
+    );
 }
 
 #[test]
@@ -167,7 +176,7 @@ fn a_gatherer_gets_the_latest_log_of_a_group_with_a_majority() {
 #[test]
 fn an_interrupted_recovery_is_completed() {
     let held = StoredReplica {
-        era: 1_000_000_000,
+        recovery_term: 1_000_000_000,
         ..copy(1, 2, 5)
     };
     assert_eq!(chosen([held, copy(2, 2, 9)], None), (2, 2));
@@ -175,8 +184,8 @@ fn an_interrupted_recovery_is_completed() {
 
 #[test]
 fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
-    let (mut catalog, term) = (Catalog::default(), next_era(0));
-    let about = Description {
+    let (mut catalog, term) = (Catalog::default(), next_recovery_term(0));
+    let description = Description {
         name: "group".to_owned(),
         kind: "kind".to_owned(),
         policy: Policy::replicas(3),
@@ -186,7 +195,7 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
         groups: vec![Continuation {
             id: GroupId(GROUP),
             term,
-            about: Some(about),
+            description: Some(description),
             target: [1, 2].map(ReplicaId).to_vec(),
             unreadable: Vec::new(),
             barred: Vec::new(),
@@ -195,9 +204,9 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
         }],
         ..Amendment::default()
     }));
-    let survivor = |copies: Vec<StoredReplica>| match fate_in(&catalog, copies, None) {
-        GroupFate::Continues(choice) => choice.survivor.host,
-        other @ (GroupFate::Unaffected | GroupFate::NoCopy(_)) => panic!("{other:?}"),
+    let survivor = |copies: Vec<StoredReplica>| match decision_in(&catalog, copies, None) {
+        GroupDecision::Continues(choice) => choice.survivor.host,
+        other @ (GroupDecision::Unaffected | GroupDecision::NoCopy(_)) => panic!("{other:?}"),
     };
     let (follower, given_up) = (copy(2, 2, 5), copy(3, 2, 9));
     assert_eq!(survivor(vec![follower, given_up.clone()]), HostId(2));
@@ -212,12 +221,12 @@ impl HostClient for Alone {
         self.0.replicas[0].host
     }
 
-    async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome> {
+    async fn ask(&mut self, requests: Vec<AddressedRequest>) -> Vec<Outcome> {
         let answer = |it: &AddressedRequest| match it.to == self.me() {
             true => Ok(Reply::Inventory(Box::new(self.0.clone()))),
             false => Err(Failure::Silence),
         };
-        questions.iter().map(answer).collect()
+        requests.iter().map(answer).collect()
     }
 
     async fn pause(&mut self, _: u64) {}
@@ -230,7 +239,7 @@ impl HostClient for Alone {
 /// It would continue with its empty log, and exclude the members that it does not know.
 #[test]
 fn a_host_that_waits_to_join_makes_no_plan() {
-    let plan_on = |host: u64, reach: Reach| {
+    let plan_on = |host: u64, extent: LogExtent| {
         let member = |id: u64| Member {
             name: id.to_string(),
             address: String::new(),
@@ -238,7 +247,7 @@ fn a_host_that_waits_to_join_makes_no_plan() {
         let mut hosts = Alone(Inventory {
             names: (1..=4).map(|id| (HostId(id), member(id))).collect(),
             replicas: vec![StoredReplica {
-                reach,
+                extent,
                 ..copy(host, 2, 5)
             }],
             ..Inventory::default()
@@ -247,13 +256,13 @@ fn a_host_that_waits_to_join_makes_no_plan() {
         block_on(plan(&mut hosts, &lost)).map(|it| it.is_needed())
     };
     let group = FIRST_GROUP.0;
-    let of_learner = Reach {
+    let of_learner = LogExtent {
         group,
-        ..copy(4, 2, 5).reach
+        ..copy(4, 2, 5).extent
     };
     assert_eq!(plan_on(4, of_learner), Ok(true));
     assert_eq!(
-        plan_on(4, Reach::nothing(group)),
+        plan_on(4, LogExtent::nothing(group)),
         Err(RecoveryError::Stopped)
     );
 }
@@ -262,8 +271,8 @@ fn a_host_that_waits_to_join_makes_no_plan() {
 fn all_members_may_have_founded_a_catalog_that_names_no_voters() {
     let founders = |named: &[u64]| {
         let (mut first, mut catalog) = (copy(1, 2, 9), copy(1, 2, 0));
-        (first.reach.group, catalog.reach.group) = (FIRST_GROUP.0, CATALOG.0);
-        first.lineups[0].voters = [1, 2, 4].map(ReplicaId).to_vec();
+        (first.extent.group, catalog.extent.group) = (FIRST_GROUP.0, CATALOG.0);
+        first.memberships[0].voters = [1, 2, 4].map(ReplicaId).to_vec();
         catalog.first_voters = named.iter().copied().map(ReplicaId).collect();
         let inventory = Inventory {
             replicas: vec![first, catalog],

@@ -16,8 +16,8 @@ use tokio::time::{Sleep, sleep_until};
 
 use super::network::Sockets;
 use super::pool::ThreadPool;
-use crate::node::event::{Effect, Event, Job, Process};
-use crate::tuning::RELIEF_PERIOD;
+use crate::host_engine::event::{Action, Event, Job, Process};
+use crate::tuning::LONG_JOB_PERIOD;
 
 /// The maximum number of events that the engine receives before it is polled again.
 const MAX_EVENTS: usize = 4096;
@@ -75,14 +75,14 @@ impl<'a> Driver<'a> {
             self.handle(first);
             let now = Instant::now();
             if now >= self.next_relief {
-                self.next_relief = now + RELIEF_PERIOD;
+                self.next_relief = now + LONG_JOB_PERIOD;
                 // The pool adds threads in place of those whose jobs take long.
                 appliers.inspect(|it| it.relieve());
             }
             while let Some(effect) = self.process.poll(now) {
                 match effect {
-                    Effect::Net(effect) => self.network.carry_out(effect),
-                    Effect::Run(job) => {
+                    Action::Net(effect) => self.network.carry_out(effect),
+                    Action::Run(job) => {
                         if let Some(value) = start(job) {
                             self.omissions += 1;
                             return Some(value);

@@ -3,7 +3,7 @@
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
-use crate::node::event::Event;
+use crate::host_engine::event::Event;
 
 /// The receiving end. Drop it when the host has ended completely, because `shutdown` waits for this.
 pub struct Mailbox {

@@ -21,8 +21,8 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
 
 use super::tls::{PeerStream, Tls, is_tls_error};
-use crate::node::event::Event;
-use crate::transport::{ConnectionId, NetEffect, NetEvent};
+use crate::host_engine::event::Event;
+use crate::transport::{ConnectionId, NetAction, NetEvent};
 
 /// The size of the blocks into which connections are read, in bytes.
 const READ_BYTES: usize = 64 << 10;
@@ -211,27 +211,27 @@ impl Sockets {
     }
 
     /// Carries out a network request of the engine without blocking. Its results, including the errors of writes, arrive as events.
-    pub(super) fn carry_out(&self, effect: NetEffect) {
+    pub(super) fn carry_out(&self, effect: NetAction) {
         match effect {
-            NetEffect::Resolve(address) => self.resolve(address),
-            NetEffect::Connect(id, address, sockets) => self.connect(id, address, sockets),
-            NetEffect::Send(id, bytes, receipt) => self.with(id, |connection| {
+            NetAction::Resolve(address) => self.resolve(address),
+            NetAction::Connect(id, address, sockets) => self.connect(id, address, sockets),
+            NetAction::Send(id, bytes, receipt) => self.with(id, |connection| {
                 connection.unwritten.push_back((bytes, receipt));
                 if let Poll::Ready(Err(error)) = connection.poll_write() {
                     connection.error = Some(error);
                     connection.task.wake_by_ref();
                 }
             }),
-            NetEffect::Read(id, is_reading) => self.with(id, |connection| {
+            NetAction::Read(id, is_reading) => self.with(id, |connection| {
                 connection.is_reading = is_reading;
                 connection.task.wake_by_ref();
             }),
-            NetEffect::Close(id) => {
+            NetAction::Close(id) => {
                 if let Some((_, task)) = self.connections.lock().remove(&id) {
                     task.abort();
                 }
             }
-            NetEffect::ReloadCertificates => {
+            NetAction::ReloadCertificates => {
                 let (tls, events) = (self.tls.clone(), self.events.clone());
                 self.runtime.spawn_blocking(move || {
                     // `check` also reloads the files.

@@ -5,7 +5,7 @@
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::node::event::Job;
+use crate::host_engine::event::Job;
 
 pub(super) struct Standby<T> {
     state: Mutex<StandbyState<T>>,

@@ -9,8 +9,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::pool::ThreadPool;
+use crate::host_engine::event::{Event, Job, JobContext};
 use crate::jobs::Queue;
-use crate::node::event::{Event, Job, JobContext};
 use crate::tuning::{MAX_APPLIERS, MAX_HANGING_CALLS};
 
 pub(super) const APPLY_THREAD: &str = "almadia-apply";

@@ -44,12 +44,7 @@ impl Bounds {
 
     /// Returns whether a call has to be retried, because the group has refused it only for an outdated bound. Stores the clock reading
     /// that a refusal contains. `first` is the time of the first attempt.
-    pub fn needs_repetition(
-        &mut self,
-        result: &[u8],
-        group: u64,
-        [first, now]: [Instant; 2],
-    ) -> bool {
+    pub fn needs_retry(&mut self, result: &[u8], group: u64, [first, now]: [Instant; 2]) -> bool {
         // `horizon` is the lowest bound that the group accepts.
         let Some((reading, horizon)) = envelope::decode_forgotten(result) else {
             return false;

@@ -3,7 +3,7 @@
 //! A replica sends its [`DigestReport`] to the others: the version of its program, and how far it has compared. It falls silent when it has
 //! compared everything, and has no questions.
 //!
-//! * `stamps` gives the commands of a leader their time, from the `clocks` of the hosts. `versions` decides when the version of the group
+//! * `timestamps` gives the commands of a leader their time, from the `clocks` of the hosts. `versions` decides when the version of the group
 //!   rises.
 //! * `stream` compares results and states with each peer. A replica has diverged if it differs from a majority that agrees. `settling` is a
 //!   shorter way for equal results.
@@ -16,10 +16,10 @@
 mod checksums;
 mod clocks;
 mod settling;
-mod stamps;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod timestamps;
 mod versions;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,15 +31,17 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::checksums::Checksum;
 use self::checksums::ChecksumRuns;
-pub(crate) use self::clocks::{Clocks, Moment};
+pub(crate) use self::clocks::{ClockSample, Clocks};
 use self::settling::Settling;
-pub(crate) use self::stamps::Due;
-use self::stream::{ComparisonState, Doubts, ItemRequest, ItemResponse, ItemStream, Offer, Span};
+use self::stream::{
+    ComparisonState, DifferingItems, ItemRequest, ItemResponse, ItemStream, Span, SpanDigest,
+};
+pub(crate) use self::timestamps::InternalCommand;
 pub(crate) use self::versions::{KindVersion, LeaderProgress};
 use super::own_types::decode_own;
 use super::value::Value;
 use crate::clock::Tick;
-use crate::machine::{Agenda, CheckKind, IsSame, Items, Losses, Rules};
+use crate::machine::{CheckKind, IsSame, Items, Losses, ServiceHooks, ServiceSchedule};
 use crate::membership::{Features, HostId, ReplicaId};
 use crate::settings::{Divergence, Settings};
 use crate::situations::situation;
@@ -58,11 +60,13 @@ const KINDS: [CheckKind; 2] = [CheckKind::Results, CheckKind::States];
 enum Note {
     #[serde(rename = "Standing")]
     Report(Box<DigestReport>),
-    Question(CheckKind, ItemRequest),
+    #[serde(rename = "Question")]
+    Request(CheckKind, ItemRequest),
     /// The number is the start of the sender.
-    Answer(CheckKind, u32, ItemResponse),
+    #[serde(rename = "Answer")]
+    Response(CheckKind, u32, ItemResponse),
     /// All results that a sleeping follower keeps.
-    Digest(Offer),
+    Digest(SpanDigest),
     /// All members have the same results up to this index. The flag asks for a pause before the next digest.
     Settled(u64, bool),
     /// What the sender has read for the comparison at this index.
@@ -79,7 +83,7 @@ struct DigestReport {
     is_paused: bool,
     /// Whether the sender waits for a report of the receiver.
     asks: bool,
-    offers: [Offer; 2],
+    offers: [SpanDigest; 2],
     /// The comparisons of the sender with each other replica. A placed sender also lists itself, unless it runs an earlier release.
     verdicts: LiteMap<ReplicaId, [ComparisonState; 2]>,
 }
@@ -87,7 +91,7 @@ struct DigestReport {
 impl DigestReport {
     /// Returns whether this report names another replica on the host of `replica`, but not `replica` itself. Such a report must be
     /// ignored. A frame names only hosts, and a replica that a recovery has replaced can still run there, with another history.
-    fn mistakes(&self, replica: NodeId) -> bool {
+    fn names_other_replica_than(&self, replica: NodeId) -> bool {
         let is_beside = |&it: &ReplicaId| it.host() == ReplicaId::of(replica).host();
         !self.verdicts.contains_key(&ReplicaId::of(replica)) && self.verdicts.keys().any(is_beside)
     }
@@ -95,7 +99,7 @@ impl DigestReport {
 
 /// What follows the [`Note`] with a report of a service. Earlier releases neither send nor read it.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-struct Supplement {
+struct UpgradeInfo {
     /// The highest version to which the group may rise.
     allows: u32,
     /// Whether the state of the sender lacks fields that another version has written, and that the group may still need.
@@ -106,7 +110,7 @@ struct Supplement {
 
 /// Returns the supplement and the second hashes that follow a note. Either one is empty if the sender has omitted it, or if it cannot be
 /// decoded.
-fn after_note(note: &[u8]) -> (Option<Supplement>, Vec<u64>) {
+fn after_note(note: &[u8]) -> (Option<UpgradeInfo>, Vec<u64>) {
     // `Value::split` returns the first MessagePack value and the remaining bytes. The first call skips the note itself.
     let Some((more, seconds)) = Value::split(note).and_then(|it| Value::split(it.1)) else {
         return (None, Vec::new());
@@ -137,7 +141,7 @@ struct PeerReport {
 
 impl PeerReport {
     /// Keeps the parts of a report that the replica `me` needs. `more` is `None` if the sender has sent no supplement.
-    fn new(report: &DigestReport, more: Option<Supplement>, me: NodeId, tick: Tick) -> Self {
+    fn new(report: &DigestReport, more: Option<UpgradeInfo>, me: NodeId, tick: Tick) -> Self {
         let thirds = report
             .verdicts
             .iter()
@@ -165,14 +169,14 @@ impl PeerReport {
 
 /// Items whose bytes differ. A job decodes them, because this runs code of the user.
 pub(crate) struct DecodedCheck {
-    case: Dispute,
-    doubts: Doubts,
+    case: CheckSubject,
+    differing: DifferingItems,
     is_same: Option<IsSame>,
     is_other_version: bool,
 }
 
 #[derive(Clone, Copy)]
-struct Dispute {
+struct CheckSubject {
     peer: NodeId,
     start: u32,
     kind: CheckKind,
@@ -180,7 +184,7 @@ struct Dispute {
 
 /// The result of a [`DecodedCheck`].
 pub(crate) struct CheckResult {
-    case: Dispute,
+    case: CheckSubject,
     last: u64,
     difference: Option<u64>,
     is_compared: bool,
@@ -200,10 +204,10 @@ impl DecodedCheck {
                 is_same == Some(false)
             })
         };
-        let difference = self.doubts.pairs.iter().find(differs).map(|it| it.0);
+        let difference = self.differing.pairs.iter().find(differs).map(|it| it.0);
         CheckResult {
             case: self.case,
-            last: self.doubts.last,
+            last: self.differing.last,
             difference,
             is_compared,
         }
@@ -212,7 +216,7 @@ impl DecodedCheck {
 
 /// The condition of the own replica.
 #[derive(Clone, Copy)]
-pub(crate) struct Condition {
+pub(crate) struct LocalStatus {
     pub(crate) is_idle: bool,
     pub(crate) is_placed: bool,
     /// Whether it offers no further state, because it has paused, fails or hangs.
@@ -227,7 +231,7 @@ pub(crate) struct Condition {
 
 /// The result of the comparison of the states with one replica.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Likeness {
+pub(crate) enum StateComparison {
     Same,
     Different,
     Unknown,
@@ -235,26 +239,26 @@ pub(crate) enum Likeness {
 
 /// The last agenda of a service. Other state machines need no memory for it.
 #[derive(Default)]
-struct ServiceAgenda {
-    agenda: Agenda,
-    overdue: Option<Box<stamps::Overdue>>,
+struct ServiceTracker {
+    schedule: ServiceSchedule,
+    overdue: Option<Box<timestamps::Overdue>>,
     /// Only a placed group has this.
     kind: Option<KindVersion>,
-    rise: Option<Box<versions::Rise>>,
+    upgrade: Option<Box<versions::PendingUpgrade>>,
     /// The last tick at which a host may have run a newer program.
     newer_seen: Tick,
     /// The tick since which this leader has asked the other replicas about their programs.
-    inquiry: Option<Tick>,
+    version_request: Option<Tick>,
     lacks_clocks: bool,
-    holds_timers: bool,
+    are_timers_suspended: bool,
 }
 
 pub(crate) struct Checks {
     me: NodeId,
     start: u32,
     /// `None` for a state machine that is not a service.
-    rules: Option<Box<Rules>>,
-    schedule: Option<Box<ServiceAgenda>>,
+    rules: Option<Box<ServiceHooks>>,
+    service: Option<Box<ServiceTracker>>,
     pub(crate) divergence: Divergence,
     /// Only a host in the simulator that stands for an earlier release lacks some.
     features: Features,
@@ -284,7 +288,7 @@ impl Checks {
     /// earlier ones. `rules` is `None` unless the state machine is a service. The comparison begins after the index `applied`.
     pub(crate) fn new(
         (me, start): (NodeId, u32),
-        rules: Option<Rules>,
+        rules: Option<ServiceHooks>,
         (settings, divergence): (&Settings, Option<Divergence>),
         applied: u64,
     ) -> Option<Self> {
@@ -293,7 +297,7 @@ impl Checks {
             me,
             start,
             rules: rules.map(Box::new),
-            schedule: None,
+            service: None,
             divergence,
             features: settings.features,
             held_version: settings.held_version,
@@ -335,14 +339,14 @@ impl Checks {
     pub(crate) fn are_complete(&self, tick: Tick) -> bool {
         let mut peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
         peers.all(|it| !it.is_incomplete)
-            && self.losses().is_none_or(|it| !it.lacks().is_incomplete())
+            && self.losses().is_none_or(|it| !it.summary().is_incomplete())
     }
 
     /// Returns the data about upgrades that follows each report of a service, or `None` for another state machine. It contains the
     /// highest version that this replica allows, and which losses of fields its state has had.
-    fn supplement(&self, own: Condition) -> Option<Supplement> {
-        let lacks = self.losses().filter(|_| self.knows_versions())?.lacks();
-        Some(Supplement {
+    fn upgrade_info(&self, own: LocalStatus) -> Option<UpgradeInfo> {
+        let lacks = self.losses().filter(|_| self.knows_versions())?.summary();
+        Some(UpgradeInfo {
             allows: self.allows(own.has_read),
             is_incomplete: lacks.is_incomplete(),
             dropped_by: lacks.dropped_by_snapshot(),
@@ -370,7 +374,7 @@ impl Checks {
     }
 
     /// Queues a note for a peer. `more` and the second hashes in `seconds` come after the note, where earlier releases ignore them.
-    fn send_with(&mut self, to: NodeId, note: &Note, more: Option<Supplement>, seconds: &[u64]) {
+    fn send_with(&mut self, to: NodeId, note: &Note, more: Option<UpgradeInfo>, seconds: &[u64]) {
         let mut bytes = Vec::with_capacity(SMALL_BYTES);
         rmp_serde::encode::write(&mut bytes, note).expect("it contains only numbers and bytes");
         let has_seconds = self.features.has(Features::BOUNDS) && !seconds.is_empty();
@@ -385,7 +389,7 @@ impl Checks {
 
     /// Adds the results or the states up to the index `last` to the comparison. `items` is `None` if this replica lacks them.
     pub(crate) fn add(&mut self, kind: CheckKind, items: Option<Items>, last: u64, tick: Tick) {
-        self.ask_soon();
+        self.reset_backoff();
         let stream = &mut self.streams[kind as usize];
         match items {
             Some(items) => stream.extend(items, last, tick),
@@ -396,7 +400,7 @@ impl Checks {
     }
 
     /// Resets the backoff of the reports, which grows while other replicas do not answer.
-    pub(crate) fn ask_soon(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         (self.unanswered, self.period) = (0, self.period.min(IDLE_REPORT_TICKS));
     }
 
@@ -413,7 +417,7 @@ impl Checks {
 
     /// Returns whether this replica needs the reports of all others again and again. This is so during `verify`. A service also needs
     /// them if it may not be quiet, lacks the clocks for a timestamp, or follows an upgrade.
-    fn asks_all(&self, own: Condition) -> bool {
+    fn asks_all(&self, own: LocalStatus) -> bool {
         own.is_verifying
             || self.is_service()
                 && (!own.may_be_quiet || self.lacks_clocks() || self.follows_programs())
@@ -425,7 +429,7 @@ impl Checks {
     }
 
     /// Returns whether this replica neither compares nor has to answer.
-    pub(crate) fn is_calm(&self) -> bool {
+    pub(crate) fn has_nothing_to_report(&self) -> bool {
         self.is_done() && !self.peers.values().any(|it| it.asks)
     }
 
@@ -436,18 +440,18 @@ impl Checks {
         &mut self,
         members: &Membership,
         (clock, tick): (u64, Tick),
-        own: Condition,
+        own: LocalStatus,
         is_lost: &dyn Fn(NodeId) -> bool,
     ) -> bool {
         // A waiting `verify` does not wait for the checksums of absent hosts.
         self.note_lost(members, is_lost);
         // An inquiry asks each peer for a new report, to learn the version of its program. The value is its first tick.
-        let (asks_all, inquiry) = (self.asks_all(own), self.running_inquiry(tick));
+        let (asks_all, version_request) = (self.asks_all(own), self.running_version_request(tick));
         self.asks_since = asks_all.then(|| self.asks_since.unwrap_or(tick));
-        if asks_all || inquiry.is_some() {
+        if asks_all || version_request.is_some() {
             // Neither the backoff nor the short comparison of `settling` may delay these reports.
             (self.unanswered, self.settling.until) = (0, Tick::START);
-        } else if self.is_calm() {
+        } else if self.has_nothing_to_report() {
             return false;
         }
         let usual = match own.is_idle {
@@ -485,9 +489,12 @@ impl Checks {
             // Records whether a peer may run a newer program. A long time without one means that its upgrade was rolled back.
             self.watch_programs(&others, tick);
         }
-        let (mut has_asked, more) = (asks_all || inquiry.is_some(), self.supplement(own));
+        let (mut has_asked, more) = (
+            asks_all || version_request.is_some(),
+            self.upgrade_info(own),
+        );
         for to in others {
-            let is_awaited = inquiry.is_some_and(|since| !self.has_heard(to, since));
+            let is_awaited = version_request.is_some_and(|since| !self.has_heard(to, since));
             let asks = asks_all || is_awaited || self.is_open(to) && !is_lost(to);
             let peer = self.peers.get_mut(&to);
             let is_asked = peer.is_some_and(|it| std::mem::take(&mut it.asks));
@@ -532,15 +539,15 @@ impl Checks {
             self.peers = LiteMap::new();
             self.streams.iter_mut().for_each(ItemStream::forget_all);
             // An inquiry about the programs of the peers relies on the reports that were just dropped.
-            self.end_inquiry();
+            self.end_version_request();
         }
     }
 
     /// Compares the waiting digests of a peer with the own ones, and requests its items where they differ.
     fn advance(&mut self, with: NodeId, tick: Tick) {
         for kind in KINDS {
-            if let Some(question) = self.streams[kind as usize].advance(with, tick) {
-                self.send(with, &Note::Question(kind, question));
+            if let Some(request) = self.streams[kind as usize].advance(with, tick) {
+                self.send(with, &Note::Request(kind, request));
             }
         }
     }
@@ -563,7 +570,9 @@ impl Checks {
             Note::Report(report) => {
                 note_clock(report.clock);
                 // In other groups, the whole id names the host, so equal low bits mean nothing.
-                let is_foreign = is_placed && (report.mistakes(from) || report.mistakes(self.me));
+                let is_foreign = is_placed
+                    && (report.names_other_replica_than(from)
+                        || report.names_other_replica_than(self.me));
                 // `situation` returns its condition, and records the case for tests. `planted!` is false except in fault-injection
                 // builds.
                 if situation("a standing concerns another replica", is_foreign)
@@ -596,30 +605,30 @@ impl Checks {
                 index,
                 checksum.map(|it| (it, seconds.first().copied())),
             ),
-            Note::Question(kind, question) => {
-                let answer = self.streams[kind as usize].answer(question, self.max_note_bytes);
+            Note::Request(kind, request) => {
+                let answer = self.streams[kind as usize].answer(request, self.max_note_bytes);
                 let seconds = answer.seconds.clone();
                 self.send_with(
                     from,
-                    &Note::Answer(kind, self.start, answer),
+                    &Note::Response(kind, self.start, answer),
                     None,
                     &seconds,
                 );
             }
-            Note::Answer(kind, start, mut answer) => {
+            Note::Response(kind, start, mut answer) => {
                 answer.seconds = seconds;
 
                 // After another start, a replica can have another version, and other bytes for the same item.
                 let peer = self.peers.get(&from).filter(|it| it.start == start)?;
                 let version = peer.version;
-                let doubts = self.streams[kind as usize].answered(from, answer, tick);
-                check = doubts.map(|doubts| DecodedCheck {
-                    case: Dispute {
+                let differing = self.streams[kind as usize].answered(from, answer, tick);
+                check = differing.map(|differing| DecodedCheck {
+                    case: CheckSubject {
                         peer: from,
                         start,
                         kind,
                     },
-                    doubts,
+                    differing,
                     is_same: self.rules.as_ref().map(|it| it.is_same.clone()),
                     is_other_version: version != self.version(),
                 });
@@ -670,12 +679,17 @@ impl Checks {
     /// Returns the range in which the peer `id` differs from this replica, if this counts as evidence that this replica has diverged.
     /// For a service, the peer must have found the difference too, and values that an upgrade has dropped must not explain it. `kind`
     /// is an index into `KINDS`.
-    fn accusation(&self, id: NodeId, kind: usize, needs_same_version: bool) -> Option<Span> {
+    fn divergence_evidence(
+        &self,
+        id: NodeId,
+        kind: usize,
+        needs_same_version: bool,
+    ) -> Option<Span> {
         let (span, peer) = (
             self.streams[kind].verdict(id).differs?,
             self.peers.get(&id)?,
         );
-        let Some(own) = self.losses().map(Losses::lacks) else {
+        let Some(own) = self.losses().map(Losses::summary) else {
             return Some(span);
         };
         // `dropped_by` is the version of the last program that has dropped unknown fields from a state, or 0. `dropped_by_snapshot` is
@@ -697,7 +711,7 @@ impl Checks {
         let peers = self.peers.iter();
         let mut cases = peers.flat_map(|peer| (0..KINDS.len()).map(move |at| (peer, at)));
         cases.find_map(|((&witness, peer), at)| {
-            let differs = |id| self.accusation(id, at, needs_same_version);
+            let differs = |id| self.divergence_evidence(id, at, needs_same_version);
             let span = differs(witness)?;
             let agrees = |id: NodeId| {
                 let mut agreed = peer.agreed.iter();
@@ -721,17 +735,22 @@ impl Checks {
     }
 
     /// Returns how the state of a replica compares at an index. `None` while the comparison continues.
-    pub(crate) fn likeness(&self, id: NodeId, index: u64, tick: Tick) -> Option<Likeness> {
+    pub(crate) fn compare_state(
+        &self,
+        id: NodeId,
+        index: u64,
+        tick: Tick,
+    ) -> Option<StateComparison> {
         // A state machine that chooses its data to verify is compared by checksums, and not through the stream of states.
         if let Some(own) = self.checksum(self.me, index) {
-            return self.likeness_to(own, id, index, tick);
+            return self.compare_checksum(own, id, index, tick);
         }
         let verdict = self.streams[CheckKind::States as usize].verdict(id);
         let is_away = self.is_away(id, index, tick);
         match verdict.differs {
-            Some(_) => Some(Likeness::Different),
-            None if verdict.compared >= index => Some(Likeness::Same),
-            None => (verdict.done >= index || is_away).then_some(Likeness::Unknown),
+            Some(_) => Some(StateComparison::Different),
+            None if verdict.compared >= index => Some(StateComparison::Same),
+            None => (verdict.done >= index || is_away).then_some(StateComparison::Unknown),
         }
     }
 }
@@ -741,5 +760,5 @@ impl Checks {
 fn the_released_bytes_stay() {
     use crate::testing::samples;
     samples::pin_msgpack::<Note>("note");
-    samples::pin_msgpack::<Supplement>("supplement");
+    samples::pin_msgpack::<UpgradeInfo>("supplement");
 }

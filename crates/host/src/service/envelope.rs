@@ -23,7 +23,7 @@ const CALL: u8 = 1;
 const KEYED_CALL: u8 = 2;
 const TIMER: u8 = 3;
 /// The command that only carries a stamp. It has no further bytes.
-pub(super) const STAMP: &[u8] = &[4];
+pub(super) const NOOP: &[u8] = &[4];
 /// Like [`KEYED_CALL`], but an earlier call with the key must have had the same command.
 const STRICT_CALL: u8 = 5;
 /// A [`KeyTime`] with the [bound](super::bounds) follows, and then a whole call with a key.
@@ -188,7 +188,7 @@ pub fn encode_call<S: Service>(
     key: Option<&Key>,
 ) -> Result<Bytes, CallError> {
     let Some(key) = key else {
-        return seal::<S>(CALL, command, |_| ());
+        return encode_command::<S>(CALL, command, |_| ());
     };
     if !(1..=MAX_KEY_BYTES).contains(&key.name.len()) {
         return Err(CallError::Key);
@@ -198,7 +198,7 @@ pub fn encode_call<S: Service>(
     } else {
         KEYED_CALL
     };
-    seal::<S>(kind, command, |out| {
+    encode_command::<S>(kind, command, |out| {
         out.put_u64_le(key.keep_milliseconds);
         out.put_u64_le(key.max_bytes);
         out.put_u32_le(key.name.len() as u32);
@@ -214,12 +214,12 @@ pub(super) fn has_key(command: &[u8]) -> bool {
 /// Encodes the command of a timer, in an allocation of its own.
 pub(super) fn encode_timer<S: Service>(command: &S::Command) -> Result<Bytes, CallError> {
     // A distant timer would keep its whole block.
-    seal::<S>(TIMER, command, |_| ()).map(|it| Bytes::copy_from_slice(&it))
+    encode_command::<S>(TIMER, command, |_| ()).map(|it| Bytes::copy_from_slice(&it))
 }
 
 /// Encodes a command with its header, and checks that it can be decoded without loss. `more` appends the fields that only this kind
 /// has.
-fn seal<S: Service>(
+fn encode_command<S: Service>(
     kind: u8,
     command: &S::Command,
     more: impl FnOnce(&mut Vec<u8>),
@@ -324,7 +324,7 @@ pub(super) fn are_same_kind(own: &[u8], other: &[u8], is_other_version: bool) ->
 }
 
 /// Returns the reason that follows a reply that has changed in its encoding.
-fn mark_of(reply: &[u8]) -> Option<String> {
+fn change_reason_of(reply: &[u8]) -> Option<String> {
     reply.strip_suffix(&[CHANGED])?;
     let reason = Value::split(reply)?.1.strip_suffix(&[CHANGED])?;
     Some(format!(
@@ -346,7 +346,7 @@ pub fn decode_reply<S: Service>(mut result: &[u8]) -> Result<S::Reply, CallError
     match *result {
         _ if result == OTHER_COMMAND => Err(CallError::OtherCommand),
         // `reading::reply` ignores unknown fields, but refuses a changed number and a field that may have been renamed.
-        [REPLY, ref reply @ ..] => mark_of(reply).map_or_else(|| reading::reply(reply), Err).map_err(CallError::Reply),
+        [REPLY, ref reply @ ..] => change_reason_of(reply).map_or_else(|| reading::reply(reply), Err).map_err(CallError::Reply),
         [REFUSED, a, b, c, d] => Err(CallError::NeedsVersion(u32::from_le_bytes([a, b, c, d]))),
         [BAD_REPLY, ref reason @ ..] => Err(CallError::Reply(String::from_utf8_lossy(reason).into_owned())),
         [FORGOTTEN, ..] => Err(CallError::KeyForgotten),
@@ -391,7 +391,7 @@ fn the_released_bytes_stay() {
         call(Some(key(false))),
         call(Some(key(true))),
         encode_timer::<Sink>(&4).unwrap(),
-        STAMP.into(),
+        NOOP.into(),
         encode_reply(&"reply".to_owned()),
         encode_refusal(2),
         NOTHING.into(),

@@ -93,9 +93,9 @@ impl Fingerprint {
 /// A reader or a writer, and the fingerprint of the bytes that have passed it. Put a buffer in front of it.
 ///
 /// The reader fails before it returns a part of a value that is too deep.
-pub(super) struct Traced<T>(pub(super) T, pub(super) Fingerprint);
+pub(super) struct Fingerprinted<T>(pub(super) T, pub(super) Fingerprint);
 
-impl<W: Write> Write for Traced<W> {
+impl<W: Write> Write for Fingerprinted<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let length = self.0.write(bytes)?;
         self.1.update(&bytes[..length]);
@@ -107,7 +107,7 @@ impl<W: Write> Write for Traced<W> {
     }
 }
 
-impl<R: Read> Read for Traced<R> {
+impl<R: Read> Read for Fingerprinted<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.0.read(buffer)?;
         self.1.update(&buffer[..length]);

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::depth::{self, MAX_DEPTH};
-use super::fingerprint::{Fingerprint, Traced};
+use super::fingerprint::{Fingerprint, Fingerprinted};
 use super::structure::{Difference, differences};
 use super::value::{MAX_LEVELS, is_too_deep};
 use crate::machine::StepCounter;
@@ -41,7 +41,7 @@ pub(super) fn stream(
     out: &mut dyn Write,
     steps: &StepCounter,
 ) -> Result<Fingerprint, String> {
-    let traced = Traced(out, Fingerprint::default());
+    let traced = Fingerprinted(out, Fingerprint::default());
     let mut out = Counted(BufWriter::with_capacity(BUFFER_BYTES, traced), steps);
     write(value, &mut out)?;
     let traced = out.0.into_inner().map_err(|it| it.error().to_string())?;
@@ -54,7 +54,8 @@ pub(super) fn decode_stream<T: Serialize + DeserializeOwned>(
     from: &mut dyn Read,
     steps: &StepCounter,
 ) -> Option<T> {
-    let mut from = BufReader::with_capacity(BUFFER_BYTES, Traced(from, Fingerprint::default()));
+    let mut from =
+        BufReader::with_capacity(BUFFER_BYTES, Fingerprinted(from, Fingerprint::default()));
     let mut deserializer = rmp_serde::Deserializer::new(&mut from).with_human_readable();
     deserializer.set_max_depth(MAX_LEVELS);
     let value = T::deserialize(&mut deserializer).ok()?;

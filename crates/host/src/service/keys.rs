@@ -20,9 +20,9 @@ const KEY_BYTES: u64 = 200;
 pub(super) type Digest = (u32, u64);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Kept {
+pub(super) struct StoredKey {
     name: Bytes,
-    /// The sum of [`Stamp::passed`](crate::machine::Stamp::passed) at which the key expires.
+    /// The sum of [`Timestamp::passed`](crate::machine::Timestamp::passed) at which the key expires.
     until: u64,
     result: Option<Bytes>,
     /// Only a strict call has one.
@@ -36,7 +36,7 @@ pub(super) struct Kept {
 #[derive(Debug, Default)]
 pub(super) struct IdempotencyKeys {
     /// The keys from the oldest to the newest. They are numbered from `first` on.
-    list: VecDeque<Kept>,
+    list: VecDeque<StoredKey>,
     first: u64,
     numbers: HashMap<Bytes, u64>,
     /// The keys before this number have no results.
@@ -49,7 +49,7 @@ pub(super) struct IdempotencyKeys {
 
 impl IdempotencyKeys {
     /// Rebuilds the table from the keys and the horizon in a snapshot.
-    pub(super) fn of(list: Vec<Kept>, horizon: Option<u64>) -> Self {
+    pub(super) fn of(list: Vec<StoredKey>, horizon: Option<u64>) -> Self {
         let mut keys = Self {
             horizon,
             ..Self::default()
@@ -59,7 +59,7 @@ impl IdempotencyKeys {
     }
 
     /// Returns a copy of all keys for a snapshot, the oldest first.
-    pub(super) fn list(&self) -> Vec<Kept> {
+    pub(super) fn list(&self) -> Vec<StoredKey> {
         self.list.iter().cloned().collect()
     }
 
@@ -119,7 +119,7 @@ impl IdempotencyKeys {
     pub(super) fn add(&mut self, key: Key, digest: Option<Digest>, result: Bytes, now: u64) {
         // Otherwise it would first push out all other results.
         let fits = result.len() as u64 <= key.max_bytes / 2;
-        self.push(Kept {
+        self.push(StoredKey {
             name: key.name,
             digest,
             added: self.horizon.map(|_| now),
@@ -139,7 +139,7 @@ impl IdempotencyKeys {
         }
     }
 
-    fn push(&mut self, kept: Kept) {
+    fn push(&mut self, kept: StoredKey) {
         self.key_bytes += KEY_BYTES + kept.name.len() as u64;
         self.result_bytes += kept.result.as_ref().map_or(0, |it| it.len() as u64);
         self.numbers
@@ -149,7 +149,7 @@ impl IdempotencyKeys {
 
     /// Drops the oldest key, and moves the horizon past the time at which it was added.
     fn pop(&mut self) {
-        if let Some(Kept {
+        if let Some(StoredKey {
             name,
             result,
             added,

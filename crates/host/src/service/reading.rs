@@ -117,7 +117,11 @@ impl<'a, T: Serialize + DeserializeOwned> DecodedValue<'a, T> {
     /// bytes again with each candidate name in place of the unknown one.
     fn may_be_renamed(&self, lost: &Difference) -> bool {
         let skipped = self.skipped.iter().copied().filter(|_| !lost.is_nil);
-        let names = lost.rivals.iter().map(String::as_str).chain(skipped);
+        let names = lost
+            .rename_candidates
+            .iter()
+            .map(String::as_str)
+            .chain(skipped);
         let fits = |name: &str| {
             let mut bytes = self.bytes[..lost.key.start].to_vec();
             drop(encode(&name, &mut bytes));
@@ -284,7 +288,7 @@ pub(crate) fn reply<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, 
 }
 
 /// Decodes a question. An unknown field would often make the answer wrong, unless it is `None`.
-pub(crate) fn question<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub(crate) fn query<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let steps = StepCounter::default();
     let checked = DecodedValue::<T>::of(bytes, &steps).and_then(|mut reading| {
         reading.examine_names();
@@ -359,9 +363,9 @@ mod tests {
                 "{added}"
             );
             assert!(reply::<Tagged>(&encoded(&added)).is_ok(), "{added}");
-            assert!(question::<Tagged>(&encoded(&added)).is_err(), "{added}");
+            assert!(query::<Tagged>(&encoded(&added)).is_err(), "{added}");
         }
-        assert!(question::<Tagged>(&encoded(&json!({"kind": "Mail", "filter": null}))).is_ok());
+        assert!(query::<Tagged>(&encoded(&json!({"kind": "Mail", "filter": null}))).is_ok());
     }
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -389,7 +393,7 @@ mod tests {
         assert_eq!(lost(json!({"mail": "", "role": "Admin"})), [""; 0]);
         assert_eq!(lost(json!({"locked": false, "mail": "a"})), ["locked"]);
         assert_eq!(lost(json!({"last": {"kind": "Take"}})), ["last.kind"]);
-        assert!(question::<User>(&encoded(&json!({"locked": false}))).is_err());
+        assert!(query::<User>(&encoded(&json!({"locked": false}))).is_err());
     }
 
     #[test]

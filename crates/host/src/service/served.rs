@@ -19,15 +19,15 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::envelope::{self, CommandKind, Envelope, Key, KeyTime, NOTHING, REPLY, STAMP, has_key};
+use super::envelope::{self, CommandKind, Envelope, Key, KeyTime, NOOP, NOTHING, REPLY, has_key};
 use super::keys::{Digest, IdempotencyKeys};
-use super::snapshot::{self, Lazy, Remarks, SnapshotHeader};
+use super::snapshot::{self, HeaderExtension, LazySnapshot, SnapshotHeader};
 use super::value::{Value, hash_of};
 use super::{Context, Service, equality, format, milliseconds_of, reading, time_of};
 use crate::error::MAX_WRITE_BYTES;
 use crate::machine::{
-    Agenda, CheckKind, Command, Flaw, HasKey, Inspection, Losses, Machine, Mismatch, NeedsVersion,
-    Rules, Stamp, StepCounter,
+    CheckKind, Command, EncodingFlaw, EncodingMonitor, HasKey, Losses, Machine, Mismatch,
+    NeedsVersion, ServiceHooks, ServiceSchedule, StepCounter, Timestamp,
 };
 use crate::status::notice::LostValue;
 
@@ -40,9 +40,9 @@ pub struct Served<S: Service> {
     /// The milliseconds since 1970, and the version of the group. The time is 0 before the first stamp.
     time: u64,
     version: u32,
-    /// The sum of [`Stamp::passed`] in all entries.
+    /// The sum of [`Timestamp::passed`] in all entries.
     passed: u64,
-    /// That of the last [stamp](Stamp::lineage).
+    /// That of the last [stamp](Timestamp::lineage).
     lineage: u64,
     /// `None` until the first key.
     keys: Option<Box<IdempotencyKeys>>,
@@ -92,13 +92,13 @@ impl<S: Service> Served<S> {
     /// Returns the values that this program has not understood, and one that it would change in its next snapshot. To find the latter, it
     /// encodes a whole snapshot and discards the bytes.
     pub(crate) fn lost_values(&self) -> io::Result<Vec<LostValue>> {
-        let inspection = Arc::<Inspection>::default();
+        let inspection = Arc::<EncodingMonitor>::default();
         io::copy(
             &mut self.save_inspected(Arc::clone(&inspection))?,
             &mut io::sink(),
         )?;
         let mut values = Vec::from_iter(self.losses.values().into_iter().map(|it| it.0));
-        if let Some(Flaw::Changes(Mismatch {
+        if let Some(EncodingFlaw::Changes(Mismatch {
             field,
             path,
             has_nan: false,
@@ -274,7 +274,8 @@ impl<S: Service> Served<S> {
         let header = SnapshotHeader::decode(header).map_err(unknown)?;
         Self::check_version(header.version).map_err(unknown)?;
         let (state, lost) = decode(state, header.writer.cmp(&S::VERSION)).map_err(unknown)?;
-        self.losses.begin_again(header.version, remarks.dropped_by);
+        self.losses
+            .reset_for_snapshot(header.version, remarks.dropped_by);
         self.losses.add(header.writer, lost);
         *self = Self {
             time: header.time,
@@ -312,14 +313,14 @@ impl<S: Service> Machine for Served<S> {
 
     /// Returns the version of the service, and the functions with which the host examines commands and compares replicas without knowing
     /// `S`.
-    fn rules(&self) -> Option<Rules> {
+    fn rules(&self) -> Option<ServiceHooks> {
         static NEEDS: LazyLock<NeedsVersion> =
             LazyLock::new(|| Arc::new(|command| Envelope::open(command).map_or(0, |it| it.needs)));
         static HAS_KEY: LazyLock<HasKey> = LazyLock::new(|| Arc::new(has_key));
-        Some(Rules {
+        Some(ServiceHooks {
             version: S::VERSION,
             program: hash_of(type_name::<S>().as_bytes()) ^ u64::from(S::VERSION),
-            stamp_command: Bytes::from_static(STAMP),
+            noop_command: Bytes::from_static(NOOP),
             needs: Arc::clone(&NEEDS),
             has_key: Arc::clone(&HAS_KEY),
             is_same: Arc::new(Self::is_same),
@@ -348,13 +349,13 @@ impl<S: Service> Machine for Served<S> {
 
     /// Decodes a command for `apply`, and advances the time and the version of the group to its stamp. An error means that this program
     /// is too old for the entry, so the replica pauses before it.
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Timestamp>) -> Result<(), String> {
         let lineage = stamp.map_or(self.lineage, |it| it.lineage);
         let stamp = stamp.unwrap_or_default();
         let version = stamp.version.max(self.version);
         Self::check_version(version)?;
         let action = match Envelope::open(command.data) {
-            None if command.data == STAMP => PendingCall::Nothing,
+            None if command.data == NOOP => PendingCall::Nothing,
             None => return Err("it is not a command of a `Service` in a known format".to_owned()),
             Some(it) => {
                 let command = match it.needs > version && !planted!(ServiceEarlyCommand) {
@@ -392,11 +393,11 @@ impl<S: Service> Machine for Served<S> {
 
     /// Returns what the leader acts on: the time, the version, the next timer, and the initial state until the log contains it. Omits a
     /// timer that needs a higher version than the group has.
-    fn agenda(&self) -> Agenda {
+    fn agenda(&self) -> ServiceSchedule {
         let timer = self.state.next_timer();
         let timer = timer.filter(|it| S::needs_version(&it.1) <= self.version);
         let encode = |it: &S::Command| envelope::encode_timer::<S>(it).map_err(|it| it.to_string());
-        Agenda {
+        ServiceSchedule {
             time: self.time,
             version: self.version,
             passed: self.passed,
@@ -438,7 +439,7 @@ impl<S: Service> Machine for Served<S> {
 
     /// Clones the state and the keys, and returns a reader that encodes them at its first read. That reader reports its progress and the
     /// flaws of the encoding through `inspection`.
-    fn save_inspected(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
+    fn save_inspected(&self, inspection: Arc<EncodingMonitor>) -> io::Result<Box<dyn Read + Send>> {
         let header = SnapshotHeader {
             writer: S::VERSION,
             version: self.version,
@@ -451,14 +452,14 @@ impl<S: Service> Machine for Served<S> {
                 .unwrap_or_default(),
             horizon: self.keys.as_ref().and_then(|it| it.horizon),
         };
-        let remarks = Remarks {
+        let remarks = HeaderExtension {
             // The version of the last program that has dropped unknown fields from this state, or 0.
-            dropped_by: self.losses.lacks().dropped_by_snapshot(),
+            dropped_by: self.losses.summary().dropped_by_snapshot(),
             // The encoding sets this if the state does not come back equal.
             has_changed: false,
             lineage: self.lineage,
         };
-        Ok(Box::new(Lazy::new(
+        Ok(Box::new(LazySnapshot::new(
             header,
             remarks,
             self.state.clone(),

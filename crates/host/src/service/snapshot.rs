@@ -1,9 +1,9 @@
 //! The snapshot of a service.
 //!
 //! It contains the size of its first part (8 bytes, little-endian), that part, and the state. The first part is a [`SnapshotHeader`], which
-//! [`Remarks`] can follow. Earlier releases ignore these. All three are encoded with `format`.
+//! [`HeaderExtension`] can follow. Earlier releases ignore these. All three are encoded with `format`.
 //!
-//! An `Inspection` is shared with the host. It receives the progress of the encoding in `steps`, and its flaws through `conclude`.
+//! An `EncodingMonitor` is shared with the host. It receives the progress of the encoding in `steps`, and its flaws through `set_flaw`.
 
 use std::fmt::Display;
 use std::io::{self, Chain, Cursor, Read};
@@ -12,11 +12,11 @@ use std::sync::Arc;
 use bytes::Buf;
 use serde::{Deserialize, Serialize};
 
-use super::keys::Kept;
+use super::keys::StoredKey;
 use super::reading::DecodedValue;
 use super::value::Value;
 use super::{Service, equality, format};
-use crate::machine::{Flaw, Inspection, Spool, StepCounter};
+use crate::machine::{EncodingFlaw, EncodingMonitor, Spool, StepCounter};
 use crate::snapshots::LARGE_BYTES;
 
 /// A larger state is dropped before its encoding is decoded, so it is not compared with the result.
@@ -31,7 +31,7 @@ pub(super) struct SnapshotHeader {
     pub(super) time: u64,
     #[serde(default)]
     pub(super) passed: u64,
-    pub(super) keys: Vec<Kept>,
+    pub(super) keys: Vec<StoredKey>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) horizon: Option<u64>,
 }
@@ -51,18 +51,18 @@ struct Time {
 
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Remarks {
-    /// See [`Lacks::dropped_by`](crate::machine::Lacks::dropped_by).
+pub(super) struct HeaderExtension {
+    /// See [`LossSummary::dropped_by`](crate::machine::LossSummary::dropped_by).
     pub(super) dropped_by: u32,
     /// Whether the state of the writer differs from the decoded one.
     pub(super) has_changed: bool,
-    /// That of the last [stamp](crate::machine::Stamp::lineage).
+    /// That of the last [stamp](crate::machine::Timestamp::lineage).
     pub(super) lineage: u64,
 }
 
 /// Returns the header, the remarks and the state. Missing or unreadable remarks become the default. Returns `None` if the first part is
 /// incomplete.
-pub(super) fn split(mut snapshot: &[u8]) -> Option<(&[u8], Remarks, &[u8])> {
+pub(super) fn split(mut snapshot: &[u8]) -> Option<(&[u8], HeaderExtension, &[u8])> {
     let length = snapshot.try_get_u64_le().ok()?;
     let (first, state) = snapshot.split_at_checked(length.try_into().ok()?)?;
     let (header, remarks) = Value::split(first)?;
@@ -90,12 +90,12 @@ pub(super) fn is_same<S: Service>(
 /// Encodes the size of the first part, and that part. Omits remarks that have the default values.
 fn first_part(
     header: &SnapshotHeader,
-    remarks: Remarks,
+    remarks: HeaderExtension,
     steps: &StepCounter,
 ) -> Result<Vec<u8>, String> {
     let mut out = vec![0; 8];
     format::encode_within(header, (&mut out, usize::MAX), steps)?;
-    if remarks != Remarks::default() {
+    if remarks != HeaderExtension::default() {
         format::encode(&remarks, &mut out)?;
     }
     let length = out.len() as u64 - 8;
@@ -123,18 +123,18 @@ fn unsavable(why: impl Display) -> io::Error {
 /// state is too large for the memory. The `inspection` then has a function that streams both.
 fn write<S: Service>(
     header: &SnapshotHeader,
-    mut remarks: Remarks,
+    mut remarks: HeaderExtension,
     state: S,
-    inspection: &Inspection,
+    inspection: &EncodingMonitor,
 ) -> Result<Option<[Vec<u8>; 2]>, String> {
     let (mut out, steps) = (Vec::new(), &inspection.steps);
     // This stays after an error or a panic.
-    inspection.conclude(Some(Flaw::Unsavable));
+    inspection.set_flaw(Some(EncodingFlaw::Unsavable));
     if !format::encode_within(&state, (&mut out, inspection.max_bytes()), steps)? {
         let first = first_part(header, remarks, steps)?;
-        inspection.continue_with(Box::new(move |spool, inspection| {
+        inspection.set_stream(Box::new(move |spool, inspection| {
             stream(&first, state, spool, &inspection.steps).map_err(unsavable)?;
-            inspection.conclude(None);
+            inspection.set_flaw(None);
             Ok(())
         }));
         return Ok(None);
@@ -147,7 +147,7 @@ fn write<S: Service>(
     drop(back);
     remarks.has_changed = mismatch.as_ref().is_some_and(|it| !it.has_nan);
     let first = first_part(header, remarks, steps)?;
-    inspection.conclude(mismatch.map(Flaw::Changes));
+    inspection.set_flaw(mismatch.map(EncodingFlaw::Changes));
     Ok(Some([first, out]))
 }
 
@@ -180,23 +180,23 @@ fn stream<S: Service>(
 type Encoded = Chain<Cursor<Vec<u8>>, Cursor<Vec<u8>>>;
 
 /// A snapshot that is encoded by the thread that reads it.
-pub(super) struct Lazy<S>(
-    Option<(SnapshotHeader, Remarks, S, Arc<Inspection>)>,
+pub(super) struct LazySnapshot<S>(
+    Option<(SnapshotHeader, HeaderExtension, S, Arc<EncodingMonitor>)>,
     Option<Encoded>,
 );
 
-impl<S> Lazy<S> {
+impl<S> LazySnapshot<S> {
     pub(super) const fn new(
         header: SnapshotHeader,
-        remarks: Remarks,
+        remarks: HeaderExtension,
         state: S,
-        inspection: Arc<Inspection>,
+        inspection: Arc<EncodingMonitor>,
     ) -> Self {
         Self(Some((header, remarks, state, inspection)), None)
     }
 }
 
-impl<S: Service> Read for Lazy<S> {
+impl<S: Service> Read for LazySnapshot<S> {
     /// The first call encodes and checks the whole snapshot. If the state is too large, it fails, and the host has to take the stream
     /// from the inspection.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -216,7 +216,7 @@ fn the_released_bytes_stay() {
     samples::pin("service-header", format::encoded, |it| {
         SnapshotHeader::decode(it).ok()
     });
-    samples::pin::<Remarks>("service-remarks", format::encoded, |it| {
+    samples::pin::<HeaderExtension>("service-remarks", format::encoded, |it| {
         format::decode(it).ok()
     });
 }
@@ -294,7 +294,7 @@ mod tests {
     }
 
     fn save(state: &Notes) -> io::Result<Memory> {
-        let (inspection, mut spool) = (Inspection::streaming(100), Memory::default());
+        let (inspection, mut spool) = (EncodingMonitor::streaming(100), Memory::default());
         let mut reader = Served::new(state.clone()).save_inspected(Arc::clone(&inspection))?;
         assert!(reader.read(&mut [0]).is_err());
         let result = inspection.take_stream().unwrap()(&mut spool, &inspection);

@@ -48,7 +48,7 @@ pub(super) struct Difference {
     /// The position of one lost or renamed key in the original, or of a changed text if all places have this text. Otherwise empty.
     pub(super) key: Range<usize>,
     /// For a lost field: the names that the copy has gained beside it.
-    pub(super) rivals: Vec<String>,
+    pub(super) rename_candidates: Vec<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -329,7 +329,7 @@ impl<'a> DifferenceWalk<'a> {
             self.inside(PathStep::Key(old.0), |it| {
                 if let Some(difference) = it.note_name(DifferenceKind::Lost, old, owner) {
                     let names = gained.iter().take(64).filter_map(|it| it.0.name());
-                    difference.rivals = names.map(str::to_owned).collect();
+                    difference.rename_candidates = names.map(str::to_owned).collect();
                 }
             });
         }
@@ -406,7 +406,7 @@ impl<'a> DifferenceWalk<'a> {
             None => {
                 self.positions.insert(id, self.found.len());
                 let field = field.map(label).unwrap_or_default();
-                let (path, key, rivals) = (String::new(), 0..0, Vec::new());
+                let (path, key, rename_candidates) = (String::new(), 0..0, Vec::new());
                 self.found.push(Difference {
                     change,
                     field,
@@ -415,7 +415,7 @@ impl<'a> DifferenceWalk<'a> {
                     is_blank,
                     is_nil,
                     key,
-                    rivals,
+                    rename_candidates,
                 });
                 self.found.len() - 1
             }

@@ -1,7 +1,7 @@
 //! Files that are set aside, because they may contain the last copy of some data: damaged ones, and the data from before a split, a recovery,
 //! an upgrade or a faulty encoding. Nothing removes them.
 //!
-//! `on_piece` is called after each written chunk, so that the caller can report progress. A name from `name_of` sorts by group, and then
+//! `on_chunk` is called after each written chunk, so that the caller can report progress. A name from `name_of` sorts by group, and then
 //! by log position.
 
 use std::io::{self, Read};
@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use almadia::LogId;
 use bytes::Bytes;
 
-use super::{PIECE_BYTES, Partial, Snapshots, is_permanent, name_of, write_checked};
+use super::{CHUNK_BYTES, Partial, Snapshots, is_permanent, name_of, write_checked};
 use crate::log::{File, Files, GroupId};
 
 const SET_ASIDE: &str = ".set-aside";
@@ -35,9 +35,9 @@ impl<F: Files> Snapshots<F> {
     pub(crate) fn write_set_aside(
         &self,
         name: &str,
-        mut pieces: impl Iterator<Item = io::Result<Bytes>>,
+        mut chunks: impl Iterator<Item = io::Result<Bytes>>,
     ) -> io::Result<()> {
-        self.fill_aside(name, |file| pieces.try_for_each(|it| file.append(&it?)))
+        self.fill_aside(name, |file| chunks.try_for_each(|it| file.append(&it?)))
     }
 
     /// Lets `fill` write a temporary file. Then makes it durable, and renames it to `name` with the ending `.set-aside`.
@@ -63,10 +63,10 @@ impl<F: Files> Snapshots<F> {
         &self,
         name: &str,
         content: &mut dyn Read,
-        on_piece: &dyn Fn(),
+        on_chunk: &dyn Fn(),
     ) -> io::Result<()> {
         self.fill_aside(name, |file| {
-            write_checked(content, |piece| file.append(piece).map(|()| on_piece()))
+            write_checked(content, |chunk| file.append(chunk).map(|()| on_chunk()))
         })
     }
 
@@ -75,18 +75,18 @@ impl<F: Files> Snapshots<F> {
         &self,
         (group, id): (GroupId, LogId),
         name: &str,
-        on_piece: &dyn Fn(),
+        on_chunk: &dyn Fn(),
     ) -> io::Result<()> {
         let mut from = match self.read_raw(group, id) {
             // The file is missing, or too short to contain a checksum.
             Err(error) if is_permanent(&error) => return Ok(()),
             opened => opened?.1,
         };
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut chunk = vec![0; CHUNK_BYTES];
         self.fill_aside(name, |file| {
-            while let length @ 1.. = from.read(&mut piece)? {
-                file.append(&piece[..length])?;
-                on_piece();
+            while let length @ 1.. = from.read(&mut chunk)? {
+                file.append(&chunk[..length])?;
+                on_chunk();
             }
             Ok(())
         })
@@ -130,10 +130,10 @@ impl<F: Files> Snapshots<F> {
         // The name comes from another host.
         let listed = self.files_set_aside()?.into_iter().find(|it| it.0 == name);
         let (_, size) = listed.ok_or(io::ErrorKind::NotFound)?;
-        let mut piece = vec![0; size.saturating_sub(offset).min(max_bytes) as usize];
+        let mut chunk = vec![0; size.saturating_sub(offset).min(max_bytes) as usize];
         self.files
             .open(&format!("{name}{SET_ASIDE}"))?
-            .read_at(&mut piece, offset)?;
-        Ok(piece)
+            .read_at(&mut chunk, offset)?;
+        Ok(chunk)
     }
 }

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::{BusyGroup, PendingChange, ReplicaStatus, SnapshotTransfer, State, Status};
 use crate::clock::WallClock;
-use crate::journal::Journal;
+use crate::event_log::EventLog;
 use crate::log::GroupId;
 use crate::membership::{HostId, Members, ReplicaId};
 use crate::small::SortedMap;
@@ -289,7 +289,7 @@ pub(crate) struct Published {
     pub(crate) groups: Mutex<BTreeSet<GroupId>>,
     /// Wakes the callers that wait for a status, at each tick and at the end.
     pub(crate) ticked: Notify,
-    pub(crate) journal: Journal,
+    pub(crate) event_log: EventLog,
     /// The time for which idempotency keys are kept, and the limit of their memory in bytes.
     pub(crate) key_limits: (Duration, u64),
     clock: WallClock,
@@ -303,7 +303,7 @@ impl Published {
     pub(crate) fn new(
         replica: HostId,
         key_limits: (Duration, u64),
-        journal: Journal,
+        event_log: EventLog,
         clock: WallClock,
         now: Instant,
     ) -> Self {
@@ -313,7 +313,7 @@ impl Published {
             host: Mutex::default(),
             groups: Mutex::default(),
             ticked: Notify::new(),
-            journal,
+            event_log,
             key_limits,
             clock,
             has_placement: AtomicBool::new(false),

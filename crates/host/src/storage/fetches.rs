@@ -7,14 +7,14 @@
 use almadia::{Entries, EntriesRequest, LogIndex, Purpose, StorageError};
 
 use crate::log::{Files, GroupLog};
-use crate::small::Rare;
+use crate::small::LazyBox;
 
 /// The node searches the whole range in one call. It cannot campaign while more unapplied entries than this, in bytes, are not in memory.
 const SCAN_BYTES: u64 = 16 << 20;
 
 /// Has at most one fetch for each purpose.
 #[derive(Debug, Default)]
-pub(super) struct Fetches(Rare<Vec<(Purpose, EntriesFetch)>>);
+pub(super) struct Fetches(LazyBox<Vec<(Purpose, EntriesFetch)>>);
 
 #[derive(Debug)]
 enum EntriesFetch {

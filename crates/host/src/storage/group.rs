@@ -33,8 +33,8 @@ const DIVERGED: u8 = 5;
 /// The key of the mark of a placed replica.
 pub(crate) const PLACED: u8 = 6;
 
-/// The key of the [`Hold`] of the last recovery.
-pub(super) const HOLD: u8 = 7;
+/// The key of the [`RecoveryFreeze`] of the last recovery.
+pub(super) const RECOVERY_FREEZE: u8 = 7;
 
 /// The key of a position and the members there. Only a state machine on a disk has it, because it has no snapshot with them.
 const ON_DISK: u8 = 8;
@@ -373,7 +373,7 @@ pub(crate) fn read_on_disk<F: Files>(log: &GroupLog<F>) -> Option<Snapshot> {
 }
 
 /// Removes the entries and the snapshot of a replica. It keeps its identity, and continues in this term.
-pub(crate) fn write_blank<F: Files>(batch: &mut Batch, log: &GroupLog<F>, term: Term) {
+pub(crate) fn write_emptied<F: Files>(batch: &mut Batch, log: &GroupLog<F>, term: Term) {
     // This removes all values of the group too, so those that identify the replica are stored again.
     batch.remove(log.id());
     for key in [FIRST, VERSION, PLACED] {
@@ -411,7 +411,14 @@ fn the_released_bytes_stay() {
     samples::pin_bytes(
         "group-keys",
         &[[
-            SNAPSHOT, FIRST, RECOVER, VERSION, DIVERGED, PLACED, HOLD, ON_DISK,
+            SNAPSHOT,
+            FIRST,
+            RECOVER,
+            VERSION,
+            DIVERGED,
+            PLACED,
+            RECOVERY_FREEZE,
+            ON_DISK,
         ]],
     );
     samples::pin_bytes("group-values", &[batch.bytes()]);

@@ -18,8 +18,8 @@ use crate::snapshots::Snapshots;
 
 /// The group id under which the log contains the data that the host stores about itself. No Raft group has this id.
 const HOST: GroupId = GroupId(0);
-/// The key of [`About`].
-const ABOUT: u8 = 1;
+/// The key of [`HostMetadata`].
+const METADATA: u8 = 1;
 /// The key of [`Starts`]: data about the last start of each other host. They show which directories are old copies.
 const STARTS: u8 = 2;
 /// The key of a mark. It means that the directory is an old copy, and that the other hosts refuse it.
@@ -27,7 +27,7 @@ const OUTDATED: u8 = 3;
 /// The key of the features that the other hosts have announced.
 const FEATURES: u8 = 4;
 /// The key of the highest index of the catalog on which this host has acted. Only a host with placement has it.
-const ACTED: u8 = 5;
+const ACTED_INDEX: u8 = 5;
 
 /// The key of the fence of the last recovery.
 const FENCE: u8 = 6;
@@ -64,7 +64,7 @@ impl RestoreStage {
 
 /// The data that a host stores about itself. Later releases can add fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct About {
+pub(crate) struct HostMetadata {
     pub(crate) identity: Identity,
     /// How often a host was started with this directory, or has opened a group again. Writes and reads contain this number.
     pub(crate) starts: u32,
@@ -92,17 +92,17 @@ pub(crate) struct About {
 }
 
 /// Returns the data that a host has stored about itself, and whether the other hosts refuse its directory.
-pub(crate) fn read_about(log: &Log<AnyFiles>) -> io::Result<Option<(About, bool)>> {
+pub(crate) fn read_host_metadata(log: &Log<AnyFiles>) -> io::Result<Option<(HostMetadata, bool)>> {
     let own = log.group(HOST);
-    let about = own.value(ABOUT).map(|it| serde_json::from_slice(&it));
-    Ok(about
+    let metadata = own.value(METADATA).map(|it| serde_json::from_slice(&it));
+    Ok(metadata
         .transpose()?
         .map(|it| (it, own.value(OUTDATED).is_some())))
 }
 
-impl About {
+impl HostMetadata {
     pub(crate) fn write(&self, batch: &mut Batch) {
-        put(batch, ABOUT, self);
+        put(batch, METADATA, self);
     }
 }
 
@@ -110,7 +110,7 @@ impl About {
 pub(crate) struct HostDirectory {
     pub(crate) log: Log<AnyFiles>,
     pub(crate) snapshots: Snapshots<AnyFiles>,
-    pub(crate) about: About,
+    pub(crate) metadata: HostMetadata,
     /// Describes this start. From it, other hosts notice if this directory is an old copy.
     pub(crate) start: Start,
     pub(crate) random: Random,
@@ -131,12 +131,12 @@ impl HostDirectory {
                 .map_err(failed)?;
         snapshots.large_bytes = settings.limits.large_state_bytes;
         let log = Log::open(files, settings.log_options(random.0.next_u64()))?;
-        let mut about = match read_about(&log).map_err(failed)? {
+        let mut metadata = match read_host_metadata(&log).map_err(failed)? {
             Some((_, true)) => return Err(OpenError::Outdated(settings.directory.clone())),
-            Some((about, false)) => about,
+            Some((metadata, false)) => metadata,
             None => match snapshots.any_name().map_err(failed)? {
                 Some(snapshot) => return Err(OpenError::NoLog(snapshot)),
-                None => About {
+                None => HostMetadata {
                     identity: Identity::new(HostId(random.id())),
                     starts: 0,
                     is_alone: false,
@@ -150,12 +150,12 @@ impl HostDirectory {
             },
         };
         check_values(&log).map_err(failed)?;
-        planted!(StartUncounted => about.starts = 0);
-        about.starts += 1;
+        planted!(StartUncounted => metadata.starts = 0);
+        metadata.starts += 1;
         // A leader may still rely on the promise of the last run not to vote, even if the new settings promise less.
-        about.lease_millis = about.lease_millis.max(settings.lease_millis());
+        metadata.lease_millis = metadata.lease_millis.max(settings.lease_millis());
         let start = Start {
-            count: about.starts,
+            count: metadata.starts,
             random: random.id(),
             // This is read before anything is written.
             last_write: log.group(HOST).last_write(),
@@ -163,7 +163,7 @@ impl HostDirectory {
         let mut directory = Self {
             log,
             snapshots,
-            about,
+            metadata,
             start,
             random,
         };
@@ -171,9 +171,9 @@ impl HostDirectory {
         Ok(directory)
     }
 
-    /// Writes `batch` and [`about`](Self::about) to the log, in one write.
+    /// Writes `batch` and [`metadata`](Self::metadata) to the log, in one write.
     pub(crate) fn store(&mut self, mut batch: Batch) -> Result<(), LogError> {
-        self.about.write(&mut batch);
+        self.metadata.write(&mut batch);
         self.log.write(&batch)
     }
 
@@ -213,7 +213,7 @@ fn decode<T: DeserializeOwned + Default>(log: &Log<AnyFiles>, key: u8) -> io::Re
 fn check_values(log: &Log<AnyFiles>) -> io::Result<()> {
     decode::<Starts>(log, STARTS)?;
     decode::<SortedMap<HostId, Features>>(log, FEATURES)?;
-    decode::<u64>(log, ACTED)?;
+    decode::<u64>(log, ACTED_INDEX)?;
     decode::<Option<HostFence>>(log, FENCE).map(drop)
 }
 
@@ -273,33 +273,33 @@ pub(crate) fn write_fence(batch: &mut Batch, fence: Option<&HostFence>) {
 }
 
 /// Stores the highest index of the catalog on which this host has acted.
-pub(crate) fn write_acted(batch: &mut Batch, index: u64) {
-    put(batch, ACTED, &index);
+pub(crate) fn write_acted_index(batch: &mut Batch, index: u64) {
+    put(batch, ACTED_INDEX, &index);
 }
 
-/// Returns the index from `write_acted`, or `None` on a host without placement. `log` can belong to any group.
-pub(crate) fn read_acted(log: &GroupLog<AnyFiles>) -> Option<u64> {
-    serde_json::from_slice(&log.other(HOST).value(ACTED)?).ok()
+/// Returns the index from `write_acted_index`, or `None` on a host without placement. `log` can belong to any group.
+pub(crate) fn read_acted_index(log: &GroupLog<AnyFiles>) -> Option<u64> {
+    serde_json::from_slice(&log.other(HOST).value(ACTED_INDEX)?).ok()
 }
 
 #[cfg(test)]
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    samples::pin_json::<About>("about");
+    samples::pin_json::<HostMetadata>("about");
     samples::pin_json::<Starts>("starts");
     samples::pin_json::<SortedMap<HostId, Features>>("features");
     samples::pin_json::<HostFence>("fence");
     samples::pin_bytes(
         "host-keys",
-        &[[ABOUT, STARTS, OUTDATED, FEATURES, ACTED, FENCE]],
+        &[[METADATA, STARTS, OUTDATED, FEATURES, ACTED_INDEX, FENCE]],
     );
 }
 
 #[cfg(test)]
 #[test]
 fn an_undecodable_value_prevents_the_start() {
-    for key in [STARTS, FEATURES, ACTED, FENCE] {
+    for key in [STARTS, FEATURES, ACTED_INDEX, FENCE] {
         let folder = tempfile::tempdir().unwrap();
         let (settings, mut directory) = crate::testing::directory(&folder, 1);
         let mut batch = Batch::default();

@@ -9,12 +9,12 @@ use std::collections::VecDeque;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::host::read_acted;
+use super::host::read_acted_index;
 use crate::files::AnyFiles;
-use crate::log::{Batch, Cleaning, Log, LogError, Need};
+use crate::log::{Batch, Cleaning, Log, LogError, NeededEntries};
 use crate::membership::CATALOG;
 use crate::snapshots::{DiskSpace, Snapshots};
-use crate::tuning::TIGHT_BYTES;
+use crate::tuning::LOW_SPACE_BYTES;
 
 /// A write takes the next waiting batch only while it is smaller than this, in bytes.
 const MAX_WRITE_BYTES: u64 = 16 << 20;
@@ -46,10 +46,10 @@ pub(crate) enum LogOutcome {
     Copied(Box<Cleaning<AnyFiles>>),
     Cleaned {
         /// The groups that keep the oldest file in the log.
-        blocking: Vec<Need>,
+        blocking: Vec<NeededEntries>,
         failure: Option<LogError>,
         /// The groups with entries in kept files.
-        kept: Vec<Need>,
+        kept: Vec<NeededEntries>,
         /// The cleaning, if it continues after a copy.
         rest: Option<Box<Cleaning<AnyFiles>>>,
         scarce_bytes: Option<u64>,
@@ -205,10 +205,10 @@ impl LogWriter {
         } = self.snapshots.space()?;
         metrics::gauge!("almadia_disk_free_bytes").set(free as f64);
         metrics::gauge!("almadia_disk_size_bytes").set(size as f64);
-        // The disk can fill soon if its free space is below `TIGHT_BYTES` plus twice the limit of the log.
-        (free.saturating_sub(TIGHT_BYTES) / 2 < log.max_bytes()).then_some(())?;
-        // `read_acted` has a value only on a host with placement, and so with a catalog.
-        if !log.is_disk_full() && read_acted(&log.group(CATALOG)).is_some() {
+        // The disk can fill soon if its free space is below `LOW_SPACE_BYTES` plus twice the limit of the log.
+        (free.saturating_sub(LOW_SPACE_BYTES) / 2 < log.max_bytes()).then_some(())?;
+        // `read_acted_index` has a value only on a host with placement, and so with a catalog.
+        if !log.is_disk_full() && read_acted_index(&log.group(CATALOG)).is_some() {
             self.snapshots.reserve(log.reserve_bytes() / 4);
         }
         // The spare file only keeps space for later snapshots, so its size counts as free.

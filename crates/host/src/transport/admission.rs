@@ -11,8 +11,8 @@ use almadia::{Body, LogIndex};
 use bytes::Bytes;
 
 use super::asking::RequestStream;
+use super::channel::Channel;
 use super::connections::Connections;
-use super::lane::Lane;
 use super::net::Link;
 use super::wire::{
     Frame, Hello, HelloAnswer, MAX_FRAME_BYTES, Purpose, VERSION, read_frame, report_undecodable,
@@ -33,7 +33,7 @@ pub(super) struct Inbound {
     /// Whether bytes have arrived since the last acknowledgement.
     has_news: bool,
     /// The number of marks without a receipt, and whether they have waited for the disk.
-    pub(super) marks: usize,
+    pub(super) ack_requests: usize,
     pub(super) has_waited: bool,
     /// The times of the last bytes, and of the last confirmation.
     received: Duration,
@@ -82,14 +82,14 @@ impl Transport {
             (peer.address, peer.announced) = (hello.address.clone(), hello.address.clone());
         }
         // The caller runs, so the lanes to it may connect again without their backoff.
-        peer.lanes.iter_mut().for_each(Lane::hurry);
+        peer.channels.iter_mut().for_each(Channel::hurry);
         let role = match hello.purpose {
             Purpose::Greet | Purpose::Frames(..) => Role::Inbound(Inbound {
                 from,
                 start: hello.start,
                 confirms: features.has(Features::SUPERVISION),
                 has_news: false,
-                marks: 0,
+                ack_requests: 0,
                 has_waited: false,
                 received: now,
                 confirmed: now,
@@ -123,13 +123,13 @@ impl Transport {
         }
         let is_of_cluster = hello.cluster.is_some() && hello.cluster == self.cluster;
         if let Some(cluster) = hello.cluster.filter(|_| !is_of_cluster) {
-            self.note_stranger(hello, cluster);
+            self.note_foreign_host(hello, cluster);
         }
-        // `check_fences` can also adopt a later fence of the caller. `terms` refuses an earlier release after the end of an upgrade.
+        // `check_fences` can also adopt a later fence of the caller. `peer_settings` refuses an earlier release after the end of an upgrade.
         if let Some(refusal) = is_of_cluster
             .then(|| {
                 self.check_fences(hello)
-                    .or_else(|| self.terms.refusal(hello))
+                    .or_else(|| self.peer_settings.refusal(hello))
             })
             .flatten()
         {
@@ -158,7 +158,7 @@ impl Transport {
             return HelloAnswer::Outdated;
         }
         if verdict == Verdict::New {
-            self.reports.push_back(TransportEvent::OthersChanged);
+            self.events.push_back(TransportEvent::OthersChanged);
         }
         self.note_features(hello);
         match features {
@@ -168,19 +168,22 @@ impl Transport {
     }
 
     /// Remembers a caller from another cluster, for the status and the bootstrap. The number of such addresses is limited.
-    fn note_stranger(&mut self, hello: &Hello, cluster: ClusterId) {
+    fn note_foreign_host(&mut self, hello: &Hello, cluster: ClusterId) {
         planted!(StrangersIgnored => return);
         let address = hello.address.as_deref().unwrap_or("an unknown address");
-        if self.strangers.len() < MAX_CALLERS || self.strangers.contains_key(address) {
-            self.strangers
+        if self.foreign_hosts.len() < MAX_CALLERS || self.foreign_hosts.contains_key(address) {
+            self.foreign_hosts
                 .insert(address.to_owned(), (cluster, self.connections.now));
         }
     }
 
     /// Returns the addresses of the hosts that have recently called this one, and belong to another cluster than it has or plans.
-    pub(crate) fn strangers(&self) -> impl Iterator<Item = (&String, ClusterId)> {
+    pub(crate) fn foreign_hosts(&self) -> impl Iterator<Item = (&String, ClusterId)> {
         let own = self.identity().plan.as_ref().map(|it| it.cluster);
-        let all = self.strangers.iter().map(|(address, it)| (address, it.0));
+        let all = self
+            .foreign_hosts
+            .iter()
+            .map(|(address, it)| (address, it.0));
         all.filter(move |it| Some(it.1) != own)
     }
 
@@ -190,14 +193,14 @@ impl Transport {
         if self.starts.is_outdated(hello.from, hello.start) {
             return;
         }
-        self.terms.note(hello);
+        self.peer_settings.note(hello);
         let count = self.features.len();
         for &(id, features) in &hello.others {
             self.features.entry(id).or_insert(features);
         }
         let old = self.features.insert(hello.from, hello.features);
         if old != Some(hello.features) || self.features.len() > count {
-            self.reports.push_back(TransportEvent::OthersChanged);
+            self.events.push_back(TransportEvent::OthersChanged);
         }
     }
 
@@ -220,9 +223,9 @@ impl Transport {
             let name = hello.name.as_ref().unwrap_or(address).clone();
             let address = address.clone();
             let candidate = TransportEvent::Candidate(hello.from, Member { name, address });
-            self.reports.push_back(candidate);
+            self.events.push_back(candidate);
             if let Some(peer) = hello.from.non_zero().and_then(|id| self.peers.get_mut(&id)) {
-                peer.lanes.iter_mut().for_each(Lane::hurry);
+                peer.channels.iter_mut().for_each(Channel::hurry);
             }
         }
     }
@@ -266,10 +269,11 @@ impl Transport {
                 report_undecodable("frame", Some(from));
                 return self.connections.close(link);
             };
-            if matches!(frame, Frame::Mark) {
+            if matches!(frame, Frame::AckRequest) {
                 // `send_receipts` answers the marks later, when the disk has room.
-                self.marked.extend((inbound.marks == 0).then_some(link));
-                inbound.marks += 1;
+                self.unanswered_links
+                    .extend((inbound.ack_requests == 0).then_some(link));
+                inbound.ack_requests += 1;
                 continue;
             }
             if let Frame::Alive(life) = frame {
@@ -281,7 +285,7 @@ impl Transport {
                 distrust_commit(&mut frame);
             }
             if !is_blocked && peer.one_way.problem.is_none() {
-                self.reports.push_back(TransportEvent::Frame(from, frame));
+                self.events.push_back(TransportEvent::Frame(from, frame));
             }
         }
     }

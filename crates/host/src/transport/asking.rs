@@ -139,8 +139,7 @@ impl Transport {
         // Without its role, the end of the link does not cause a second `Replied`.
         self.roles.remove(&link);
         self.connections.close(link);
-        self.reports
-            .push_back(TransportEvent::Replied(link, result));
+        self.events.push_back(TransportEvent::Replied(link, result));
     }
 
     /// Reads the frames on the link of a request, at either end, and reports each request or reply. Empty frames are keepalives.
@@ -159,13 +158,13 @@ impl Transport {
                 Ok(Some(content)) if content.is_empty() => {}
                 Ok(Some(reply)) if exchange.is_reused => {
                     exchange.is_spare = true;
-                    self.reports
+                    self.events
                         .push_back(TransportEvent::Replied(link, Ok(reply)));
                 }
                 Ok(Some(reply)) if is_caller => self.end_request(link, Ok(reply)),
                 Ok(Some(request)) => {
                     exchange.is_working = true;
-                    self.reports.push_back(TransportEvent::Asked(link, request));
+                    self.events.push_back(TransportEvent::Asked(link, request));
                 }
                 Err(_) => {
                     report_undecodable("frame", None);

@@ -16,7 +16,7 @@ use crate::files::AnyFiles;
 use crate::log::{GroupId, GroupLog};
 use crate::membership::HostId;
 use crate::small::SortedMap;
-use crate::storage::{Reach, is_placed, later_entries, reaches};
+use crate::storage::{LogExtent, is_placed, later_entries, reaches};
 use crate::tuning::TRANSFER_PROGRESS_TIMEOUT;
 
 type FrameSource = Box<dyn Iterator<Item = Result<Frame, StorageError>> + Send>;
@@ -34,7 +34,7 @@ fn read_next(link: Link, mut frames: FrameSource) -> TransportJob {
 }
 
 enum ComparisonStage {
-    AwaitsReaches { from: NodeId, to: NodeId },
+    AwaitsExtents { from: NodeId, to: NodeId },
     Reading,
     Sending(FrameSource),
     SendingEnd,
@@ -59,7 +59,7 @@ impl Comparing {
     /// Registers a link after its handshake. `from` is this host and `to` is the caller, as in the messages that will be sent.
     pub(super) fn opened(&mut self, link: Link, from: NodeId, to: NodeId, now: Duration) {
         self.links
-            .insert(link, (ComparisonStage::AwaitsReaches { from, to }, now));
+            .insert(link, (ComparisonStage::AwaitsExtents { from, to }, now));
     }
 
     /// Reads the request, which says where each log of the caller ends, and starts to read the missing entries. Closes the link on any
@@ -70,12 +70,12 @@ impl Comparing {
         else {
             return;
         };
-        let ComparisonStage::AwaitsReaches { from, to } = *stage else {
+        let ComparisonStage::AwaitsExtents { from, to } = *stage else {
             return connections.close(link);
         };
         let others = match read_frame(buffer, MAX_FRAME_BYTES) {
             Ok(None) => return,
-            Ok(Some(json)) => serde_json::from_slice::<Vec<Reach>>(&json).ok(),
+            Ok(Some(json)) => serde_json::from_slice::<Vec<LogExtent>>(&json).ok(),
             Err(_) => None,
         };
         let Some(others) = others else {
@@ -119,7 +119,7 @@ impl Comparing {
         match std::mem::replace(stage, ComparisonStage::Reading) {
             ComparisonStage::Sending(rest) => self.jobs.push(read_next(link, rest)),
             ComparisonStage::SendingEnd => connections.close(link),
-            other @ (ComparisonStage::AwaitsReaches { .. } | ComparisonStage::Reading) => {
+            other @ (ComparisonStage::AwaitsExtents { .. } | ComparisonStage::Reading) => {
                 *stage = other
             }
         }
@@ -140,18 +140,24 @@ impl Comparing {
 }
 
 /// Returns the messages that bring all logs of another host up to date. `others` describes these logs.
-fn frames(log: GroupLog<AnyFiles>, others: Vec<Reach>, from: NodeId, to: NodeId) -> FrameSource {
+fn frames(
+    log: GroupLog<AnyFiles>,
+    others: Vec<LogExtent>,
+    from: NodeId,
+    to: NodeId,
+) -> FrameSource {
     let mut owns = match reaches(&log) {
         Ok(owns) => owns,
         Err(error) => return Box::new(iter::once(Err(error))),
     };
-    let mut others: SortedMap<u64, Reach> = others.into_iter().map(|it| (it.group, it)).collect();
+    let mut others: SortedMap<u64, LogExtent> =
+        others.into_iter().map(|it| (it.group, it)).collect();
     // Only the catalog gives a host a replica of a placed group.
     owns.retain(|it| others.contains_key(&it.group) || !is_placed(&log.other(GroupId(it.group))));
     Box::new(owns.into_iter().flat_map(move |own| {
         // The other host may not know all groups.
         let other = others.remove(&own.group);
-        let other = other.unwrap_or_else(|| Reach::nothing(own.group));
+        let other = other.unwrap_or_else(|| LogExtent::nothing(own.group));
         let (group, term) = (GroupId(own.group), own.last().term);
         later_entries(&log.other(group), &own, &other).map(move |later| {
             let body = Body::AppendEntries(later?);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::names::Names;
-use super::net::{ConnectionId, Link, NetEffect, NetEvent};
+use super::net::{ConnectionId, Link, NetAction, NetEvent};
 use super::wire::{
     Hello, HelloAnswer, MAX_HELLO_BYTES, read_frame, report_undecodable, write_json,
 };
@@ -28,7 +28,7 @@ pub(super) enum LinkEvent {
     Answered(Link, String, Box<HelloAnswer>),
     /// The [buffer](Connections::buffer) contains new bytes.
     Received(Link),
-    /// The [backlog](Connections::backlog) has become smaller.
+    /// The [backlog](Connections::unsent_bytes) has become smaller.
     Sent(Link),
     Ended(Link),
 }
@@ -42,8 +42,8 @@ pub(super) struct Connections {
     slowness: f64,
     /// The time for which the host has run. A pause of the process does not count, because the host could not read during it.
     pub(super) now: Duration,
-    pub(super) effects: VecDeque<NetEffect>,
-    pub(super) notices: VecDeque<LinkEvent>,
+    pub(super) actions: VecDeque<NetAction>,
+    pub(super) events: VecDeque<LinkEvent>,
     all: BTreeMap<Link, Connection>,
     dialed: u64,
     names: Names,
@@ -105,7 +105,7 @@ impl Connections {
     pub(super) fn new(settings: &Settings) -> Self {
         Self {
             limits: settings.limits,
-            slowness: settings.slowness(),
+            slowness: settings.timeout_factor(),
             ..Self::default()
         }
     }
@@ -161,15 +161,15 @@ impl Connections {
                 return self.connect(link);
             }
         }
-        self.notices.push_back(LinkEvent::Ended(link));
+        self.events.push_back(LinkEvent::Ended(link));
     }
 
     /// Starts a DNS lookup for an address that is unresolved or has failed, unless one runs or has just ended. Also moves the first known
     /// socket address to the end, so that the next attempt begins with another one.
     fn look_up(&mut self, address: &str) {
         if self.names.doubt(address, self.now) {
-            self.effects
-                .push_back(NetEffect::Resolve(address.to_owned()));
+            self.actions
+                .push_back(NetAction::Resolve(address.to_owned()));
         }
     }
 
@@ -193,10 +193,10 @@ impl Connections {
             let id = connection.id(link);
             connection.stage = ConnectionStage::Handshake;
             connection.deadline = deadline;
-            self.effects
-                .push_back(NetEffect::Connect(id, address.clone(), sockets));
-            self.effects
-                .push_back(NetEffect::Send(id, hello.clone(), None));
+            self.actions
+                .push_back(NetAction::Connect(id, address.clone(), sockets));
+            self.actions
+                .push_back(NetAction::Send(id, hello.clone(), None));
         }
     }
 
@@ -235,11 +235,11 @@ impl Connections {
         let receipt = is_watched.then_some(connection.queued);
         connection.requested = receipt.unwrap_or(connection.requested);
         let id = connection.id(link);
-        self.effects.push_back(NetEffect::Send(id, bytes, receipt));
+        self.actions.push_back(NetAction::Send(id, bytes, receipt));
     }
 
     /// Returns the number of bytes that wait until the system accepts them. The last few small writes do not count.
-    pub(super) fn backlog(&self, link: Link) -> u64 {
+    pub(super) fn unsent_bytes(&self, link: Link) -> u64 {
         self.all.get(&link).map_or(0, |it| it.requested - it.sent)
     }
 
@@ -251,14 +251,14 @@ impl Connections {
     /// Pauses or resumes reading from a link, for backpressure.
     pub(super) fn set_reading(&mut self, link: Link, is_reading: bool) {
         if let Some(id) = self.all.get(&link).map(|it| it.id(link)) {
-            self.effects.push_back(NetEffect::Read(id, is_reading));
+            self.actions.push_back(NetAction::Read(id, is_reading));
         }
     }
 
     /// Closes a link. A [`LinkEvent::Ended`] follows, as if the other host had closed it.
     pub(super) fn close(&mut self, link: Link) {
         if self.remove(link).is_some() {
-            self.notices.push_back(LinkEvent::Ended(link));
+            self.events.push_back(LinkEvent::Ended(link));
         }
     }
 
@@ -267,7 +267,7 @@ impl Connections {
         let connection = self.all.remove(&link)?;
         if connection.stage != ConnectionStage::Resolving {
             let id = connection.id(link);
-            self.effects.push_back(NetEffect::Close(id));
+            self.actions.push_back(NetAction::Close(id));
         }
         Some(connection)
     }
@@ -294,7 +294,7 @@ impl Connections {
                 if self.all.range(Link::Accepted(0)..).count() >= self.limits.accepted =>
             {
                 self.has_refused = true;
-                self.effects.push_back(NetEffect::Close(id));
+                self.actions.push_back(NetAction::Close(id));
             }
             NetEvent::Accepted(id) => {
                 let connection = Connection {
@@ -310,7 +310,7 @@ impl Connections {
                     connection.buffer.unsplit(bytes);
                     match connection.stage {
                         ConnectionStage::Open => {
-                            self.notices.push_back(LinkEvent::Received(id.link))
+                            self.events.push_back(LinkEvent::Received(id.link))
                         }
                         ConnectionStage::Resolving | ConnectionStage::Handshake => {
                             self.shake_hands(id.link)
@@ -324,7 +324,7 @@ impl Connections {
             NetEvent::Sent(id, sent) => {
                 if let Some(connection) = self.current(id) {
                     connection.sent = sent;
-                    self.notices.push_back(LinkEvent::Sent(id.link));
+                    self.events.push_back(LinkEvent::Sent(id.link));
                 }
             }
             NetEvent::Closed(id, tls_error) => self.closed(id, tls_error),
@@ -433,8 +433,8 @@ impl Connections {
                 self.problems.remove(address);
             }
         }
-        self.notices.push_back(notice);
-        self.notices
+        self.events.push_back(notice);
+        self.events
             .extend(has_more.then_some(LinkEvent::Received(link)));
     }
 

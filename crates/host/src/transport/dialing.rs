@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use super::lane::LaneKind;
+use super::channel::ChannelKind;
 use super::net::Link;
 use super::wire::{Hello, HelloAnswer, Purpose, VERSION};
 use super::{Role, Transport, TransportEvent};
-use crate::journal::LogLine;
+use crate::event_log::LogLine;
 use crate::membership::{ClusterId, Features, HostId};
 use crate::tuning::MAX_OTHERS;
 
@@ -28,12 +28,12 @@ impl Transport {
             others: self.features_of_peers(),
             fence: self.fence.clone(),
             // A blank host has never admitted another one, so it has no data from before a recovery.
-            is_blank: self.fence_status().is_blank,
+            has_no_history: self.fence_status().has_no_history,
             // The settings on which other hosts depend: the allowed storage formats, and the lease time.
-            terms: self
+            peer_settings: self
                 .own_features
                 .has(Features::BOUNDS)
-                .then_some(self.terms.own),
+                .then_some(self.peer_settings.own),
         }
     }
 
@@ -108,12 +108,12 @@ impl Transport {
                 if greeting.identity.replica == self.identity().replica {
                     self.address = Some(address.clone());
                 }
-                self.reports
+                self.events
                     .push_back(TransportEvent::Greeted(address, Box::new(greeting)));
                 return self.connections.close(link);
             }
             HelloAnswer::Outdated => {
-                self.reports.push_back(TransportEvent::Outdated);
+                self.events.push_back(TransportEvent::Outdated);
                 return self.connections.close(link);
             }
             HelloAnswer::Greeting(_) | HelloAnswer::Other | HelloAnswer::Refused(_) => {
@@ -122,13 +122,13 @@ impl Transport {
         };
         let now = self.connections.now;
         let peer = match self.roles.get(&link) {
-            Some(&Role::Lane(peer, kind)) => {
-                if self.lane(peer, kind).is_lost && kind == LaneKind::Control {
-                    self.journal
+            Some(&Role::Channel(peer, kind)) => {
+                if self.channel(peer, kind).is_lost && kind == ChannelKind::Control {
+                    self.event_log
                         .record(LogLine::info("a connection works again").host(peer));
                 }
-                self.lane(peer, kind).opened(features, now);
-                if kind == LaneKind::Data {
+                self.channel(peer, kind).opened(features, now);
+                if kind == ChannelKind::Data {
                     // Flow control forgets the bytes that were in flight on the last link.
                     self.budget(peer).reconnect();
                 }

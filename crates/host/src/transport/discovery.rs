@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::connections::{Connections, LinkEvent};
-use super::net::{Link, NetEffect, NetEvent};
+use super::net::{Link, NetAction, NetEvent};
 use super::wire::{Hello, HelloAnswer, Purpose, VERSION};
 use crate::membership::{Features, Greeting, HostId, Start};
 use crate::small::SortedMap;
@@ -49,7 +49,7 @@ impl Discovery {
             let is_wanted = !probe.was_asked || now < self.duration;
             if is_wanted && probe.link.is_none() && now >= probe.next {
                 let hello = Hello {
-                    terms: None,
+                    peer_settings: None,
                     version: VERSION,
                     from: HostId::NONE,
                     cluster: None,
@@ -60,22 +60,22 @@ impl Discovery {
                     features: Features::NONE,
                     others: Vec::new(),
                     fence: None,
-                    is_blank: false,
+                    has_no_history: false,
                 };
                 probe.link = Some(self.connections.dial(&hello, [address.clone()].into()));
             }
         }
-        self.take_notices();
+        self.take_link_events();
     }
 
     pub(crate) fn handle(&mut self, event: NetEvent) {
         self.connections.handle(event);
-        self.take_notices();
+        self.take_link_events();
     }
 
     /// Records the greetings that have arrived, and schedules the next attempt for each link that has ended.
-    fn take_notices(&mut self) {
-        while let Some(notice) = self.connections.notices.pop_front() {
+    fn take_link_events(&mut self) {
+        while let Some(notice) = self.connections.events.pop_front() {
             match notice {
                 LinkEvent::Answered(link, address, answer) => {
                     if let HelloAnswer::Greeting(greeting) = *answer {
@@ -97,8 +97,8 @@ impl Discovery {
         }
     }
 
-    pub(crate) fn next_effect(&mut self) -> Option<NetEffect> {
-        self.connections.effects.pop_front()
+    pub(crate) fn next_action(&mut self) -> Option<NetAction> {
+        self.connections.actions.pop_front()
     }
 
     /// Returns whether each address has had an attempt and the time has passed. Without addresses, returns true at once.

@@ -18,7 +18,7 @@ impl Transport {
         FenceStatus {
             host: self.identity().replica,
             fence: self.fence(),
-            is_blank: self.starts.is_empty(),
+            has_no_history: self.starts.is_empty(),
         }
     }
 
@@ -29,8 +29,8 @@ impl Transport {
         let (identity, own) = (self.identity(), self.fence_status());
         // The plan lists the members with which the cluster was formed.
         let is_founder = |id| identity.plan.iter().any(|it| it.members.contains_key(&id));
-        let is_new = own.is_blank && own.fence.is_none() && !is_founder(identity.replica);
-        is_new && hello.is_blank && hello.fence.is_none() && !is_founder(hello.from)
+        let is_new = own.has_no_history && own.fence.is_none() && !is_founder(identity.replica);
+        is_new && hello.has_no_history && hello.fence.is_none() && !is_founder(hello.from)
     }
 
     /// Refuses the hosts that a fence excludes from now on. The caller has to store it. Also closes the incoming links for frames from
@@ -42,7 +42,7 @@ impl Transport {
                 // Their senders try again.
                 Role::Receiving | Role::Comparing => false,
                 Role::Greeting(_)
-                | Role::Lane(..)
+                | Role::Channel(..)
                 | Role::Sending(_)
                 | Role::Asking(..)
                 | Role::Asked(_) => true,
@@ -60,7 +60,7 @@ impl Transport {
         let caller = FenceStatus {
             host: hello.from,
             fence: hello.fence.as_ref(),
-            is_blank: hello.is_blank,
+            has_no_history: hello.has_no_history,
         };
         let own = self.fence_status();
         let is_lost = own.fence.is_some_and(|it| it.lost.contains(&caller.host));
@@ -76,13 +76,13 @@ impl Transport {
             )),
             (true, false) => Some(HelloAnswer::Outdated),
             (false, true) => {
-                self.reports.push_back(TransportEvent::Outdated);
+                self.events.push_back(TransportEvent::Outdated);
                 Some(HelloAnswer::Other)
             }
             (false, false) => {
                 if let Some(later) = caller.fence.filter(|it| it.follows(own.fence)) {
                     self.set_fence(later.clone());
-                    self.reports.push_back(TransportEvent::Fenced);
+                    self.events.push_back(TransportEvent::Fenced);
                 }
                 None
             }

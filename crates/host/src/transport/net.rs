@@ -32,7 +32,7 @@ impl ConnectionId {
 
 /// Work for the network.
 #[derive(Debug)]
-pub enum NetEffect {
+pub enum NetAction {
     /// Look up the addresses of this name, and report [`NetEvent::Resolved`].
     Resolve(String),
     /// Connect to the first of these addresses that answers. The text is the name for which its certificate must be valid.
@@ -51,16 +51,16 @@ pub enum NetEffect {
 /// A report of the network.
 #[derive(Debug)]
 pub enum NetEvent {
-    /// The result of [`NetEffect::Resolve`].
+    /// The result of [`NetAction::Resolve`].
     Resolved(String, Result<Vec<SocketAddr>, String>),
     /// Another host has connected.
     Accepted(ConnectionId),
     /// Bytes have arrived.
     Received(ConnectionId, BytesMut),
-    /// The system has accepted the bytes of the [`NetEffect::Send`] with this number.
+    /// The system has accepted the bytes of the [`NetAction::Send`] with this number.
     Sent(ConnectionId, u64),
     /// The connection has ended, or could not be opened. There is a text if the cause is an error of TLS.
     Closed(ConnectionId, Option<String>),
-    /// The result of [`NetEffect::ReloadCertificates`].
+    /// The result of [`NetAction::ReloadCertificates`].
     Certificates(Result<(), String>),
 }

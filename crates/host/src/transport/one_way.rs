@@ -31,8 +31,8 @@ impl Transport {
         );
         for (&id, peer) in &mut self.peers {
             // A lane has lost frames, and neither lane is open. `has(Features::NONE)` is true for any open lane.
-            let fails = peer.lanes.iter().any(|it| it.is_lost)
-                && !peer.lanes.iter().any(|it| it.has(Features::NONE));
+            let fails = peer.channels.iter().any(|it| it.is_lost)
+                && !peer.channels.iter().any(|it| it.has(Features::NONE));
             peer.one_way.is_heard = now - peer.heard <= self.connections.extended(SILENCE_TIMEOUT);
             // A pause or a restart of the peer does not open its port.
             if !fails

@@ -6,12 +6,12 @@
 //!
 //! A snapshot that stalls also begins a test. The padding consists of pings, which each host that confirms bytes knows.
 //!
-//! `lane.has(Features::SUPERVISION)` means that the lane is open, and that its peer confirms bytes.
+//! `channel.has(Features::SUPERVISION)` means that the lane is open, and that its peer confirms bytes.
 
 use std::mem;
 use std::time::Duration;
 
-use super::lane::LaneKind;
+use super::channel::ChannelKind;
 use super::{Peer, Role, Transport, TransportEvent};
 use crate::membership::{Features, HostId};
 use crate::status::problem::Problem;
@@ -40,7 +40,7 @@ impl Transport {
                 problem: None,
             };
             self.path_tests.insert(to, test);
-            self.lane(to, LaneKind::Data).forget_padding();
+            self.channel(to, ChannelKind::Data).forget_padding();
         }
     }
 
@@ -56,17 +56,18 @@ impl Transport {
     pub(super) fn continue_test(&mut self, to: HostId) {
         if self.path_tests.contains_key(&to) {
             let now = self.connections.now;
-            self.lane(to, LaneKind::Data).pad(now);
+            self.channel(to, ChannelKind::Data).pad(now);
         }
     }
 
     /// Records whether a link has ended by stalling while the other lane is open, which hints at a wrong MTU. Call this before the lane
     /// forgets the link. During a test, the stall of an open link also keeps the test from expiring.
-    pub(super) fn note_failure(&mut self, to: HostId, kind: LaneKind) {
+    pub(super) fn note_failure(&mut self, to: HostId, kind: ChannelKind) {
         let now = self.connections.now;
-        let lane = self.lane(to, kind);
-        let (has_stalled, was_open) = (lane.has_stalled(now), lane.has(Features::SUPERVISION));
-        let other = self.lane(to, kind.other());
+        let channel = self.channel(to, kind);
+        let (has_stalled, was_open) =
+            (channel.has_stalled(now), channel.has(Features::SUPERVISION));
+        let other = self.channel(to, kind.other());
         other.has_outlived_other |= has_stalled && other.has(Features::SUPERVISION);
         if let Some(test) = self
             .path_tests
@@ -79,18 +80,20 @@ impl Transport {
 
     /// Handles an acknowledgement on a lane. If the other lane has stalled meanwhile, this begins a test of the path, or blocks the path
     /// during a test. Acknowledged padding ends the test.
-    pub(super) fn note_confirmation(&mut self, to: HostId, kind: LaneKind) {
-        let (now, lane) = (self.connections.now, self.lane(to, kind));
-        lane.confirmed();
+    pub(super) fn note_confirmation(&mut self, to: HostId, kind: ChannelKind) {
+        let (now, channel) = (self.connections.now, self.channel(to, kind));
+        channel.confirmed();
         let (is_alone, has_passed) = (
-            mem::take(&mut lane.has_outlived_other),
-            lane.has_carried_padding(),
+            mem::take(&mut channel.has_outlived_other),
+            channel.has_carried_padding(),
         );
         match self.path_tests.get(&to) {
             None if is_alone => self.test_path(to),
             Some(_) if has_passed => self.end_test(to),
             Some(test)
-                if is_alone && kind == LaneKind::Control && now - test.began >= CONFIRM_TIMEOUT =>
+                if is_alone
+                    && kind == ChannelKind::Control
+                    && now - test.began >= CONFIRM_TIMEOUT =>
             {
                 self.block(to)
             }
@@ -111,16 +114,16 @@ impl Transport {
                 member: None,
             });
         }
-        for kind in [LaneKind::Control, LaneKind::Data] {
-            if let Some(link) = self.lane(to, kind).link {
+        for kind in [ChannelKind::Control, ChannelKind::Data] {
+            if let Some(link) = self.channel(to, kind).link {
                 self.connections.close(link);
             }
             // Drops the waiting frames, and records their loss. For the data lane, that reports the peer as unreachable.
-            self.lane(to, kind).failed(now);
+            self.channel(to, kind).failed(now);
             self.lose(to, kind);
         }
         self.close_links_from(to);
-        self.reports.push_back(TransportEvent::Blocked(to));
+        self.events.push_back(TransportEvent::Blocked(to));
     }
 
     /// Ends the test of a path. If the path was blocked, frames flow again, and the peer is made to notice the loss.
@@ -131,8 +134,11 @@ impl Transport {
             .is_some_and(|it| it.problem.is_some())
         {
             self.close_links_from(to);
-            if self.lane(to, LaneKind::Data).has(Features::SUPERVISION) {
-                self.regain(to, LaneKind::Data);
+            if self
+                .channel(to, ChannelKind::Data)
+                .has(Features::SUPERVISION)
+            {
+                self.regain(to, ChannelKind::Data);
             }
         }
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use almadia::NodeId;
 
-use super::lane::LaneKind;
+use super::channel::ChannelKind;
 use super::{Peer, Role, Transport};
 use crate::flow::{Budget, Resource, Sender};
 use crate::membership::{Features, HostId};
@@ -23,16 +23,20 @@ const LATE_RECEIPT: u8 = 2;
 impl Peer {
     /// Adds a mark (a request for a receipt) to the data lane, if the peer supports marks and `takes` finds one due. Does nothing without
     /// `now`.
-    pub(super) fn mark(&mut self, now: Option<Instant>, takes: fn(&mut Budget, Instant) -> bool) {
-        let lane = &mut self.lanes[LaneKind::Data as usize];
-        if lane.has(Features::FLOW)
+    pub(super) fn request_ack(
+        &mut self,
+        now: Option<Instant>,
+        takes: fn(&mut Budget, Instant) -> bool,
+    ) {
+        let channel = &mut self.channels[ChannelKind::Data as usize];
+        if channel.has(Features::FLOW)
             && self
                 .budget
                 .as_mut()
                 .zip(now)
                 .is_some_and(|(budget, now)| takes(budget, now))
         {
-            lane.push_mark();
+            channel.push_ack_request();
         }
     }
 
@@ -40,8 +44,8 @@ impl Peer {
     /// `unit_bytes` is the smallest size of its window.
     fn budget(&mut self, unit_bytes: u64) -> &mut Budget {
         let budget = self.budget.get_or_insert_with(|| Budget::new(unit_bytes));
-        budget.is_limited =
-            self.lanes[LaneKind::Data as usize].expects_receipts() && !planted!(UnlimitedLinks);
+        budget.is_limited = self.channels[ChannelKind::Data as usize].expects_receipts()
+            && !planted!(UnlimitedLinks);
         budget
     }
 }
@@ -76,7 +80,7 @@ impl Transport {
             || self
                 .peers
                 .get(&to)
-                .is_some_and(|it| it.lanes[LaneKind::Data as usize].has(Features::FLOW))
+                .is_some_and(|it| it.channels[ChannelKind::Data as usize].has(Features::FLOW))
     }
 
     /// Returns a peer whose budget has room, and the sender that has its turn now. The caller lets it send, and must then call `end_turn`
@@ -98,7 +102,7 @@ impl Transport {
     /// Answers the marks that have arrived, unless their senders have to wait for the disk of this host. Holding receipts back slows the
     /// senders down. A delayed receipt is marked as late, so that it is not taken for a slow link.
     pub(crate) fn send_receipts(&mut self, is_disk_busy: bool) {
-        self.marked.retain(|link| {
+        self.unanswered_links.retain(|link| {
             let Some(Role::Inbound(inbound)) = self.roles.get_mut(link) else {
                 return false;
             };
@@ -110,7 +114,7 @@ impl Transport {
             if !is_disk_busy {
                 self.connections.send(
                     *link,
-                    vec![receipt; std::mem::take(&mut inbound.marks)].into(),
+                    vec![receipt; std::mem::take(&mut inbound.ack_requests)].into(),
                 );
             }
             is_disk_busy
@@ -156,9 +160,9 @@ impl Transport {
     /// Returns the longest round trip to a connected peer. An earlier release sends no receipts, and counts with `unknown`.
     pub(crate) fn longest_round_trip(&self, unknown: Duration) -> Duration {
         // `has(Features::NONE)` is true for any open lane.
-        let connected = self
-            .budgets()
-            .filter(|(id, _)| self.peers[id].lanes[LaneKind::Data as usize].has(Features::NONE));
+        let connected = self.budgets().filter(|(id, _)| {
+            self.peers[id].channels[ChannelKind::Data as usize].has(Features::NONE)
+        });
         connected
             .map(|(id, it)| {
                 if self.is_reliable(id) {

@@ -15,7 +15,7 @@ use crc32fast::Hasher;
 
 use super::connections::Connections;
 use super::net::Link;
-use super::streams::{PIECE_WRITTEN, UNKNOWN_SIZE, take_pieces};
+use super::streams::{CHUNK_WRITTEN, UNKNOWN_SIZE, take_chunks};
 use super::wire::{Frame, MAX_HELLO_BYTES, Malformed, read_frame, report_undecodable, snapshot_id};
 use super::{TransferJobResult, TransportJob, job};
 use crate::files::{AnyFiles, is_disk_full};
@@ -83,10 +83,10 @@ impl Download {
         // Only a snapshot of the catalog may use the reserved space of a full disk.
         let begin = || snapshots.begin_with(self.name.group == CATALOG);
         let mut file = self.file.take().map_or_else(begin, Ok)?;
-        for piece in content {
-            file.append(piece)?;
-            self.hasher.update(piece);
-            self.received += piece.len() as u64;
+        for chunk in content {
+            file.append(chunk)?;
+            self.hasher.update(chunk);
+            self.received += chunk.len() as u64;
         }
         let Some(checksum) = checksum else {
             self.file = Some(file);
@@ -110,7 +110,7 @@ struct IncomingTransfer {
     download: Option<Download>,
     received: u64,
     /// The number of pieces of a stream that the job writes.
-    pieces: usize,
+    chunks: usize,
     is_paused: bool,
     /// The times of the last progress, and of the last confirmation.
     progressed: Duration,
@@ -173,7 +173,7 @@ impl Receiving {
             name: None,
             download: None,
             received: 0,
-            pieces: 0,
+            chunks: 0,
             is_paused: false,
             progressed: connections.now,
             confirmed: connections.now,
@@ -281,7 +281,7 @@ impl Receiving {
             .take_if(|_| length > 0 || checksum.is_some())
         {
             transfer.received += length as u64;
-            transfer.pieces = download.name.stream.map_or(0, |_| content.len());
+            transfer.chunks = download.name.stream.map_or(0, |_| content.len());
             let snapshots = self.snapshots.clone();
             self.jobs.push(job(move || {
                 let result = download.append(&snapshots, &content, checksum);
@@ -306,8 +306,8 @@ impl Receiving {
             Ok(Some(download)) => {
                 (transfer.download, transfer.progressed) = (Some(download), connections.now);
                 // The sender of a stream keeps each chunk until it is acknowledged here.
-                if transfer.pieces > 0 {
-                    connections.send(link, vec![PIECE_WRITTEN; transfer.pieces].into());
+                if transfer.chunks > 0 {
+                    connections.send(link, vec![CHUNK_WRITTEN; transfer.chunks].into());
                 }
                 return match connections.buffer(link) {
                     Some(_) => self.write(link, connections),
@@ -412,7 +412,7 @@ impl IncomingTransfer {
     fn take_content(&self, buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
         match self.download.as_ref().map(|it| it.name) {
             None => Ok((Vec::new(), None)),
-            Some(name) if name.stream.is_some() => take_pieces(buffer),
+            Some(name) if name.stream.is_some() => take_chunks(buffer),
             Some(name) => {
                 let rest = name.size - self.received;
                 let content = buffer.split_to(rest.min(buffer.len() as u64) as usize);

@@ -19,7 +19,7 @@ use crc32fast::Hasher;
 
 use super::connections::Connections;
 use super::net::Link;
-use super::streams::{PIECE_WRITTEN, StreamId, Streams};
+use super::streams::{CHUNK_WRITTEN, StreamId, Streams};
 use super::wire::{Frame, snapshot_id};
 use super::{TransferJobResult, TransportJob, job};
 use crate::files::{AnyFile, AnyFiles, File};
@@ -28,7 +28,7 @@ use crate::membership::{Features, HostId, ReplicaKey};
 use crate::small::{SortedMap, sort_by_key};
 use crate::snapshots::{Snapshots, damaged};
 use crate::status::SnapshotTransfer;
-use crate::tuning::MAX_PIECE_TICKS;
+use crate::tuning::MAX_CHUNK_TICKS;
 use crate::tuning::{MAX_SENDING, TRANSFER_CONFIRM_TIMEOUT, TRANSFER_PROGRESS_TIMEOUT};
 
 /// A snapshot that has to be sent.
@@ -90,7 +90,7 @@ pub(super) struct UnreadSnapshot {
     is_damaged: bool,
 }
 
-pub(super) struct Piece {
+pub(super) struct FileChunk {
     link: Link,
     source: UnreadSnapshot,
     /// The bytes, and whether they end with the checksum. `None` if the job has opened the file.
@@ -114,13 +114,13 @@ impl UnreadSnapshot {
         };
         let length = max_bytes.min(self.size - self.offset) as usize;
         let is_last = self.offset + length as u64 == self.size;
-        let mut piece = vec![0; length + if is_last { 4 } else { 0 }];
-        file.read_at(&mut piece, self.offset)?;
-        let (content, checksum) = piece.split_at(length);
+        let mut chunk = vec![0; length + if is_last { 4 } else { 0 }];
+        file.read_at(&mut chunk, self.offset)?;
+        let (content, checksum) = chunk.split_at(length);
         self.hasher.update(content);
         self.offset += length as u64;
         self.is_damaged = is_last && checksum != self.hasher.clone().finalize().to_le_bytes();
-        Ok(Some((piece.into(), is_last)))
+        Ok(Some((chunk.into(), is_last)))
     }
 }
 
@@ -156,7 +156,7 @@ pub(super) struct Sending {
     waiting: VecDeque<OutgoingSnapshot>,
     transfers: SortedMap<Link, OutgoingTransfer>,
     bytes_per_second: u64,
-    piece_bytes: u64,
+    chunk_bytes: u64,
     /// The number of bytes that the rate limit still allows. It becomes negative by at most one piece for each transfer.
     allowance: i64,
     pub(super) streams: Streams,
@@ -165,22 +165,22 @@ pub(super) struct Sending {
 }
 
 impl Sending {
-    /// `piece_bytes` is the largest chunk, and is lowered to an eighth of the rate. `start` is the number of this start of the host,
+    /// `chunk_bytes` is the largest chunk, and is lowered to an eighth of the rate. `start` is the number of this start of the host,
     /// which makes the ids of streams unique.
     pub(super) fn new(
         snapshots: Snapshots<AnyFiles>,
         bytes_per_second: u64,
-        piece_bytes: u64,
+        chunk_bytes: u64,
         start: u32,
     ) -> Self {
-        let piece_bytes = piece_bytes.min(bytes_per_second / 8).max(1);
+        let chunk_bytes = chunk_bytes.min(bytes_per_second / 8).max(1);
         Self {
             snapshots,
             waiting: VecDeque::new(),
             transfers: SortedMap::new(),
             bytes_per_second,
-            piece_bytes,
-            streams: Streams::new(start, piece_bytes),
+            chunk_bytes,
+            streams: Streams::new(start, chunk_bytes),
             allowance: 1,
             jobs: Vec::new(),
             outcomes: Vec::new(),
@@ -291,18 +291,18 @@ impl Sending {
     fn read(&mut self, link: Link, mut source: UnreadSnapshot) {
         let offer = self.transfers.get(&link).map(|it| &it.offer);
         if let Some(name) = offer.and_then(|it| Some((it.key.group, snapshot_id(&it.message)?))) {
-            let (snapshots, max_bytes) = (self.snapshots.clone(), self.piece_bytes);
+            let (snapshots, max_bytes) = (self.snapshots.clone(), self.chunk_bytes);
             self.jobs.push(job(move || {
                 let read = source.read(&snapshots, name, max_bytes);
-                Some(TransferJobResult::Read(Piece { link, source, read }))
+                Some(TransferJobResult::Read(FileChunk { link, source, read }))
             }));
         }
     }
 
     /// Continues a transfer after a job: sends the header once the file is open, and later each chunk. Fails the transfer after an error.
     /// A missing or damaged file counts as lost, so that the group writes it again.
-    pub(super) fn was_read(&mut self, piece: Piece, connections: &mut Connections) {
-        let Piece { link, source, read } = piece;
+    pub(super) fn was_read(&mut self, chunk: FileChunk, connections: &mut Connections) {
+        let FileChunk { link, source, read } = chunk;
         let Some(transfer) = self.transfers.get_mut(&link) else {
             return;
         };
@@ -316,7 +316,7 @@ impl Sending {
                 transfer.extend(connections.now);
             }
             // Also a wrong checksum is sent, so that the receiver discards what it has.
-            Ok(Some(piece)) => transfer.send(link, piece, connections),
+            Ok(Some(chunk)) => transfer.send(link, chunk, connections),
             Err(error) => {
                 use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
                 let is_lost = matches!(error.kind(), NotFound | InvalidData | UnexpectedEof);
@@ -363,7 +363,7 @@ impl Sending {
         }
         let answers = buffer.split();
         if let Some(id) = transfer.offer.stream {
-            let written = answers.iter().filter(|&&it| it == PIECE_WRITTEN);
+            let written = answers.iter().filter(|&&it| it == CHUNK_WRITTEN);
             self.streams.confirm(id, written.count());
         }
         match answers.contains(&1) && transfer.stage == SendStage::AwaitsEnd {
@@ -392,13 +392,13 @@ impl Sending {
         for (&link, transfer) in &mut self.transfers {
             if transfer.stage == SendStage::Content
                 && transfer.has_credit()
-                && connections.backlog(link) <= self.piece_bytes
+                && connections.unsent_bytes(link) <= self.chunk_bytes
             {
                 ready.extend(transfer.source.take().map(|source| (link, source)));
             }
         }
         for (link, source) in ready {
-            self.allowance -= self.piece_bytes.min(source.size - source.offset) as i64;
+            self.allowance -= self.chunk_bytes.min(source.size - source.offset) as i64;
             self.read(link, source);
         }
     }
@@ -474,7 +474,7 @@ impl Sending {
             .filter(|it| it.offer.host == host)
         {
             let earned =
-                bytes.map(|it| (it / count).max(self.piece_bytes.div_ceil(MAX_PIECE_TICKS)) as i64);
+                bytes.map(|it| (it / count).max(self.chunk_bytes.div_ceil(MAX_CHUNK_TICKS)) as i64);
             // A debt from the last tick is carried over, but unused credit is not.
             transfer.credit = earned.map(|it| it + transfer.credit.unwrap_or(0).min(0));
         }
@@ -499,10 +499,10 @@ impl Sending {
 
 impl OutgoingTransfer {
     /// Sends a chunk, and charges it to the credit. `Sending::sent` follows when the operating system has accepted it.
-    fn send(&mut self, link: Link, (piece, is_last): (Bytes, bool), connections: &mut Connections) {
-        metrics::counter!("almadia_snapshot_bytes_sent").increment(piece.len() as u64);
-        self.credit = self.credit.map(|it| it - piece.len() as i64);
-        connections.send_watched(link, piece);
+    fn send(&mut self, link: Link, (chunk, is_last): (Bytes, bool), connections: &mut Connections) {
+        metrics::counter!("almadia_snapshot_bytes_sent").increment(chunk.len() as u64);
+        self.credit = self.credit.map(|it| it - chunk.len() as i64);
+        connections.send_watched(link, chunk);
         self.stage = if is_last {
             SendStage::AwaitsEnd
         } else {

@@ -9,7 +9,7 @@
 //! | sender | receiver |
 //! |---|---|
 //! | the message, [`UNKNOWN_SIZE`] and the id (8 bytes each) | as for a file: the size and the checksum of its part |
-//! | pieces: a length (4 bytes), and the content | [`PIECE_WRITTEN`] for each one |
+//! | pieces: a length (4 bytes), and the content | [`CHUNK_WRITTEN`] for each one |
 //! | the length 0, and the checksum (4 bytes each) | as for a file: 1 when the file is durable |
 
 use std::collections::{BTreeSet, VecDeque};
@@ -25,10 +25,10 @@ use super::{TransferJobResult, TransportJob, job};
 use crate::jobs::Queue;
 use crate::log::GroupId;
 use crate::small::SortedMap;
-use crate::tuning::{KEEP_PARTIAL_TIME, MAX_PIECE_BYTES, STREAM_HANG_TIME, STREAM_WINDOW};
+use crate::tuning::{KEEP_PARTIAL_TIME, MAX_CHUNK_BYTES, STREAM_HANG_TIME, STREAM_WINDOW};
 
 pub(super) const UNKNOWN_SIZE: u64 = u64::MAX;
-pub(super) const PIECE_WRITTEN: u8 = 2;
+pub(super) const CHUNK_WRITTEN: u8 = 2;
 
 /// Identifies a stream: the number of the start of this host in the upper 32 bits, plus a counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +54,7 @@ enum Producer {
 
 /// A part of a stream as it is sent.
 #[derive(Clone)]
-pub(super) struct StreamPiece {
+pub(super) struct StreamChunk {
     pub(super) bytes: Bytes,
     /// 0 for the last piece, which has the checksum.
     pub(super) content_bytes: u64,
@@ -62,7 +62,7 @@ pub(super) struct StreamPiece {
 
 enum Product {
     Head(Box<StreamHead>),
-    Piece(StreamPiece),
+    Chunk(StreamChunk),
 }
 
 /// The result of a job of the stream with this id.
@@ -77,7 +77,7 @@ struct SnapshotStream {
     head: Option<Box<StreamHead>>,
     /// The size of the content that the receiver has written, and the pieces after it.
     written_bytes: u64,
-    pieces: VecDeque<StreamPiece>,
+    chunks: VecDeque<StreamChunk>,
     /// The number of these pieces that the current link has taken.
     sent: usize,
     /// The last time at which a transfer has wanted the stream.
@@ -89,13 +89,13 @@ pub(super) struct Streams {
     /// The closed streams whose jobs still run: their groups, and the beginnings of the jobs.
     closing: SortedMap<StreamId, (GroupId, Duration)>,
     last_id: StreamId,
-    piece_bytes: u64,
+    chunk_bytes: u64,
     now: Duration,
     pub(super) jobs: Vec<TransportJob>,
 }
 
 /// Reads and frames the next chunk of at most `max_bytes` bytes. At the end of the reader, the chunk is empty and carries the checksum.
-fn read_piece(
+fn read_chunk(
     mut reader: Box<dyn Read + Send>,
     mut hasher: Hasher,
     max_bytes: u64,
@@ -113,7 +113,7 @@ fn read_piece(
     };
     Ok((
         producer,
-        Product::Piece(StreamPiece {
+        Product::Chunk(StreamChunk {
             bytes: bytes.into(),
             content_bytes,
         }),
@@ -121,11 +121,11 @@ fn read_piece(
 }
 
 /// Removes the complete pieces from received bytes. Returns their contents, and the checksum if the stream has ended.
-pub(super) fn take_pieces(buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
+pub(super) fn take_chunks(buffer: &mut BytesMut) -> Result<(Vec<Bytes>, Option<u32>), Malformed> {
     let mut contents = Vec::new();
     while let Ok(length) = (&buffer[..]).try_get_u32_le() {
         match length as usize {
-            _ if u64::from(length) > MAX_PIECE_BYTES => return Err(Malformed),
+            _ if u64::from(length) > MAX_CHUNK_BYTES => return Err(Malformed),
             0 if buffer.len() >= 8 => {
                 return Ok((contents, Some(buffer.split_to(8).split_off(4).get_u32_le())));
             }
@@ -154,7 +154,7 @@ impl SnapshotStream {
     /// Frees the first `count` chunks, which the receiver has written to its file.
     fn drop_written(&mut self, count: usize) {
         self.written_bytes += self
-            .pieces
+            .chunks
             .drain(..count)
             .map(|it| it.content_bytes)
             .sum::<u64>();
@@ -163,12 +163,12 @@ impl SnapshotStream {
 
 impl Streams {
     /// `start` is the number of this start of the host.
-    pub(super) fn new(start: u32, piece_bytes: u64) -> Self {
+    pub(super) fn new(start: u32, chunk_bytes: u64) -> Self {
         Self {
             open: SortedMap::new(),
             closing: SortedMap::new(),
             last_id: StreamId(u64::from(start) << 32),
-            piece_bytes,
+            chunk_bytes,
             now: Duration::ZERO,
             jobs: Vec::new(),
         }
@@ -204,7 +204,7 @@ impl Streams {
             producer: Producer::Uncaptured(capture),
             head: None,
             written_bytes: 0,
-            pieces: VecDeque::new(),
+            chunks: VecDeque::new(),
             sent: 0,
             used: self.now,
         };
@@ -264,13 +264,13 @@ impl Streams {
         let Some(stream) = self
             .open
             .get_mut(&id)
-            .filter(|it| it.pieces.len() < STREAM_WINDOW)
+            .filter(|it| it.chunks.len() < STREAM_WINDOW)
         else {
             return;
         };
         let (done, max_bytes) = (
             move |result| Some(TransferJobResult::Produced(Produced(id, result))),
-            self.piece_bytes,
+            self.chunk_bytes,
         );
         match std::mem::replace(&mut stream.producer, Producer::Busy(self.now)) {
             Producer::Uncaptured(capture) => {
@@ -289,7 +289,7 @@ impl Streams {
             }
             Producer::Reading(reader, hasher) => self
                 .jobs
-                .push(job(move || done(read_piece(reader, hasher, max_bytes)))),
+                .push(job(move || done(read_chunk(reader, hasher, max_bytes)))),
             other @ (Producer::Busy(_) | Producer::Ended) => stream.producer = other,
         }
     }
@@ -311,7 +311,7 @@ impl Streams {
             stream.producer = producer;
             match product {
                 Product::Head(head) => stream.head = Some(head),
-                Product::Piece(piece) => stream.pieces.push_back(piece),
+                Product::Chunk(chunk) => stream.chunks.push_back(chunk),
             }
             stream.is_usable()
         };
@@ -329,7 +329,7 @@ impl Streams {
     /// Lets a new link continue after the content that the receiver has. Returns false if these bytes are gone.
     pub(super) fn resume(&mut self, id: StreamId, written_bytes: u64) -> bool {
         self.open.get_mut(&id).is_some_and(|stream| {
-            while stream.written_bytes < written_bytes && !stream.pieces.is_empty() {
+            while stream.written_bytes < written_bytes && !stream.chunks.is_empty() {
                 stream.drop_written(1);
             }
             stream.sent = 0;
@@ -338,20 +338,20 @@ impl Streams {
     }
 
     /// Returns the next piece for the link, if there is one. Lets a job read one piece ahead.
-    pub(super) fn next_piece(&mut self, id: StreamId) -> Option<StreamPiece> {
+    pub(super) fn next_chunk(&mut self, id: StreamId) -> Option<StreamChunk> {
         let stream = self.open.get_mut(&id)?;
-        let piece = stream.pieces.get(stream.sent).cloned();
-        stream.sent += usize::from(piece.is_some());
-        if stream.sent == stream.pieces.len() {
+        let chunk = stream.chunks.get(stream.sent).cloned();
+        stream.sent += usize::from(chunk.is_some());
+        if stream.sent == stream.chunks.len() {
             self.produce(id);
         }
-        piece
+        chunk
     }
 
     /// Frees this number of sent chunks, whose writing the receiver has acknowledged.
-    pub(super) fn confirm(&mut self, id: StreamId, pieces: usize) {
+    pub(super) fn confirm(&mut self, id: StreamId, chunks: usize) {
         if let Some(stream) = self.open.get_mut(&id) {
-            let count = pieces.min(stream.sent);
+            let count = chunks.min(stream.sent);
             stream.sent -= count;
             stream.drop_written(count);
         }
@@ -379,23 +379,23 @@ mod tests {
             Vec::new(),
         );
         while let Producer::Reading(reader, hasher) = producer {
-            let Ok((next, Product::Piece(piece))) = read_piece(reader, hasher, 7) else {
+            let Ok((next, Product::Chunk(chunk))) = read_chunk(reader, hasher, 7) else {
                 panic!("a reader yields pieces");
             };
-            sent.extend(piece.bytes);
+            sent.extend(chunk.bytes);
             producer = next;
         }
         for step in 1..=sent.len() {
-            let (mut buffer, mut pieces, mut checksums) = (BytesMut::new(), Vec::new(), Vec::new());
+            let (mut buffer, mut chunks, mut checksums) = (BytesMut::new(), Vec::new(), Vec::new());
             for bytes in sent.chunks(step) {
                 buffer.extend(bytes);
-                let (contents, checksum) = take_pieces(&mut buffer).ok().unwrap();
-                pieces.extend(contents);
+                let (contents, checksum) = take_chunks(&mut buffer).ok().unwrap();
+                chunks.extend(contents);
                 checksums.extend(checksum);
             }
-            assert_eq!(pieces, Vec::from_iter(content.chunks(7)));
+            assert_eq!(chunks, Vec::from_iter(content.chunks(7)));
             assert_eq!(checksums, [crc32fast::hash(content)]);
         }
-        assert!(take_pieces(&mut BytesMut::from(&[255; 4][..])).is_err());
+        assert!(take_chunks(&mut BytesMut::from(&[255; 4][..])).is_err());
     }
 }

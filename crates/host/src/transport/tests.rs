@@ -1,8 +1,8 @@
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use super::net::{ConnectionId, NetEffect, NetEvent};
-use super::wire::{Frame, Purpose, Sign};
+use super::net::{ConnectionId, NetAction, NetEvent};
+use super::wire::{Frame, Purpose, SleepSignal};
 use super::{Transport, TransportEvent};
 use crate::log::GroupId;
 use crate::membership::{ClusterId, Features, HostFence, HostId, Member, Members};
@@ -16,7 +16,7 @@ struct Pair {
     /// The id of each connection at both ends.
     connections: Vec<[ConnectionId; 2]>,
     accepted: u64,
-    reports: [Vec<TransportEvent>; 2],
+    events: [Vec<TransportEvent>; 2],
     _folders: [TempDir; 2],
 }
 
@@ -29,10 +29,10 @@ impl Pair {
         let mut ends = [0, 1].map(|at| {
             let (mut settings, mut directory) = directory(&folders[at], at as u64);
             let (cluster, address) = (ClusterId(clusters[at]), format!("127.0.0.1:{}", at + 1));
-            directory.about.identity.plan.as_mut().unwrap().cluster = cluster;
+            directory.metadata.identity.plan.as_mut().unwrap().cluster = cluster;
             (settings.advertised, settings.features) = (Some(address.clone()), features[at]);
             members.known.insert(
-                directory.about.identity.replica,
+                directory.metadata.identity.replica,
                 Member {
                     name: at.to_string(),
                     address,
@@ -48,12 +48,12 @@ impl Pair {
             ends,
             connections: Vec::new(),
             accepted: 0,
-            reports: Default::default(),
+            events: Default::default(),
             _folders: folders,
         }
     }
 
-    fn carry_out(&mut self, at: usize, effect: NetEffect) {
+    fn carry_out(&mut self, at: usize, effect: NetAction) {
         let other = |id| {
             self.connections
                 .iter()
@@ -61,18 +61,18 @@ impl Pair {
                 .map(|it| it[1 - at])
         };
         match effect {
-            NetEffect::Resolve(name) => {
+            NetAction::Resolve(name) => {
                 let addresses = Ok(vec![name.parse().unwrap()]);
                 self.ends[at].handle(NetEvent::Resolved(name, addresses));
             }
-            NetEffect::Connect(id, ..) => {
+            NetAction::Connect(id, ..) => {
                 self.accepted += 1;
                 let mut ids = [ConnectionId::accepted(self.accepted); 2];
                 self.ends[1 - at].handle(NetEvent::Accepted(ids[0]));
                 ids[at] = id;
                 self.connections.push(ids);
             }
-            NetEffect::Send(id, bytes, number) => {
+            NetAction::Send(id, bytes, number) => {
                 if let Some(to) = other(id) {
                     self.ends[1 - at].handle(NetEvent::Received(to, bytes[..].into()));
                     number
@@ -80,22 +80,22 @@ impl Pair {
                         .for_each(|it| self.ends[at].handle(NetEvent::Sent(id, it)));
                 }
             }
-            NetEffect::Close(id) => {
+            NetAction::Close(id) => {
                 if let Some(to) = other(id) {
                     self.ends[1 - at].handle(NetEvent::Closed(to, None));
                 }
             }
-            NetEffect::Read(..) | NetEffect::ReloadCertificates => {}
+            NetAction::Read(..) | NetAction::ReloadCertificates => {}
         }
     }
 
     fn run(&mut self, ticks: usize) {
         for at in [0, 1].repeat(ticks) {
             self.ends[at].tick(MAX_TRANSPORT_TICK, &|_| true);
-            while let Some(report) = self.ends[at].next_report(&mut |_| true) {
-                self.reports[at].push(report);
+            while let Some(report) = self.ends[at].next_event(&mut |_| true) {
+                self.events[at].push(report);
             }
-            for effect in Vec::from_iter(self.ends[at].effects()) {
+            for effect in Vec::from_iter(self.ends[at].actions()) {
                 self.carry_out(at, effect);
             }
             self.ends[at].check_invariants();
@@ -109,7 +109,7 @@ impl Pair {
             .for_each(|it| self.ends[0].send(self.ids[1], it.clone()));
         self.run(8);
         let mut arrived = Vec::new();
-        for report in self.reports[1].drain(..) {
+        for report in self.events[1].drain(..) {
             if let TransportEvent::Frame(from, frame) = report {
                 assert_eq!(from, self.ids[0]);
                 arrived.extend(Some(frame).filter(|it| *it != Frame::Ping));
@@ -151,10 +151,10 @@ fn a_host_that_a_recovery_has_excluded_is_refused_and_learns_it() {
     // Without an address, the remaining host cannot pass its fence on.
     pair.ends[1].peers.clear();
     pair.run(4);
-    pair.reports[1].clear();
+    pair.events[1].clear();
     assert_eq!(pair.send(&commands()), []);
     assert!(
-        pair.reports[0]
+        pair.events[0]
             .iter()
             .any(|it| matches!(it, TransportEvent::Outdated))
     );
@@ -171,12 +171,12 @@ fn a_new_directory_stays_blank_if_another_new_one_calls() {
         end.greeting.identity.plan.as_mut().unwrap().members.clear();
     }
     assert_eq!(pair.send(&commands()), []);
-    assert!(pair.ends.iter().all(|it| it.fence_status().is_blank));
+    assert!(pair.ends.iter().all(|it| it.fence_status().has_no_history));
 }
 
 #[test]
 fn a_host_gets_only_the_frames_that_it_knows() {
-    let sign = [Frame::Sign(GroupId(2), Sign::Awake)];
+    let sign = [Frame::SleepSignal(GroupId(2), SleepSignal::Awake)];
     for (features, expected) in [(Features::ALL, &sign[..]), (Features::NONE, &[])] {
         let mut pair = Pair::new([1, 1], [Features::ALL, features]);
         pair.ends[1].send(pair.ids[0], Frame::Removed(GroupId(3)));
@@ -211,7 +211,7 @@ fn a_lost_connection_is_reported_changes_the_epoch_and_is_replaced() {
     }
     pair.run(4);
     assert!(
-        pair.reports[0]
+        pair.events[0]
             .iter()
             .any(|it| matches!(it, TransportEvent::Unreachable(id) if *id == peer))
     );
@@ -219,7 +219,7 @@ fn a_lost_connection_is_reported_changes_the_epoch_and_is_replaced() {
 
     assert_eq!(pair.send(&commands()), commands());
     assert!(
-        pair.reports[0]
+        pair.events[0]
             .iter()
             .any(|it| matches!(it, TransportEvent::Reachable(id) if *id == peer))
     );

@@ -6,8 +6,8 @@ use std::time::Duration;
 use metrics::{Gauge, Label, counter, gauge, histogram};
 
 use super::Transport;
-use super::lane::LaneKind;
-use crate::journal::LogLine;
+use super::channel::ChannelKind;
+use crate::event_log::LogLine;
 use crate::membership::{Features, HostId};
 use crate::tuning::LOGGED_DELAY;
 
@@ -25,22 +25,22 @@ pub(super) struct Measurements {
 
 impl Transport {
     /// Counts and logs the failure of a lane, with its probable cause. Call this before the lane forgets the link that has ended.
-    pub(super) fn log_failure(&mut self, to: HostId, kind: LaneKind) {
+    pub(super) fn log_failure(&mut self, to: HostId, kind: ChannelKind) {
         let peer = self.peers.entry(to).or_default();
         peer.measurements.failures += 1;
-        let (lane, broken) = (
-            &peer.lanes[kind as usize],
+        let (channel, broken) = (
+            &peer.channels[kind as usize],
             LogLine::info("a connection has broken"),
         );
         // `has(Features::NONE)` is true if the handshake of the link was complete.
-        let line = match lane.has(Features::NONE) {
+        let line = match channel.has(Features::NONE) {
             false => LogLine::debug("a connection cannot be opened"),
-            true if lane.has_stalled(self.connections.now) => {
+            true if channel.has_stalled(self.connections.now) => {
                 broken.because("the peer no longer acknowledges its bytes")
             }
             true => broken.because("it was closed or reset"),
         };
-        self.journal.record(line.host(to));
+        self.event_log.record(line.host(to));
     }
 
     /// Records the round trip of an empty link for the metrics, and updates the usual time. Logs it if it is far above that time.
@@ -57,7 +57,7 @@ impl Transport {
             let line = LogLine::info("a round trip was slow")
                 .host(to)
                 .because("packets were lost or delayed, or a host has paused");
-            self.journal
+            self.event_log
                 .record_with(line, &format_args!("{took:.0?} instead of {usual:.0?}"));
         }
     }
@@ -79,7 +79,7 @@ impl Transport {
         counter!("almadia_peer_connection_failures", labels.iter())
             .increment(mem::take(&mut peer.measurements.failures));
         let queued: u64 = peer
-            .lanes
+            .channels
             .iter()
             .map(|it| it.queued_bytes(&self.connections))
             .sum();

@@ -35,7 +35,7 @@ const REMOVED: u8 = 3;
 const CANDIDATE: u8 = 4;
 const ALIVE: u8 = 5;
 const PING: u8 = 6;
-const UNFIT: u8 = 7;
+const INELIGIBLE: u8 = 7;
 const NEEDED: u8 = 8;
 const NOTE: u8 = 9;
 const EPOCH: u8 = 10;
@@ -43,12 +43,12 @@ const SLEEP: u8 = 11;
 const AWAKE: u8 = 12;
 const NOT_LEADING: u8 = 13;
 const RELAY: u8 = 14;
-const CHECKUP: u8 = 15;
+const HEALTH_CHECK: u8 = 15;
 const CLOCK: u8 = 16;
 const SAVING: u8 = 17;
-const MARK: u8 = 18;
+const ACK_REQUEST: u8 = 18;
 const SYNC_TIME: u8 = 19;
-const BACKLOG: u8 = 20;
+const APPLY_LAG: u8 = 20;
 
 /// The first frame on a connection. The host that has opened the connection sends it. Later releases can add fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,14 +75,16 @@ pub(crate) struct Hello {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) fence: Option<HostFence>,
     #[serde(default)]
-    pub(crate) is_blank: bool,
+    #[serde(rename = "is_blank")]
+    pub(crate) has_no_history: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) terms: Option<Terms>,
+    #[serde(rename = "terms")]
+    pub(crate) peer_settings: Option<PeerSettings>,
 }
 
 /// The settings of a host on which others depend. Unlike features, these are neither stored nor passed on.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Terms {
+pub(crate) struct PeerSettings {
     /// The stored formats that the cluster may begin.
     pub(super) formats: Features,
     /// See [`Settings::lease_millis`](crate::settings::Settings::lease_millis).
@@ -105,7 +107,7 @@ pub(crate) enum Purpose {
     /// from time to time.
     Snapshot(ClusterId, HostId),
     /// To ask this replica for the log entries that the caller lacks. The caller sends a frame with a JSON list. For each Raft
-    /// group of the caller, the list contains a [`Reach`](crate::storage::Reach), which describes where the log of the
+    /// group of the caller, the list contains a [`LogExtent`](crate::storage::LogExtent), which describes where the log of the
     /// group ends. The replica answers with frames that contain the missing entries, and then with an empty frame.
     ///
     /// With [`Features::RECOVERY`], the link carries one request of a recovery instead.
@@ -140,39 +142,39 @@ pub(crate) enum Frame {
     /// This replica wants to be a member of the group. The message goes to the leader, because only the leader can decide.
     Candidate(GroupId, HostId, Member),
     /// A keepalive message, which shows that the sender is running. The heartbeats of idle groups are too rare for this purpose.
-    Alive(Life),
+    Alive(Keepalive),
     /// Tests a connection that has nothing else to carry.
     Ping,
     /// The replica of the sender must not become the leader of the group.
-    Unfit(GroupId),
+    Ineligible(GroupId),
     /// The group still needs the vote of the receiver, which the first group has removed. Contains the first voters of the group.
     Needed(GroupId, Bytes),
     /// A message of the consistency check.
     Note(GroupId, Bytes),
     /// A number that changes when the sender restarts, or has lost frames for the receiver.
     Epoch(u64),
-    Sign(GroupId, Sign),
+    SleepSignal(GroupId, SleepSignal),
     /// A message of `relay`.
     Relay(GroupId, Bytes),
     /// A message of `checkup`.
-    Checkup(Bytes),
+    HealthCheck(Bytes),
     /// The clock of the sender, in milliseconds since 1970.
     Clock(u64),
     /// The sender is saving a large state. Meanwhile it accepts this number of bytes in a tick.
     Saving(GroupId, u64),
     /// Asks for a receipt on the same connection.
-    Mark,
+    AckRequest,
     /// The disk of the sender needs this number of microseconds for a small write.
     SyncTime(u64),
     /// The replica of the sender has many entries to apply, so another one should lead.
-    Backlog(GroupId),
+    ApplyLag(GroupId),
 }
 
 /// What replicas tell each other so that their group can sleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sign {
+pub(crate) enum SleepSignal {
     /// The leader sends no more heartbeats. The number is its [epoch](Frame::Epoch).
-    Sleep(u64, Lull),
+    Sleep(u64, SleepPoint),
     /// The sender does not lead, and waits for a heartbeat or for a request for its vote.
     Awake,
     /// The replica of the sender does not lead, and may have ended.
@@ -181,12 +183,12 @@ pub(crate) enum Sign {
 
 /// The information in a keepalive message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Life {
+pub(crate) struct Keepalive {
     /// The number of the sender's last durable write to its log.
     pub(crate) last_write: u64,
     pub(crate) is_disk_full: bool,
     /// Whether the sender must lead no group, because it is about to stop or its log does not work.
-    pub(crate) is_unfit: bool,
+    pub(crate) is_ineligible: bool,
     /// Whether many replicas still wait for their turns, so that the host should not get its leaders back yet. Needs [`Features::QUIET`].
     pub(crate) is_behind: bool,
 }
@@ -264,20 +266,20 @@ impl Frame {
             Self::Candidate(group, ..) => (CANDIDATE, group.0),
             Self::Alive(life) => (ALIVE, life.last_write),
             Self::Ping => (PING, 0),
-            Self::Mark => (MARK, 0),
+            Self::AckRequest => (ACK_REQUEST, 0),
             Self::SyncTime(micros) => (SYNC_TIME, micros),
-            Self::Backlog(group) => (BACKLOG, group.0),
-            Self::Unfit(group) => (UNFIT, group.0),
+            Self::ApplyLag(group) => (APPLY_LAG, group.0),
+            Self::Ineligible(group) => (INELIGIBLE, group.0),
             Self::Needed(group, _) => (NEEDED, group.0),
             Self::Note(group, _) => (NOTE, group.0),
             Self::Relay(group, _) => (RELAY, group.0),
-            Self::Checkup(_) => (CHECKUP, 0),
+            Self::HealthCheck(_) => (HEALTH_CHECK, 0),
             Self::Epoch(epoch) => (EPOCH, epoch),
             Self::Clock(clock) => (CLOCK, clock),
             Self::Saving(group, _) => (SAVING, group.0),
-            Self::Sign(group, Sign::Sleep(..)) => (SLEEP, group.0),
-            Self::Sign(group, Sign::Awake) => (AWAKE, group.0),
-            Self::Sign(group, Sign::NotLeading) => (NOT_LEADING, group.0),
+            Self::SleepSignal(group, SleepSignal::Sleep(..)) => (SLEEP, group.0),
+            Self::SleepSignal(group, SleepSignal::Awake) => (AWAKE, group.0),
+            Self::SleepSignal(group, SleepSignal::NotLeading) => (NOT_LEADING, group.0),
         };
         write_frame(out, |out| {
             out.put_u8(kind);
@@ -301,14 +303,14 @@ impl Frame {
                 out.put_slice(&json);
             }
             Self::Alive(life) => {
-                let flags = [life.is_disk_full, life.is_unfit, life.is_behind].map(u8::from);
+                let flags = [life.is_disk_full, life.is_ineligible, life.is_behind].map(u8::from);
                 out.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
             }
             Self::Needed(_, content)
             | Self::Note(_, content)
             | Self::Relay(_, content)
-            | Self::Checkup(content) => out.put_slice(content),
-            Self::Sign(_, Sign::Sleep(epoch, Lull { term, last })) => {
+            | Self::HealthCheck(content) => out.put_slice(content),
+            Self::SleepSignal(_, SleepSignal::Sleep(epoch, SleepPoint { term, last })) => {
                 for number in [*epoch, term.0, last.0] {
                     out.put_u64_le(number);
                 }
@@ -316,13 +318,13 @@ impl Frame {
             Self::Saving(_, bytes) => out.put_u64_le(*bytes),
             Self::Removed(_)
             | Self::Ping
-            | Self::Mark
+            | Self::AckRequest
             | Self::SyncTime(_)
-            | Self::Backlog(_)
-            | Self::Unfit(_)
+            | Self::ApplyLag(_)
+            | Self::Ineligible(_)
             | Self::Epoch(_)
             | Self::Clock(_)
-            | Self::Sign(_, Sign::Awake | Sign::NotLeading) => {}
+            | Self::SleepSignal(_, SleepSignal::Awake | SleepSignal::NotLeading) => {}
         }
     }
 
@@ -349,23 +351,28 @@ impl Frame {
             }
             REMOVED if content.is_empty() => Ok(Self::Removed(group)),
             PING if content.is_empty() => Ok(Self::Ping),
-            MARK if content.is_empty() => Ok(Self::Mark),
+            ACK_REQUEST if content.is_empty() => Ok(Self::AckRequest),
             SYNC_TIME if content.is_empty() => Ok(Self::SyncTime(group.0)),
-            BACKLOG if content.is_empty() => Ok(Self::Backlog(group)),
-            UNFIT if content.is_empty() => Ok(Self::Unfit(group)),
+            APPLY_LAG if content.is_empty() => Ok(Self::ApplyLag(group)),
+            INELIGIBLE if content.is_empty() => Ok(Self::Ineligible(group)),
             NEEDED if !content.is_empty() => Ok(Self::Needed(group, content)),
             NOTE => Ok(Self::Note(group, content)),
             RELAY => Ok(Self::Relay(group, content)),
-            CHECKUP => Ok(Self::Checkup(content)),
+            HEALTH_CHECK => Ok(Self::HealthCheck(content)),
             EPOCH if content.is_empty() => Ok(Self::Epoch(group.0)),
             CLOCK if content.is_empty() => Ok(Self::Clock(group.0)),
             SAVING if content.len() == 8 => Ok(Self::Saving(group, content.get_u64_le())),
-            AWAKE if content.is_empty() => Ok(Self::Sign(group, Sign::Awake)),
-            NOT_LEADING if content.is_empty() => Ok(Self::Sign(group, Sign::NotLeading)),
+            AWAKE if content.is_empty() => Ok(Self::SleepSignal(group, SleepSignal::Awake)),
+            NOT_LEADING if content.is_empty() => {
+                Ok(Self::SleepSignal(group, SleepSignal::NotLeading))
+            }
             SLEEP if content.len() == 24 => {
                 let [epoch, term, last] = [(); 3].map(|()| content.get_u64_le());
                 let (term, last) = (Term(term), LogIndex(last));
-                Ok(Self::Sign(group, Sign::Sleep(epoch, Lull { term, last })))
+                Ok(Self::SleepSignal(
+                    group,
+                    SleepSignal::Sleep(epoch, SleepPoint { term, last }),
+                ))
             }
             CANDIDATE => {
                 let candidate = serde_json::from_slice(&content);
@@ -373,10 +380,10 @@ impl Frame {
                 Ok(Self::Candidate(group, replica, member))
             }
             ALIVE => match *content {
-                [flags @ 0..=7] => Ok(Self::Alive(Life {
+                [flags @ 0..=7] => Ok(Self::Alive(Keepalive {
                     last_write: group.0,
                     is_disk_full: flags & 1 != 0,
-                    is_unfit: flags & 2 != 0,
+                    is_ineligible: flags & 2 != 0,
                     is_behind: flags & 4 != 0,
                 })),
                 _ => Err(Malformed),
@@ -390,13 +397,16 @@ impl Frame {
         matches!(
             self,
             Self::Ping
-                | Self::Unfit(_)
+                | Self::Ineligible(_)
                 | Self::Needed(..)
                 | Self::Epoch(_)
                 | Self::Clock(_)
                 | Self::Saving(..)
-                | Self::Sign(..)
-                | Self::Alive(Life { is_unfit: true, .. })
+                | Self::SleepSignal(..)
+                | Self::Alive(Keepalive {
+                    is_ineligible: true,
+                    ..
+                })
         )
     }
 
@@ -428,7 +438,7 @@ pub(super) fn snapshot_id(message: &Message) -> Option<LogId> {
 
 /// The term of a sleeping leader, and the index of its last entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Lull {
+pub(crate) struct SleepPoint {
     pub(crate) term: Term,
     pub(crate) last: LogIndex,
 }
@@ -475,34 +485,34 @@ mod tests {
             Frame::Commands(GroupId(0), Vec::new()),
             Frame::Removed(GroupId(3)),
             Frame::Candidate(GroupId(1), HostId(5), member),
-            Frame::Alive(Life {
+            Frame::Alive(Keepalive {
                 last_write: u64::MAX,
                 is_disk_full: true,
-                is_unfit: true,
+                is_ineligible: true,
                 is_behind: true,
             }),
             Frame::Ping,
             Frame::Epoch(u64::MAX),
             Frame::Clock(u64::MAX),
             Frame::Saving(GroupId(2), 7),
-            Frame::Mark,
+            Frame::AckRequest,
             Frame::SyncTime(7),
-            Frame::Backlog(GroupId(2)),
-            Frame::Sign(
+            Frame::ApplyLag(GroupId(2)),
+            Frame::SleepSignal(
                 GroupId(2),
-                Sign::Sleep(
+                SleepSignal::Sleep(
                     1,
-                    Lull {
+                    SleepPoint {
                         term: Term(2),
                         last: LogIndex(3),
                     },
                 ),
             ),
-            Frame::Sign(GroupId(2), Sign::Awake),
-            Frame::Sign(GroupId(2), Sign::NotLeading),
-            Frame::Unfit(GroupId(4)),
+            Frame::SleepSignal(GroupId(2), SleepSignal::Awake),
+            Frame::SleepSignal(GroupId(2), SleepSignal::NotLeading),
+            Frame::Ineligible(GroupId(4)),
             Frame::Relay(GroupId(7), Bytes::from_static(b"relay")),
-            Frame::Checkup(Bytes::from_static(b"checkup")),
+            Frame::HealthCheck(Bytes::from_static(b"checkup")),
             Frame::Note(GroupId(6), Bytes::from_static(b"note")),
             Frame::Needed(GroupId(5), Bytes::from_static(&[7; 16])),
         ]
@@ -532,10 +542,10 @@ mod tests {
         for frame in frames() {
             frame.encode(&mut bytes);
         }
-        for piece in [1, 3, 1000] {
+        for chunk in [1, 3, 1000] {
             let (mut buffer, mut read) = (BytesMut::new(), Vec::new());
-            for piece in bytes.chunks(piece) {
-                buffer.extend_from_slice(piece);
+            for chunk in bytes.chunks(chunk) {
+                buffer.extend_from_slice(chunk);
                 while let Some(content) = read_frame(&mut buffer, 1000).unwrap() {
                     read.push(Frame::decode(content).unwrap());
                 }

@@ -2,25 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use super::{Ticket, View};
+use super::{CallId, View};
 use crate::service::history::Point;
 
 /// Knows which writes had returned before which other ones began. Calls get rising numbers when they begin.
 #[derive(Default)]
-pub(super) struct Moments {
+pub(super) struct WriteOrder {
     last_begun: u64,
     /// Each write that has returned, with the number of the last call that had begun by then.
-    returned: Vec<(Ticket, u64)>,
+    returned: Vec<(CallId, u64)>,
 }
 
-impl Moments {
+impl WriteOrder {
     /// Call this for each call, and for the commands of a split.
     pub(super) fn begin(&mut self, number: u64) {
         self.last_begun = self.last_begun.max(number);
     }
 
-    pub(super) fn wrote(&mut self, ticket: Ticket) {
-        self.returned.push((ticket, self.last_begun));
+    pub(super) fn wrote(&mut self, call: CallId) {
+        self.returned.push((call, self.last_begun));
     }
 
     /// Checks that a backup with these states contains each write that had returned before one of its writes began.
@@ -39,7 +39,7 @@ impl Moments {
                 .filter(|it| it.after.count <= point.count);
             latest = included.map(|it| (it.number, group)).fold(latest, Ord::max);
         }
-        for (Ticket { number, group, .. }, _) in self.returned.iter().filter(|it| it.1 < latest.0) {
+        for (CallId { number, group, .. }, _) in self.returned.iter().filter(|it| it.1 < latest.0) {
             let order = facts.group(*group);
             let is_kept = order.has_applied(*number, order.is_recovered());
             assert!(

@@ -7,10 +7,10 @@ use almadia_host::{PlacementError, WriteError};
 
 use super::causes::{Causes, is_closed, is_stopping, is_undisturbed};
 use super::ledger::Ledger;
-use super::recoveries::era_of;
-use super::{Attempt, Replicas, Ticket, View, running_replicas};
+use super::recoveries::recovery_epoch;
+use super::{Attempt, CallId, Replicas, View, running_replicas};
 use crate::service::cluster::{Machine, name};
-use crate::service::code::{Skew, Sort, Upgrade};
+use crate::service::code::{ProgramBug, Sort, Upgrade};
 use crate::service::history::{Before, Point};
 use crate::service::operator::CATALOG;
 
@@ -19,15 +19,15 @@ pub(crate) struct Calls {
     /// The running calls, by their numbers.
     begun: BTreeMap<u64, Begun>,
     /// The writes whose errors promise that they are never applied.
-    refused: Vec<Ticket>,
+    refused: Vec<CallId>,
     /// The numbers of the writes that may be shed.
-    pub(super) hasty: BTreeSet<u64>,
+    pub(super) sheddable: BTreeSet<u64>,
     pub(crate) splits: Vec<Split>,
     /// The snapshots of the catalog that a host had restored when its split began, by the number of the first command.
     snapshots_before: BTreeMap<u64, Option<u64>>,
     /// The machines whose placed replicas a recovery replaces while they run, and all writes that are acknowledged meanwhile.
     pub(crate) left_behind: BTreeSet<usize>,
-    pub(crate) endangered: Vec<Ticket>,
+    pub(crate) endangered: Vec<CallId>,
     /// The machines that were left behind when an entry has refused a call, by the number of that call.
     endangered_refusals: BTreeMap<u64, BTreeSet<usize>>,
 }
@@ -59,39 +59,39 @@ pub(super) fn is_applied(result: &[u8]) -> bool {
 }
 
 impl Calls {
-    pub(super) fn begin(&mut self, view: View<'_, '_>, ticket: Ticket, is_former: bool) {
-        let mut before = view.cluster.history.lock().group(ticket.group).before();
+    pub(super) fn begin(&mut self, view: View<'_, '_>, call: CallId, is_former: bool) {
+        let mut before = view.cluster.history.lock().group(call.group).before();
         let mut recoveries = 0;
         if !self.left_behind.is_empty() {
-            recoveries = known_recoveries(view, ticket);
-            before.is_settled &= !self.reaches_replaced_leader(view, ticket, recoveries);
+            recoveries = known_recoveries(view, call);
+            before.is_settled &= !self.reaches_replaced_leader(view, call, recoveries);
         }
         let begun = Begun {
             before: (!is_former).then_some(before),
-            is_placed: view.operator.placed.known.contains_key(&ticket.group),
+            is_placed: view.operator.placed.known.contains_key(&call.group),
             recoveries,
         };
-        self.begun.insert(ticket.number, begun);
+        self.begun.insert(call.number, begun);
     }
 
     /// Returns whether the host of a call can forward it to a replaced leader, because neither has learned of a recovery.
     /// Such a call overlaps that recovery. Its host knows `recoveries` of them.
-    fn reaches_replaced_leader(&self, view: View<'_, '_>, ticket: Ticket, recoveries: u64) -> bool {
+    fn reaches_replaced_leader(&self, view: View<'_, '_>, call: CallId, recoveries: u64) -> bool {
         let (cluster, replicas) = (
             view.cluster,
-            running_replicas(view.cluster, Some(ticket.group)),
+            running_replicas(view.cluster, Some(call.group)),
         );
-        let era = |it: &PlacedReplica| era_of(it.hard_state.current_term);
-        let newest = replicas.iter().map(|(_, it)| era(it)).max();
+        let epoch = |it: &PlacedReplica| recovery_epoch(it.hard_state.current_term);
+        let newest = replicas.iter().map(|(_, it)| epoch(it)).max();
         // A member without a fault learns of a recovery before that call returns.
-        let may_be_late = self.left_behind.contains(&ticket.at) || !is_undisturbed(view, ticket.at);
+        let may_be_late = self.left_behind.contains(&call.at) || !is_undisturbed(view, call.at);
         replicas.iter().any(|(at, it)| {
             it.is_leader
                 && may_be_late
-                && recoveries <= era(it)
-                && Some(era(it)) < newest
+                && recoveries <= epoch(it)
+                && Some(epoch(it)) < newest
                 && self.left_behind.contains(at)
-                && cluster.network.cut_until[ticket.at][*at] <= cluster.now
+                && cluster.network.partitioned_until[call.at][*at] <= cluster.now
         })
     }
 
@@ -123,116 +123,122 @@ impl Calls {
         }
     }
 
-    pub(super) fn had_data(&self, ticket: Ticket) -> bool {
-        self.begun[&ticket.number]
+    pub(super) fn had_data(&self, call: CallId) -> bool {
+        self.begun[&call.number]
             .before
             .is_some_and(|it| it.seen.count > 0)
     }
 
-    pub(super) fn is_former(&self, ticket: Ticket) -> bool {
-        self.begun[&ticket.number].before.is_none()
+    pub(super) fn is_former(&self, call: CallId) -> bool {
+        self.begun[&call.number].before.is_none()
     }
 
     /// Returns `None` if the call is outside of the history, because its host has been left behind or was made to deviate.
-    fn end(&mut self, view: View<'_, '_>, ticket: Ticket) -> Option<Before> {
-        let skew = view.cluster.machines[ticket.at]
-            .breakdown
-            .skew_in(ticket.group);
-        let begun = self.begun.remove(&ticket.number)?;
+    fn end(&mut self, view: View<'_, '_>, call: CallId) -> Option<Before> {
+        let program_bug = view.cluster.machines[call.at]
+            .injector
+            .program_bug_in(call.group);
+        let begun = self.begun.remove(&call.number)?;
         let known = begun.recoveries;
         let has_missed = || {
-            let mut replicas = running_replicas(view.cluster, Some(ticket.group)).into_iter();
-            known == 0 || replicas.any(|(_, it)| era_of(it.hard_state.current_term) > known)
+            let mut replicas = running_replicas(view.cluster, Some(call.group)).into_iter();
+            known == 0 || replicas.any(|(_, it)| recovery_epoch(it.hard_state.current_term) > known)
         };
         // Only a recovery of its group that such a machine has missed takes its call out of the history.
-        if self.left_behind.contains(&ticket.at)
+        if self.left_behind.contains(&call.at)
             && has_missed()
-            && view.operator.placed.known.contains_key(&ticket.group)
+            && view.operator.placed.known.contains_key(&call.group)
             && view
                 .cluster
                 .history
                 .lock()
-                .group(ticket.group)
+                .group(call.group)
                 .is_recovering()
         {
             return None;
         }
-        begun
-            .before
-            .filter(|_| !matches!(skew, Skew::Reply | Skew::OtherReply | Skew::State))
+        begun.before.filter(|_| {
+            !matches!(
+                program_bug,
+                ProgramBug::Reply | ProgramBug::OtherReply | ProgramBug::State
+            )
+        })
     }
 
-    pub(super) fn wrote(&mut self, view: View<'_, '_>, ticket: Ticket, result: &[u8]) {
+    pub(super) fn wrote(&mut self, view: View<'_, '_>, call: CallId, result: &[u8]) {
         self.endangered
-            .extend((!self.left_behind.is_empty()).then_some(ticket));
-        if let Some(before) = self.end(view, ticket) {
+            .extend((!self.left_behind.is_empty()).then_some(call));
+        if let Some(before) = self.end(view, call) {
             view.cluster
                 .history
                 .lock()
-                .check_write(ticket.group, ticket.number, result, before);
-            check_reply(view, ticket, result);
+                .check_write(call.group, call.number, result, before);
+            check_reply(view, call, result);
         }
     }
 
-    pub(super) fn read(&mut self, view: View<'_, '_>, ticket: Ticket, point: Point) {
-        if let Some(before) = self.end(view, ticket) {
+    pub(super) fn read(&mut self, view: View<'_, '_>, call: CallId, point: Point) {
+        if let Some(before) = self.end(view, call) {
             view.cluster
                 .history
                 .lock()
-                .check_read(ticket.group, point, before);
+                .check_read(call.group, point, before);
         }
     }
 
-    pub(super) fn declined(&mut self, view: View<'_, '_>, ticket: Ticket, read: Option<Point>) {
-        read.inspect(|&it| self.read(view, ticket, it));
-        self.refuse(ticket, true);
+    pub(super) fn declined(&mut self, view: View<'_, '_>, call: CallId, read: Option<Point>) {
+        read.inspect(|&it| self.read(view, call, it));
+        self.refuse(call, true);
     }
 
     /// `is_logged` is true if a log entry has decided the refusal.
-    fn refuse(&mut self, ticket: Ticket, is_logged: bool) {
-        self.refused.push(ticket);
+    fn refuse(&mut self, call: CallId, is_logged: bool) {
+        self.refused.push(call);
         if is_logged && !self.left_behind.is_empty() {
             self.endangered_refusals
-                .insert(ticket.number, self.left_behind.clone());
+                .insert(call.number, self.left_behind.clone());
         }
     }
 
     pub(super) fn failed(
         &mut self,
         view: View<'_, '_>,
-        ticket: Ticket,
+        call: CallId,
         error: WriteError,
         replicas: &Replicas,
         causes: &Causes,
     ) {
-        let (cluster, placed) = (view.cluster, replicas.name(ticket.group));
+        let (cluster, placed) = (view.cluster, replicas.name(call.group));
         let known = view
             .operator
             .placed
             .known
-            .get(&ticket.group)
+            .get(&call.group)
             .map(|it| &it.name);
         let placed = placed.or(known);
         let was_full = |it: &Machine| it.full_until.max(it.fails_until) > cluster.healed_at;
-        let is_own_full = was_full(&cluster.machines[ticket.at]);
+        let is_own_full = was_full(&cluster.machines[call.at]);
         // The disks of other hosts can end a write to a placed group, also before its adoption has returned.
-        let is_routed = placed.is_some() || view.cluster.listings(ticket.group).next().is_some();
+        let is_routed = placed.is_some() || view.cluster.listings(call.group).next().is_some();
         let has_filled = is_own_full || is_routed && cluster.machines.iter().any(was_full);
         let is_doomed = placed.is_some_and(|it| view.operator.placed.doomed.contains(it))
-            || view.operator.sort_of(ticket.group).is_none();
+            || view.operator.sort_of(call.group).is_none();
         // `hosts` judges each pause during an upgrade, and has advice for the author of the program.
-        let may_pause = cluster.climate.upgrade != Upgrade::None
-            || cluster.machines[ticket.at].breakdown.skew_in(ticket.group) != Skew::None;
-        let is_fenced = cluster.history.lock().fenced.contains_key(&ticket.number);
+        let may_pause = cluster.config.upgrade != Upgrade::None
+            || cluster.machines[call.at]
+                .injector
+                .program_bug_in(call.group)
+                != ProgramBug::None;
+        let is_fenced = cluster.history.lock().fenced.contains_key(&call.number);
 
         let is_transaction = cluster
             .history
             .lock()
             .transactions
-            .contains_key(&ticket.number);
-        let may_be_shed = self.hasty.remove(&ticket.number);
-        let begun = self.begun.remove(&ticket.number);
-        let is_local = ticket.group < CATALOG && begun.is_none_or(|it| !it.is_placed);
+            .contains_key(&call.number);
+        let may_be_shed = self.sheddable.remove(&call.number);
+        let begun = self.begun.remove(&call.number);
+        let is_local = call.group < CATALOG && begun.is_none_or(|it| !it.is_placed);
         let errors = [
             (WriteError::Fenced, is_fenced),
             (
@@ -241,8 +247,7 @@ impl Calls {
             ),
             (
                 WriteError::Stopped,
-                is_stopping(view, ticket.at)
-                    || is_local && is_closed(view, ticket.at, ticket.group),
+                is_stopping(view, call.at) || is_local && is_closed(view, call.at, call.group),
             ),
             (WriteError::Busy, may_be_shed),
             (WriteError::TimedOut, may_be_shed),
@@ -255,16 +260,16 @@ impl Calls {
         assert!(
             errors.contains(&(error, true)),
             "a write on {} has failed without a cause: {error}",
-            name(ticket.at)
+            name(call.at)
         );
         if !error.may_be_applied() {
-            self.refuse(ticket, error == WriteError::Fenced);
+            self.refuse(call, error == WriteError::Fenced);
         }
     }
 
-    pub(super) fn copied(&mut self, view: View<'_, '_>, ticket: Ticket, group: u64) {
-        let (before, mut facts) = (self.end(view, ticket), view.cluster.history.lock());
-        let seen = before.map_or(0, |it| facts.group(ticket.group).least_for(it));
+    pub(super) fn copied(&mut self, view: View<'_, '_>, call: CallId, group: u64) {
+        let (before, mut facts) = (self.end(view, call), view.cluster.history.lock());
+        let seen = before.map_or(0, |it| facts.group(call.group).least_for(it));
         assert!(
             facts.group(group).inherited >= Some(seen),
             "a backup lacks writes"
@@ -272,7 +277,7 @@ impl Calls {
     }
 
     pub(super) fn check_refused(&mut self, view: View<'_, '_>, ledger: &Ledger) {
-        for ticket @ Ticket { group, number, .. } in self.refused.drain(..) {
+        for call @ CallId { group, number, .. } in self.refused.drain(..) {
             let mut facts = view.cluster.history.lock();
             let (is_fenced, order) = (
                 facts.fenced.contains_key(&number) || facts.transactions.contains_key(&number),
@@ -286,7 +291,7 @@ impl Calls {
                 "a recovery drops a refusal",
                 is_applied
                     && order.is_recovering()
-                    && lost.is_some_and(|it| ledger.is_decision_lost(ticket, &it)),
+                    && lost.is_some_and(|it| ledger.is_decision_lost(call, &it)),
             );
             assert!(
                 !is_applied || is_dropped,
@@ -297,15 +302,15 @@ impl Calls {
 }
 
 /// Checks that a caller can decode its reply. During an upgrade, the other program may have encoded it for an earlier call with the key.
-fn check_reply(view: View<'_, '_>, ticket: Ticket, result: &[u8]) {
+fn check_reply(view: View<'_, '_>, call: CallId, result: &[u8]) {
     let cluster = view.cluster;
-    let is_dropped = cluster.climate.forgets_keys && result == [REPEATED];
-    if is_dropped || view.operator.sort_of(ticket.group) != Some(Sort::Service) {
+    let is_dropped = cluster.config.forgets_keys && result == [REPEATED];
+    if is_dropped || view.operator.sort_of(call.group) != Some(Sort::Service) {
         return;
     }
     let error = cluster.program_of(true).lacks_reply(result);
     if let Some(error) = error.filter(|_| cluster.program_of(false).lacks_reply(result).is_some()) {
-        let command = cluster.history.lock().texts.remove(&ticket.number);
+        let command = cluster.history.lock().texts.remove(&call.number);
         panic!("{} is {error}", command.unwrap_or_default());
     }
 }
@@ -327,8 +332,8 @@ fn catalog_snapshots(view: View<'_, '_>, at: usize) -> Option<u64> {
 }
 
 /// Returns the number of the recoveries of a group that the catalog of its caller has.
-fn known_recoveries(view: View<'_, '_>, ticket: Ticket) -> u64 {
-    let host = view.cluster.machines[ticket.at].running.as_ref();
-    let listed = host.and_then(|it| it.engine.listed_group(ticket.group));
-    listed.map_or(0, |it| era_of(it.recovery_term))
+fn known_recoveries(view: View<'_, '_>, call: CallId) -> u64 {
+    let host = view.cluster.machines[call.at].running.as_ref();
+    let listed = host.and_then(|it| it.engine.listed_group(call.group));
+    listed.map_or(0, |it| recovery_epoch(it.recovery_term))
 }

@@ -53,7 +53,8 @@ impl Causes {
 
     /// Returns whether any replica may have failed.
     pub(super) fn may_fail(&self, view: View<'_, '_>) -> bool {
-        self.has_disk_errors(view) || (0..view.cluster.machines.len()).any(|at| is_sick(view, at))
+        self.has_disk_errors(view)
+            || (0..view.cluster.machines.len()).any(|at| is_unhealthy(view, at))
     }
 
     /// Returns the members that all hosts know, and that stay.
@@ -88,7 +89,7 @@ impl Causes {
 
     /// Returns whether a member can run an earlier release, or a host may not have heard all members yet.
     pub(super) fn may_need_upgrade(&self, view: View<'_, '_>) -> bool {
-        view.cluster.climate.lacks_features()
+        view.cluster.config.lacks_features()
             || self.have_members_changed(view)
             || !view.operator.members.iter().all(|&at| has_run(view, at))
     }
@@ -102,7 +103,7 @@ impl Causes {
     pub(super) fn can_receive(&self, view: View<'_, '_>, judge: usize, at: usize) -> bool {
         self.had_placement
             && self.has_stayed(view, at)
-            && !view.cluster.climate.has_old_software()
+            && !view.cluster.config.has_old_software()
             && has_had_room(view, at)
             && !is_handing_over(view, at)
             && is_undisturbed(view, judge)
@@ -110,12 +111,12 @@ impl Causes {
     }
 
     /// Returns whether the members, their software and their state machines have stayed the same, and have had no fault.
-    pub(super) fn is_calm(&self, view: View<'_, '_>) -> bool {
-        let is_calm = |&at: &usize| is_undisturbed(view, at) && has_had_room(view, at);
+    pub(super) fn is_fault_free(&self, view: View<'_, '_>) -> bool {
+        let is_fault_free = |&at: &usize| is_undisturbed(view, at) && has_had_room(view, at);
         !self.have_members_changed(view)
-            && !view.cluster.climate.has_old_software()
+            && !view.cluster.config.has_old_software()
             && !self.may_fail(view)
-            && view.operator.members.iter().all(is_calm)
+            && view.operator.members.iter().all(is_fault_free)
     }
 
     pub(super) fn check_deletion(
@@ -139,8 +140,7 @@ impl Causes {
     ) {
         let operator = view.operator;
         let can_stay = |at: &&usize| {
-            !operator.removed_lately.contains(at)
-                && view.cluster.climate.without_kinds != Some(**at)
+            !operator.removed_lately.contains(at) && view.cluster.config.without_kinds != Some(**at)
         };
         let remaining = operator.members.iter().filter(can_stay).count();
         let is_short = self.is_recovered || remaining < operator.placed.most_replicas();
@@ -171,10 +171,10 @@ impl Causes {
         };
         let is_possible = match error {
             BackupError::Unavailable(groups) => {
-                groups.iter().all(may_be_closed) || !self.is_calm(view)
+                groups.iter().all(may_be_closed) || !self.is_fault_free(view)
             }
             // Only the load of a benchmark compacts the small logs faster than a backup reads them.
-            BackupError::Overloaded => view.cluster.climate.is_loaded || !self.is_calm(view),
+            BackupError::Overloaded => view.cluster.config.is_loaded || !self.is_fault_free(view),
             BackupError::Stopped => is_stopping(view, at),
             BackupError::Restoring(_) => operator.is_rebuilding(),
             _ => false,
@@ -222,7 +222,7 @@ pub(super) fn has_broken(view: View<'_, '_>, at: usize) -> bool {
 }
 
 /// Returns whether a machine has broken, or has a damaged directory.
-pub(super) fn is_sick(view: View<'_, '_>, at: usize) -> bool {
+pub(super) fn is_unhealthy(view: View<'_, '_>, at: usize) -> bool {
     has_broken(view, at) || view.cluster.machines[at].is_damaged
 }
 
@@ -233,14 +233,14 @@ pub(super) fn has_had_room(view: View<'_, '_>, at: usize) -> bool {
 
 /// Returns whether a host may have run the old software.
 pub(super) fn may_be_old(view: View<'_, '_>, at: usize) -> bool {
-    view.cluster.climate.has_old_software()
+    view.cluster.config.has_old_software()
         && !(view.cluster.machines[at].is_new && has_run(view, at))
 }
 
 /// Returns whether a member may have run the old program of the services.
 pub(super) fn has_old_program(view: View<'_, '_>) -> bool {
     let mut members = view.operator.members.iter();
-    view.cluster.climate.upgrade != Upgrade::None && members.any(|&at| may_be_old(view, at))
+    view.cluster.config.upgrade != Upgrade::None && members.any(|&at| may_be_old(view, at))
 }
 
 /// Returns whether the process on a machine can have lost a group on all hosts. Its status can follow the error of a call.
@@ -248,7 +248,7 @@ fn may_have_failed(view: View<'_, '_>, at: usize, group: u64) -> bool {
     let machine = &view.cluster.machines[at];
     let started = machine.running.as_ref().map_or(0, |it| it.started);
     let since = started.max(view.cluster.healed_at);
-    machine.is_damaged || machine.has_harmed_file || machine.group_works_from(group) > since
+    machine.is_damaged || machine.has_damaged_file || machine.group_works_from(group) > since
 }
 
 /// Returns whether a host stops, fails or leaves the cluster.

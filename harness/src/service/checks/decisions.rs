@@ -8,7 +8,7 @@ use almadia::{Entry, LogId, Payload};
 use almadia_host::host_engine::{AwakeReplica, RequestId, write_id};
 use bytes::Bytes;
 
-use super::recoveries::era_of;
+use super::recoveries::recovery_epoch;
 use crate::service::code::contains_command;
 
 /// The requests of one group.
@@ -54,8 +54,9 @@ impl Request {
         let kept = BTreeSet::from_iter(remaining.map(|(_, entry)| entry));
         // Between two recoveries, each later leader has a committed entry. So a first entry with a lower term was not committed.
         let is_covered = |it: &LogId| {
-            kept.iter()
-                .any(|other| era_of(other.term) == era_of(it.term) && other.term >= it.term)
+            kept.iter().any(|other| {
+                recovery_epoch(other.term) == recovery_epoch(it.term) && other.term >= it.term
+            })
         };
         self.first.values().any(|it| !is_covered(it))
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::{ConfState, NodeId};
 use almadia_host::{PlacementError, RecoveryError, State};
 
-use super::causes::{Causes, is_sick, is_stopping, runs};
+use super::causes::{Causes, is_stopping, is_unhealthy, runs};
 use super::{Attempt, Replicas, View, running_replicas};
 use crate::service::cluster::{FIRST, Time, name};
 use crate::service::faults::RECONNECTION_TIME;
@@ -17,11 +17,11 @@ use crate::service::operator::has_outside_cause;
 #[derive(Default)]
 pub(super) struct Disasters {
     attempts: BTreeMap<Option<u64>, usize>,
-    surveys: BTreeMap<Option<u64>, Survey>,
+    surveys: BTreeMap<Option<u64>, InventoryStart>,
 }
 
 /// The cluster when a recovery has begun to ask the hosts.
-struct Survey {
+struct InventoryStart {
     time: Time,
     /// Whether an earlier recovery can have removed members.
     is_repeated: bool,
@@ -39,7 +39,7 @@ struct Survey {
 type Layout = BTreeMap<(usize, u64), Option<ConfState>>;
 
 impl Disasters {
-    pub(super) fn note_survey(
+    pub(super) fn note_inventory(
         &mut self,
         view: View<'_, '_>,
         causes: &Causes,
@@ -50,7 +50,7 @@ impl Disasters {
             view.handle(at, FIRST)
                 .is_none_or(|it| matches!(it.status().state, State::Waiting(_)))
         };
-        let survey = Survey {
+        let survey = InventoryStart {
             time: view.cluster.now,
             is_repeated: causes.is_recovered,
             has_newcomer: view.cluster.running().any(|(at, _)| is_new(at)),
@@ -95,7 +95,8 @@ impl Disasters {
         let survey = self.surveys.get(&group);
         let is_possible = match error {
             RecoveryError::Host(host, reason) => {
-                machine(view, host).is_some_and(|it| is_sick(view, it)) || has_outside_cause(reason)
+                machine(view, host).is_some_and(|it| is_unhealthy(view, it))
+                    || has_outside_cause(reason)
             }
             RecoveryError::DoesNotAnswer(host) => causes.may_be_silent(view, at, host),
             RecoveryError::StillAnswers(host) => {
@@ -111,7 +112,7 @@ impl Disasters {
                     && !view.cluster.machines[at].is_damaged;
                 is_listed(host) && !(knows_all && machine(view, host).is_some_and(is_known))
             }
-            RecoveryError::NeedsUpgrade(_) => view.cluster.climate.has_old_software(),
+            RecoveryError::NeedsUpgrade(_) => view.cluster.config.has_old_software(),
             RecoveryError::Stopped => is_stopping(view, at),
             RecoveryError::Superseded => self.has_rivals(),
             RecoveryError::OutdatedPlan(reason) => {
@@ -180,7 +181,7 @@ impl Disasters {
     }
 }
 
-impl Survey {
+impl InventoryStart {
     /// Returns whether a host has run during the survey, or its last messages can have arrived late.
     fn may_answer(&self, view: View<'_, '_>, host: &str) -> bool {
         machine(view, host).is_some_and(|at| {

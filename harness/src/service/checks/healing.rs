@@ -1,13 +1,13 @@
 //! The checks that everything heals when the faults end.
 
-use almadia_host::host_engine::{Agenda, CheckKind};
+use almadia_host::host_engine::{CheckKind, ServiceSchedule};
 use almadia_host::{Notice, Problem, State, Status};
 
 use super::{View, running_replicas};
+use crate::service::background_clients::BACKGROUND_CALL;
 use crate::service::cluster::{FIRST, Handle, MILLISECOND, SECOND, name};
 use crate::service::code::{Observed, Sort};
 use crate::service::history::ADVICE;
-use crate::service::residents::RESIDENT;
 
 /// The default of `max_clock_offset`, and the error that the drift of the clocks adds to the estimates of a leader, in milliseconds.
 pub(crate) const MAX_OFFSET: u64 = 1000 + 1000;
@@ -22,7 +22,7 @@ pub(crate) fn is_newcomer_outrun(view: View<'_, '_>) -> bool {
             .iter()
             .any(|it| matches!(it, Problem::LogFull { .. }))
     };
-    view.cluster.climate.is_cramped
+    view.cluster.config.has_low_limits
         && statuses
             .iter()
             .any(|it| matches!(it.state, State::Waiting(_)))
@@ -30,12 +30,12 @@ pub(crate) fn is_newcomer_outrun(view: View<'_, '_>) -> bool {
 }
 
 /// Returns something that has not healed yet.
-pub(crate) fn illness(view: View<'_, '_>) -> Option<String> {
+pub(crate) fn find_unhealed(view: View<'_, '_>) -> Option<String> {
     let (cluster, operator) = (view.cluster, view.operator);
     let mut calls = cluster
         .running()
         .flat_map(|(at, it)| it.calls.iter().map(move |it| (at, it)))
-        .filter(|it| it.1.what.0 != RESIDENT);
+        .filter(|it| it.1.what.0 != BACKGROUND_CALL);
     // The operator asks for reports all the time.
     if let Some((at, call)) =
         calls.find(|it| it.1.what.0 != "report" || it.1.since + SECOND < cluster.now)
@@ -69,17 +69,16 @@ pub(crate) fn illness(view: View<'_, '_>) -> Option<String> {
     statuses
         .iter()
         .find_map(|&(at, group, ref status)| {
-            let illness = of_group(view, at, group, status);
-            let illness = illness.or_else(|| of_service(view, at, group, status));
-            let illness =
-                illness.or_else(|| (group == FIRST).then(|| of_host(view, at, status))?);
-            illness.map(|it| format!("{it}: group {group} on {}", name(at)))
+            let reason = of_group(view, at, group, status);
+            let reason = reason.or_else(|| of_service(view, at, group, status));
+            let reason = reason.or_else(|| (group == FIRST).then(|| of_host(view, at, status))?);
+            reason.map(|it| format!("{it}: group {group} on {}", name(at)))
         })
-        .or_else(|| illness_of_residents(view))
+        .or_else(|| find_unhealed_background_client(view))
 }
 
 /// Returns a watch that lacks the last answer, or an effect that is still pending.
-pub(crate) fn illness_of_residents(view: View<'_, '_>) -> Option<String> {
+pub(crate) fn find_unhealed_background_client(view: View<'_, '_>) -> Option<String> {
     let (operator, placed) = (view.operator, &view.operator.placed);
     let is_doomed = |id| {
         placed
@@ -93,20 +92,20 @@ pub(crate) fn illness_of_residents(view: View<'_, '_>) -> Option<String> {
         .running()
         .filter(|it| operator.members.contains(&it.0));
     members.find_map(|(at, host)| {
-        let (watches, breakdown) = (
-            &host.application.residents.watches,
-            &view.cluster.machines[at].breakdown,
+        let (watches, injector) = (
+            &host.application.background_clients.watches,
+            &view.cluster.machines[at].injector,
         );
         let watches = watches.borrow();
         let late = watches.iter().find(|&(&group, last)| {
             lasts(group) && last.map(|it| it.count) != view.best_progress(group)
         });
         let late = late.map(|it| format!("a watch of group {} stays at {:?}", it.0, it.1));
-        let pending = breakdown
+        let pending = injector
             .effects()
             .clone()
             .into_iter()
-            .find(|&(group, count)| count > 0 && lasts(group) && breakdown.has_machine(group));
+            .find(|&(group, count)| count > 0 && lasts(group) && injector.has_machine(group));
         let pending = pending.map(|it| format!("an effect of group {} stays pending", it.0));
         let wrong = || {
             (!knows_leaderships(view, at, &lasts))
@@ -123,7 +122,7 @@ fn knows_leaderships(view: View<'_, '_>, at: usize, lasts: &dyn Fn(u64) -> bool)
     let Some((host, mut told)) = view.cluster.machines[at]
         .running
         .as_ref()
-        .and_then(|it| Some((it, it.application.residents.database.led()?)))
+        .and_then(|it| Some((it, it.application.background_clients.database.led()?)))
     else {
         return true;
     };
@@ -136,9 +135,7 @@ fn knows_leaderships(view: View<'_, '_>, at: usize, lasts: &dyn Fn(u64) -> bool)
         .map(|it| (it.group, it.hard_state.current_term.0))
         .chain(on_all);
     // Other groups count only if they have ended on this host.
-    told.retain(|&group, _| {
-        lasts(group) || !view.cluster.machines[at].breakdown.has_machine(group)
-    });
+    told.retain(|&group, _| lasts(group) || !view.cluster.machines[at].injector.has_machine(group));
     told == led.filter(|it| lasts(it.0)).collect()
 }
 
@@ -164,16 +161,16 @@ fn of_service(view: View<'_, '_>, at: usize, group: u64, status: &Status) -> Opt
         .filter(|&it| it == Sort::Service)?;
     let agenda = view.handle(at, group)?.read_stale(Observed::agenda).ok()?;
     // Until then, each host has the first state of its own program. Hosts of an earlier release store none.
-    if agenda.first_state.is_some() && !view.cluster.climate.lacks_features() {
+    if agenda.first_state.is_some() && !view.cluster.config.lacks_features() {
         return Some("the first state is not stored".to_owned());
     }
-    of_agenda(view, &agenda, status.version)
+    of_schedule(view, &agenda, status.version)
 }
 
 /// Returns what the timers, the keys or the version of a replica of a service still lack.
-pub(super) fn of_agenda(
+pub(super) fn of_schedule(
     view: View<'_, '_>,
-    agenda: &Agenda,
+    agenda: &ServiceSchedule,
     version: Option<u32>,
 ) -> Option<String> {
     let (cluster, members) = (view.cluster, view.operator.members.iter());
@@ -192,7 +189,7 @@ pub(super) fn of_agenda(
     }
     // Hosts of an earlier release report no versions of kinds, so a new placed group can stay behind.
     let may_lag =
-        cluster.climate.lacks_features() && view.operator.placed.is_enabled && !is_upgraded(view);
+        cluster.config.lacks_features() && view.operator.placed.is_enabled && !is_upgraded(view);
     (version != Some(lowest) && !may_lag)
         .then(|| format!("the version is {version:?}, and not {lowest}"))
 }

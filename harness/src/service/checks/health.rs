@@ -18,11 +18,11 @@ const STATUS_DELAY: Time = SECOND;
 #[derive(Default)]
 pub(super) struct Health {
     /// The time since which the cluster has called itself healthy, and what its replicas then had to reach.
-    claim: Option<(Time, Vec<Duty>)>,
+    claim: Option<(Time, Vec<ExpectedProgress>)>,
 }
 
 /// A replica, and the number of commands that it has to apply.
-struct Duty {
+struct ExpectedProgress {
     group: u64,
     replica: Replica,
     count: u64,
@@ -46,7 +46,7 @@ fn claims_health(view: View<'_, '_>) -> bool {
             let status = host.status();
             cluster.clock(at) - status.updated < Duration::from_secs(1)
 // With the first release, a transfer over a dead connection takes ten minutes.
-&& (status.transfers.is_empty() || !cluster.climate.has_old_release)
+&& (status.transfers.is_empty() || !cluster.config.has_old_release)
 && host.admin().health_with(status).findings.iter().all(is_harmless)
         })
     };
@@ -91,7 +91,7 @@ impl Health {
             return;
         }
         duties.retain_mut(|duty| {
-            let Duty { group, count, .. } = *duty;
+            let ExpectedProgress { group, count, .. } = *duty;
             let at = match duty.replica {
                 Replica::OnMachine(at) => Some(at),
                 Replica::Placed(id) => replicas.home(view, (group, id)),
@@ -118,8 +118,8 @@ impl Health {
     }
 }
 
-fn duties(view: View<'_, '_>, replicas: &Replicas) -> Vec<Duty> {
-    let duty = |group, replica| Duty {
+fn duties(view: View<'_, '_>, replicas: &Replicas) -> Vec<ExpectedProgress> {
+    let duty = |group, replica| ExpectedProgress {
         group,
         replica,
         count: view.best_progress(group).unwrap_or(0),

@@ -39,7 +39,7 @@ pub(super) fn check_engine(view: View<'_, '_>, at: usize) {
 
 /// Returns whether the old program on a machine may pause, because the new one has not declared a version.
 fn may_pause(view: View<'_, '_>, at: usize) -> bool {
-    view.cluster.climate.upgrade == Upgrade::Undeclared && !view.cluster.machines[at].is_new
+    view.cluster.config.upgrade == Upgrade::Undeclared && !view.cluster.machines[at].is_new
 }
 
 /// Checks that an error of opening a host or a group has a cause.
@@ -62,7 +62,7 @@ pub(super) fn check_refusal(view: View<'_, '_>, causes: &Causes, at: usize, erro
 }
 
 pub(super) fn check_closed(view: View<'_, '_>, at: usize, group: u64) {
-    let is_dropped = !view.cluster.machines[at].breakdown.has_machine(group);
+    let is_dropped = !view.cluster.machines[at].injector.has_machine(group);
     assert!(
         is_dropped,
         "a group is closed, but its state machine still exists"
@@ -71,7 +71,7 @@ pub(super) fn check_closed(view: View<'_, '_>, at: usize, group: u64) {
 
 pub(super) fn check_giving_up(view: View<'_, '_>, at: usize, reason: &str) {
     let machine = &view.cluster.machines[at];
-    let has_joined_too_late = view.operator.unsurveyed.contains(&machine.directory)
+    let has_joined_too_late = view.operator.not_in_inventory.contains(&machine.directory)
         && reason.contains("a recovery has excluded it");
     assert!(
         machine.is_damaged || has_joined_too_late,
@@ -129,7 +129,7 @@ impl Hosts {
         };
         // A disk that refuses new files also keeps the host from removing old ones.
         let has_worked = machine.full_until.max(machine.fails_until) <= cluster.healed_at;
-        if !cluster.climate.has_old_release && has_worked && limit > 0 {
+        if !cluster.config.has_old_release && has_worked && limit > 0 {
             let bytes = machine.log_bytes();
             // `HostBuilder::recover` fills a log beyond its limit. The first cleaning can copy all of it.
             let copies = if machine.has_recovered { 2 } else { 1 };
@@ -152,7 +152,7 @@ impl Hosts {
             );
         }
         let has_old_member = cluster.totals.upgrades == 0 || view.operator.rollout.is_undecided();
-        let may_change_format = !cluster.climate.has_old_release || !has_old_member;
+        let may_change_format = !cluster.config.has_old_release || !has_old_member;
         assert!(
             may_change_format || machine.disk.open("groups").is_err(),
             "a position has a format that the others do not know"
@@ -210,7 +210,7 @@ fn check_alarms(
     let (cluster, is_undeclared) = (view.cluster, may_pause(view, at));
     for problem in &status.problems {
         let machine = &cluster.machines[at];
-        let may_be_damaged = machine.is_damaged || machine.has_harmed_file;
+        let may_be_damaged = machine.is_damaged || machine.has_damaged_file;
         assert!(
             may_be_damaged || !matches!(problem, Problem::DamagedFile { .. }),
             "{} raises a false alarm: {problem}",

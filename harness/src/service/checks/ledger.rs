@@ -13,17 +13,17 @@ use almadia::{EntriesRequest, LogId, LogIndex, Purpose, Term};
 use almadia_host::host_engine::AwakeReplica;
 
 use super::decisions::Decisions;
-use super::recoveries::era_of;
-use super::{Ticket, View};
+use super::recoveries::recovery_epoch;
+use super::{CallId, View};
 use crate::service::cluster::{Machine, name};
 use crate::service::operator::CATALOG;
 
-/// The groups by their [eras](AwakeReplica::era) and their ids. After a recovery of the cluster, a group without any copy begins again.
+/// The groups by their [eras](AwakeReplica::cluster_and_fence) and their ids. After a recovery of the cluster, a group without any copy begins again.
 #[derive(Default)]
-pub(super) struct Ledger(BTreeMap<([u64; 2], u64), Book>);
+pub(super) struct Ledger(BTreeMap<([u64; 2], u64), GroupLedger>);
 
 #[derive(Default)]
-struct Book {
+struct GroupLedger {
     leaders: BTreeMap<Term, u64>,
     checksums: BTreeMap<(LogIndex, Term), u32>,
     /// The last entry before each recovery, by the number of that recovery.
@@ -35,12 +35,9 @@ struct Book {
 
 impl Ledger {
     /// Returns whether only the `lost` machines have logged the entry that has decided a call there.
-    pub(super) fn is_decision_lost(&self, ticket: Ticket, lost: &BTreeSet<usize>) -> bool {
-        let mut books = self
-            .0
-            .iter()
-            .filter(|((_, group), _)| *group == ticket.group);
-        books.any(|(_, it)| it.decisions.is_lost(ticket.number, lost))
+    pub(super) fn is_decision_lost(&self, call: CallId, lost: &BTreeSet<usize>) -> bool {
+        let mut ledgers = self.0.iter().filter(|((_, group), _)| *group == call.group);
+        ledgers.any(|(_, it)| it.decisions.is_lost(call.number, lost))
     }
 
     pub(super) fn check(&mut self, view: View<'_, '_>, at: usize) {
@@ -51,7 +48,7 @@ impl Ledger {
             let group = replica.log.id().0;
             if let Err(fault) = self
                 .0
-                .entry((replica.era, group))
+                .entry((replica.cluster_and_fence, group))
                 .or_default()
                 .enter(&replica, view, at)
             {
@@ -61,7 +58,7 @@ impl Ledger {
     }
 }
 
-impl Book {
+impl GroupLedger {
     fn enter(
         &mut self,
         replica: &AwakeReplica,
@@ -98,18 +95,18 @@ impl Book {
         if previous.index >= last.index {
             return Ok(());
         }
-        let read_bytes = machine.breakdown.read_bytes.load(Relaxed);
+        let read_bytes = machine.injector.read_bytes.load(Relaxed);
         let entries = log.entries(&EntriesRequest::new(
             previous.index.next(),
             last.index,
             u64::MAX,
             Purpose::Scan,
         ));
-        machine.breakdown.read_bytes.store(read_bytes, Relaxed);
+        machine.injector.read_bytes.store(read_bytes, Relaxed);
         for entry in entries.iter().flatten() {
             let mut hasher = crc32fast::Hasher::new();
             entry.hash(&mut hasher);
-            let (checksum, recovery) = (hasher.finalize(), era_of(entry.id.term));
+            let (checksum, recovery) = (hasher.finalize(), recovery_epoch(entry.id.term));
             if *self
                 .checksums
                 .entry((entry.id.index, entry.id.term))
@@ -118,12 +115,12 @@ impl Book {
             {
                 return Err(format!("two entries have the id {:?}", entry.id));
             }
-            if recovery > era_of(previous.term)
+            if recovery > recovery_epoch(previous.term)
                 && *self.survivors.entry(recovery).or_insert(previous) != previous
             {
                 return Err(format!("recovery {recovery} has two survivors"));
             }
-            if view.cluster.climate.is_database {
+            if view.cluster.config.is_database {
                 self.decisions.enter(at, replica, entry);
             }
             previous = entry.id;
@@ -141,7 +138,7 @@ fn may_begin_again(view: View<'_, '_>, group: u64, last: LogId) -> bool {
 
 /// The host must not learn of a fault through a read of the checks.
 fn is_readable(machine: &Machine) -> bool {
-    !machine.has_harmed_file
-        && !machine.breakdown.reads.load(Relaxed)
-        && machine.breakdown.bad_files().is_empty()
+    !machine.has_damaged_file
+        && !machine.injector.reads.load(Relaxed)
+        && machine.injector.bad_files().is_empty()
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::ConfState;
 
 use super::View;
-use super::causes::{Causes, has_had_room, has_run, is_sick, is_undisturbed, may_be_old};
+use super::causes::{Causes, has_had_room, has_run, is_undisturbed, is_unhealthy, may_be_old};
 use crate::service::cluster::{SECOND, Time, name};
 
 /// The time within which an undisturbed planner commits a decision.
@@ -168,7 +168,7 @@ impl Moves {
 /// Returns whether a replica on this host has had no reason to leave, unless the host was silent.
 fn can_keep_replica(view: View<'_, '_>, at: usize) -> bool {
     let operator = view.operator;
-    !is_sick(view, at)
+    !is_unhealthy(view, at)
         && has_had_room(view, at)
         && !may_be_old(view, at)
         && !operator.removed_lately.contains(&at)

@@ -9,7 +9,7 @@ use almadia::{EntriesRequest, LogIndex, Payload, Purpose, Term};
 use almadia_host::PlacementError;
 use almadia_host::log::{GroupId, GroupLog, Log, Options};
 
-use super::{Ticket, View, running_replicas};
+use super::{CallId, View, running_replicas};
 use crate::service::cluster::{FIRST, Machine, SECOND, Time, name};
 use crate::service::code::contains_command;
 use crate::service::history::{Floor, Order, Point};
@@ -112,13 +112,13 @@ fn supply(log: &GroupLog<SimDisk>, order: &Order, has_forked: bool) -> u64 {
 }
 
 /// Returns the number of the recoveries before a term.
-pub(super) const fn era_of(term: Term) -> u64 {
+pub(super) const fn recovery_epoch(term: Term) -> u64 {
     term.0 / RECOVERED_TERM
 }
 
 /// Returns the number of the recoveries that the entries of a log have gone through.
-fn era(log: &GroupLog<SimDisk>) -> u64 {
-    log.term(log.last_index()).map_or(0, era_of)
+fn epoch(log: &GroupLog<SimDisk>) -> u64 {
+    log.term(log.last_index()).map_or(0, recovery_epoch)
 }
 
 /// Lets these groups go back to what the remaining machines have.
@@ -143,8 +143,8 @@ fn begin(
             .iter()
             .map(|(at, log)| (*at, log.group(GroupId(group))));
         // A returning host can have a replica that an earlier recovery has replaced. `check_set_aside` looks for its further writes.
-        let newest = logs.clone().map(|it| era(&it.1)).max();
-        let is_replaced = |at, log: &_| returning.contains(&at) && Some(era(log)) < newest;
+        let newest = logs.clone().map(|it| epoch(&it.1)).max();
+        let is_replaced = |at, log: &_| returning.contains(&at) && Some(epoch(log)) < newest;
         let has_forked = !returning.is_empty() && order.is_recovering() && newest > Some(0);
         let best = logs
             .filter(|it| it.1.last_index() > LogIndex::ZERO && !is_replaced(it.0, &it.1))
@@ -310,7 +310,7 @@ impl Recoveries {
     pub(super) fn served(
         &mut self,
         view: View<'_, '_>,
-        Ticket { at, group, .. }: Ticket,
+        CallId { at, group, .. }: CallId,
         is_former: bool,
     ) {
         let (Some(recovered), cluster) = (self.recovered, view.cluster) else {

@@ -42,7 +42,7 @@ impl Attempt {
     }
 
     fn explains(&self, view: View<'_, '_>, causes: &Causes, error: &PlacementError) -> bool {
-        let (climate, placed) = (&view.cluster.climate, &view.operator.placed);
+        let (config, placed) = (&view.cluster.config, &view.operator.placed);
         let (is_doomed, is_recovered) =
             (placed.doomed.contains(&self.group), causes.may_lack_changes);
         let is_upgraded = has_old_program(view);
@@ -66,14 +66,14 @@ impl Attempt {
                 (0..view.cluster.machines.len()).any(|at| has_broken(view, at))
             }
             (PlacementError::Backup(_), "restore") => causes.may_fail(view) || is_upgraded,
-            (PlacementError::Group(..), "restore") => is_upgraded || climate.lacks_features(),
+            (PlacementError::Group(..), "restore") => is_upgraded || config.lacks_features(),
             (PlacementError::Group(..), "delete") => self.is_listed(view, |it| it.is_splitting),
-            (PlacementError::UnknownKind(_), _) => climate.without_kinds == Some(self.at),
+            (PlacementError::UnknownKind(_), _) => config.without_kinds == Some(self.at),
             (PlacementError::Read(error), "split") => {
                 // `hosts` judges each pause.
                 error.is_disk_full() && has_broken(view, self.at)
                     || is_upgraded
-                    || climate.is_compared && error.to_string().contains("is paused")
+                    || config.is_compared && error.to_string().contains("is paused")
             }
             (PlacementError::NotEnabled, _) => is_recovered,
             (PlacementError::Superseded, "split") => {
@@ -82,7 +82,7 @@ impl Attempt {
             // A repair, a drain, a new policy or another call gives a move another target.
             (PlacementError::Superseded, "move") => {
                 is_doomed
-                    || !causes.is_calm(view)
+                    || !causes.is_fault_free(view)
                     || self
                         .id(view)
                         .is_none_or(|it| !placed.policies_of(it, &self.group).is_empty())
@@ -100,7 +100,7 @@ impl Attempt {
                 usable.count() < *wanted
             }
             (PlacementError::UnknownZone(zone), "create" | "restore" | "adopt" | "policy") => {
-                !causes.had_placement || causes.lasting(view).all(|at| climate.zone(at) != *zone)
+                !causes.had_placement || causes.lasting(view).all(|at| config.zone(at) != *zone)
             }
             _ => false,
         }
@@ -136,7 +136,7 @@ impl Attempt {
         causes: &Causes,
         error: &PlacementError,
     ) -> bool {
-        let (climate, placed) = (&view.cluster.climate, &view.operator.placed);
+        let (config, placed) = (&view.cluster.config, &view.operator.placed);
         let is_repeated = placed.recent_calls(self.kind, &self.group) > 1;
         let id = placed.adopted_id(&self.group);
         let is_closed = id.is_some_and(|it| is_closed(view, self.at, it));
@@ -146,7 +146,7 @@ impl Attempt {
                 false => is_repeated || is_closed || is_stopping(view, self.at),
             };
         }
-        let lacks_kind = climate.without_kinds.is_some() || has_old_program(view);
+        let lacks_kind = config.without_kinds.is_some() || has_old_program(view);
         matches!(error, PlacementError::Stopped) && is_closed
             || matches!(error, PlacementError::Exists(_)) && is_repeated
             || matches!(error, PlacementError::Member(..)) && lacks_kind

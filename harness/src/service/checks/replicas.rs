@@ -8,7 +8,7 @@ use almadia_host::host_engine::{PlacedReplica, situation};
 use super::moves::{Moves, Step};
 use super::{View, describe};
 use crate::service::cluster::{Cluster, name};
-use crate::service::code::{Sort, Visit};
+use crate::service::code::{KindCall, Sort};
 use crate::service::totals::Totals;
 
 /// A group and one of its replicas.
@@ -170,13 +170,18 @@ impl Replicas {
         sets.filter(|it| !it.is_empty())
     }
 
-    pub(super) fn visit(&mut self, view: View<'_, '_>, visit: &Visit, totals: &mut Totals) {
-        let Visit {
+    pub(super) fn check_kind_call(
+        &mut self,
+        view: View<'_, '_>,
+        kind_call: &KindCall,
+        totals: &mut Totals,
+    ) {
+        let KindCall {
             machine,
             directory,
             group,
             is_removal,
-        } = visit;
+        } = kind_call;
         // This call removes the data of an earlier directory.
         if group.replica == 0 {
             return;
@@ -192,7 +197,7 @@ impl Replicas {
         let key = (group.id, group.replica);
         if *is_removal {
             totals.replicas_destroyed += u64::from(self.destroyed.insert(key));
-            return self.check_removal(view, visit);
+            return self.check_removal(view, kind_call);
         }
         // An old copy of a directory opens its replicas before the other hosts reject it.
         assert!(
@@ -242,7 +247,7 @@ impl Replicas {
             .extend(gone.filter(|&it| self.destroyed.insert(it)));
     }
 
-    fn check_removal(&mut self, view: View<'_, '_>, Visit { machine, group, .. }: &Visit) {
+    fn check_removal(&mut self, view: View<'_, '_>, KindCall { machine, group, .. }: &KindCall) {
         let replicas = running_replicas(view.cluster, Some(group.id));
         replicas.iter().for_each(|it| self.check(view, &it.1));
         let Some((_, newest)) = self

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia_host::{GroupReport, PlacementReport};
 
 use super::balance::{check_balance, outdated};
-use super::healing::of_agenda;
+use super::healing::of_schedule;
 use super::{Checks, Replicas, Split, View, running_replicas};
 use crate::service::cluster::{FIRST, name};
 
 /// Returns why placement is not at rest.
-pub(crate) fn unrest(view: View<'_, '_>, replicas: &Replicas) -> Option<String> {
+pub(crate) fn find_unsettled(view: View<'_, '_>, replicas: &Replicas) -> Option<String> {
     let placed = &view.operator.placed;
     placed.replicas?;
     let Some(report) = placed
@@ -46,10 +46,10 @@ fn of_services(view: View<'_, '_>) -> Option<String> {
     replicas.find_map(|(at, replica)| {
         let group = replica.group;
         let is_service = cluster.history.lock().group(group).is_service;
-        let agendas = cluster.machines[at].breakdown.agendas();
-        let agenda = agendas.get(&group).filter(|_| is_service)?;
-        let illness = of_agenda(view, agenda, Some(agenda.version))?;
-        Some(format!("{illness}: group {group} on {}", name(at)))
+        let schedules = cluster.machines[at].injector.schedules();
+        let agenda = schedules.get(&group).filter(|_| is_service)?;
+        let reason = of_schedule(view, agenda, Some(agenda.version))?;
+        Some(format!("{reason}: group {group} on {}", name(at)))
     })
 }
 

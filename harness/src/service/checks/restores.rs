@@ -53,14 +53,14 @@ impl Restores {
         let is_stored = |name: &String| matches!(replicas.holders(name), (1.., _));
         let (is_early, is_late) = (self.early.contains(&at), self.groups.iter().all(is_stored));
         let is_disturbed = view.faults.has_struck
-            || view.cluster.climate.has_old_software()
+            || view.cluster.config.has_old_software()
             || causes.may_fail(view);
         let is_possible = match error {
             BackupError::Stopped => is_stopping(view, at),
             BackupError::Refused(_) | BackupError::Restore(_)
                 if view.operator.procedure() != Some("restore cluster") =>
             {
-                !causes.is_calm(view)
+                !causes.is_fault_free(view)
             }
             BackupError::Refused(reason) if reason.contains("exists") => is_late,
             BackupError::Refused(reason) if reason.contains("no unfinished") => is_early || is_late,
@@ -80,7 +80,7 @@ pub(super) fn check_reported(
 ) {
     replicas.check_all(view);
     let hosts =
-        view.operator.members.len() - usize::from(view.cluster.climate.without_kinds.is_some());
+        view.operator.members.len() - usize::from(view.cluster.config.without_kinds.is_some());
     for (name, wanted) in groups {
         let (holders, voters) = replicas.holders(name);
         assert!(

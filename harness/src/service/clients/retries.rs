@@ -32,7 +32,7 @@ impl Retries {
         dice: &mut Dice,
     ) -> (Bytes, String) {
         for (group, result) in self.results.take() {
-            self.bounds.needs_repetition(&result, group, [now; 2]);
+            self.bounds.needs_retry(&result, group, [now; 2]);
         }
         if let Some((_, bytes, text, first)) = self
             .calls

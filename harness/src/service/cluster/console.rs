@@ -17,13 +17,13 @@ use bytes::Bytes;
 use super::handle::{Handle, PlacedHandle};
 use super::network::Time;
 use super::process::Call;
-use super::{Climate, Cluster, FIRST, name};
+use super::{Cluster, ClusterConfig, FIRST, name};
 use crate::Dice;
+use crate::service::background_clients::BackgroundClients;
 use crate::service::checks::Record;
-use crate::service::code::{Code, Observed, Skew, Sort, Upgrade, encode};
+use crate::service::code::{Code, Observed, ProgramBug, Sort, Upgrade, encode};
 use crate::service::history::{History, Point};
 use crate::service::operator::Operator;
-use crate::service::residents::Residents;
 use crate::service::totals::Totals;
 
 type Reaction = Box<dyn FnOnce(&mut Operator, &mut Console<'_, '_>)>;
@@ -35,7 +35,7 @@ pub(crate) enum Signal {
     /// The reaction of the operator to a result.
     Then(Reaction),
     /// A program that the operator runs on a machine while its host is stopped.
-    Errand(usize, Errand),
+    OfflineTask(usize, OfflineTask),
     Nothing,
 }
 
@@ -45,7 +45,7 @@ impl Signal {
     }
 }
 
-pub(crate) enum Errand {
+pub(crate) enum OfflineTask {
     /// `HostBuilder::recover` without these machines.
     Recover(BTreeSet<usize>),
     /// `HostBuilder::restore` with this backup.
@@ -77,7 +77,7 @@ pub(crate) struct Application {
     pub(crate) neglected: Vec<Call>,
     /// Whether the host was asked to shut down.
     pub(crate) is_leaving: bool,
-    pub(crate) residents: Residents,
+    pub(crate) background_clients: BackgroundClients,
 }
 
 impl Application {
@@ -88,7 +88,7 @@ impl Application {
             groups: BTreeMap::new(),
             neglected: Vec::new(),
             is_leaving: false,
-            residents: Residents::default(),
+            background_clients: BackgroundClients::default(),
         }
     }
 
@@ -119,8 +119,8 @@ impl<'c, 'a> Console<'c, 'a> {
     }
 
     /// Returns the settings that the operator has chosen.
-    pub(crate) const fn settings(&self) -> &Climate {
-        &self.0.climate
+    pub(crate) const fn settings(&self) -> &ClusterConfig {
+        &self.0.config
     }
 
     pub(crate) fn machines(&self) -> std::ops::Range<usize> {
@@ -250,7 +250,7 @@ impl<'c, 'a> Console<'c, 'a> {
 
     /// Lets all hosts with empty directories only join, because the cluster exists.
     pub(crate) fn forbid_bootstrap(&mut self) {
-        self.0.climate.has_formed = true;
+        self.0.config.has_formed = true;
     }
 
     pub(crate) fn start(&mut self, at: usize) -> Result<(), OpenError> {
@@ -290,9 +290,9 @@ impl<'c, 'a> Console<'c, 'a> {
                 name(at),
                 if is_new { "new" } else { "old" }
             ));
-            let (climate, totals) = (&self.0.climate, &mut self.0.totals);
-            totals.upgrades += u64::from(is_new && climate.lacks_features());
-            totals.programs_changed += u64::from(climate.upgrade != Upgrade::None);
+            let (config, totals) = (&self.0.config, &mut self.0.totals);
+            totals.upgrades += u64::from(is_new && config.lacks_features());
+            totals.programs_changed += u64::from(config.upgrade != Upgrade::None);
         }
     }
 
@@ -308,10 +308,10 @@ impl<'c, 'a> Console<'c, 'a> {
 
     /// Corrects the mistake in the program of a machine that a problem has named.
     pub(crate) fn correct_program(&mut self, at: usize) {
-        let mut skew = self.0.machines[at].breakdown.skew();
+        let mut program_bug = self.0.machines[at].injector.program_bug();
         // All hosts have that mistake.
-        if !matches!(skew.0, Skew::StuckTimer(..)) {
-            *skew = (Skew::None, None);
+        if !matches!(program_bug.0, ProgramBug::StuckTimer(..)) {
+            *program_bug = (ProgramBug::None, None);
         }
     }
 
@@ -320,7 +320,7 @@ impl<'c, 'a> Console<'c, 'a> {
     }
 
     pub(crate) fn is_data_in_use(&self, at: usize, group: u64) -> bool {
-        self.0.machines[at].breakdown.has_machine(group)
+        self.0.machines[at].injector.has_machine(group)
     }
 
     /// Opens the state machine of a group on a machine.

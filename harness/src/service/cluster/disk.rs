@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use almadia_host::log::{File, Files};
 
-use crate::service::code::Breakdown;
+use crate::service::code::FaultInjector;
 use crate::service::totals::fingerprint;
 use crate::storage::{SimDisk, SimFile};
 
@@ -68,7 +68,7 @@ impl File for SimFile {
 
 /// A disk or a file whose reads fail when the world wants them to.
 #[derive(Clone, Debug)]
-pub(crate) struct Unreliable<T>(pub(crate) T, pub(crate) Arc<Breakdown>);
+pub(crate) struct Unreliable<T>(pub(crate) T, pub(crate) Arc<FaultInjector>);
 
 impl Files for Unreliable<SimDisk> {
     type File = Unreliable<SimFile>;
@@ -78,12 +78,12 @@ impl Files for Unreliable<SimDisk> {
     }
 
     fn open(&self, name: &str) -> io::Result<Self::File> {
-        let mut breakdown = Arc::clone(&self.1);
+        let mut injector = Arc::clone(&self.1);
         if self.1.bad_files().contains(name) {
-            breakdown = Arc::default();
-            breakdown.reads.store(true, Relaxed);
+            injector = Arc::default();
+            injector.reads.store(true, Relaxed);
         }
-        Ok(Unreliable(self.0.open(name)?, breakdown))
+        Ok(Unreliable(self.0.open(name)?, injector))
     }
 
     fn create(&self, name: &str) -> io::Result<Self::File> {

@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use almadia_host::host_engine::{
-    Effect, Event, Job, JobContext, Mailbox, NetEvent, Process, Queue,
+    Action, Event, Job, JobContext, Mailbox, NetEvent, Process, Queue,
 };
 
 use super::console::Signal;
 use super::network::{MILLISECOND, ProcessId, SECOND, Time};
 use super::process::Running;
-use super::{Cluster, Happening, name};
+use super::{Cluster, ScheduledEvent, name};
 use crate::service::checks::Record;
-use crate::service::code::{Breakdown, Crashing, Hook};
+use crate::service::code::{Crashing, FaultInjector, Hook};
 use crate::storage::Place;
 
 /// Jobs that run in their order. Each background job has a queue of its own, with a number.
@@ -48,7 +48,7 @@ struct Context<'a> {
     clock: Cell<Instant>,
     step: Duration,
     mailbox: &'a Mailbox,
-    breakdown: &'a Breakdown,
+    injector: &'a FaultInjector,
     withheld: RefCell<Vec<Event>>,
     /// The events that follow slow work, with the time of that work.
     late: RefCell<Vec<(Time, Option<Event>)>>,
@@ -60,7 +60,7 @@ impl JobContext for Context<'_> {
     }
 
     fn send(&self, event: Event) {
-        match self.breakdown.hung().is_some() {
+        match self.injector.hung().is_some() {
             true => self.withheld.borrow_mut().push(event),
             false if self.spent() > 0 => self.late.borrow_mut().push((self.spent(), Some(event))),
             false => drop(self.mailbox.sender.send(event)),
@@ -70,13 +70,13 @@ impl JobContext for Context<'_> {
 
 impl Context<'_> {
     fn spent(&self) -> Time {
-        self.breakdown.speed.spent.load(Relaxed)
+        self.injector.speed.spent.load(Relaxed)
     }
 
     /// Returns the rest of the work, if it is slow or hangs. Slow work begins at `busy_until`, and moves this time.
     fn run(self, work: Work, busy_until: &mut Time) -> Vec<Work> {
-        *self.breakdown.hung() = None;
-        self.breakdown.speed.spent.store(0, Relaxed);
+        *self.injector.hung() = None;
+        self.injector.speed.spent.store(0, Relaxed);
         match work {
             Work::Job(job) => (job.run)(&self),
             Work::Hung(_, events) => events.into_iter().for_each(|it| self.send(it)),
@@ -88,7 +88,7 @@ impl Context<'_> {
             Vec::from_iter(late.map(|(time, event)| Work::Slow(*busy_until + time, event)));
         *busy_until += self.spent();
         rest.extend(
-            self.breakdown
+            self.injector
                 .hung()
                 .take()
                 .map(|call| Work::Hung(call, self.withheld.take())),
@@ -119,7 +119,7 @@ impl Cluster<'_> {
         let now = self.now;
         if let Some(running) = self.process(id).filter(|it| time < it.wakes_at) {
             running.wakes_at = time.max(now);
-            self.schedule(time, Happening::Wake(id));
+            self.schedule(time, ScheduledEvent::Wake(id));
         }
     }
 
@@ -146,8 +146,8 @@ impl Cluster<'_> {
         if now < blocked_until {
             return self.wake_at(id, blocked_until);
         }
-        let breakdown = Arc::clone(&self.machines[id.machine].breakdown);
-        let read_bytes = breakdown.read_bytes.load(Relaxed);
+        let injector = Arc::clone(&self.machines[id.machine].injector);
+        let read_bytes = injector.read_bytes.load(Relaxed);
         let _span =
             tracing::error_span!("host", name = %name(id.machine), millis = now / 1000).entered();
         if let Some(end) = self.pass_events(id) {
@@ -156,12 +156,12 @@ impl Cluster<'_> {
         }
         while let Some(effect) = self.process(id).and_then(|it| it.engine.poll(clock)) {
             match effect {
-                Effect::Net(effect) => self.carry_out(id, effect),
-                Effect::Run(job) => self.add_job(id, job),
+                Action::Net(effect) => self.carry_out(id, effect),
+                Action::Run(job) => self.add_job(id, job),
             }
         }
         assert!(
-            breakdown.read_bytes.load(Relaxed) == read_bytes,
+            injector.read_bytes.load(Relaxed) == read_bytes,
             "the engine of {} waits for a read from the disk",
             name(id.machine)
         );
@@ -248,17 +248,17 @@ impl Cluster<'_> {
             // Further commands are applied while a snapshot is written.
             Queue::Background if self.dice.chance(100) => 200 * MILLISECOND,
             // The log changes while its entries are copied.
-            Queue::Copy if self.is_stormy && self.dice.chance(300) => SECOND,
+            Queue::Copy if self.is_in_fault_phase && self.dice.chance(300) => SECOND,
             Queue::Log
             | Queue::Copy
             | Queue::Save
             | Queue::Read
             | Queue::Apply(_)
             | Queue::Background
-            | Queue::After(_) => self.climate.job_time,
+            | Queue::After(_) => self.config.job_time,
         };
         let end = self.now + pause + 1 + self.dice.below(longest);
-        self.schedule(end, Happening::Job(id, queue));
+        self.schedule(end, ScheduledEvent::Job(id, queue));
     }
 
     /// Returns the time until which the next job of a queue cannot end.
@@ -269,11 +269,11 @@ impl Cluster<'_> {
             .as_ref()
             .and_then(|it| it.jobs.get(&queue)?.front());
         let hangs = next.is_some_and(|next| match next {
-            &Work::Hung((hook, group), _) => machine.breakdown.hangs(hook, group),
+            &Work::Hung((hook, group), _) => machine.injector.hangs(hook, group),
             Work::Slow(..) => false,
             Work::Job(job) => match job.queue {
                 // A job that had begun would already answer the callers.
-                Queue::Apply(group) => machine.breakdown.hangs(Hook::Apply, group),
+                Queue::Apply(group) => machine.injector.hangs(Hook::Apply, group),
                 Queue::Save | Queue::Background | Queue::After(_) => {
                     machine.hanging_jobs.contains(&queue.1)
                 }
@@ -302,7 +302,7 @@ impl Cluster<'_> {
         if self.now < blocked_until {
             // The fault may end earlier.
             let time = blocked_until.min(self.now + 200 * MILLISECOND);
-            return self.schedule(time, Happening::Job(id, queue));
+            return self.schedule(time, ScheduledEvent::Job(id, queue));
         }
         let (machine, is_apply) = (
             &self.machines[id.machine],
@@ -315,19 +315,19 @@ impl Cluster<'_> {
         };
         let crashes =
             self.crashes_in_jobs && !is_apply && !machine.is_old_copy && self.dice.chance(chance);
-        let breakdown = Arc::clone(&machine.breakdown);
+        let injector = Arc::clone(&machine.injector);
         if crashes {
             machine.disk.begin();
-            *breakdown.crashing() = Some(Crashing {
+            *injector.crashing() = Some(Crashing {
                 disk: machine.disk.clone(),
                 transactions: self.now % 4,
             });
         }
         let restores = self.history.lock().restores;
-        self.work(id, queue, &breakdown);
+        self.work(id, queue, &injector);
         self.signals.push_back(Signal::Record(Record::JobEnded));
         if crashes {
-            *breakdown.crashing() = None;
+            *injector.crashing() = None;
             return self.crash_within_action(id.machine);
         }
         // The engine may see the changed files before it receives the result.
@@ -340,9 +340,9 @@ impl Cluster<'_> {
     }
 
     /// Runs the next job of a queue.
-    fn work(&mut self, id: ProcessId, queue: JobQueue, breakdown: &Breakdown) {
+    fn work(&mut self, id: ProcessId, queue: JobQueue, injector: &FaultInjector) {
         let (now, clock) = (self.now, Cell::new(self.clock(id.machine)));
-        let step = Duration::from_micros(self.dice.below(self.climate.job_time));
+        let step = Duration::from_micros(self.dice.below(self.config.job_time));
         let Some(running) = self.process(id) else {
             return;
         };
@@ -352,7 +352,7 @@ impl Cluster<'_> {
             clock,
             step,
             mailbox: &running.mailbox,
-            breakdown,
+            injector,
             withheld: RefCell::default(),
             late: RefCell::default(),
         };
@@ -370,7 +370,7 @@ impl Cluster<'_> {
             return;
         }
         match running.jobs.entry(queue).or_insert(jobs)[0] {
-            Work::Slow(time, _) => self.schedule(time, Happening::Job(id, queue)),
+            Work::Slow(time, _) => self.schedule(time, ScheduledEvent::Job(id, queue)),
             Work::Job(_) | Work::Hung(..) => self.schedule_job(id, queue, 0),
         }
     }

@@ -13,7 +13,7 @@ use almadia_host::log::Files;
 use super::network::{MILLISECOND, SECOND, Time};
 use super::process::Running;
 use crate::Dice;
-use crate::service::code::{Breakdown, Defect, Hook, Mishap, Sort, Upgrade};
+use crate::service::code::{Defect, FailureMode, FaultInjector, Hook, Sort, Upgrade};
 use crate::storage::{Place, SimDisk};
 
 /// The limit of the logs in most runs, in bytes. The minimum of the builder would make runs much slower.
@@ -24,7 +24,7 @@ pub(crate) const SCRUB_RATE: u64 = 128 << 10;
 
 /// The settings, the software and the speed of the machines.
 #[derive(Clone, Debug)]
-pub(crate) struct Climate {
+pub(crate) struct ClusterConfig {
     /// The number of machines in the list of the cluster.
     pub(crate) listed: usize,
     /// The sort of the first group.
@@ -38,7 +38,7 @@ pub(crate) struct Climate {
     pub(crate) max_log_bytes: Option<u64>,
     pub(crate) may_log_grow: bool,
     /// Whether the members watch groups, and the service of the simulator has effects.
-    pub(crate) has_residents: bool,
+    pub(crate) has_background_clients: bool,
     /// Whether the members run [transactions](crate::service::transactions). States on a disk then also link their splits, and stream
     /// their snapshots.
     pub(crate) is_database: bool,
@@ -47,7 +47,7 @@ pub(crate) struct Climate {
     pub(crate) job_time: Time,
     pub(super) latency: Time,
     pub(crate) limits: Limits,
-    pub(crate) is_cramped: bool,
+    pub(crate) has_low_limits: bool,
     /// Whether the run measures goodput. Its hosts then have the default limits, and many groups.
     pub(crate) is_loaded: bool,
     /// Whether a diverged replica has to stop.
@@ -70,7 +70,7 @@ pub(crate) struct Climate {
     pub(crate) without_kinds: Option<usize>,
 }
 
-impl Climate {
+impl ClusterConfig {
     pub(crate) fn draw(dice: &mut Dice, listed: usize, first: Sort) -> Self {
         Self {
             listed,
@@ -81,7 +81,7 @@ impl Climate {
             max_log_bytes: (!dice.chance(10)).then_some(SMALL_LOG_BYTES),
             may_log_grow: false,
             may_poll: false,
-            has_residents: false,
+            has_background_clients: false,
             is_database: false,
             snapshot_padding: [0, 3 << 10, 40 << 10][dice.position(3)],
             job_time: [MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND][dice.position(3)],
@@ -90,7 +90,7 @@ impl Climate {
                 scrub_bytes: 16 << 10,
                 ..Limits::default()
             },
-            is_cramped: false,
+            has_low_limits: false,
             is_loaded: false,
             is_compared: first == Sort::Service,
             forgets_keys: false,
@@ -108,7 +108,7 @@ impl Climate {
     }
 
     pub(crate) fn lower_limits(&mut self, dice: &mut Dice, machines: usize) {
-        self.is_cramped = true;
+        self.has_low_limits = true;
         self.limits = Limits {
             turns: 1,
             groups_for_period: 2,
@@ -212,7 +212,7 @@ pub(crate) struct Machine {
     pub(crate) unsaved_until: Time,
     /// The planned end of the defects of each group. `None` stands for all groups.
     defects_until: BTreeMap<Option<u64>, Time>,
-    pub(crate) breakdown: Arc<Breakdown>,
+    pub(crate) injector: Arc<FaultInjector>,
     /// The numbers of the background jobs that do not end.
     pub(crate) hanging_jobs: Range<u64>,
     pub(crate) has_hanging_copies: bool,
@@ -223,7 +223,7 @@ pub(crate) struct Machine {
     /// Whether a fault has damaged the directory, so that the host may refuse it.
     pub(crate) is_damaged: bool,
     /// Whether a file of the directory was changed, so that the host may report it.
-    pub(crate) has_harmed_file: bool,
+    pub(crate) has_damaged_file: bool,
     /// Whether `HostBuilder::recover` has run on the directory.
     pub(crate) has_recovered: bool,
     /// Whether the directory is an old copy.
@@ -231,8 +231,8 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(super) fn new(at: usize, climate: &Climate, clock_speed: u64) -> Self {
-        let is_member = at < climate.listed;
+    pub(super) fn new(at: usize, config: &ClusterConfig, clock_speed: u64) -> Self {
+        let is_member = at < config.listed;
         Self {
             disk: SimDisk::default(),
             directory: at as u64,
@@ -241,7 +241,7 @@ impl Machine {
             starts_at: is_member.then_some(0),
             ended: 0,
             may_form: is_member,
-            is_new: !climate.has_old_software(),
+            is_new: !config.has_old_software(),
             is_holding: false,
             is_compatible: false,
             has_lacked_kinds: false,
@@ -260,13 +260,13 @@ impl Machine {
             expired_until: 0,
             unsaved_until: 0,
             defects_until: BTreeMap::new(),
-            breakdown: Arc::new(Breakdown::new(at)),
+            injector: Arc::new(FaultInjector::new(at)),
             hanging_jobs: 0..0,
             has_hanging_copies: false,
             has_hanging_reads: false,
             has_rival: false,
             is_damaged: false,
-            has_harmed_file: false,
+            has_damaged_file: false,
             has_recovered: false,
             is_old_copy: false,
         }
@@ -304,22 +304,24 @@ impl Machine {
 
     pub(crate) fn fill_nearly(&mut self, until: Time) {
         self.nearly_full_until = self.nearly_full_until.max(until);
-        self.breakdown.is_nearly_full.store(true, Relaxed);
+        self.injector.is_nearly_full.store(true, Relaxed);
     }
 
     pub(crate) fn fail_reads(&mut self, until: Time) {
         self.unreadable_until = self.unreadable_until.max(until);
-        self.breakdown.reads.store(true, Relaxed);
+        self.injector.reads.store(true, Relaxed);
     }
 
     pub(crate) fn add_defect(&mut self, defect: Defect) {
         self.broken_until = self.broken_until.max(defect.until);
-        if matches!(defect.hook, Hook::Snapshot | Hook::Flush) && defect.mishap != Mishap::Hangs {
+        if matches!(defect.hook, Hook::Snapshot | Hook::Flush)
+            && defect.failure_mode != FailureMode::Hangs
+        {
             self.unsaved_until = self.unsaved_until.max(defect.until);
         }
         let until = self.defects_until.entry(defect.group).or_default();
         *until = defect.until.max(*until);
-        self.breakdown.defects().push(defect);
+        self.injector.defects().push(defect);
     }
 
     /// Ends the faults whose time is over.
@@ -330,12 +332,12 @@ impl Machine {
         if now >= self.fails_until {
             self.disk.faults().map(|it| it.end());
         }
-        let breakdown = &self.breakdown;
-        breakdown.reads.store(now < self.unreadable_until, Relaxed);
-        breakdown
+        let injector = &self.injector;
+        injector.reads.store(now < self.unreadable_until, Relaxed);
+        injector
             .is_nearly_full
             .store(now < self.nearly_full_until, Relaxed);
-        breakdown
+        injector
             .defects()
             .retain(|it| now < it.until.min(self.broken_until));
     }
@@ -343,8 +345,8 @@ impl Machine {
     /// Ends the faults that would last at most until `limit`.
     pub(crate) fn end_faults(&mut self, now: Time, limit: Time) {
         (self.hanging_jobs, self.has_hanging_reads) = (0..0, false);
-        self.breakdown.speed.end_limits();
-        self.breakdown.defects().retain(|it| it.until > limit);
+        self.injector.speed.end_limits();
+        self.injector.defects().retain(|it| it.until > limit);
         let ends = [
             &mut self.paused_until,
             &mut self.hangs_until,

@@ -21,7 +21,7 @@ pub(crate) const FOREVER: Time = Time::MAX / 2;
 /// The size of the buffers of the system, in bytes. A stream that is closed loses what does not fit into them.
 const BUFFER_BYTES: usize = 8 << 10;
 /// A stream delivers its bytes in pieces of at most this size.
-const PIECE_BYTES: usize = 4 << 10;
+const CHUNK_BYTES: usize = 4 << 10;
 /// A machine with a wrong MTU loses the packets with more bytes than this.
 const SMALL_BYTES: usize = 1400;
 /// The time after which bytes that could not be delivered are tried again.
@@ -72,7 +72,7 @@ impl End {
     fn transmit(&mut self, now: Time) -> u64 {
         let mut bytes = 0;
         for (arrives, item) in &self.sent {
-            if *arrives > now || bytes >= PIECE_BYTES {
+            if *arrives > now || bytes >= CHUNK_BYTES {
                 break;
             }
             bytes += item.size_bytes();
@@ -97,7 +97,7 @@ pub(crate) struct Network {
     /// The bytes that each machine has received.
     pub(crate) received_bytes: Vec<u64>,
     /// The time until which nothing arrives from one machine at another.
-    pub(crate) cut_until: Vec<Vec<Time>>,
+    pub(crate) partitioned_until: Vec<Vec<Time>>,
     /// The bytes per second of each stream of a machine, and the time until which this limit holds.
     pub(crate) slow_until: Vec<(u64, Time)>,
     /// The times until which each machine loses the large packets that it sends, and those that it should receive.
@@ -119,7 +119,7 @@ impl Network {
     pub(crate) fn new(machines: usize, latency: Time) -> Self {
         Self {
             latency,
-            cut_until: vec![vec![0; machines]; machines],
+            partitioned_until: vec![vec![0; machines]; machines],
             slow_until: vec![(0, 0); machines],
             narrow_until: vec![[0; 2]; machines],
             port_blocked_until: vec![0; machines],
@@ -129,14 +129,18 @@ impl Network {
         }
     }
 
-    pub(crate) fn cut_all(&mut self, until: Time) {
-        self.cut_until.iter_mut().for_each(|it| it.fill(until));
+    pub(crate) fn partition_all(&mut self, until: Time) {
+        self.partitioned_until
+            .iter_mut()
+            .for_each(|it| it.fill(until));
     }
 
     /// Cuts a machine off from all others, in both directions.
     pub(crate) fn isolate(&mut self, at: usize, until: Time) {
-        self.cut_until[at].fill(until);
-        self.cut_until.iter_mut().for_each(|it| it[at] = until);
+        self.partitioned_until[at].fill(until);
+        self.partitioned_until
+            .iter_mut()
+            .for_each(|it| it[at] = until);
     }
 
     pub(crate) fn connect(&mut self, now: Time, from: ProcessId, id: ConnectionId, to: usize) {
@@ -167,11 +171,11 @@ impl Network {
     ) {
         if let Some(&direction) = self.owners.get(&owner) {
             self.packets += 1;
-            while bytes.len() > PIECE_BYTES {
+            while bytes.len() > CHUNK_BYTES {
                 self.push(
                     now,
                     direction,
-                    Item::Bytes(bytes.split_to(PIECE_BYTES), None),
+                    Item::Bytes(bytes.split_to(CHUNK_BYTES), None),
                 );
             }
             self.push(now, direction, Item::Bytes(bytes, receipt));
@@ -265,7 +269,7 @@ impl Network {
                 && now < self.narrow_until[from][0].max(self.narrow_until[to][1]);
             let is_blocked = is_too_large
                 || side == 0 && now < self.port_blocked_until[to]
-                || now < self.cut_until[from][to].max(ends[side].stalled_until)
+                || now < self.partitioned_until[from][to].max(ends[side].stalled_until)
                 || !ends[1 - side].is_reading;
             if arrives > now || is_blocked {
                 return self.due.push((

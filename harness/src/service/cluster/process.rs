@@ -17,7 +17,9 @@ use super::jobs::{Activity, JobQueue, Work};
 use super::network::{ProcessId, SECOND, Time};
 use super::{Cluster, EQUAL_TIMERS, FIRST, SCRUB_RATE, name};
 use crate::service::checks::Record;
-use crate::service::code::{Code, Observed, Skew, Sort, Upgrade, Workshop, Wrapped};
+use crate::service::code::{
+    Code, Observed, ProgramBug, Sort, StateMachineFactory, Upgrade, Wrapped,
+};
 use crate::service::history::Point;
 use crate::storage::{Place, SimDisk};
 
@@ -77,9 +79,9 @@ impl Running {
 impl Cluster<'_> {
     /// Returns the settings that the shipped builder creates for a machine.
     pub(crate) fn settings(&mut self, at: usize) -> Settings {
-        let (machine, climate) = (&self.machines[at], &self.climate);
+        let (machine, config) = (&self.machines[at], &self.config);
         let listed = if machine.may_form {
-            climate.listed
+            config.listed
         } else {
             self.machines.len()
         };
@@ -94,45 +96,45 @@ impl Cluster<'_> {
         if !machine.may_form {
             builder = builder.join();
         }
-        if machine.is_holding && self.lacks_kinds(at) && climate.upgrade != Upgrade::None {
+        if machine.is_holding && self.lacks_kinds(at) && config.upgrade != Upgrade::None {
             builder = builder.hold_version(self.program_of(false).version());
         }
         if machine.is_compatible && machine.is_new {
-            builder = builder.compatible_with(climate.old_release());
+            builder = builder.compatible_with(config.old_release());
         }
-        if climate.may_poll {
+        if config.may_poll {
             builder = builder.polling(true);
         }
-        if climate.has_leases {
+        if config.has_leases {
             builder = builder.lease_reads();
         }
         // This is the default of a service.
-        if climate.is_compared && climate.first != Sort::Service {
+        if config.is_compared && config.first != Sort::Service {
             builder = builder.on_divergence(Divergence::Stop);
         }
-        if climate.has_kinds {
-            let repair_after = Duration::from_micros(climate.repair_after);
+        if config.has_kinds {
+            let repair_after = Duration::from_micros(config.repair_after);
             builder = builder
-                .zone(climate.zone(at))
+                .zone(config.zone(at))
                 .repair_after(repair_after)
-                .max_moves(climate.max_moves);
+                .max_moves(config.max_moves);
         }
         let mut settings = (machine.adjust)(builder)
             .settings()
             .expect("the settings are valid");
-        (settings.limits, settings.has_tls) = (climate.limits, climate.is_cramped);
+        (settings.limits, settings.has_tls) = (config.limits, config.has_low_limits);
         settings.limits.equal_timers = EQUAL_TIMERS;
         settings.clock = self.wall_clock(at);
-        settings.max_log_bytes = climate.max_log_bytes.unwrap_or(settings.max_log_bytes);
-        settings.may_log_grow = climate.may_log_grow;
+        settings.max_log_bytes = config.max_log_bytes.unwrap_or(settings.max_log_bytes);
+        settings.may_log_grow = config.may_log_grow;
         if !machine.is_new {
-            settings.features = climate.old_features;
+            settings.features = config.old_features;
         }
-        if !climate.has_weights {
+        if !config.has_weights {
             settings.features = settings.features.without_balance();
         }
         settings.seed = self.dice.below(u64::MAX);
-        if settings.seed % 2 == 0 && !climate.is_loaded {
+        if settings.seed % 2 == 0 && !config.is_loaded {
             // So the few groups of a run also wait for each other.
             settings.limits.turns = 1;
         }
@@ -140,59 +142,59 @@ impl Cluster<'_> {
     }
 
     fn lacks_kinds(&self, at: usize) -> bool {
-        self.climate.without_kinds == Some(at) && !self.machines[at].is_new
+        self.config.without_kinds == Some(at) && !self.machines[at].is_new
     }
 
-    fn workshop(&self, at: usize) -> Workshop {
+    fn factory(&self, at: usize) -> StateMachineFactory {
         let machine = &self.machines[at];
         machine
-            .breakdown
+            .injector
             .has_sizes
-            .store(self.climate.has_sizes, Relaxed);
-        Workshop {
+            .store(self.config.has_sizes, Relaxed);
+        StateMachineFactory {
             disks: Arc::clone(&self.disks),
             engine: self.code.engine().cloned(),
             directory: machine.directory,
             volume: machine.volume,
-            padding: self.climate.snapshot_padding,
-            program: (self.climate.upgrade, machine.is_new),
+            padding: self.config.snapshot_padding,
+            program: (self.config.upgrade, machine.is_new),
             placed: self.placed_program_of(machine.is_new).cloned(),
             // The hosts of earlier releases need the same first state.
-            first_sum: if self.climate.lacks_features() {
+            first_sum: if self.config.lacks_features() {
                 0
             } else {
                 self.counter
             },
-            has_outbox: self.climate.has_residents,
-            is_database: self.climate.is_database,
-            has_checksums: self.climate.has_checksums(),
+            has_outbox: self.config.has_background_clients,
+            is_database: self.config.is_database,
+            has_checksums: self.config.has_checksums(),
             history: self.history.clone(),
-            breakdown: Arc::clone(&machine.breakdown),
+            injector: Arc::clone(&machine.injector),
         }
     }
 
-    fn open_in(&mut self, workshop: &Workshop, group: u64, sort: Sort) -> Observed {
+    fn open_in(&mut self, factory: &StateMachineFactory, group: u64, sort: Sort) -> Observed {
         let subject = match self.code {
-            Code::Own | Code::Placed(_) | Code::Engine(_) => return workshop.open(group, sort),
+            Code::Own | Code::Placed(_) | Code::Engine(_) => return factory.open(group, sort),
             Code::Service(programs) => {
-                return workshop.open_service(programs[usize::from(workshop.program.1)], group);
+                return factory.open_service(programs[usize::from(factory.program.1)], group);
             }
             Code::Machine(open, _) => {
                 let next = self.machine_disks.len() as u64;
                 open(
                     *self
                         .machine_disks
-                        .entry((workshop.directory, group))
+                        .entry((factory.directory, group))
                         .or_insert(next),
                 )
             }
         };
-        workshop.observe(subject, group, sort)
+        factory.observe(subject, group, sort)
     }
 
     /// Opens the state machine of a group on a machine.
     pub(crate) fn state_machine(&mut self, at: usize, group: u64, sort: Sort) -> Observed {
-        self.open_in(&self.workshop(at), group, sort)
+        self.open_in(&self.factory(at), group, sort)
     }
 
     /// Returns a state machine with the new program, whose disk no other one uses.
@@ -200,24 +202,24 @@ impl Cluster<'_> {
         &mut self,
         group: u64,
         sort: Sort,
-        breakdown: Option<usize>,
+        injector: Option<usize>,
     ) -> Observed {
-        let workshop = Workshop {
+        let factory = StateMachineFactory {
             directory: self.next_number(),
             volume: self.next_number(),
-            program: (self.climate.upgrade, true),
+            program: (self.config.upgrade, true),
             placed: self.placed_program_of(true).cloned(),
-            breakdown: breakdown
-                .map(|at| Arc::clone(&self.machines[at].breakdown))
+            injector: injector
+                .map(|at| Arc::clone(&self.machines[at].injector))
                 .unwrap_or_default(),
-            ..self.workshop(0)
+            ..self.factory(0)
         };
         // A backup can contain entries, which need the program of the hosts.
-        let skew = *self.machines[0].breakdown.skew();
-        if matches!(skew.0, Skew::StuckTimer(..)) {
-            *workshop.breakdown.skew() = skew;
+        let program_bug = *self.machines[0].injector.program_bug();
+        if matches!(program_bug.0, ProgramBug::StuckTimer(..)) {
+            *factory.injector.program_bug() = program_bug;
         }
-        self.open_in(&workshop, group, sort)
+        self.open_in(&factory, group, sort)
     }
 
     pub(super) fn test_backup(
@@ -234,19 +236,19 @@ impl Cluster<'_> {
     }
 
     /// Returns what each way to start a host needs: its settings, its files, and the state machine of its first group.
-    pub(crate) fn equipment(&mut self, at: usize) -> (Settings, AnyFiles, Observed) {
+    pub(crate) fn start_arguments(&mut self, at: usize) -> (Settings, AnyFiles, Observed) {
         let machine = &self.machines[at];
-        let files = AnyFiles::new(Unreliable(machine.disk.clone(), machine.breakdown.clone()));
+        let files = AnyFiles::new(Unreliable(machine.disk.clone(), machine.injector.clone()));
         (
             self.settings(at),
             files,
-            self.state_machine(at, FIRST, self.climate.first),
+            self.state_machine(at, FIRST, self.config.first),
         )
     }
 
     /// Opens the directory of a machine.
     pub(crate) fn open(&mut self, at: usize) -> Result<Started, OpenError> {
-        let ((settings, files, machine), now) = (self.equipment(at), self.clock(at));
+        let ((settings, files, machine), now) = (self.start_arguments(at), self.clock(at));
         wrapped!(machine, it => host_engine::open(settings, files, it, now))
     }
 
@@ -256,8 +258,8 @@ impl Cluster<'_> {
             self.signals
                 .push_back(Signal::Record(Record::RanWithoutKinds(at)));
         }
-        if self.climate.has_kinds && !lacks_kinds {
-            either!(&mut started, it => it.0.set_kinds(self.workshop(at).kinds()));
+        if self.config.has_kinds && !lacks_kinds {
+            either!(&mut started, it => it.0.set_kinds(self.factory(at).kinds()));
         }
         let repeated_writes = either!(&started, (_, replica) => {
             let replica = Arc::clone(replica);
@@ -443,10 +445,10 @@ impl Cluster<'_> {
             machine.is_old_copy,
             machine.has_recovered,
         ) = (false, false, false);
-        machine.has_harmed_file = false;
-        machine.may_form &= !self.climate.has_formed;
+        machine.has_damaged_file = false;
+        machine.may_form &= !self.config.has_formed;
         // A restored cluster gives the ids to other groups.
-        machine.breakdown.effects().clear();
+        machine.injector.effects().clear();
         self.signals.push_back(Signal::Record(Record::Wiped));
     }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use almadia_host::{Command, DiskStateMachine, StateMachine};
 use bytes::Bytes;
 
-use super::ledger::{SKEW, Skew};
+use super::ledger::{PROGRAM_BUG, ProgramBug};
 use crate::Dice;
 
 /// A state machine whose state depends on every command, and on the order of the commands.
@@ -22,11 +22,11 @@ impl StateMachine for Chain {
         for &byte in command.data {
             self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3);
         }
-        self.0 ^ u64::from(SKEW.get() == Skew::Reply)
+        self.0 ^ u64::from(PROGRAM_BUG.get() == ProgramBug::Reply)
     }
 
     fn knows(&self, command: &[u8]) -> bool {
-        SKEW.get() != Skew::Old || command.first().is_some_and(|it| it % 2 == 0)
+        PROGRAM_BUG.get() != ProgramBug::Old || command.first().is_some_and(|it| it % 2 == 0)
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {

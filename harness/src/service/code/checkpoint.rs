@@ -3,7 +3,7 @@
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
 
-use super::breakdown::Breakdown;
+use super::injector::FaultInjector;
 
 /// No other snapshot begins with these bytes.
 const TAG: [u8; 8] = [255; 8];
@@ -14,7 +14,7 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
-    pub(super) fn new(content: Vec<u8>, machine: &Breakdown) -> Self {
+    pub(super) fn new(content: Vec<u8>, machine: &FaultInjector) -> Self {
         let (content, mut all) = (Arc::from(content), machine.checkpoints());
         let number = (machine.machine as u64) << 32 | all.len() as u64;
         all.insert(number, Arc::downgrade(&content));
@@ -25,7 +25,7 @@ impl Checkpoint {
     }
 
     /// Returns `None` unless a snapshot with these first 16 bytes is a local one. Otherwise returns its content, if the machine has it.
-    pub(super) fn find(head: &[u8], machine: &Breakdown) -> Option<Option<Arc<[u8]>>> {
+    pub(super) fn find(head: &[u8], machine: &FaultInjector) -> Option<Option<Arc<[u8]>>> {
         let number = u64::from_le_bytes(head.strip_prefix(&TAG)?.try_into().ok()?);
         Some(
             machine

@@ -14,7 +14,7 @@ use crate::Dice;
 
 /// How the program on the current host deviates from the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) enum Skew {
+pub(crate) enum ProgramBug {
     #[default]
     None,
     Reply,
@@ -27,7 +27,7 @@ pub(crate) enum Skew {
     StuckTimer(u64, u64),
 }
 
-impl Skew {
+impl ProgramBug {
     fn sticks_at(self, time: SystemTime) -> bool {
         let since_1970 = time
             .duration_since(SystemTime::UNIX_EPOCH)
@@ -38,7 +38,7 @@ impl Skew {
 }
 
 thread_local! {
-    pub(crate) static SKEW: Cell<Skew> = const { Cell::new(Skew::None) };
+    pub(crate) static PROGRAM_BUG: Cell<ProgramBug> = const { Cell::new(ProgramBug::None) };
     /// The machine whose program runs. It decides the order in which a [`Set`] is encoded.
     pub(crate) static MACHINE: Cell<usize> = const { Cell::new(0) };
     /// The sum in the first state that the program supplies.
@@ -228,7 +228,7 @@ impl<E: Edition> Service for Ledger<E> {
                     .insert((context.time + Duration::from_millis(delay), id)),
             ),
             Action::Cancel(other) => self.alarms.retain(|it| it.1 != other),
-            Action::Ring if SKEW.get().sticks_at(context.time) => {}
+            Action::Ring if PROGRAM_BUG.get().sticks_at(context.time) => {}
             Action::Ring => self.ring(id, context.time),
             Action::Double => {
                 assert!(is_new, "a command is applied before its version");
@@ -245,7 +245,7 @@ impl<E: Edition> Service for Ledger<E> {
         if self.recent.0.len() > 5 {
             self.recent.0.pop_first();
         }
-        self.hidden += u64::from(SKEW.get() == Skew::State);
+        self.hidden += u64::from(PROGRAM_BUG.get() == ProgramBug::State);
         // A declared program fills the new field of its reply at once.
         reply
             .more
@@ -253,8 +253,8 @@ impl<E: Edition> Service for Ledger<E> {
             .into_iter()
             .for_each(|it| *it = u64::from(E::VERSION > 1));
         reply.sum = self.sum
-            ^ u64::from(SKEW.get() == Skew::Reply)
-            ^ u64::from(SKEW.get() == Skew::OtherReply) << 1;
+            ^ u64::from(PROGRAM_BUG.get() == ProgramBug::Reply)
+            ^ u64::from(PROGRAM_BUG.get() == ProgramBug::OtherReply) << 1;
         reply
     }
 

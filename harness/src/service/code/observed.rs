@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use almadia::LogIndex;
-use almadia_host::host_engine::{Agenda, CheckKind, Inspection, Rules, Stamp};
+use almadia_host::host_engine::{
+    CheckKind, EncodingMonitor, ServiceHooks, ServiceSchedule, Timestamp,
+};
 use almadia_host::{Command, Machine, Placeable};
 use bytes::{Buf, BufMut, Bytes};
 
-use super::breakdown::{Breakdown, Hook};
 use super::checkpoint::Checkpoint;
+use super::injector::{FaultInjector, Hook};
 use super::ledger::outbox_of;
 use super::subject::Subject;
 use super::typed::PlacedProgram;
@@ -73,11 +75,11 @@ pub(crate) struct Observed {
     /// The time in the last stamp.
     time: u64,
     pub(super) group: u64,
-    /// The key of this state machine in the list of its [`Breakdown`].
+    /// The key of this state machine in the list of its [`FaultInjector`].
     instance: u64,
     padding: u64,
     history: History,
-    pub(super) breakdown: Arc<Breakdown>,
+    pub(super) injector: Arc<FaultInjector>,
     /// Whether the state machine is a service of a user, and its program if that can be placed.
     pub(super) is_users_service: bool,
     pub(super) program: Option<Arc<dyn PlacedProgram>>,
@@ -96,14 +98,14 @@ impl Observed {
         group: u64,
         padding: u64,
         history: History,
-        breakdown: Arc<Breakdown>,
+        injector: Arc<FaultInjector>,
     ) -> Self {
         let position = subject
             .position()
             .expect("the state machine must return its position");
         let point = position.as_deref().map(point_in).unwrap_or_default();
         history.lock().group(group).is_service = subject.rules().is_some();
-        let instance = breakdown.register(group, point.count);
+        let instance = injector.register(group, point.count);
         Self {
             subject,
             has_disk,
@@ -113,7 +115,7 @@ impl Observed {
             instance,
             padding,
             history,
-            breakdown,
+            injector,
             is_users_service: false,
             is_old: false,
             is_database: false,
@@ -135,7 +137,7 @@ impl Observed {
     /// Counts an error of a state machine with a disk, because it can explain the errors of calls.
     fn count_error<T>(&self, result: io::Result<T>) -> io::Result<T> {
         let has_failed = self.has_disk && result.is_err();
-        self.breakdown
+        self.injector
             .disk_errors
             .fetch_add(has_failed.into(), Relaxed);
         result
@@ -154,7 +156,7 @@ impl Observed {
         }
     }
 
-    pub(crate) fn agenda(&self) -> Agenda {
+    pub(crate) fn agenda(&self) -> ServiceSchedule {
         self.subject.agenda()
     }
 
@@ -171,8 +173,9 @@ impl Observed {
     fn check_clone(&self, (before, mut clone): (Vec<u8>, Box<dyn Read + Send>)) {
         let mut after = Vec::new();
         let is_read = clone.read_to_end(&mut after).is_ok();
-        let differs =
-            |it: Rules| (it.is_same)(CheckKind::States, &before, &after, false) == Some(false);
+        let differs = |it: ServiceHooks| {
+            (it.is_same)(CheckKind::States, &before, &after, false) == Some(false)
+        };
         if is_read && before != after && self.subject.rules().is_some_and(differs) {
             let mut facts = self.history.lock();
             let commands = facts.last_commands(self.group, self.point.count);
@@ -191,11 +194,11 @@ impl Observed {
 
     fn after_transaction(&mut self, point: Point, given: &[u8]) {
         self.point = point;
-        self.breakdown.advance(self.instance, point.count);
+        self.injector.advance(self.instance, point.count);
         if !self.has_disk {
             return;
         }
-        if let Some(crashing) = self.breakdown.crashing().as_mut() {
+        if let Some(crashing) = self.injector.crashing().as_mut() {
             crashing.disk.begin();
             crashing.transactions -= 1;
         }
@@ -216,7 +219,7 @@ impl Observed {
         finish: &mut dyn FnMut(Vec<Bytes>) -> Bytes,
     ) -> io::Result<()> {
         if self.has_disk {
-            self.breakdown.check_crash()?;
+            self.injector.check_crash()?;
         }
         // A transaction without commands only stores a position.
         let hook = if commands.is_empty() {
@@ -225,10 +228,10 @@ impl Observed {
             Hook::Apply
         };
         // A state machine in memory cannot return an error.
-        let called = self.breakdown.call(hook, self.group);
+        let called = self.injector.call(hook, self.group);
         called.or_else(|error| if self.has_disk { Err(error) } else { Ok(()) })?;
-        self.breakdown.speed.apply(commands.len());
-        let is_correct = self.breakdown.enter(self.group);
+        self.injector.speed.apply(commands.len());
+        let is_correct = self.injector.enter(self.group);
         let whole = commands;
         let (numbers, commands): (Vec<_>, Vec<_>) = commands.iter().map(decode).unzip();
         let (mut point, mut position, clone) = (self.point, Bytes::new(), self.clone_state());
@@ -271,7 +274,7 @@ impl Observed {
 
 impl Drop for Observed {
     fn drop(&mut self) {
-        self.breakdown.unregister(self.instance);
+        self.injector.unregister(self.instance);
     }
 }
 
@@ -295,15 +298,15 @@ impl<const DISK: bool> Placeable for Wrapped<DISK> {
             }
         }
         // An answer cannot be an error.
-        drop(self.0.breakdown.call(Hook::Answer, self.0.group));
+        drop(self.0.injector.call(Hook::Answer, self.0.group));
         self.0.point
     }
 
     fn size_bytes(&self) -> Option<u64> {
-        self.0.breakdown.wait_for_lock(self.0.group);
+        self.0.injector.wait_for_lock(self.0.group);
         // One group in four stays small. The others grow and shrink in steps, by a factor of at least two.
         let (group, step) = (self.0.group, self.0.point.count / 8);
-        let is_large = self.0.breakdown.has_sizes.load(Relaxed) && group % 4 > 0 && step > 0;
+        let is_large = self.0.injector.has_sizes.load(Relaxed) && group % 4 > 0 && step > 0;
         Some(match is_large {
             true => 4 << 20 << crate::Dice::new(group ^ (step / 3) << 16).below(6),
             false => self.0.padding,
@@ -316,19 +319,19 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
 
     const HAS_DISK: bool = DISK;
 
-    fn rules(&self) -> Option<Rules> {
+    fn rules(&self) -> Option<ServiceHooks> {
         let rules = self.0.subject.rules()?;
         let (head, is_same) = (
             POINT_BYTES + self.0.padding as usize,
             Arc::clone(&rules.is_same),
         );
         let (needs, has_key) = (Arc::clone(&rules.needs), Arc::clone(&rules.has_key));
-        Some(Rules {
+        Some(ServiceHooks {
             needs: Arc::new(move |data| needs(decode(&Command::new(LogIndex::ZERO, data)).1.data)),
             has_key: Arc::new(move |data| {
                 has_key(decode(&Command::new(LogIndex::ZERO, data)).1.data)
             }),
-            stamp_command: encode(0, &rules.stamp_command, 0).into(),
+            noop_command: encode(0, &rules.noop_command, 0).into(),
             is_same: Arc::new(move |evidence, own, other, flag| {
                 let head = if evidence == CheckKind::States {
                     head
@@ -349,18 +352,18 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         self.0.subject.leave_cluster();
     }
 
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
-        if let Some(Stamp { time, version, .. }) = stamp {
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Timestamp>) -> Result<(), String> {
+        if let Some(Timestamp { time, version, .. }) = stamp {
             let mut facts = self.0.history.lock();
             facts.latest_time = facts.latest_time.max(time);
             facts.lowest_version = Some(facts.lowest_version.map_or(version, |it| it.min(version)));
         }
         self.0.time = stamp.map_or(0, |it| it.time);
-        self.0.breakdown.enter(self.0.group);
+        self.0.injector.enter(self.0.group);
         self.0.subject.prepare(&decode(command).1, stamp)
     }
 
-    fn agenda(&self) -> Agenda {
+    fn agenda(&self) -> ServiceSchedule {
         let agenda = self.0.agenda();
         if let Some(program) = &self.0.program {
             let copy = program.copy(self.0.state());
@@ -371,17 +374,17 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
                 .insert((self.0.group, program.is_new()), copy);
         }
         self.0
-            .breakdown
-            .agendas()
+            .injector
+            .schedules()
             .insert(self.0.group, agenda.clone());
         if let Some(outbox) = outbox_of(self.0.state()) {
-            let breakdown = &self.0.breakdown;
-            breakdown.effects().insert(self.0.group, outbox.len());
+            let injector = &self.0.injector;
+            injector.effects().insert(self.0.group, outbox.len());
         }
         let timer = agenda
             .timer
             .map(|(time, command)| (time, command.map(|it| encode(0, &it, 0).into())));
-        Agenda { timer, ..agenda }
+        ServiceSchedule { timer, ..agenda }
     }
 
     fn apply_now(&mut self, command: &Command<'_>) -> Option<Bytes> {
@@ -418,8 +421,8 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
 
     fn make_durable(&self) -> io::Result<()> {
         if DISK {
-            self.0.breakdown.check_crash()?;
-            self.0.breakdown.call(Hook::Flush, self.0.group)?;
+            self.0.injector.check_crash()?;
+            self.0.injector.call(Hook::Flush, self.0.group)?;
         }
         self.0.count_error(self.0.subject.flush())
     }
@@ -430,7 +433,7 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
 
     fn save_local(&self) -> io::Result<Box<dyn Read + Send>> {
         if self.0.is_users_engine {
-            self.0.breakdown.call(Hook::Snapshot, self.0.group)?;
+            self.0.injector.call(Hook::Snapshot, self.0.group)?;
             let snapshot = self.0.count_error(self.0.subject.local_snapshot())?;
             return Ok(self.0.with_head(snapshot));
         }
@@ -439,16 +442,16 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
         }
         let mut content = Vec::new();
         self.save()?.read_to_end(&mut content)?;
-        Ok(Box::new(Checkpoint::new(content, &self.0.breakdown)))
+        Ok(Box::new(Checkpoint::new(content, &self.0.injector)))
     }
 
     fn wants_streams(&self) -> bool {
         self.0.is_database || self.0.subject.wants_streams()
     }
 
-    fn save_inspected(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
+    fn save_inspected(&self, inspection: Arc<EncodingMonitor>) -> io::Result<Box<dyn Read + Send>> {
         let Self(it) = self;
-        it.breakdown.wait_for_lock(it.group);
+        it.injector.wait_for_lock(it.group);
         let late = LateReader {
             reader: it.count_error(it.subject.snapshot(inspection))?,
             // A service is cloned, and its bytes may differ each time. So may a copy of files.
@@ -460,18 +463,13 @@ impl<const DISK: bool> Machine for Wrapped<DISK> {
             was_interrupted: false,
             group: it.group,
             history: it.history.clone(),
-            breakdown: Arc::clone(&it.breakdown),
+            injector: Arc::clone(&it.injector),
         };
         Ok(it.with_head(late))
     }
 
     fn chosen_data(&self) -> io::Result<Option<Box<dyn Read + Send>>> {
-        let Some(mark) = self
-            .0
-            .breakdown
-            .mark()
-            .or(self.0.has_checksums.then_some(0))
-        else {
+        let Some(mark) = self.0.injector.mark().or(self.0.has_checksums.then_some(0)) else {
             return self.0.count_error(self.0.subject.data_to_verify());
         };
         Ok(Some(Box::new(self.save()?.chain(Cursor::new([mark])))))
@@ -510,12 +508,12 @@ impl<const DISK: bool> Wrapped<DISK> {
             // After an error, a state in memory is incomplete. The checks of reads notice this value.
             it.point = Point::default();
         }
-        it.breakdown.check_crash()?;
-        it.breakdown.call(Hook::Restore, it.group)?;
+        it.injector.check_crash()?;
+        it.injector.call(Hook::Restore, it.group)?;
         let mut head = vec![0; POINT_BYTES + it.padding as usize];
         let name_bytes = if it.is_database { POINT_BYTES } else { 0 };
         from.read_exact(&mut head[..name_bytes])?;
-        if let Some(checkpoint) = Checkpoint::find(&head[..name_bytes], &it.breakdown) {
+        if let Some(checkpoint) = Checkpoint::find(&head[..name_bytes], &it.injector) {
             return self.link(checkpoint, position);
         }
         from.read_exact(&mut head[name_bytes..])?;
@@ -552,21 +550,21 @@ struct LateReader {
     was_interrupted: bool,
     group: u64,
     history: History,
-    breakdown: Arc<Breakdown>,
+    injector: Arc<FaultInjector>,
 }
 
 impl Read for LateReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.breakdown.call(Hook::Snapshot, self.group)?;
-        if self.breakdown.interrupts.load(Relaxed)
+        self.injector.call(Hook::Snapshot, self.group)?;
+        if self.injector.interrupts.load(Relaxed)
             && !std::mem::replace(&mut self.was_interrupted, true)
         {
             return Err(io::ErrorKind::Interrupted.into());
         }
-        self.breakdown.enter(self.group);
+        self.injector.enter(self.group);
         // Each read takes simulated time, so a reader with tiny pieces would be very slow.
         let mut limited = self.reader.by_ref().take(buffer.len() as u64);
-        let count = |_: &_| _ = self.breakdown.disk_errors.fetch_add(1, Relaxed);
+        let count = |_: &_| _ = self.injector.disk_errors.fetch_add(1, Relaxed);
         let length = limited.read_to_end(&mut self.read).inspect_err(count)?;
         buffer[..length].copy_from_slice(&self.read[self.read.len() - length..]);
         if length == 0

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use almadia_host::host_engine::{Agenda, Inspection, Rules, Stamp};
+use almadia_host::host_engine::{EncodingMonitor, ServiceHooks, ServiceSchedule, Timestamp};
 use almadia_host::{Command, Machine, Output};
 use bytes::Bytes;
 
@@ -18,14 +18,14 @@ pub(crate) trait Subject: Send + Sync {
     fn position(&self) -> io::Result<Option<Bytes>>;
     fn flush(&self) -> io::Result<()>;
     fn local_snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
-    fn snapshot(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>>;
+    fn snapshot(&self, inspection: Arc<EncodingMonitor>) -> io::Result<Box<dyn Read + Send>>;
     fn data_to_verify(&self) -> io::Result<Option<Box<dyn Read + Send>>>;
     fn restore(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
     fn restore_stream(&mut self, from: &mut dyn Read, position: &[u8]) -> io::Result<()>;
-    fn rules(&self) -> Option<Rules>;
+    fn rules(&self) -> Option<ServiceHooks>;
     fn begin_with(&mut self, first_state: &[u8]) -> Result<(), String>;
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String>;
-    fn agenda(&self) -> Agenda;
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Timestamp>) -> Result<(), String>;
+    fn agenda(&self) -> ServiceSchedule;
     fn leave_cluster(&mut self);
     fn wants_streams(&self) -> bool;
     fn as_any(&self) -> &dyn Any;
@@ -63,7 +63,7 @@ impl<M: Machine> Subject for M {
         self.save_local()
     }
 
-    fn snapshot(&self, inspection: Arc<Inspection>) -> io::Result<Box<dyn Read + Send>> {
+    fn snapshot(&self, inspection: Arc<EncodingMonitor>) -> io::Result<Box<dyn Read + Send>> {
         self.save_inspected(inspection)
     }
 
@@ -79,7 +79,7 @@ impl<M: Machine> Subject for M {
         self.load_stream(from, position)
     }
 
-    fn rules(&self) -> Option<Rules> {
+    fn rules(&self) -> Option<ServiceHooks> {
         Machine::rules(self)
     }
 
@@ -87,11 +87,11 @@ impl<M: Machine> Subject for M {
         Machine::begin_with(self, first_state)
     }
 
-    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Stamp>) -> Result<(), String> {
+    fn prepare(&mut self, command: &Command<'_>, stamp: Option<Timestamp>) -> Result<(), String> {
         Machine::prepare(self, command, stamp)
     }
 
-    fn agenda(&self) -> Agenda {
+    fn agenda(&self) -> ServiceSchedule {
         Machine::agenda(self)
     }
 

@@ -9,7 +9,7 @@ use almadia_host::{Keys, Transactional};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::breakdown::Hook;
+use super::injector::Hook;
 use super::observed::{Wrapped, with_point};
 use crate::Dice;
 use crate::service::history::Point;
@@ -48,9 +48,9 @@ impl<const DISK: bool> Transactional for Wrapped<DISK> {
 
     fn evaluate(&self, request: Request) -> io::Result<(Option<Bytes>, Response)> {
         let Self(it) = self;
-        it.breakdown.call(Hook::Answer, it.group)?;
+        it.injector.call(Hook::Answer, it.group)?;
         let mut dice =
-            Dice::new(request.number ^ it.point.hash ^ (it.breakdown.machine as u64) << 32);
+            Dice::new(request.number ^ it.point.hash ^ (it.injector.machine as u64) << 32);
         if dice.chance(50) {
             return Err(io::Error::other("simulated failure"));
         }

@@ -38,7 +38,7 @@ pub(crate) fn any_file(
 /// Changes a bit in a file. Prefers the last bytes, and avoids the zeros of unused space.
 pub(crate) fn flip_bit(cluster: &mut Cluster<'_>, dice: &mut Dice, at: usize, file: &str) {
     cluster.note(format_args!("{} has a changed bit in {file}", name(at)));
-    cluster.machines[at].has_harmed_file = true;
+    cluster.machines[at].has_damaged_file = true;
     let file = cluster.machines[at]
         .disk
         .open(file)

@@ -8,7 +8,7 @@ use almadia_host::host_engine::{Archive, Source};
 use almadia_host::{BackupFile, BackupSummary, GroupBackup, ReplicaError};
 
 use super::Operator;
-use crate::service::checks::{Record, Ticket};
+use crate::service::checks::{CallId, Record};
 use crate::service::cluster::{Console, FIRST, Signal, name};
 use crate::service::code::Sort;
 use crate::service::history::Point;
@@ -35,12 +35,12 @@ impl Operator {
             .group_ids()
             .into_iter()
             .chain(self.placed.known.keys().copied());
-        let tickets = Vec::from_iter(ids.map(|group| Ticket {
+        let calls = Vec::from_iter(ids.map(|group| CallId {
             number: console.next_number(),
             at,
             group,
         }));
-        tickets
+        calls
             .iter()
             .for_each(|&it| console.record(Record::Began(it)));
         let is_partial = self.dice.chance(250);
@@ -49,7 +49,7 @@ impl Operator {
             let mut content = Vec::new();
             let result = host.back_up_cluster(&mut content, is_partial).await;
             Signal::then(move |operator, console| match result {
-                Ok(summary) => operator.cluster_backed_up(console, &tickets, summary, content),
+                Ok(summary) => operator.cluster_backed_up(console, &calls, summary, content),
                 Err(error) => console.record(Record::BackupFailed(at, error)),
             })
         });
@@ -59,7 +59,7 @@ impl Operator {
     fn cluster_backed_up(
         &mut self,
         console: &mut Console<'_, '_>,
-        tickets: &[Ticket],
+        calls: &[CallId],
         summary: BackupSummary,
         content: Vec<u8>,
     ) {
@@ -88,18 +88,18 @@ impl Operator {
                 Err(error) => console.record(Record::UnreadableBackup(error.to_string())),
             }
         }
-        for &ticket in tickets {
-            match groups.get(&ticket.group) {
-                Some(&(_, point)) => console.record(Record::BackedUp(ticket, point)),
+        for &call in calls {
+            match groups.get(&call.group) {
+                Some(&(_, point)) => console.record(Record::BackedUp(call, point)),
                 None if summary.missing.is_empty()
-                    && summary.groups.iter().all(|it| it.id != ticket.group) =>
+                    && summary.groups.iter().all(|it| it.id != call.group) =>
                 {
-                    console.record(Record::LeftOut(ticket));
+                    console.record(Record::LeftOut(call));
                 }
                 None => {}
             }
         }
-        console.record(Record::Moment(
+        console.record(Record::ClusterBackedUp(
             groups.iter().map(|(&id, it)| (id, it.1)).collect(),
         ));
         console.totals().cluster_backups += 1;

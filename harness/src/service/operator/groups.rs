@@ -7,7 +7,7 @@ use almadia_host::host_engine::situation;
 use almadia_host::{OpenError, ReplicaError, WriteError};
 
 use super::{Operator, Task};
-use crate::service::checks::{Record, Ticket};
+use crate::service::checks::{CallId, Record};
 use crate::service::cluster::{Console, FIRST, Handle, Presence, SECOND, Signal, Time, name};
 use crate::service::code::Sort;
 
@@ -62,10 +62,10 @@ impl Operator {
         }
         let host = application.first.clone();
         match application.groups.get(&group) {
-            Some(&Presence::Closed(until)) if console.now() >= until || !self.is_patient => {
+            Some(&Presence::Closed(until)) if console.now() >= until || !self.reacts_slowly => {
                 console.totals().groups_reopened += 1
             }
-            None if !self.is_distracted || self.dice.chance(700) => {}
+            None if !self.opens_groups_late || self.dice.chance(700) => {}
             Some(_) | None => return,
         }
         let has_state = wanted
@@ -80,7 +80,7 @@ impl Operator {
             };
             Self::after_opening(at, group, opened)
         };
-        if self.is_distracted && self.has_task(Task::GiveUpOpenings) && self.dice.chance(120) {
+        if self.opens_groups_late && self.has_task(Task::GiveUpOpenings) && self.dice.chance(120) {
             console.note(format_args!("{} gives up opening group {group}", name(at)));
             console.totals().openings_given_up += 1;
             console.set_presence(at, group, Presence::Neglected);
@@ -170,7 +170,7 @@ impl Operator {
         };
         application
             .neglected
-            .retain(|_| self.is_patient && self.dice.chance(700));
+            .retain(|_| self.reacts_slowly && self.dice.chance(700));
         let groups = application
             .groups
             .iter()
@@ -269,12 +269,12 @@ impl Operator {
         else {
             return;
         };
-        let ticket = Ticket {
+        let call = CallId {
             number: console.next_number(),
             at,
             group,
         };
-        console.record(Record::Began(ticket));
+        console.record(Record::Began(call));
         console.call(at, ("backup", group), async move {
             let mut content = Vec::new();
             if handle
@@ -288,7 +288,7 @@ impl Operator {
             Signal::then(move |operator, console| {
                 match console.test_backup(group, sort, &content) {
                     Ok(point) => {
-                        console.record(Record::BackedUp(ticket, point));
+                        console.record(Record::BackedUp(call, point));
                         console.totals().backups += 1;
                         if operator.procedure.is_none() {
                             operator.backups.insert(group, (content, point));

@@ -4,7 +4,7 @@ use almadia_host::{Placement, PlacementError, PlacementReport, Policy};
 
 use super::knowledge::{Known, adopted_name};
 use super::{Operator, Rollout, Task};
-use crate::service::checks::{Attempt, Record, Split, Ticket};
+use crate::service::checks::{Attempt, CallId, Record, Split};
 use crate::service::cluster::{
     Console, Either, FIRST, PlacedHandle, SECOND, Signal, Time, backup_reader, name,
 };
@@ -154,7 +154,7 @@ impl Operator {
             .closed
             .extend(listed.filter_map(|it| self.groups.remove_entry(&it.id)));
         // A pause would also keep a member from being drained.
-        let is_watching = !self.is_patient && self.placed.report_period.is_some();
+        let is_watching = !self.reacts_slowly && self.placed.report_period.is_some();
         let needs_repair = report.0.groups.iter().any(|it| it.missing > 0);
         if report.0.is_paused && is_watching && (needs_repair || !self.is_maintaining()) {
             Self::set_paused(console, at, false);
@@ -481,7 +481,7 @@ impl Operator {
             };
             if matches!(result, Err(PlacementError::Fenced)) {
                 return Signal::Record(Record::Declined(
-                    Ticket {
+                    CallId {
                         number: own.0,
                         at,
                         group: id,
@@ -510,17 +510,17 @@ impl Operator {
     /// Takes a backup, and restores it under another name.
     pub(crate) fn copy_placed(&mut self, console: &mut Console<'_, '_>, at: usize, id: u64) {
         let (sort, policy) = (self.placed.known[&id].sort, self.any_policy(console));
-        let ticket = Ticket {
+        let call = CallId {
             number: console.next_number(),
             at,
             group: id,
         };
-        let copy = format!("{COPY} {}", ticket.number);
+        let copy = format!("{COPY} {}", call.number);
         let original = self.announce(console, at, id, format_args!("a backup for {copy}"));
         let Some(found) = find_placed(self, console, at, id) else {
             return;
         };
-        console.record(Record::Began(ticket));
+        console.record(Record::Began(call));
         console.call(at, ("backup", id), async move {
             let content = match found.await {
                 Ok(group) => group.backup_content().await,
@@ -549,7 +549,7 @@ impl Operator {
                             Attempt::new("restore", at, &copy),
                             restored,
                             move |operator, console, group: PlacedHandle| {
-                                console.record(Record::Copied(ticket, group.id()));
+                                console.record(Record::Copied(call, group.id()));
                                 operator.remember(console, &group, sort);
                                 console.totals().groups_restored += 1;
                             },

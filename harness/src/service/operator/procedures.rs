@@ -10,7 +10,7 @@ use super::recovery::Recovery;
 use super::restores::Restore;
 use super::{Operator, Task};
 use crate::service::checks::Record;
-use crate::service::cluster::{Console, Errand, FIRST, Presence, SECOND, Signal, Time, name};
+use crate::service::cluster::{Console, FIRST, OfflineTask, Presence, SECOND, Signal, Time, name};
 use crate::service::code::Sort;
 use crate::service::pairs::Home;
 
@@ -82,7 +82,7 @@ impl Operator {
         match &self.procedure {
             Some(Procedure::Recovery(recovery)) if recovery.stopped.is_some() => true,
             Some(Procedure::Recovery(_) | Procedure::Recovered(..)) => {
-                self.has_excluded(at) || self.unsurveyed.contains(&directory)
+                self.has_excluded(at) || self.not_in_inventory.contains(&directory)
             }
             Some(_) | None => false,
         }
@@ -212,7 +212,7 @@ impl Operator {
         };
         if let Some((content, _)) = self.backups.remove(&FIRST) {
             self.rollout.install(console, &mut self.dice, at);
-            return console.signal(Signal::Errand(at, Errand::Restore(content)));
+            return console.signal(Signal::OfflineTask(at, OfflineTask::Restore(content)));
         }
         let Some(host) = console
             .handle(at, FIRST)

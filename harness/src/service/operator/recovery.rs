@@ -11,7 +11,7 @@ use super::groups::Group;
 use super::procedures::Procedure;
 use super::{CATALOG, Operator, Rollout, Task, has_outside_cause};
 use crate::service::checks::Record;
-use crate::service::cluster::{Console, Errand, FIRST, SECOND, Signal, Time, name};
+use crate::service::cluster::{Console, FIRST, OfflineTask, SECOND, Signal, Time, name};
 
 /// The time for which excluded hosts run with their old directories, if the operator makes this mistake.
 const OLD_HOSTS_TIME: Time = 10 * SECOND;
@@ -129,7 +129,7 @@ impl Operator {
 
     /// A recovery takes back an adoption that only the lost hosts knew. New members then ask for the group, so the operator opens it again.
     pub(super) fn notice_lost_adoptions(&mut self, console: &Console<'_, '_>) {
-        if !self.has_begun_recovery || self.is_patient || self.placed.closed.is_empty() {
+        if !self.has_begun_recovery || self.reacts_slowly || self.placed.closed.is_empty() {
             return;
         }
         let hosts = self
@@ -189,7 +189,8 @@ impl Operator {
                     is_waiting(console, at),
                 )
             });
-            self.unsurveyed.extend(new.map(|it| console.directory(it)));
+            self.not_in_inventory
+                .extend(new.map(|it| console.directory(it)));
         }
     }
 
@@ -228,7 +229,7 @@ impl Operator {
         let names = Vec::from_iter(lost.iter().copied().map(name));
         let listed = names.clone();
         if !console.is_calling("recover cluster") {
-            console.record(Record::Surveying);
+            console.record(Record::TakingInventory);
         }
         if console.settings().lacks_features() && !console.has_new_software(at) {
             self.rollout = Rollout::Forward;
@@ -240,7 +241,7 @@ impl Operator {
             (recovery.due, recovery.excluded) = (None, &recovery.excluded | &lost);
             recovery.at_call = console.machines().map(|it| console.directory(it)).collect();
             let added = self.changes.iter().filter_map(|it| it.add);
-            self.unsurveyed
+            self.not_in_inventory
                 .extend(added.map(|it| console.directory(it)));
             console.switch_off(at);
             // An old program may refuse the data, and then asks for this.
@@ -248,7 +249,7 @@ impl Operator {
                 console.install(at, true);
             }
             console.synchronize_clocks();
-            console.signal(Signal::Errand(at, Errand::Recover(lost)));
+            console.signal(Signal::OfflineTask(at, OfflineTask::Recover(lost)));
         } else if let Some(host) = console.handle(at, FIRST).cloned() {
             console.note(format_args!(
                 "{} plans a recovery without {names:?}",
@@ -304,7 +305,7 @@ impl Operator {
         let others = console
             .machines()
             .filter(|&it| !plan.remaining.contains(&name(it)));
-        self.unsurveyed
+        self.not_in_inventory
             .extend(others.map(|it| console.directory(it)));
         console.synchronize_clocks();
         console.call(at, ("recover cluster", 0), async move {
@@ -374,7 +375,8 @@ impl Operator {
                     |&it: &usize| it != at && recovery.at_call[it] == console.directory(it);
                 let (others, new): (_, BTreeSet<_>) = console.machines().partition(is_old);
                 let new = new.into_iter().filter(|&it| it != at);
-                self.unsurveyed.extend(new.map(|it| console.directory(it)));
+                self.not_in_inventory
+                    .extend(new.map(|it| console.directory(it)));
                 let kept = groups
                     .iter()
                     .filter(|it| it.last_entry > 0)

@@ -14,7 +14,7 @@ use super::placed::on_success;
 use super::procedures::Procedure;
 use super::{Operator, Rollout, Task};
 use crate::service::checks::{Attempt, Record};
-use crate::service::cluster::{Console, Errand, FIRST, Handle, PlacedHandle, Signal, name};
+use crate::service::cluster::{Console, FIRST, Handle, OfflineTask, PlacedHandle, Signal, name};
 use crate::service::code::{COPY, Sort, Wrapped};
 
 /// The restore of a backup on a machine.
@@ -32,7 +32,7 @@ impl Restore {
 }
 
 /// The kind of the calls that meet a restore.
-const VISIT: &str = "visit";
+const CALL_DURING_RESTORE: &str = "visit";
 
 fn policies(groups: &[GroupBackup]) -> Vec<(String, usize)> {
     groups
@@ -110,13 +110,16 @@ impl Operator {
         let (at, archive) = (restore.at, Rc::clone(&restore.backup.file));
         if !std::mem::replace(&mut restore.has_directory, true) {
             self.rollout.install(console, &mut self.dice, at);
-            return console.signal(Signal::Errand(at, Errand::RestoreCluster(archive)));
+            return console.signal(Signal::OfflineTask(
+                at,
+                OfflineTask::RestoreCluster(archive),
+            ));
         }
         let has_placement = restore.backup.summary.has_placement;
         self.members
             .iter()
             .for_each(|&it| console.put_into_service(it));
-        self.visit_restore(console, at);
+        self.disturb_restore(console, at);
         let Some(host) = console
             .handle(at, FIRST)
             .cloned()
@@ -152,7 +155,7 @@ impl Operator {
     }
 
     /// Lets a client, a program that creates groups, or a scheduled backup use a host that has joined the `first` one.
-    fn visit_restore(&mut self, console: &mut Console<'_, '_>, first: usize) {
+    fn disturb_restore(&mut self, console: &mut Console<'_, '_>, first: usize) {
         let Some(Procedure::RestoreCluster(restore)) = &self.procedure else {
             return;
         };
@@ -180,22 +183,25 @@ impl Operator {
         }
         // A host with an old directory still finds the groups of the lost cluster.
         if host.status().cluster != Some(file.summary().cluster) {
-            self.visit(console, at, host, (group, sort));
+            self.call_during_restore(console, at, host, (group, sort));
         }
     }
 
-    fn visit(
+    fn call_during_restore(
         &mut self,
         console: &mut Console<'_, '_>,
         at: usize,
         host: Handle,
         (group, sort): (String, Sort),
     ) {
-        let (way, visits) = (self.dice.below(5), console.callers((VISIT, 0)).count());
-        if visits > 3 {
+        let (way, open_calls) = (
+            self.dice.below(5),
+            console.callers((CALL_DURING_RESTORE, 0)).count(),
+        );
+        if open_calls > 3 {
             return;
         }
-        console.call(at, (VISIT, 0), async move {
+        console.call(at, (CALL_DURING_RESTORE, 0), async move {
             let placement = host.placement();
             let is_missing = || async {
                 matches!(
@@ -228,7 +234,7 @@ impl Operator {
                     is_missing().await.then_some("is missing on a ready host"),
                 ),
                 // This call lasts as long as the restore, so it must leave room for the other visits.
-                3 if visits < 2 && host.ready_all().await.is_ok() => Record::MetRestore(
+                3 if open_calls < 2 && host.ready_all().await.is_ok() => Record::MetRestore(
                     group.clone(),
                     is_missing()
                         .await
@@ -379,7 +385,7 @@ impl Operator {
             );
         };
         let archive = Rc::clone(&restore.backup.file);
-        console.signal(Signal::Errand(at, Errand::RepeatRestore(archive)));
+        console.signal(Signal::OfflineTask(at, OfflineTask::RepeatRestore(archive)));
     }
 
     fn cluster_restored(&mut self, console: &mut Console<'_, '_>, report: Option<PlacementReport>) {
@@ -390,7 +396,7 @@ impl Operator {
         console.record(Record::Restored(policies(&restore.backup.summary.groups)));
         // A late call could meet later deletions.
         for at in console.machines() {
-            while console.give_up(at, &["restore cluster", VISIT]) {}
+            while console.give_up(at, &["restore cluster", CALL_DURING_RESTORE]) {}
         }
         let groups = report.map(|it| it.groups).unwrap_or_default();
         for saved in restore.backup.summary.groups {

@@ -25,10 +25,10 @@ pub(crate) enum Rollout {
 
 impl Rollout {
     pub(super) fn draw(dice: &mut Dice, plan: &Plan) -> Self {
-        let (climate, may_go_back) = (&plan.climate, plan.tasks.contains(&Task::Rollback));
-        let has_trial = climate.upgrade != Upgrade::None || may_go_back && dice.chance(500);
-        match climate.has_old_software() && has_trial && !plan.tasks.is_empty() {
-            true => Self::Trial(dice.position(climate.listed), may_go_back),
+        let (config, may_go_back) = (&plan.config, plan.tasks.contains(&Task::Rollback));
+        let has_trial = config.upgrade != Upgrade::None || may_go_back && dice.chance(500);
+        match config.has_old_software() && has_trial && !plan.tasks.is_empty() {
+            true => Self::Trial(dice.position(config.listed), may_go_back),
             false => Self::Gradual,
         }
     }

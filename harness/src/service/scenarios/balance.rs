@@ -9,7 +9,7 @@ use crate::service::world::World;
 
 fn begin(world: &mut World<'_>, hosts: usize, groups: usize) -> PlacementReport {
     world.prepare_placement(hosts, hosts, 3..=3);
-    world.cluster.climate.zones = 1;
+    world.cluster.config.zones = 1;
     world.begin_placement(hosts);
     (0..groups).for_each(|_| _ = create_with_data(world));
     world.wait_for_repair()
@@ -58,7 +58,7 @@ pub(super) fn busy_leaders_spread_and_then_stay(world: &mut World<'_>) {
 }
 
 pub(super) fn a_nearly_full_host_gives_replicas_away_without_balancing(world: &mut World<'_>) {
-    world.cluster.climate.has_sizes = true;
+    world.cluster.config.has_sizes = true;
     for group in begin(world, 4, 6).groups {
         (0..10).for_each(|_| world.write(0, group.id, 0));
     }

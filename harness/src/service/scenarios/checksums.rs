@@ -6,16 +6,16 @@ use almadia_host::host_engine::Features;
 use almadia_host::{ChecksumFault, UnreadyGroup, Verification};
 
 use super::growth::split_slowly;
-use super::placement::{begin_with_group, cast};
-use super::sickness::hang;
+use super::placement::{begin_with_group, leader_and_followers};
+use super::unhealthy_hosts::hang;
 use super::upgrades::install;
 use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND, name};
-use crate::service::code::{Defect, Hook, Mishap, Sort};
+use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::operator::{Listing, compare_all};
 use crate::service::world::World;
 
 fn choose(world: &World<'_>, at: usize, mark: Option<u8>) {
-    *world.cluster.machines[at].breakdown.mark() = mark;
+    *world.cluster.machines[at].injector.mark() = mark;
 }
 
 fn verify_on(world: &mut World<'_>, at: usize, group: u64) -> Verification {
@@ -35,7 +35,7 @@ fn check_faults(
     let confirm = |world: &mut World<'_>| {
         for &at in replicas {
             choose(world, at, Some(0));
-            world.cluster.machines[at].breakdown.defects().clear();
+            world.cluster.machines[at].injector.defects().clear();
         }
         world.pass(10 * SECOND);
         let found = verify(world);
@@ -46,11 +46,15 @@ fn check_faults(
     };
     confirm(world);
     for &at in replicas {
-        for (mishap, text) in [
-            (Mishap::Fails, "out of order"),
-            (Mishap::Panics, "panicked"),
+        for (failure_mode, text) in [
+            (FailureMode::Fails, "out of order"),
+            (FailureMode::Panics, "panicked"),
         ] {
-            world.cluster.machines[at].add_defect(Defect::new(Hook::Snapshot, mishap, FOREVER));
+            world.cluster.machines[at].add_defect(Defect::new(
+                Hook::Snapshot,
+                failure_mode,
+                FOREVER,
+            ));
             let found = verify(world);
             assert!(
                 !found.is_confirmed() && !found.same.contains(&name(at)),
@@ -98,15 +102,15 @@ fn check_faults(
 }
 
 pub(super) fn checksums_name_each_faulty_replica(world: &mut World<'_>) {
-    world.cluster.climate.is_compared = true;
-    let leader = world.calm();
+    world.cluster.config.is_compared = true;
+    let leader = world.wait_until_healthy();
     let replicas = [1, 0, 2].map(|it| (leader + it) % 3);
     let second = world.second_group();
     for group in [FIRST, second] {
         check_faults(world, group, &replicas, |it| {
             verify_on(it, replicas[0], group)
         });
-        world.calm();
+        world.wait_until_healthy();
     }
     let call = |at| world.call_on(at, "verify", |it| async move { it.verify().await });
     let calls = [0, 0, 0, 1, 1, 2].map(call);
@@ -120,15 +124,15 @@ pub(super) fn checksums_name_each_faulty_replica(world: &mut World<'_>) {
 }
 
 pub(super) fn checksums_name_a_faulty_single_replica(world: &mut World<'_>) {
-    world.cluster.climate.is_compared = true;
-    world.calm();
+    world.cluster.config.is_compared = true;
+    world.wait_until_healthy();
     check_faults(world, FIRST, &[0], |it| verify_on(it, 0, FIRST));
 }
 
 pub(super) fn checksums_name_each_faulty_placed_replica(world: &mut World<'_>) {
-    world.cluster.climate.is_compared = true;
+    world.cluster.config.is_compared = true;
     let id = begin_with_group(world, 4);
-    let replicas = cast(world, id);
+    let replicas = leader_and_followers(world, id);
     check_faults(world, id, &replicas, |world| {
         let group = world.operator.placed.known[&id].name.clone();
         let found = world.complete(0, |it| async move {
@@ -187,10 +191,10 @@ fn check_failing_group(
 }
 
 pub(super) fn an_operator_gets_checksums_or_their_obstacle(world: &mut World<'_>) {
-    world.cluster.climate.is_compared = true;
+    world.cluster.config.is_compared = true;
     world
         .cluster
-        .climate
+        .config
         .begin_with_release(Features::RELEASED[2]);
     world.cluster.machines[2].is_new = false;
     let group = world.second_group();
@@ -202,10 +206,10 @@ pub(super) fn an_operator_gets_checksums_or_their_obstacle(world: &mut World<'_>
         "{error}"
     );
     install(world, 2, true);
-    world.calm();
+    world.wait_until_healthy();
     let error = checksums(world, 0, group + 1).expect_err("no group has this id");
     assert!(error.reason.contains("does not exist"), "{error}");
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     check_failing_group(world, group, [0, 1, 2], |world, at| {
         world.close_for_long(at, group);
         world.pass(3 * SECOND);
@@ -213,9 +217,9 @@ pub(super) fn an_operator_gets_checksums_or_their_obstacle(world: &mut World<'_>
 }
 
 pub(super) fn an_operator_gets_the_checksums_of_a_group_on_other_hosts(world: &mut World<'_>) {
-    world.cluster.climate.is_compared = true;
+    world.cluster.config.is_compared = true;
     let id = begin_with_group(world, 5);
-    let replicas = cast(world, id);
+    let replicas = leader_and_followers(world, id);
     check_failing_group(world, id, replicas, |world, at| {
         world.stop_for_long(at);
         world.pass(5 * SECOND);
@@ -223,7 +227,7 @@ pub(super) fn an_operator_gets_the_checksums_of_a_group_on_other_hosts(world: &m
 }
 
 pub(super) fn a_comparison_hides_neither_a_split_nor_damage(world: &mut World<'_>) {
-    world.cluster.climate.is_compared = true;
+    world.cluster.config.is_compared = true;
     let id = begin_with_group(world, 4);
     (0..4).for_each(|at| choose(world, at, Some(0)));
     let compare = |world: &mut World<'_>| {
@@ -232,12 +236,12 @@ pub(super) fn a_comparison_hides_neither_a_split_nor_damage(world: &mut World<'_
         })
     };
     // Each defect ends with its first call. Only the error counts as damage.
-    for (mishap, is_confirmed) in [(Mishap::Fails, false), (Mishap::Panics, true)] {
-        let [_, at, _] = cast(world, id);
+    for (failure_mode, is_confirmed) in [(FailureMode::Fails, false), (FailureMode::Panics, true)] {
+        let [_, at, _] = leader_and_followers(world, id);
         world.cluster.machines[at].add_defect(Defect {
             group: Some(id),
             is_single: true,
-            ..Defect::new(Hook::Snapshot, mishap, FOREVER)
+            ..Defect::new(Hook::Snapshot, failure_mode, FOREVER)
         });
         let found = compare(world);
         assert_eq!(found.is_confirmed(), is_confirmed, "{found:?}");
@@ -247,7 +251,7 @@ pub(super) fn a_comparison_hides_neither_a_split_nor_damage(world: &mut World<'_
     let found = compare(world);
     assert!(!found.is_confirmed() && !found.has_all_groups, "{found:?}");
     world.wait_for_calls("split");
-    cast(world, id + 1);
+    leader_and_followers(world, id + 1);
     let found = compare(world);
     assert!(found.is_confirmed() && found.equal.len() == 2, "{found:?}");
 }

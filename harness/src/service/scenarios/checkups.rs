@@ -3,18 +3,19 @@
 use almadia_host::{Policy, Problem, State, StopCheck};
 
 use super::placement::{
-    begin_with_group, cast, create_with_data, leader_of, restart, set_paused, use_group,
+    begin_with_group, create_with_data, leader_and_followers, leader_of, restart, set_paused,
+    use_group,
 };
-use super::sickness::{hang, hosts_of};
+use super::unhealthy_hosts::{hang, hosts_of};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
-use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::world::World;
 
 /// Nothing arrives from the first machine at the second one. With some seeds, the other direction fails too.
-fn cut(world: &mut World<'_>, from: usize, to: usize) {
-    world.cluster.network.cut_until[from][to] = FOREVER;
+fn partition(world: &mut World<'_>, from: usize, to: usize) {
+    world.cluster.network.partitioned_until[from][to] = FOREVER;
     if world.dice.chance(500) {
-        world.cluster.network.cut_until[to][from] = FOREVER;
+        world.cluster.network.partitioned_until[to][from] = FOREVER;
     }
 }
 
@@ -44,9 +45,9 @@ fn lacks_voters(world: &World<'_>) -> bool {
 
 pub(super) fn leaders_avoid_a_cut(world: &mut World<'_>) {
     let group = world.second_group();
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
-    cut(world, leader, follower);
+    partition(world, leader, follower);
     world.pass(10 * SECOND);
     for group in [FIRST, group] {
         assert!(world.status(third, group).is_leader, "group {group}");
@@ -71,8 +72,8 @@ pub(super) fn an_idle_leader_at_a_cut_waits_for_its_successor(world: &mut World<
     world.operate(|operator, console| operator.begin_role(console, follower, true));
     world.wait_for_roles();
     world.complete_on(third, |it| async move { it.hand_over().await });
-    world.cluster.network.cut_until[leader][follower] = FOREVER;
-    world.cluster.network.cut_until[follower][leader] = FOREVER;
+    world.cluster.network.partitioned_until[leader][follower] = FOREVER;
+    world.cluster.network.partitioned_until[follower][leader] = FOREVER;
     world.pass(20 * SECOND);
     assert!(
         !world.status(third, group).is_leader,
@@ -87,18 +88,18 @@ pub(super) fn an_idle_leader_at_a_cut_waits_for_its_successor(world: &mut World<
 }
 
 /// The only voter that the leader reaches needs a snapshot, which the leader cannot read.
-fn stall_at_a_cut(world: &mut World<'_>, group: u64, [leader, behind, third]: [usize; 3]) {
+fn stall_at_a_partition(world: &mut World<'_>, group: u64, [leader, behind, third]: [usize; 3]) {
     world.stop_for_long(behind);
     world.fill_log(leader, group);
     world.cluster.machines[leader].fail_reads(FOREVER);
-    cut(world, leader, third);
+    partition(world, leader, third);
     world.start(behind);
     world.write(leader, group, 0);
 }
 
 pub(super) fn a_stalled_leader_makes_room_for_a_voter_behind_a_cut(world: &mut World<'_>) {
-    let leader = world.calm();
-    stall_at_a_cut(world, FIRST, [0, 1, 2].map(|it| (leader + it) % 3));
+    let leader = world.wait_until_healthy();
+    stall_at_a_partition(world, FIRST, [0, 1, 2].map(|it| (leader + it) % 3));
     world.wait_until("a stalled leader stays", 20 * SECOND, |it| {
         it.cluster.leader().is_some_and(|it| it != leader)
     });
@@ -106,8 +107,8 @@ pub(super) fn a_stalled_leader_makes_room_for_a_voter_behind_a_cut(world: &mut W
 
 pub(super) fn a_stalled_leader_of_a_placed_group_makes_room(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);
-    let replicas = cast(world, id);
-    stall_at_a_cut(world, id, replicas);
+    let replicas = leader_and_followers(world, id);
+    stall_at_a_partition(world, id, replicas);
     world.wait_until("a stalled leader stays", 20 * SECOND, |it| {
         leader_of(it, id).is_some_and(|it| it != replicas[0])
     });
@@ -115,15 +116,15 @@ pub(super) fn a_stalled_leader_of_a_placed_group_makes_room(world: &mut World<'_
 
 pub(super) fn a_move_ends_although_its_leader_cannot_reach_the_receiver(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);
-    let [leader, leaving, _] = cast(world, id);
-    cut(world, leader, 4);
+    let [leader, leaving, _] = leader_and_followers(world, id);
+    partition(world, leader, 4);
     world.move_placed(0, id, leaving, 4);
     world.wait_for_calls("move");
     assert!(hosts_of(world, id).contains(&4), "the move was given up");
     [leader, 4]
         .into_iter()
         .for_each(|at| use_group(world, at, id));
-    cast(world, id);
+    leader_and_followers(world, id);
 }
 
 pub(super) fn a_single_replica_is_drained_past_a_cut(world: &mut World<'_>) {
@@ -137,7 +138,7 @@ pub(super) fn a_single_replica_is_drained_past_a_cut(world: &mut World<'_>) {
     });
     set_paused(world, true);
     let from = hosts_of(world, id)[0];
-    cut(world, from, from % 3 + 1);
+    partition(world, from, from % 3 + 1);
     world.move_placed(0, id, from, from % 3 + 1);
     world.pass(SECOND / 2);
     set_paused(world, false);
@@ -149,7 +150,7 @@ pub(super) fn a_single_replica_is_drained_past_a_cut(world: &mut World<'_>) {
 
 pub(super) fn a_host_can_stop_only_while_the_other_replicas_work(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [_, sick, _] = cast(world, id);
+    let [_, unhealthy, _] = leader_and_followers(world, id);
     world.pass(5 * SECOND);
     assert_eq!(stoppable(world), [1, 2, 3]);
     assert!(!can_stop(world, 1, &[0]).is_safe(), "it is the only voter");
@@ -159,22 +160,22 @@ pub(super) fn a_host_can_stop_only_while_the_other_replicas_work(world: &mut Wor
     assert_eq!(both.groups[0].remaining, [name(3)]);
 
     // The host answers, and its leader remembers that it has the whole log.
-    hang(world, sick, Hook::Open, id);
-    restart(world, sick);
+    hang(world, unhealthy, Hook::Open, id);
+    restart(world, unhealthy);
     world.pass(2 * SECOND);
-    assert_eq!(stoppable(world), [sick], "a replica is not open");
+    assert_eq!(stoppable(world), [unhealthy], "a replica is not open");
     world.heal();
     assert_eq!(stoppable(world), [1, 2, 3]);
 
-    let [_, sick, _] = cast(world, id);
-    hang(world, sick, Hook::Apply, id);
+    let [_, unhealthy, _] = leader_and_followers(world, id);
+    hang(world, unhealthy, Hook::Apply, id);
     use_group(world, 0, id);
     world.pass(7 * SECOND);
-    assert_eq!(stoppable(world), [sick], "a state machine hangs");
+    assert_eq!(stoppable(world), [unhealthy], "a state machine hangs");
 }
 
 pub(super) fn a_host_with_a_dead_group_is_neither_ready_nor_verified(world: &mut World<'_>) {
-    world.cluster.climate.is_compared = true;
+    world.cluster.config.is_compared = true;
     world.prepare_placement(3, 3, 3..=3);
     world.begin_placement(3);
     let [good, bad] = [(); 2].map(|()| create_with_data(world));
@@ -192,7 +193,7 @@ pub(super) fn a_host_with_a_dead_group_is_neither_ready_nor_verified(world: &mut
 
     world.cluster.machines[2].add_defect(Defect {
         group: Some(bad),
-        ..Defect::new(Hook::Open, Mishap::Fails, FOREVER)
+        ..Defect::new(Hook::Open, FailureMode::Fails, FOREVER)
     });
     restart(world, 2);
     world.call_on(2, "ready", |it| async move { it.ready_all().await });
@@ -219,7 +220,7 @@ pub(super) fn a_host_with_a_dead_group_is_neither_ready_nor_verified(world: &mut
 
 pub(super) fn a_host_is_ready_only_when_its_groups_have_caught_up(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [_, at, _] = cast(world, id);
+    let [_, at, _] = leader_and_followers(world, id);
     world.stop_for_long(at);
     (0..10).for_each(|_| use_group(world, 0, id));
     let count = world.view().progress(hosts_of(world, id)[0], id);
@@ -238,7 +239,7 @@ pub(super) fn a_host_is_ready_only_when_its_groups_have_caught_up(world: &mut Wo
     world.pass(SECOND / 10);
     let locals = world.complete(at, |it| async move { it.local_replicas().await });
     assert!(
-        world.cluster.climate.is_compared || locals[0].status().is_idle,
+        world.cluster.config.is_compared || locals[0].status().is_idle,
         "a group has woken"
     );
 }
@@ -318,7 +319,7 @@ pub(super) fn an_isolated_host_calls_no_group_lost(world: &mut World<'_>) {
 pub(super) fn a_fault_of_the_program_is_reported_and_moves_nothing(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);
     set_paused(world, false);
-    cast(world, id);
+    leader_and_followers(world, id);
     let created = world.totals().replicas_created;
     (0..5).for_each(|at| hang(world, at, Hook::Apply, id));
     world.write(0, id, 100);
@@ -338,7 +339,7 @@ pub(super) fn a_fault_of_the_program_is_reported_and_moves_nothing(world: &mut W
 }
 
 pub(super) fn a_new_host_names_the_member_that_it_may_replace(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.stop_for_long(2);
     world.operate(|_, console| console.put_into_service(3));
     world.wait_until("a new host gives no advice", 20 * SECOND, |world| {
@@ -350,9 +351,9 @@ pub(super) fn a_new_host_names_the_member_that_it_may_replace(world: &mut World<
 
 /// The caller would never hear the new leader, which would hand over because of the cut.
 pub(super) fn a_transfer_across_a_cut_causes_no_series_of_elections(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let (caller, chosen) = ((leader + 1) % 3, (leader + 2) % 3);
-    world.cluster.network.cut_until[chosen][caller] = FOREVER;
+    world.cluster.network.partitioned_until[chosen][caller] = FOREVER;
     world.pass(5 * SECOND);
     let term = world.status(leader, FIRST).term;
     world.call_on(caller, "transfer", move |it| async move {

@@ -16,11 +16,11 @@ use crate::storage::Place;
 const PASS: Time = 30 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Harm {
+enum Damage {
     /// Changes the byte at this offset.
     Change(u64),
     /// Cuts the file to this size.
-    Cut(u64),
+    Truncate(u64),
     Remove,
     BadSector,
 }
@@ -45,24 +45,26 @@ pub(super) fn snapshot(world: &World<'_>, at: usize, group: u64) -> Option<Strin
     names.into_iter().rfind(|it| it[34..].starts_with('0'))
 }
 
-fn harm(world: &mut World<'_>, at: usize, name: &str, harm: Harm) {
-    world.cluster.note(format_args!("{name} suffers {harm:?}"));
+fn damage(world: &mut World<'_>, at: usize, name: &str, damage: Damage) {
+    world
+        .cluster
+        .note(format_args!("{name} suffers {damage:?}"));
     let bytes = content(world, at, name).expect("the file exists");
     let machine = &mut world.cluster.machines[at];
-    machine.has_harmed_file = true;
+    machine.has_damaged_file = true;
     let file = machine.disk.open(name).expect("the file exists");
-    let harmed = match harm {
-        Harm::Change(offset) => file.write_at(offset, &[!bytes[offset as usize]]),
-        Harm::Cut(size) => file.resize(size),
-        Harm::Remove => machine.disk.remove(name),
-        Harm::BadSector => return machine.breakdown.bad_files().extend([name.to_owned()]),
+    let damaged = match damage {
+        Damage::Change(offset) => file.write_at(offset, &[!bytes[offset as usize]]),
+        Damage::Truncate(size) => file.resize(size),
+        Damage::Remove => machine.disk.remove(name),
+        Damage::BadSector => return machine.injector.bad_files().extend([name.to_owned()]),
     };
-    let durable = harmed.and_then(|()| file.sync().and(machine.disk.sync_directory()));
+    let durable = damaged.and_then(|()| file.sync().and(machine.disk.sync_directory()));
     durable.expect("the disk works");
 }
 
 fn has_sound_snapshot(world: &World<'_>, at: usize, group: u64) -> bool {
-    let bad_files = world.cluster.machines[at].breakdown.bad_files().clone();
+    let bad_files = world.cluster.machines[at].injector.bad_files().clone();
     let name = snapshot(world, at, group).filter(|it| !bad_files.contains(it));
     let bytes = name.and_then(|it| content(world, at, &it));
     let parts = bytes.as_deref().and_then(<[u8]>::split_last_chunk);
@@ -98,10 +100,15 @@ fn begin_with_snapshots(world: &mut World<'_>) -> u64 {
 pub(super) fn snapshots_of_sleeping_groups_are_replaced(world: &mut World<'_>) {
     let groups = [FIRST, CATALOG, begin_with_snapshots(world)];
     let created = world.totals().replicas_created;
-    for kind in [Harm::Change(9), Harm::Cut(9), Harm::Remove, Harm::BadSector] {
+    for kind in [
+        Damage::Change(9),
+        Damage::Truncate(9),
+        Damage::Remove,
+        Damage::BadSector,
+    ] {
         for group in groups {
             let name = snapshot(world, 1, group).expect("each group has a snapshot");
-            harm(world, 1, &name, kind);
+            damage(world, 1, &name, kind);
         }
         world.wait_until("a damaged snapshot stays", PASS, |world| {
             groups.iter().all(|&it| has_sound_snapshot(world, 1, it))
@@ -111,7 +118,7 @@ pub(super) fn snapshots_of_sleeping_groups_are_replaced(world: &mut World<'_>) {
     // This file has a correct checksum.
     let names = groups.map(|it| snapshot(world, 1, it).expect("each group has a snapshot"));
     let other = content(world, 1, &names[0]).expect("the file exists");
-    harm(world, 1, &names[2], Harm::Cut(0));
+    damage(world, 1, &names[2], Damage::Truncate(0));
     let file = world.cluster.machines[1].disk.open(&names[2]);
     let copied = file.and_then(|it| it.write_at(0, &other).and(it.sync()));
     copied.expect("the disk works");
@@ -134,12 +141,12 @@ pub(super) fn damaged_log_files_are_replaced(world: &mut World<'_>) {
         let logs = files(world, 1, "", ".log");
         let name = &logs[if round == 0 { 0 } else { logs.len() - 1 }];
         let kind = match round {
-            0 => Harm::Change(100),
-            1 => Harm::Change(super::storage::end_of_log(world, 1).1),
-            2 => Harm::Cut(100),
-            _ => Harm::Change(20),
+            0 => Damage::Change(100),
+            1 => Damage::Change(super::storage::end_of_log(world, 1).1),
+            2 => Damage::Truncate(100),
+            _ => Damage::Change(20),
         };
-        harm(world, 1, name, kind);
+        damage(world, 1, name, kind);
         world.wait_until("a damaged log file stays", PASS, |world| {
             content(world, 1, name).is_none()
         });
@@ -152,7 +159,7 @@ pub(super) fn damaged_log_files_are_replaced(world: &mut World<'_>) {
 /// Only the group could replace its snapshot and its entries.
 pub(super) fn damage_of_a_closed_group_is_reported(world: &mut World<'_>) {
     let group = world.second_group();
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     world.fill_log(0, group);
     (0..8).for_each(|_| world.write(0, group, SMALL_LOG_BYTES / 16));
     world.pass(SECOND / 2);
@@ -163,7 +170,7 @@ pub(super) fn damage_of_a_closed_group_is_reported(world: &mut World<'_>) {
         .pop()
         .expect("entries are kept");
     let sound = content(world, 0, &kept);
-    harm(world, 0, &kept, Harm::Change(20));
+    damage(world, 0, &kept, Damage::Change(20));
     world.wait_until("intact entries are not copied", PASS, |world| {
         content(world, 0, &kept).is_some_and(|it| it[20] == 0)
     });
@@ -172,14 +179,14 @@ pub(super) fn damage_of_a_closed_group_is_reported(world: &mut World<'_>) {
     let snapshot = snapshot(world, 0, group).expect("the group has a snapshot");
     let in_entries = sound.map_or(0, |it| it.len() as u64) - 100;
     for (name, offset) in [(&kept, in_entries), (&snapshot, 9)] {
-        harm(world, 0, name, Harm::Change(offset));
+        damage(world, 0, name, Damage::Change(offset));
     }
     world.pass(PASS);
     world.fill_log(0, FIRST);
     assert!(is_reported(world, 0, &kept) && is_reported(world, 0, &snapshot));
     // The operator puts both files back.
     for (name, offset) in [(&kept, in_entries), (&snapshot, 9)] {
-        harm(world, 0, name, Harm::Change(offset));
+        damage(world, 0, name, Damage::Change(offset));
     }
     world.wait_until("a sound file is reported", PASS, |world| {
         !world.has_problem(0, |_| true)
@@ -187,31 +194,31 @@ pub(super) fn damage_of_a_closed_group_is_reported(world: &mut World<'_>) {
 }
 
 pub(super) fn small_files_are_replaced(world: &mut World<'_>) {
-    world.cluster.climate.limits.listed_groups = 0;
+    world.cluster.config.limits.listed_groups = 0;
     world.second_group();
-    for kind in [Harm::Cut(3), Harm::Remove, Harm::Change(3)] {
+    for kind in [Damage::Truncate(3), Damage::Remove, Damage::Change(3)] {
         world.write(0, FIRST, 0);
         world.pass(5 * SECOND);
         let groups = content(world, 0, "groups");
-        harm(world, 0, "groups", kind);
-        harm(world, 0, "end", Harm::Remove);
+        damage(world, 0, "groups", kind);
+        damage(world, 0, "end", Damage::Remove);
         world.wait_until("a small file stays damaged", PASS, |world| {
             content(world, 0, "groups") == groups && content(world, 0, "end").is_some()
         });
         restart(world, 0);
-        world.calm();
+        world.wait_until_healthy();
     }
 }
 
 /// Host 1 has ignored values. With a snapshot that lacks them, it would differ from the others after its upgrade.
 pub(super) fn a_damaged_history_stays_until_the_upgrade_is_undone(world: &mut World<'_>) {
     begin(world);
-    world.calm();
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
     install(world, 0, true);
     world.fill_log(0, FIRST);
     let name = snapshot(world, 1, FIRST).expect("the history begins with a snapshot");
-    harm(world, 1, &name, Harm::Change(9));
+    damage(world, 1, &name, Damage::Change(9));
     let damaged = content(world, 1, &name);
     world.pass(PASS);
     assert!(is_reported(world, 1, &name), "a snapshot has lost values");
@@ -230,25 +237,25 @@ pub(super) fn a_damaged_history_stays_until_the_upgrade_is_undone(world: &mut Wo
 
 /// A check of the world reports each false alarm.
 pub(super) fn a_disk_that_cannot_be_read_has_no_damaged_files(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
-    world.calm();
+    world.wait_until_healthy();
     world.cluster.machines[0].fail_reads(FOREVER);
     world.pass(PASS);
     assert!(world.has_problem(0, |it| matches!(it, Problem::Log { .. })));
 }
 
 pub(super) fn the_check_keeps_its_rate(world: &mut World<'_>) {
-    world.cluster.climate.snapshot_padding = 600 << 10;
-    world.cluster.climate.limits.scrub_bytes = 4 << 10;
+    world.cluster.config.snapshot_padding = 600 << 10;
+    world.cluster.config.limits.scrub_bytes = 4 << 10;
     world.cluster.machines[1].adjust = |it| it.scrub_bytes_per_second(0);
-    world.calm();
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
-    world.calm();
+    world.wait_until_healthy();
     let take = |world: &World<'_>| {
         [0, 1].map(|at| {
             world.cluster.machines[at]
-                .breakdown
+                .injector
                 .read_bytes
                 .swap(0, Relaxed)
         })
@@ -289,7 +296,7 @@ pub(super) fn an_idle_host_notices_its_broken_disk(world: &mut World<'_>) {
 
 /// After a restart, only the disks have the entries that a follower has missed.
 pub(super) fn a_read_that_hangs_stops_no_heartbeats(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.stop_for_long(2);
     world.write(0, FIRST, 100);
     world.wait_for_calls("write");

@@ -3,19 +3,19 @@
 use almadia_host::State;
 use almadia_host::log::Files;
 
-use super::placement::{begin_with_group, cast, restart, split_now, use_group};
+use super::placement::{begin_with_group, leader_and_followers, restart, split_now, use_group};
 use super::transport::one_transfer_is_enough;
 use crate::Dice;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, name};
-use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::transactions::{self, LOCAL_READ};
 use crate::service::world::World;
 
 fn begin_database(world: &mut World<'_>) -> (u64, [usize; 3]) {
-    world.cluster.climate.is_database = true;
+    world.cluster.config.is_database = true;
     let id = begin_with_group(world, 4);
     (0..4).for_each(|at| _ = world.operate(|_, console| transactions::listen(console, at)));
-    (id, cast(world, id))
+    (id, leader_and_followers(world, id))
 }
 
 fn evaluate(world: &mut World<'_>, at: usize, group: u64) {
@@ -43,7 +43,7 @@ fn let_lead(world: &mut World<'_>, id: u64, at: usize) {
     );
     requested.expect("the host has a replica");
     world.pass(5 * SECOND);
-    assert_eq!(cast(world, id)[0], at);
+    assert_eq!(leader_and_followers(world, id)[0], at);
 }
 
 /// The check of causes rejects `NeedsUpgrade` in a cluster whose hosts all know each other.
@@ -51,8 +51,12 @@ pub(super) fn a_fenced_write_on_a_failed_host_asks_for_no_upgrade(world: &mut Wo
     let (id, [leader, ..]) = begin_database(world);
     world.heal();
     evaluate(world, leader, id);
-    world.operator.is_patient = true;
-    world.cluster.machines[leader].add_defect(Defect::new(Hook::Apply, Mishap::Panics, FOREVER));
+    world.operator.reacts_slowly = true;
+    world.cluster.machines[leader].add_defect(Defect::new(
+        Hook::Apply,
+        FailureMode::Panics,
+        FOREVER,
+    ));
     world.write(leader, FIRST, 0);
     let limit = world.now() + 5 * SECOND;
     while !matches!(world.status(leader, FIRST).state, State::Failed(_)) {
@@ -103,7 +107,7 @@ pub(super) fn transactions_outlast_splits_and_leaders(world: &mut World<'_>) {
 /// The request would hang on each next leader too.
 pub(super) fn an_endless_evaluation_fails_its_request(world: &mut World<'_>) {
     let (id, hosts) = begin_database(world);
-    let hangs = Defect::new(Hook::Answer, Mishap::Hangs, world.now() + 20 * SECOND);
+    let hangs = Defect::new(Hook::Answer, FailureMode::Hangs, world.now() + 20 * SECOND);
     hosts
         .iter()
         .for_each(|&at| world.cluster.machines[at].add_defect(hangs));
@@ -137,7 +141,7 @@ pub(super) fn a_split_outdates_a_fence(world: &mut World<'_>) {
 
 /// The new member never hears which features the lost one has.
 pub(super) fn a_new_leader_fences_writes_while_a_member_is_lost(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     evaluate(world, leader, FIRST);
     assert_eq!(commit(world, leader), (1, 0));
     world.stop_for_long((leader + 1) % 3);
@@ -179,7 +183,7 @@ pub(super) fn a_local_read_waits_for_the_end_of_a_split(world: &mut World<'_>) {
     let (id, hosts) = begin_database(world);
     let hangs = Defect {
         group: Some(id + 1),
-        ..Defect::new(Hook::Apply, Mishap::Hangs, world.now() + 4 * SECOND)
+        ..Defect::new(Hook::Apply, FailureMode::Hangs, world.now() + 4 * SECOND)
     };
     hosts
         .iter()
@@ -198,7 +202,7 @@ fn has_written_snapshot(world: &World<'_>, at: usize) -> bool {
 }
 
 pub(super) fn a_stream_outlasts_its_connection(world: &mut World<'_>) {
-    world.cluster.climate.is_database = true;
+    world.cluster.config.is_database = true;
     one_transfer_is_enough(world);
     assert!(
         !has_written_snapshot(world, 0),
@@ -209,10 +213,10 @@ pub(super) fn a_stream_outlasts_its_connection(world: &mut World<'_>) {
 /// Returns when a new member has received a part of its state.
 fn begin_stream(world: &mut World<'_>) {
     (
-        world.cluster.climate.is_database,
-        world.cluster.climate.snapshot_padding,
+        world.cluster.config.is_database,
+        world.cluster.config.snapshot_padding,
     ) = (true, 600 << 10);
-    world.calm();
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
     world.cluster.network.slow_until[1] = (100 << 10, FOREVER);
     world.begin_change(Some(1), None);
@@ -239,8 +243,9 @@ pub(super) fn a_stream_begins_again_for_a_restarted_receiver(world: &mut World<'
 
 pub(super) fn a_file_replaces_a_failed_stream(world: &mut World<'_>) {
     begin_stream(world);
-    let mishap = [Mishap::Fails, Mishap::Panics, Mishap::Hangs][world.dice.position(3)];
-    let defect = Defect::new(Hook::Snapshot, mishap, world.now() + 20 * SECOND);
+    let failure_mode =
+        [FailureMode::Fails, FailureMode::Panics, FailureMode::Hangs][world.dice.position(3)];
+    let defect = Defect::new(Hook::Snapshot, failure_mode, world.now() + 20 * SECOND);
     world.cluster.machines[0].add_defect(defect);
     world.wait_for_roles();
     assert!(

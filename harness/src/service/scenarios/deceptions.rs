@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use almadia_host::{Notice, Policy, Problem};
 
 use super::placement::{
-    RecoveryResult, begin_recovery, begin_with_group, cast, end_recovery, recover_placed, restart,
-    set_paused, split_now, use_group,
+    RecoveryResult, begin_recovery, begin_with_group, end_recovery, leader_and_followers,
+    recover_placed, restart, set_paused, split_now, use_group,
 };
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SECOND};
-use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::operator::CATALOG;
 use crate::service::world::{World, check_set_aside, cut_off};
 
@@ -29,7 +29,7 @@ pub(super) fn a_cluster_that_does_not_form_is_a_problem(world: &mut World<'_>) {
         0,
         |it| matches!(it, Problem::NotJoined { reason, .. } if reason.contains("no host answers")),
     );
-    world.calm();
+    world.wait_until_healthy();
     // No call adds this host.
     world.start(3);
     wait_for_problem(world, 3, |it| matches!(it, Problem::NotJoined { .. }));
@@ -38,9 +38,9 @@ pub(super) fn a_cluster_that_does_not_form_is_a_problem(world: &mut World<'_>) {
 
 /// The three founders list only each other, and lose their directories.
 pub(super) fn empty_founders_notice_the_survivors(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.begin_change(Some(3), None);
-    world.calm();
+    world.wait_until_healthy();
     // The operator would complain about the second cluster.
     world.next_look = FOREVER;
     (0..3).for_each(|at| world.cluster.wipe(at));
@@ -74,7 +74,7 @@ pub(super) fn empty_founders_notice_the_survivors(world: &mut World<'_>) {
 /// The host is the leader or a follower, and loses the packets in one direction or in both.
 pub(super) fn a_host_that_loses_large_packets_is_replaced(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, follower, third] = cast(world, id);
+    let [leader, follower, third] = leader_and_followers(world, id);
     let cases = [
         (leader, [FOREVER; 2]),
         (leader, [FOREVER, 0]),
@@ -106,7 +106,7 @@ pub(super) fn a_host_that_loses_large_packets_is_replaced(world: &mut World<'_>)
 
 pub(super) fn a_host_with_a_blocked_port_is_replaced(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, follower, third] = cast(world, id);
+    let [leader, follower, third] = leader_and_followers(world, id);
     let blocked = [leader, follower][world.dice.position(2)];
     world.cluster.network.port_blocked_until[blocked] = FOREVER;
     world.pass(8 * SECOND);
@@ -132,7 +132,7 @@ pub(super) fn a_host_with_a_blocked_port_is_replaced(world: &mut World<'_>) {
 /// The wrong clocks are the majority of a group, and later its only voter. The checks of the world compare each stamp with the true time.
 pub(super) fn a_minority_of_the_clocks_moves_no_time(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);
-    let [leader, follower, _] = cast(world, id);
+    let [leader, follower, _] = leader_and_followers(world, id);
     for at in [leader, follower] {
         world.cluster.machines[at].clock_error.store(YEAR, Relaxed);
     }
@@ -191,9 +191,9 @@ pub(super) fn a_time_that_is_ahead_is_reported(world: &mut World<'_>) {
 
 /// Some of the writes leave the log before the hosts return, and one host restarts.
 pub(super) fn a_replaced_majority_sets_its_writes_aside(world: &mut World<'_>) {
-    world.cluster.climate.max_log_bytes = Some(32 << 10);
+    world.cluster.config.max_log_bytes = Some(32 << 10);
     let id = begin_with_group(world, 4);
-    let [leader, follower, _] = cast(world, id);
+    let [leader, follower, _] = leader_and_followers(world, id);
     cut_off(world, &[leader, follower].into());
     world.pass(3 * SECOND);
     assert_eq!(recover_placed(world, 0, id, &[leader, follower]), Ok(()));
@@ -203,7 +203,7 @@ pub(super) fn a_replaced_majority_sets_its_writes_aside(world: &mut World<'_>) {
     use_group(world, follower, id);
     let dropped = world.totals().writes - before;
     world.stop_for_long(follower);
-    world.cluster.network.cut_all(0);
+    world.cluster.network.partition_all(0);
     world.wait_until(
         "the report waits for the repair of the group",
         15 * SECOND,
@@ -223,7 +223,7 @@ pub(super) fn a_replaced_majority_sets_its_writes_aside(world: &mut World<'_>) {
 /// The lost hosts only elect a leader.
 pub(super) fn a_replaced_replica_without_further_writes_leaves_no_file(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [_, first, second] = cast(world, id);
+    let [_, first, second] = leader_and_followers(world, id);
     world.pass(SECOND);
     cut_off(world, &[first, second].into());
     world.pass(5 * SECOND);
@@ -247,7 +247,7 @@ fn wait_for_amendment(world: &mut World<'_>, id: u64) {
 /// The lost hosts have long been silent, so the call does not wait for them.
 pub(super) fn a_recovery_returns_when_the_members_have_confirmed_it(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);
-    let [leader, follower, _] = cast(world, id);
+    let [leader, follower, _] = leader_and_followers(world, id);
     cut_off(world, &[leader, follower].into());
     world.pass(5 * SECOND);
     let recovered = begin_recovery(world, 0, id, &[leader, follower]);
@@ -266,16 +266,16 @@ const LATE: usize = 4;
 /// Begins the recovery of a group on the first machine. The late member learns of it a second after the catalog.
 fn recover_beside_late_member(world: &mut World<'_>) -> (u64, RecoveryResult) {
     let id = begin_with_group(world, 5);
-    let [leader, follower, _] = cast(world, id);
+    let [leader, follower, _] = leader_and_followers(world, id);
     cut_off(world, &[leader, follower].into());
     for at in [leader, follower] {
-        let cuts = &mut world.cluster.network.cut_until;
-        (cuts[at][LATE], cuts[LATE][at]) = (0, 0);
+        let partitions = &mut world.cluster.network.partitioned_until;
+        (partitions[at][LATE], partitions[LATE][at]) = (0, 0);
     }
     world.pass(5 * SECOND);
     world.read(LATE, id);
     world.wait_for_calls("read");
-    let defect = Defect::new(Hook::Apply, Mishap::Hangs, FOREVER);
+    let defect = Defect::new(Hook::Apply, FailureMode::Hangs, FOREVER);
     world.cluster.machines[LATE].add_defect(Defect {
         group: Some(CATALOG),
         ..defect
@@ -318,7 +318,7 @@ pub(super) fn a_recovered_group_waits_for_a_late_member(world: &mut World<'_>) {
 }
 
 pub(super) fn a_plan_names_the_hosts_that_came_back_empty(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     (1..3).for_each(|at| world.cluster.wipe(at));
     world.pass(8 * SECOND);
     let reason = world.status(0, FIRST).no_leader.unwrap_or_default();
@@ -334,10 +334,10 @@ pub(super) fn a_plan_names_the_hosts_that_came_back_empty(world: &mut World<'_>)
 
 /// The group is idle, so its snapshot has the only large packets.
 pub(super) fn a_stalled_snapshot_tests_its_path(world: &mut World<'_>) {
-    world.cluster.climate.snapshot_padding = 3 << 10;
+    world.cluster.config.snapshot_padding = 3 << 10;
     let parent = begin_with_group(world, 5);
     let id = split_now(world, parent);
-    let [leader, follower, _] = cast(world, id);
+    let [leader, follower, _] = leader_and_followers(world, id);
     world.cluster.network.narrow_until[4] = [FOREVER; 2];
     world.move_placed(0, id, follower, 4);
     wait_for_problem(world, leader, |it| {
@@ -348,13 +348,17 @@ pub(super) fn a_stalled_snapshot_tests_its_path(world: &mut World<'_>) {
 /// The lost hosts reach the survivor again, but not the catalog. So their old replicas run on beside the recovered group.
 pub(super) fn a_replaced_replica_is_compared_with_no_other(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, follower, survivor] = cast(world, id);
+    let [leader, follower, survivor] = leader_and_followers(world, id);
     cut_off(world, &[leader, follower].into());
     world.pass(3 * SECOND);
     assert_eq!(recover_placed(world, 0, id, &[leader, follower]), Ok(()));
     for at in [leader, follower] {
-        let cuts = &mut world.cluster.network.cut_until;
-        (cuts[at][survivor], cuts[survivor][at], cuts[at][0]) = (0, 0, 0);
+        let partitions = &mut world.cluster.network.partitioned_until;
+        (
+            partitions[at][survivor],
+            partitions[survivor][at],
+            partitions[at][0],
+        ) = (0, 0, 0);
     }
     set_paused(world, false);
     for at in [leader, survivor].repeat(40) {

@@ -2,8 +2,8 @@
 
 use almadia_host::Policy;
 
-use super::placement::{begin_with_group, cast, create_with_data, move_now};
-use crate::service::checks::{describe, illness_of_residents};
+use super::placement::{begin_with_group, create_with_data, leader_and_followers, move_now};
+use crate::service::checks::{describe, find_unhealed_background_client};
 use crate::service::cluster::{PlacedHandle, SECOND, name};
 use crate::service::code::Sort;
 use crate::service::operator::Operator;
@@ -11,14 +11,14 @@ use crate::service::world::World;
 
 /// Begins with one group on the machines 1 to 3 of five. Two or three members watch it.
 fn begin(world: &mut World<'_>) -> u64 {
-    world.cluster.climate.has_residents = true;
+    world.cluster.config.has_background_clients = true;
     begin_with_group(world, 5)
 }
 
-fn wait_for_residents(world: &mut World<'_>, failure: &str) {
+fn wait_for_background_clients(world: &mut World<'_>, failure: &str) {
     world.wait_for_calls("write");
     world.wait_until(failure, 20 * SECOND, |it| {
-        illness_of_residents(it.view()).is_none()
+        find_unhealed_background_client(it.view()).is_none()
     });
 }
 
@@ -35,30 +35,30 @@ fn bytes_in(world: &mut World<'_>, seconds: u64) -> u64 {
 
 pub(super) fn watches_and_effects_follow_their_group(world: &mut World<'_>) {
     let id = begin(world);
-    let [leader, ..] = cast(world, id);
+    let [leader, ..] = leader_and_followers(world, id);
     write_some(world, id);
     move_now(world, id, leader, 4);
     write_some(world, id);
-    wait_for_residents(world, "a move ends the work of a resident");
+    wait_for_background_clients(world, "a move ends the work of a resident");
 
     let leader = world.report(0).groups[0].leader.clone();
     let leader = (1..5).find(|&it| Some(name(it)) == leader);
     write_some(world, id);
     world.cluster.crash(leader.expect("the group has a leader"));
     write_some(world, id);
-    wait_for_residents(world, "a failover ends the work of a resident");
+    wait_for_background_clients(world, "a failover ends the work of a resident");
     assert!(world.totals().answers > 0, "nothing was watched");
 }
 
 /// The pause is longer than the time for which a leader holds a watch without its renewal.
 pub(super) fn idle_watches_send_nothing_and_stay(world: &mut World<'_>) {
     // The bound is as small as the jitter of the keepalives, which the jobs of the meter would shift.
-    world.cluster.climate.has_weights = false;
+    world.cluster.config.has_weights = false;
     let id = begin(world);
     let mut groups = vec![id];
     let [with_one, with_many] = [0, 8].map(|count| {
         groups.extend((0..count).map(|_| create_with_data(world)));
-        world.calm();
+        world.wait_until_healthy();
         world.pass(5 * SECOND);
         bytes_in(world, 5)
     });
@@ -68,12 +68,12 @@ pub(super) fn idle_watches_send_nothing_and_stay(world: &mut World<'_>) {
     );
     world.pass(250 * SECOND);
     groups.into_iter().for_each(|it| world.write(0, it, 0));
-    wait_for_residents(world, "an idle watch is lost");
+    wait_for_background_clients(world, "an idle watch is lost");
 }
 
 /// The commands of both groups have the same indexes and the same times.
 pub(super) fn effects_of_two_groups_have_other_ids(world: &mut World<'_>) {
-    world.cluster.climate.has_residents = true;
+    world.cluster.config.has_background_clients = true;
     world.prepare_placement(1, 1, 1..=1);
     world.begin_placement(1);
     for _ in 0..2 {
@@ -85,17 +85,17 @@ pub(super) fn effects_of_two_groups_have_other_ids(world: &mut World<'_>) {
     world.wait_for_calls("create");
     let groups = Vec::from_iter(world.operator.placed.known.keys().copied());
     groups.iter().for_each(|&it| world.read(0, it));
-    world.calm();
+    world.wait_until_healthy();
     for _ in 0..60 {
         groups.iter().for_each(|&it| world.write(0, it, 0));
     }
-    wait_for_residents(world, "an effect stays");
+    wait_for_background_clients(world, "an effect stays");
     assert!(world.totals().effects > 8, "too few effects have run");
 }
 
 pub(super) fn a_placed_group_answers_operators_on_any_host(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, second, third] = cast(world, id);
+    let [leader, second, third] = leader_and_followers(world, id);
     let group = world.operator.placed.known[&id].name.clone();
     let group = world.complete(0, |it| async move {
         PlacedHandle::find(&it, &group, Sort::Service).await

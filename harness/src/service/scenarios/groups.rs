@@ -4,7 +4,7 @@ use almadia_host::{Divergence, OpenError, Problem, State, WriteError};
 
 use super::steps::NEXT_COMMAND_PANICS;
 use crate::service::cluster::{Call, FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal};
-use crate::service::code::{Defect, Hook, Mishap, PANIC};
+use crate::service::code::{Defect, FailureMode, Hook, PANIC};
 use crate::service::operator::{Group, Operator};
 use crate::service::world::World;
 
@@ -12,7 +12,7 @@ use crate::service::world::World;
 const UNKNOWN: u64 = u64::MAX;
 
 pub(super) fn a_cancelled_opening_ends(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.stop_for_long(1);
     world.create_group();
     world.wait_until("a group is not opened", SECOND, |world| {
@@ -26,7 +26,7 @@ pub(super) fn a_cancelled_opening_ends(world: &mut World<'_>) {
     world.pass(SECOND);
     world.create_group();
     let group = world.operator.group_ids()[2];
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     world.set_presence(0, group, Presence::Closed(FOREVER));
     // The second call waits behind the first attempt.
     for _ in 0..2 {
@@ -83,7 +83,7 @@ fn close_and_wait(world: &mut World<'_>, group: u64) {
 
 pub(super) fn an_opening_can_be_given_up_at_any_time(world: &mut World<'_>) {
     let group = world.second_group();
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     world.close_for_long(0, group);
     // The operator would drop the futures too.
     world.next_look = FOREVER;
@@ -95,7 +95,7 @@ pub(super) fn an_opening_can_be_given_up_at_any_time(world: &mut World<'_>) {
         world.wait_until(
             "a group stays open without its caller",
             5 * SECOND,
-            |world| !world.cluster.machines[0].breakdown.has_machine(group),
+            |world| !world.cluster.machines[0].injector.has_machine(group),
         );
     }
     // The group has opened for a caller that gives up only after the next opening.
@@ -120,8 +120,8 @@ pub(super) fn an_opening_can_be_given_up_at_any_time(world: &mut World<'_>) {
 
 /// A second call to open the group is refused, and its state machine takes a long time to be dropped.
 fn closing_waits_for_all_state_machines(world: &mut World<'_>, group: u64) {
-    world.calm();
-    world.operator.is_patient = true;
+    world.wait_until_healthy();
+    world.operator.reacts_slowly = true;
     world.cluster.machines[0].hanging_jobs = world.cluster.counter..u64::MAX;
     open_in_vain(world, group, None, |it| {
         matches!(it, OpenError::GroupInUse(_))
@@ -143,7 +143,7 @@ fn open_in_vain(
         .expect("the host runs");
     let machine = world
         .cluster
-        .spare_machine(group, world.cluster.climate.first, Some(0));
+        .spare_machine(group, world.cluster.config.first, Some(0));
     world.cluster.call(0, ("open in vain", group), async move {
         let opened = match backup {
             Some(backup) => host.restore_group(group, backup, machine).await,
@@ -162,8 +162,8 @@ pub(super) fn wrong_calls_change_nothing(world: &mut World<'_>) {
     world.cluster.machines[0].adjust = |it| it.on_divergence(Divergence::Ignore);
     let group = world.second_group();
     world.write(0, group, 0);
-    world.calm();
-    world.operator.is_patient = true;
+    world.wait_until_healthy();
+    world.operator.reacts_slowly = true;
     world.close_for_long(0, group);
     let host = world
         .cluster
@@ -199,13 +199,13 @@ pub(super) fn wrong_calls_change_nothing(world: &mut World<'_>) {
     world
         .operator
         .groups
-        .insert(UNKNOWN, Group::new(world.cluster.climate.first));
+        .insert(UNKNOWN, Group::new(world.cluster.config.first));
     world.set_presence(0, UNKNOWN, Presence::Closed(FOREVER));
     world.wait_until("a wrong call does not end", 5 * SECOND, |it| {
         !it.is_calling("open in vain")
     });
     world.operator.delete_group(group);
-    world.calm();
+    world.wait_until_healthy();
     open_in_vain(world, group, None, |it| {
         matches!(it, OpenError::GroupDeleted(_))
     });
@@ -233,14 +233,14 @@ pub(super) fn a_panic_stops_only_its_replica(world: &mut World<'_>) {
 pub(super) fn a_panic_at_a_position_is_reported(world: &mut World<'_>) {
     let group = world.second_group();
     (0..8).for_each(|_| world.write(0, group, SMALL_LOG_BYTES / 16));
-    world.calm();
+    world.wait_until_healthy();
     // The entry of the next term has no command, so the state machine gets its position only when the log is cut.
     world.cluster.crash(0);
-    world.calm();
+    world.wait_until_healthy();
     world.next_look = FOREVER;
     world.cluster.machines[0].add_defect(Defect {
         group: Some(group),
-        ..Defect::new(Hook::Flush, Mishap::Panics, FOREVER)
+        ..Defect::new(Hook::Flush, FailureMode::Panics, FOREVER)
     });
     (0..32).for_each(|_| world.write(0, FIRST, SMALL_LOG_BYTES / 16));
     world.wait_until("the panic is not reported", 10 * SECOND, |world| {

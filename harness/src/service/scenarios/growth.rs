@@ -3,16 +3,16 @@
 use almadia_host::BackupSummary;
 
 use super::placement::{begin_with_group, create_with_data};
-use super::sickness::hosts_of;
+use super::unhealthy_hosts::hosts_of;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Time};
-use crate::service::code::{Defect, Hook, Mishap, Skew};
+use crate::service::code::{Defect, FailureMode, Hook, ProgramBug};
 use crate::service::world::World;
 
 /// Begins a split, and lets the copies of its child take this time.
 pub(super) fn split_slowly(world: &mut World<'_>, id: u64, child: u64, duration: Time) {
     let defect = Defect {
         group: Some(child),
-        ..Defect::new(Hook::Open, Mishap::Hangs, world.now() + duration)
+        ..Defect::new(Hook::Open, FailureMode::Hangs, world.now() + duration)
     };
     let machines = world.cluster.machines.iter_mut();
     machines.for_each(|it| it.add_defect(defect));
@@ -73,12 +73,13 @@ pub(super) fn new_splits_wait_for_a_backup(world: &mut World<'_>) {
 /// No replica is old enough for its repair, and the zones would prefer these hosts.
 pub(super) fn new_groups_get_no_majority_on_hosts_that_cannot_open_them(world: &mut World<'_>) {
     world.prepare_placement(5, 5, 3..=3);
-    world.cluster.climate.repair_after = 600 * SECOND;
+    world.cluster.config.repair_after = 600 * SECOND;
     world.begin_placement(5);
     world.heal();
-    let mishap = [Mishap::Fails, Mishap::Panics, Mishap::Hangs][world.dice.position(3)];
+    let failure_mode =
+        [FailureMode::Fails, FailureMode::Panics, FailureMode::Hangs][world.dice.position(3)];
     for at in [2, 3] {
-        world.cluster.machines[at].add_defect(Defect::new(Hook::Open, mishap, FOREVER));
+        world.cluster.machines[at].add_defect(Defect::new(Hook::Open, failure_mode, FOREVER));
     }
     (0..3).for_each(|_| world.create_placed(0));
     world.pass(10 * SECOND);
@@ -95,8 +96,8 @@ pub(super) fn new_groups_get_no_majority_on_hosts_that_cannot_open_them(world: &
 
 /// No majority can stop the leader. Its snapshot must not answer the callers of the new host.
 pub(super) fn a_new_replica_computes_the_replies_for_its_callers(world: &mut World<'_>) {
-    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
-    let leader = world.calm();
+    world.cluster.config.max_log_bytes = Some(SMALL_LOG_BYTES);
+    let leader = world.wait_until_healthy();
     let new = (leader + 1) % 3;
     world.fill_log(leader, FIRST);
     world.pass(2 * SECOND);
@@ -107,7 +108,7 @@ pub(super) fn a_new_replica_computes_the_replies_for_its_callers(world: &mut Wor
         console.put_into_service(new);
     });
     let machine = &mut world.cluster.machines[leader];
-    *machine.breakdown.skew() = (Skew::Reply, None);
+    *machine.injector.program_bug() = (ProgramBug::Reply, None);
     // So the snapshot is taken only after the writes could have arrived.
     machine.slow_until = FOREVER;
     world.wait_until("the new host does not start", 30 * SECOND, |it| {

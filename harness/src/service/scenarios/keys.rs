@@ -6,7 +6,7 @@ use almadia_host::host_engine::{Key, REPEATED};
 use bytes::Bytes;
 
 use crate::Dice;
-use crate::service::checks::Ticket;
+use crate::service::checks::CallId;
 use crate::service::clients::{FEW_BYTES, KEY_TIME, key};
 use crate::service::cluster::{FIRST, SECOND};
 use crate::service::code::LIST_BYTES;
@@ -25,7 +25,7 @@ fn call_once(world: &mut World<'_>, at: usize, key: &Key) -> Bytes {
         clients.send(
             operator,
             console,
-            Ticket {
+            CallId {
                 number,
                 at,
                 group: FIRST,
@@ -48,7 +48,7 @@ fn is_kept(world: &mut World<'_>, at: usize, key: &Key) -> bool {
 
 /// A late clock in the only majority holds the time of the group back, which then jumps ahead.
 pub(super) fn keys_are_kept_for_their_time(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let (late, away) = ((leader + 1) % 3, (leader + 2) % 3);
     world.cluster.end_process(away, false);
     world.cluster.machines[away].starts_at = Some(world.cluster.now + 20 * SECOND);
@@ -71,7 +71,7 @@ pub(super) fn keys_are_kept_for_their_time(world: &mut World<'_>) {
 
 /// The caller has given up, and could have repeated the call on another host.
 pub(super) fn an_abandoned_call_does_not_outlast_its_key(world: &mut World<'_>) {
-    let at = (world.calm() + 1) % 3;
+    let at = (world.wait_until_healthy() + 1) % 3;
     let end = world.now() + 20 * SECOND;
     world.cluster.network.isolate(at, end);
     world.pass(5 * SECOND);
@@ -94,8 +94,8 @@ pub(super) fn an_abandoned_call_does_not_outlast_its_key(world: &mut World<'_>) 
 }
 
 pub(super) fn keys_stay_within_their_memory(world: &mut World<'_>) {
-    world.calm();
-    world.cluster.climate.forgets_keys = true;
+    world.wait_until_healthy();
+    world.cluster.config.forgets_keys = true;
     let (at, key) = (world.dice.position(3), |name| {
         key(name, KEY_TIME, FEW_BYTES)
     });

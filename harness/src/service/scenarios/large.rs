@@ -6,14 +6,14 @@ use crate::service::world::World;
 pub(super) fn run_large(world: &mut World<'_>, hosts: usize, groups: usize) {
     world.prepare_placement(hosts, hosts, 3..=3);
     (
-        world.cluster.climate.max_log_bytes,
-        world.cluster.climate.snapshot_padding,
-        world.cluster.climate.has_leases,
+        world.cluster.config.max_log_bytes,
+        world.cluster.config.snapshot_padding,
+        world.cluster.config.has_leases,
     ) = (Some(16 << 20), 0, false);
     (
-        world.cluster.climate.job_time,
+        world.cluster.config.job_time,
         world.cluster.network.latency,
-        world.cluster.climate.repair_after,
+        world.cluster.config.repair_after,
     ) = (MILLISECOND, MILLISECOND, 10 * SECOND);
     world.begin_placement(5);
     world.wait_for_roles();

@@ -4,17 +4,17 @@ use almadia_host::host_engine::Features;
 use almadia_host::{Problem, WriteError};
 
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, name};
-use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::world::World;
 
 pub(super) fn broken_leaders_hand_over(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let other = (leader + 1) % 3;
     match world.has_disk() {
         true => world.break_database(leader, FOREVER),
         false => world.cluster.machines[leader].add_defect(Defect::new(
             Hook::Snapshot,
-            Mishap::Fails,
+            FailureMode::Fails,
             FOREVER,
         )),
     }
@@ -61,7 +61,7 @@ pub(super) fn an_idle_leader_with_a_hanging_disk_hands_over(world: &mut World<'_
 }
 
 pub(super) fn a_failed_successor_costs_no_election(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let (successor, other) = ((leader + 1) % 3, (leader + 2) % 3);
     // The leader starts a transfer only to a replica that it has just heard.
     for _ in 0..4 {
@@ -97,7 +97,7 @@ pub(super) fn a_failed_successor_costs_no_election(world: &mut World<'_>) {
 }
 
 pub(super) fn a_status_is_as_recent_as_a_result(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     let term = world.status(first, FIRST).term;
     world.stop_for_long(leader);
@@ -139,7 +139,7 @@ pub(super) fn a_status_is_as_recent_as_a_result(world: &mut World<'_>) {
 }
 
 pub(super) fn leaving_hosts_are_not_chosen(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let stays = (leader + 1 + world.dice.position(4)) % 5;
     let term = world.status(stays, FIRST).term;
     for at in (0..5)
@@ -167,9 +167,9 @@ pub(super) fn leaving_hosts_are_not_chosen(world: &mut World<'_>) {
 
 /// The answer to the first read is older than the write, and arrives after the second read has begun.
 pub(super) fn a_later_read_asks_again(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let follower = (leader + 1) % 3;
-    world.cluster.network.cut_until[leader][follower] = world.cluster.now + SECOND / 2;
+    world.cluster.network.partitioned_until[leader][follower] = world.cluster.now + SECOND / 2;
     world.cluster.machines[follower].slow_until = FOREVER;
     world.read(follower, FIRST);
     world.pass(SECOND / 10);
@@ -180,10 +180,10 @@ pub(super) fn a_later_read_asks_again(world: &mut World<'_>) {
 }
 
 pub(super) fn a_lease_expires_during_a_pause(world: &mut World<'_>) {
-    world.cluster.climate.has_leases = true;
-    let leader = world.calm();
+    world.cluster.config.has_leases = true;
+    let leader = world.wait_until_healthy();
     world.cluster.machines[leader].paused_until = world.cluster.now + 6 * SECOND;
-    (0..3).for_each(|other| world.cluster.network.cut_until[other][leader] = FOREVER);
+    (0..3).for_each(|other| world.cluster.network.partitioned_until[other][leader] = FOREVER);
     world.write((leader + 1) % 3, FIRST, 0);
     world.pass(5 * SECOND);
     world.read(leader, FIRST);
@@ -192,7 +192,7 @@ pub(super) fn a_lease_expires_during_a_pause(world: &mut World<'_>) {
 
 pub(super) fn waiting_calls_name_members(world: &mut World<'_>) {
     let group = world.second_group();
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     (1..3).for_each(|at| world.close_for_long(at, group));
     world.write(0, group, 0);
     world.wait_until("a call waits without a reason", 4 * SECOND, |world| {
@@ -204,11 +204,11 @@ pub(super) fn waiting_calls_name_members(world: &mut World<'_>) {
 }
 
 pub(super) fn old_hosts_get_no_new_formats(world: &mut World<'_>) {
-    world.cluster.climate.begin_with_release(Features::NONE);
+    world.cluster.config.begin_with_release(Features::NONE);
     world.cluster.machines[2].is_new = false;
-    world.cluster.climate.limits.listed_groups = 0;
+    world.cluster.config.limits.listed_groups = 0;
     let group = world.second_group();
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     let host = world
         .cluster
         .handle(0, FIRST)
@@ -231,7 +231,7 @@ pub(super) fn old_hosts_get_no_new_formats(world: &mut World<'_>) {
 
 /// The only host with the whole log has a state machine that is stuck before a membership change.
 pub(super) fn a_stuck_host_leads_if_no_other_can(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let (stuck, behind) = ((leader + 1) % 3, (leader + 2) % 3);
     world.break_database(stuck, FOREVER);
     world.write(leader, FIRST, 0);
@@ -242,7 +242,7 @@ pub(super) fn a_stuck_host_leads_if_no_other_can(world: &mut World<'_>) {
     world.pass(SECOND / 2);
     [behind, 3]
         .into_iter()
-        .for_each(|at| world.cluster.network.cut_until[leader][at] = FOREVER);
+        .for_each(|at| world.cluster.network.partitioned_until[leader][at] = FOREVER);
     world.write(leader, FIRST, 0);
     world.pass(SECOND / 5);
     world.stop_for_long(leader);

@@ -88,7 +88,7 @@ pub(super) fn busy_disks_keep_their_goodput(world: &mut World<'_>) {
     let callers = Callers::new(world);
     for machine in &callers.world.cluster.machines {
         machine
-            .breakdown
+            .injector
             .speed
             .kibibyte_time
             .store(SECOND * 1024 / BANDWIDTH, Relaxed);
@@ -100,7 +100,7 @@ pub(super) fn slow_state_machines_keep_their_goodput(world: &mut World<'_>) {
     let callers = Callers::new(world);
     for machine in &callers.world.cluster.machines {
         machine
-            .breakdown
+            .injector
             .speed
             .command_time
             .store(COMMAND_TIME, Relaxed);
@@ -113,7 +113,7 @@ pub(super) fn writes_succeed_soon_after_an_outage(world: &mut World<'_>) {
     callers.run(rate, 3 * SECOND);
     for seconds in [5, 60] {
         let end = callers.world.now() + seconds * SECOND;
-        callers.world.cluster.network.cut_all(end);
+        callers.world.cluster.network.partition_all(end);
         callers.run(rate, (seconds + 15) * SECOND);
         let attempts = callers.run(rate, 5 * SECOND);
         callers.run(rate, TIMEOUT);
@@ -129,7 +129,7 @@ pub(super) fn writes_succeed_soon_after_an_outage(world: &mut World<'_>) {
 pub(super) fn the_goodput_returns_after_an_outage_under_overload(world: &mut World<'_>) {
     let mut callers = with_limited_links(world);
     let end = callers.world.now() + 10 * SECOND;
-    callers.world.cluster.network.cut_all(end);
+    callers.world.cluster.network.partition_all(end);
     let goodput = goodput(&mut callers, 3 * CAPACITY, 25 * SECOND);
     callers.expect(
         goodput / CAPACITY,
@@ -142,7 +142,7 @@ pub(super) fn a_slow_minority_leaves_the_goodput_of_short_timeouts(world: &mut W
     let mut callers = with_limited_links(world);
     callers.machines = vec![0];
     callers.world.cluster.machines[2]
-        .breakdown
+        .injector
         .speed
         .sync_time
         .store(900 * MILLISECOND, Relaxed);
@@ -201,7 +201,7 @@ pub(super) fn leaders_stay_on_equally_slow_disks(world: &mut World<'_>) {
     let mut callers = Callers::new(world);
     for machine in &callers.world.cluster.machines {
         machine
-            .breakdown
+            .injector
             .speed
             .sync_time
             .store(600 * MILLISECOND, Relaxed);
@@ -216,7 +216,7 @@ pub(super) fn leaders_leave_a_slow_disk_and_stay_away(world: &mut World<'_>) {
     let mut callers = Callers::new(world);
     callers.groups.truncate(3);
     callers.world.cluster.machines[0]
-        .breakdown
+        .injector
         .speed
         .sync_time
         .store(300 * MILLISECOND, Relaxed);
@@ -241,7 +241,7 @@ pub(super) fn leaders_return_after_the_backlog_is_applied(world: &mut World<'_>)
     (0..500).for_each(|_| drop(callers.write(callers.groups[0], 0)));
     callers.pass(TIMEOUT);
     callers.world.cluster.machines[0]
-        .breakdown
+        .injector
         .speed
         .command_time
         .store(COMMAND_TIME, Relaxed);

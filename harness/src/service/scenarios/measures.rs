@@ -6,7 +6,7 @@ use crate::service::world::World;
 /// Makes the disk of the leader hang during a write. Returns the time until another host leads, in tenths of the election
 /// timeout.
 pub(super) fn time_until_leadership_moves(world: &mut World<'_>) -> Option<usize> {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     world.cluster.machines[leader].hangs_until = Time::MAX;
     world.write(leader, FIRST, 0);
     (0..1000).position(|_| {
@@ -17,7 +17,7 @@ pub(super) fn time_until_leadership_moves(world: &mut World<'_>) -> Option<usize
 
 /// Makes all disks full for good, and crashes the leader. Returns whether a read is answered after the crash.
 pub(super) fn reads_with_full_disks(world: &mut World<'_>) -> bool {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     (0..5).for_each(|at| world.cluster.machines[at].fill_disk(Time::MAX - SECOND));
     (0..5).for_each(|at| world.write(at, FIRST, 0));
     world.pass(5 * SECOND);
@@ -36,10 +36,10 @@ pub(super) fn reads_with_full_disks(world: &mut World<'_>) -> bool {
 
 /// Replaces a member, and then crashes and separates all members. Returns whether they still know the change.
 pub(super) fn remembers_change(world: &mut World<'_>) -> bool {
-    world.calm();
+    world.wait_until_healthy();
     world.begin_change(Some(3), Some(0));
-    world.calm();
-    world.cluster.network.cut_all(Time::MAX);
+    world.wait_until_healthy();
+    world.cluster.network.partition_all(Time::MAX);
     (1..=3).for_each(|at| world.cluster.crash(at));
     world.pass(3 * SECOND);
     (1..=3).all(|at| {

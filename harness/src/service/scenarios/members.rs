@@ -4,12 +4,12 @@ use almadia_host::host_engine::Features;
 use almadia_host::{Obstacle, PlacementError, Problem, State, WriteError};
 
 use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES, Signal, name};
-use crate::service::code::{Defect, Hook, Mishap, Sort};
+use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::world::World;
 
 pub(super) fn a_removal_waits_for_closed_groups(world: &mut World<'_>) {
     let group = world.second_group();
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     world.close_for_long(0, group);
     world.close_for_long(1, group);
     world.begin_change(None, Some(1));
@@ -33,7 +33,7 @@ pub(super) fn a_removal_waits_for_closed_groups(world: &mut World<'_>) {
 
 /// The other host has a slow disk, and crashes before it has stored that the removal is committed.
 pub(super) fn a_removed_host_stays_while_it_is_needed(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let leaves = if world.dice.chance(500) {
         leader
     } else {
@@ -60,7 +60,7 @@ pub(super) fn a_removed_host_passes_its_groups_on(world: &mut World<'_>) {
     world.cluster.machines[1 - leaves].fill_disk(FOREVER);
     world.cluster.machines[1 - leaves].add_defect(Defect::new(
         Hook::Snapshot,
-        Mishap::Fails,
+        FailureMode::Fails,
         FOREVER,
     ));
     (0..12).for_each(|_| world.write(leaves, group, SMALL_LOG_BYTES / 16));
@@ -70,7 +70,7 @@ pub(super) fn a_removed_host_passes_its_groups_on(world: &mut World<'_>) {
 }
 
 pub(super) fn lost_members_can_be_removed(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     (3..5).for_each(|at| world.cluster.retire(at));
     world.pass(3 * SECOND);
     assert!(
@@ -86,7 +86,7 @@ pub(super) fn lost_members_can_be_removed(world: &mut World<'_>) {
 }
 
 pub(super) fn names_stay_consistent(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.cluster.machines[0].adjust = |it| it.name("z");
     world.cluster.end_process(0, false);
     world.start(0);
@@ -101,7 +101,7 @@ pub(super) fn names_stay_consistent(world: &mut World<'_>) {
 }
 
 fn a_replacement_is_refused_only_with_current_members(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     (1..3).for_each(|at| world.stop_for_long(at));
     let host = world
         .cluster
@@ -122,7 +122,7 @@ fn a_replacement_is_refused_only_with_current_members(world: &mut World<'_>) {
 
 /// A host misses that an addition is cancelled, and is asked to replace a member by the same name.
 pub(super) fn an_outdated_list_refuses_no_replacement(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     let [first, second] = [0, 1].map(|at| {
         world
             .cluster
@@ -156,7 +156,7 @@ pub(super) fn an_outdated_list_refuses_no_replacement(world: &mut World<'_>) {
 
 /// The new leader has not watched the lost voter for `replace_after` yet.
 pub(super) fn a_replacement_outlasts_a_change_of_the_leader(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let [next, replaced] = [1, 2].map(|it| (leader + it) % 3);
     world.cluster.wipe(replaced);
     world.start(replaced);
@@ -184,7 +184,7 @@ pub(super) fn a_replacement_outlasts_a_change_of_the_leader(world: &mut World<'_
 
 /// The leader drops the new replica while it is cut off. The lost voter is still a member when that replica asks again.
 pub(super) fn a_silent_replacement_is_not_removed(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let replaced = (leader + 1) % 3;
     world.cluster.wipe(replaced);
     world.start(replaced);
@@ -214,7 +214,7 @@ pub(super) fn a_silent_replacement_is_not_removed(world: &mut World<'_>) {
 pub(super) fn an_incomplete_replacement_is_reported(world: &mut World<'_>) {
     let group = world.second_group();
     world.pass(SECOND);
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     world.cluster.wipe(2);
     world.start(2);
     world.set_presence(2, group, Presence::Closed(FOREVER));
@@ -248,7 +248,7 @@ pub(super) fn a_removed_member_opens_a_group_that_it_has_forgotten(_: &mut World
 
 /// Removes a member, and creates a group after `delay`. Returns whether the member has forgotten the group.
 fn forgets_group(world: &mut World<'_>, delay: u64) -> bool {
-    let leaving = 1 - world.calm();
+    let leaving = 1 - world.wait_until_healthy();
     // The creation and the removal should be on their way at the same time.
     world.cluster.network.latency = SECOND / 5;
     world.begin_change(None, Some(leaving));
@@ -256,14 +256,17 @@ fn forgets_group(world: &mut World<'_>, delay: u64) -> bool {
     world.create_group();
     let group = world.operator.group_ids()[1];
     world.set_presence(leaving, group, Presence::Closed(FOREVER));
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     world.pass(3 * SECOND);
     if world.operator.changes.is_empty() {
         // The group was created after the removal.
         return false;
     }
     world.cluster.crash(leaving);
-    world.cluster.network.cut_all(world.cluster.now + SECOND);
+    world
+        .cluster
+        .network
+        .partition_all(world.cluster.now + SECOND);
     world.start(leaving);
     world.pass(SECOND / 2);
     let has_forgotten = world
@@ -276,9 +279,9 @@ fn forgets_group(world: &mut World<'_>, delay: u64) -> bool {
 
 /// The others have a learner by then, so they would not admit this host again.
 pub(super) fn a_host_with_the_first_release_learns_of_its_removal(world: &mut World<'_>) {
-    world.cluster.climate.begin_with_release(Features::NONE);
+    world.cluster.config.begin_with_release(Features::NONE);
     world.cluster.machines[2].is_new = false;
-    world.calm();
+    world.wait_until_healthy();
     world.cluster.network.isolate(2, world.now() + 20 * SECOND);
     world.operator.members.remove(&2);
     let removed = world.complete_on(0, |it| async move { it.remove_member(name(2)).await });

@@ -11,14 +11,14 @@ use almadia_host::{PlacementError, Policy, Problem, WriteError};
 use super::steps::NEXT_COMMAND_PANICS;
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, SMALL_LOG_BYTES, name};
-use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::Fault;
 use crate::service::world::World;
 
 /// Begins with a paused planner, and with one group on the machines 1 to 3. Only machine 0 votes in the catalog.
 pub(super) fn begin_with_group(world: &mut World<'_>, hosts: usize) -> u64 {
     world.prepare_placement(hosts, hosts, 3..=3);
-    world.cluster.climate.zones = 1;
+    world.cluster.config.zones = 1;
     for at in (0..hosts).filter(|it| !(1..=3).contains(it)) {
         world.cluster.machines[at].fill_nearly(FOREVER);
     }
@@ -53,7 +53,7 @@ pub(super) fn create_with_data(world: &mut World<'_>) -> u64 {
 
 /// Returns a group with a replica on each of three hosts, whose logs have a low limit.
 pub(super) fn begin_with_small_logs(world: &mut World<'_>) -> u64 {
-    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.cluster.config.max_log_bytes = Some(SMALL_LOG_BYTES);
     world.prepare_placement(3, 3, 3..=3);
     world.begin_placement(3);
     create_with_data(world)
@@ -106,7 +106,7 @@ pub(super) fn leader_of(world: &World<'_>, id: u64) -> Option<usize> {
 }
 
 /// Returns the machines of the first group of a scenario. The first one leads.
-pub(super) fn cast(world: &mut World<'_>, id: u64) -> [usize; 3] {
+pub(super) fn leader_and_followers(world: &mut World<'_>, id: u64) -> [usize; 3] {
     while !world.report(0).is_at_rest {
         world.pass(SECOND / 4);
     }
@@ -122,7 +122,7 @@ pub(super) fn restart(world: &mut World<'_>, at: usize) {
 
 pub(super) fn break_kinds(world: &mut World<'_>, at: usize) {
     for hook in [Hook::Open, Hook::Remove] {
-        world.cluster.machines[at].add_defect(Defect::new(hook, Mishap::Fails, FOREVER));
+        world.cluster.machines[at].add_defect(Defect::new(hook, FailureMode::Fails, FOREVER));
     }
 }
 
@@ -203,9 +203,9 @@ pub(super) fn groups_work_without_the_catalog(world: &mut World<'_>) {
 
 pub(super) fn old_replicas_stay_until_all_voters_know(world: &mut World<'_>) {
     // Otherwise the planner ends the move, whose new replica cannot be opened at first.
-    world.cluster.climate.repair_after = 10 * SECOND;
+    world.cluster.config.repair_after = 10 * SECOND;
     let id = begin_with_group(world, 4);
-    let [leader, old, ignorant] = cast(world, id);
+    let [leader, old, ignorant] = leader_and_followers(world, id);
     break_kinds(world, 0);
     world.move_placed(0, id, old, 0);
     world.pass(2 * SECOND);
@@ -222,7 +222,7 @@ pub(super) fn old_replicas_stay_until_all_voters_know(world: &mut World<'_>) {
             .all(|it| it.1.members.learners.len() == 1),
         "a replica that does not run has got a vote"
     );
-    world.cluster.network.cut_until[leader][ignorant] = FOREVER;
+    world.cluster.network.partitioned_until[leader][ignorant] = FOREVER;
     world.cluster.machines[0].broken_until = world.cluster.now;
     world.wait_until("the members do not change", 30 * SECOND, |world| {
         voters(world) != before
@@ -269,7 +269,7 @@ pub(super) fn an_old_plan_is_refused(world: &mut World<'_>) {
 
 pub(super) fn idle_followers_notice_a_failed_replica(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, ..] = cast(world, id);
+    let [leader, ..] = leader_and_followers(world, id);
     world.pass(4 * SECOND);
     break_kinds(world, leader);
     restart(world, leader);
@@ -287,7 +287,7 @@ pub(super) fn idle_followers_notice_a_failed_replica(world: &mut World<'_>) {
 /// The state machine panics after the read was granted, but before it is answered.
 pub(super) fn a_granted_read_outlasts_its_replica(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, ..] = cast(world, id);
+    let [leader, ..] = leader_and_followers(world, id);
     let machine = &mut world.cluster.machines[leader];
     machine.add_defect(NEXT_COMMAND_PANICS);
     machine.slow_until = world.cluster.now + SECOND;
@@ -302,7 +302,7 @@ pub(super) fn a_granted_read_outlasts_its_replica(world: &mut World<'_>) {
 /// The remaining replica has the last write, but may not know that it is committed. The lost hosts come back afterwards.
 pub(super) fn a_group_is_recovered(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, first, remaining] = cast(world, id);
+    let [leader, first, remaining] = leader_and_followers(world, id);
     assert!(matches!(
         recover_placed(world, 0, id, &[]),
         Err(PlacementError::Group(..))
@@ -369,9 +369,9 @@ pub(super) fn a_nearly_full_host_receives_nothing(world: &mut World<'_>) {
 
 /// The jobs of the old replica end only when the catalog has given the host a new one.
 pub(super) fn late_jobs_miss_the_next_incarnation(world: &mut World<'_>) {
-    world.cluster.climate.max_log_bytes = Some(32 << 10);
+    world.cluster.config.max_log_bytes = Some(32 << 10);
     let id = begin_with_group(world, 4);
-    let [_, other, late] = cast(world, id);
+    let [_, other, late] = leader_and_followers(world, id);
     world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX;
     (0..9).for_each(|_| world.write(0, id, 4 << 10));
     world.wait_for_calls("write");
@@ -384,7 +384,7 @@ pub(super) fn late_jobs_miss_the_next_incarnation(world: &mut World<'_>) {
 
 pub(super) fn the_operator_chooses_the_leader(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [_, first, second] = cast(world, id);
+    let [_, first, second] = leader_and_followers(world, id);
     for to in [first, 0, second] {
         let group = world.operator.placed.known[&id].name.clone();
         let result = world.complete(
@@ -505,7 +505,7 @@ pub(super) fn a_removal_without_a_caller_is_taken_back(world: &mut World<'_>) {
 /// Twelve groups stand for a catalog that is examined only every 13 election timeouts.
 pub(super) fn many_groups_do_not_delay_the_news_of_missing_replicas(world: &mut World<'_>) {
     world.prepare_placement(3, 3, 3..=3);
-    world.cluster.climate.limits.groups_for_period = 1;
+    world.cluster.config.limits.groups_for_period = 1;
     world.begin_placement(3);
     (0..12).for_each(|_| world.create_placed(0));
     world.wait_for_calls("create");

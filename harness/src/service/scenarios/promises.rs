@@ -9,7 +9,7 @@ use super::placement::{begin_with_group, create_with_data, restart, set_paused, 
 use super::upgrades::install;
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, PlacedHandle, SECOND, Time};
-use crate::service::code::{COPY, Skew};
+use crate::service::code::{COPY, ProgramBug};
 use crate::service::operator::{CATALOG, Group, Operator, Rollout};
 use crate::service::world::{World, delay};
 
@@ -18,11 +18,11 @@ pub(super) fn the_operator_ends_an_upgrade(world: &mut World<'_>) {
     let ended = |world: &World<'_>| [0, 1, 2].map(|at| world.status(at, FIRST).has_ended_upgrade);
     world
         .cluster
-        .climate
+        .config
         .begin_with_release(Features::RELEASED[3]);
     world.operator.rollout = Rollout::Manual;
     world.cluster.machines[2].adjust = hold;
-    world.calm();
+    world.wait_until_healthy();
     // A silent member may be going back.
     world.stop_for_long(2);
     install(world, 0, true);
@@ -56,11 +56,11 @@ pub(super) fn the_operator_ends_an_upgrade(world: &mut World<'_>) {
 
 /// The hosts come from 0.1.2, and stay compatible with 0.1.3. They then need the formats of that release, but no later ones.
 pub(super) fn an_upgrade_can_end_with_the_formats_of_the_last_release(world: &mut World<'_>) {
-    let climate = &mut world.cluster.climate;
-    climate.begin_with_release(Features::RELEASED[3]);
+    let config = &mut world.cluster.config;
+    config.begin_with_release(Features::RELEASED[3]);
     world.operator.rollout = Rollout::Manual;
     world.cluster.machines[2].adjust = |it| it.compatible_with("0.1.3");
-    world.calm();
+    world.wait_until_healthy();
     (0..3).for_each(|at| install(world, at, true));
     world.pass(5 * SECOND);
     assert!(!world.status(0, FIRST).has_ended_upgrade);
@@ -69,7 +69,7 @@ pub(super) fn an_upgrade_can_end_with_the_formats_of_the_last_release(world: &mu
     world.write(2, FIRST, 0);
     world.pass(5 * SECOND);
     assert!(world.is_calling("write"), "0.1.2 is admitted");
-    world.cluster.climate.old_features = Features::RELEASED[4];
+    world.cluster.config.old_features = Features::RELEASED[4];
     install(world, 2, false);
     use_group(world, 2, FIRST);
 
@@ -146,12 +146,12 @@ pub(super) fn a_silent_host_delays_a_name_only_briefly(world: &mut World<'_>) {
 }
 
 pub(super) fn a_lease_is_not_used_beside_shorter_timeouts(world: &mut World<'_>) {
-    world.cluster.climate.has_leases = true;
+    world.cluster.config.has_leases = true;
     world.cluster.machines[0].adjust = |it| {
         it.election_timeout(Duration::from_secs(6))
             .replace_after(Duration::from_secs(6))
     };
-    world.calm();
+    world.wait_until_healthy();
     world.operate(|_, console| Operator::transfer(console, 0, FIRST, 0));
     world.wait_for_calls("transfer");
     use_group(world, 0, FIRST);
@@ -186,14 +186,14 @@ pub(super) fn a_restored_group_applies_new_writes(world: &mut World<'_>) {
     world
         .operator
         .groups
-        .insert(id, Group::new(world.cluster.climate.first));
+        .insert(id, Group::new(world.cluster.config.first));
     world.operate(|_, console| console.signal(Operator::after_opening(0, id, restored)));
     use_group(world, 0, id);
 }
 
 pub(super) fn a_restored_group_is_found_only_when_it_is_durable(world: &mut World<'_>) {
-    world.cluster.climate.snapshot_padding = 40 << 10;
-    let (id, sort) = (begin_with_group(world, 4), world.cluster.climate.first);
+    world.cluster.config.snapshot_padding = 40 << 10;
+    let (id, sort) = (begin_with_group(world, 4), world.cluster.config.first);
     set_paused(world, false);
     let copy = format!("{COPY} {}", world.cluster.counter + 1);
     world.operate(|operator, console| operator.copy_placed(console, 0, id));
@@ -217,13 +217,13 @@ pub(super) fn a_restored_group_is_found_only_when_it_is_durable(world: &mut Worl
 
 /// The old program pauses in the first group, before the deletion.
 pub(super) fn a_deleted_group_does_not_open_after_a_rollback(world: &mut World<'_>) {
-    world.cluster.climate.max_log_bytes = None;
+    world.cluster.config.max_log_bytes = None;
     let group = world.second_group();
     (0..20).for_each(|_| use_group(world, 0, FIRST));
     world.operator.delete_group(group);
-    world.calm();
+    world.wait_until_healthy();
     world.checks.hosts.expects_alarms = true;
-    *world.cluster.machines[0].breakdown.skew() = (Skew::Old, Some(FIRST));
+    *world.cluster.machines[0].injector.program_bug() = (ProgramBug::Old, Some(FIRST));
     restart(world, 0);
     let machine = world.state_machine(0, group);
     let opened = world.call_on(0, "complete", |it| async move {

@@ -2,17 +2,17 @@
 
 use almadia_host::WriteError;
 
-use super::placement::{begin_with_group, cast, restart, use_group};
-use super::sickness::hang;
+use super::placement::{begin_with_group, leader_and_followers, restart, use_group};
+use super::unhealthy_hosts::hang;
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, Presence, SECOND, SMALL_LOG_BYTES};
-use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::Fault;
 use crate::service::world::{World, begin_restore};
 
 /// A transfer needs a successor with the whole log, and the heartbeats of the leader prevent an election.
 pub(super) fn a_leader_whose_last_entry_reaches_no_successor_steps_down(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     world.cluster.network.narrow_until[leader] = [FOREVER; 2];
     world.write(leader, FIRST, 3000);
     world.pass(SECOND / 10);
@@ -30,7 +30,7 @@ pub(super) fn a_leader_whose_last_entry_reaches_no_successor_steps_down(world: &
 
 /// The host of the caller applies both entries at once. After a recovery, this happens without a second caller.
 pub(super) fn a_removal_that_a_later_entry_takes_back_is_cancelled(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let follower = (leader + 1) % 3;
     // The operator would remove this member again.
     world.next_look = world.now() + 2 * SECOND;
@@ -76,7 +76,7 @@ pub(super) fn a_group_whose_adoption_is_lost_continues_on_all_hosts(world: &mut 
 
 /// The state machine fails right after the host has stored the backup of its group.
 pub(super) fn a_group_whose_restore_has_failed_late_opens_with_its_backup(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     let id = world.second_group();
     use_group(world, 0, id);
     for group in [FIRST, id] {
@@ -87,11 +87,11 @@ pub(super) fn a_group_whose_restore_has_failed_late_opens_with_its_backup(world:
     }
     assert!(begin_restore(world));
     // The first call reads the backup, and only hangs for a moment. The second one reads the stored snapshot.
-    for mishap in [Mishap::Hangs, Mishap::Fails] {
+    for failure_mode in [FailureMode::Hangs, FailureMode::Fails] {
         let defect = Defect {
             group: Some(id),
             is_single: true,
-            ..Defect::new(Hook::Restore, mishap, FOREVER)
+            ..Defect::new(Hook::Restore, failure_mode, FOREVER)
         };
         world
             .cluster
@@ -107,12 +107,12 @@ pub(super) fn a_group_whose_restore_has_failed_late_opens_with_its_backup(world:
 
 /// The group is idle, so the host refuses none of its entries.
 pub(super) fn a_move_to_a_host_with_a_full_log_ends(world: &mut World<'_>) {
-    let climate = &mut world.cluster.climate;
-    (climate.max_log_bytes, climate.repair_after) = (Some(SMALL_LOG_BYTES), 40 * SECOND);
+    let config = &mut world.cluster.config;
+    (config.max_log_bytes, config.repair_after) = (Some(SMALL_LOG_BYTES), 40 * SECOND);
     let id = begin_with_group(world, 5);
-    let [_, follower, _] = cast(world, id);
+    let [_, follower, _] = leader_and_followers(world, id);
     let opens_at = world.now() + 15 * SECOND;
-    world.cluster.machines[4].add_defect(Defect::new(Hook::Open, Mishap::Fails, opens_at));
+    world.cluster.machines[4].add_defect(Defect::new(Hook::Open, FailureMode::Fails, opens_at));
     world.move_placed(0, id, follower, 4);
     world.pass(SECOND);
     hang(world, 4, Hook::Apply, FIRST);
@@ -123,12 +123,12 @@ pub(super) fn a_move_to_a_host_with_a_full_log_ends(world: &mut World<'_>) {
 
 /// Only a cut-off host has asked for the group. For the operator, this looks like a group that the recovery has forgotten.
 pub(super) fn a_deletion_waits_for_a_host_that_opens_its_group(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world
         .faults
         .lose_machines(&mut world.cluster, Fault::LostMajority, 1..3);
     world.operate(|operator, console| operator.recover(console, [1, 2].into(), false));
-    world.calm();
+    world.wait_until_healthy();
     world.cluster.network.isolate(2, FOREVER);
     world.operator.broken = Some(2);
     world.pass(3 * SECOND);

@@ -4,9 +4,10 @@ use almadia_host::PlacementError;
 use almadia_host::host_engine::Features;
 
 use super::placement::{
-    begin_with_group, break_kinds, cast, create_with_data, move_now, restart, use_group,
+    begin_with_group, break_kinds, create_with_data, leader_and_followers, move_now, restart,
+    use_group,
 };
-use super::sickness::hang;
+use super::unhealthy_hosts::hang;
 use super::upgrades::install;
 use crate::service::cluster::{FOREVER, PlacedHandle, SECOND, either, name};
 use crate::service::code::Hook;
@@ -108,8 +109,11 @@ pub(super) fn probes_wake_one_group(world: &mut World<'_>) {
 
 pub(super) fn an_outdated_catalog_ends_readiness_and_watches(world: &mut World<'_>) {
     let id = begin_with_group(world, 5);
-    let ([leader, ..], known) = (cast(world, id), world.operator.placed.known[&id].clone());
-    let (group, sort) = (known.name.clone(), world.cluster.climate.first);
+    let ([leader, ..], known) = (
+        leader_and_followers(world, id),
+        world.operator.placed.known[&id].clone(),
+    );
+    let (group, sort) = (known.name.clone(), world.cluster.config.first);
     let end = world.call_on(4, "watch", |it| async move {
         let group = PlacedHandle::find(&it.placement(), &known.name, sort).await?;
         either!(group.watch(), mut it => it.next().await.and(it.next().await))
@@ -141,7 +145,7 @@ pub(super) fn an_outdated_catalog_ends_readiness_and_watches(world: &mut World<'
 pub(super) fn an_outdated_catalog_ends_readiness_beside_older_hosts(world: &mut World<'_>) {
     world
         .cluster
-        .climate
+        .config
         .begin_with_release(Features::RELEASED[2]);
     begin_with_group(world, 5);
     install(world, 4, true);
@@ -155,7 +159,7 @@ pub(super) fn an_outdated_catalog_ends_readiness_beside_older_hosts(world: &mut 
 pub(super) fn only_an_ended_host_needs_a_restart(world: &mut World<'_>) {
     world.prepare_placement(3, 3, 3..=3);
     world.begin_placement(3);
-    world.calm();
+    world.wait_until_healthy();
     let admin = world.complete_on(0, |it| async move { it.admin() });
     assert!(
         admin.is_alive() && admin.health().is_healthy(),

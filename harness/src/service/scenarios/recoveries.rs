@@ -6,7 +6,8 @@ use almadia_host::{Policy, RecoveryPlan};
 
 use super::damage::snapshot;
 use super::placement::{
-    begin_with_group, begin_with_small_logs, cast, recover_placed, set_paused, use_group,
+    begin_with_group, begin_with_small_logs, leader_and_followers, recover_placed, set_paused,
+    use_group,
 };
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, MILLISECOND, SECOND, Signal, name};
@@ -15,7 +16,7 @@ use crate::service::operator::{CATALOG, Operator};
 use crate::service::world::{World, delay};
 
 /// The term of the first recovery of a group.
-const ERA: u64 = 1_000_000_000;
+const RECOVERED_TERM: u64 = 1_000_000_000;
 
 fn term_of(world: &World<'_>, at: usize, id: u64) -> u64 {
     let replicas = running_replicas(&world.cluster, Some(id));
@@ -26,7 +27,7 @@ fn term_of(world: &World<'_>, at: usize, id: u64) -> u64 {
 /// Returns a group and its hosts. Only the last one still runs.
 fn lose_two_replicas(world: &mut World<'_>) -> (u64, [usize; 3]) {
     let id = begin_with_group(world, 4);
-    let hosts = cast(world, id);
+    let hosts = leader_and_followers(world, id);
     world.pass(SECOND / 2);
     hosts[..2].iter().for_each(|&at| world.stop_for_long(at));
     world.pass(5 * SECOND);
@@ -52,15 +53,21 @@ pub(super) fn a_held_replica_waits_for_its_recovery(world: &mut World<'_>) {
         Signal::Nothing
     });
     let limit = world.now() + 30 * SECOND;
-    while term_of(world, held, id) < ERA {
+    while term_of(world, held, id) < RECOVERED_TERM {
         assert!(world.step(limit), "the recovery does not begin");
     }
     world.stop_for_long(0);
     world.start(first);
     world.pass(4 * SECOND);
     let terms = [first, held].map(|at| term_of(world, at, id));
-    assert_eq!(terms[1], ERA, "a held replica has begun an election");
-    assert!(terms[0] < ERA, "a lost replica has learned the new term");
+    assert_eq!(
+        terms[1], RECOVERED_TERM,
+        "a held replica has begun an election"
+    );
+    assert!(
+        terms[0] < RECOVERED_TERM,
+        "a lost replica has learned the new term"
+    );
     world.stop_for_long(first);
     world.start(0);
     world.pass(3 * SECOND);
@@ -73,7 +80,7 @@ pub(super) fn a_recovery_keeps_the_other_copies(world: &mut World<'_>) {
     world.prepare_placement(5, 5, 5..=5);
     world.begin_placement(5);
     world.heal();
-    let sort = world.cluster.climate.first;
+    let sort = world.cluster.config.first;
     world.operate(|_, console| Operator::create_placed(console, 0, sort, Policy::replicas(5)));
     world.wait_for_calls("create");
     let known = world.operator.placed.known.keys().next_back();
@@ -98,14 +105,11 @@ pub(super) fn a_recovery_keeps_the_other_copies(world: &mut World<'_>) {
 
 /// Each backup is delayed at another step on the way to one leader. Meanwhile, a client writes to two groups in turns.
 pub(super) fn a_backup_with_a_late_host_shows_one_moment(world: &mut World<'_>) {
-    (
-        world.cluster.climate.job_time,
-        world.cluster.network.latency,
-    ) = (MILLISECOND, 2 * MILLISECOND);
+    (world.cluster.config.job_time, world.cluster.network.latency) = (MILLISECOND, 2 * MILLISECOND);
     let id = begin_with_group(world, 4);
-    let [leader, ..] = cast(world, id);
+    let [leader, ..] = leader_and_followers(world, id);
     for delay in 0..30 {
-        let mut cut_at = world.now() + 2 * delay * MILLISECOND;
+        let mut partition_at = world.now() + 2 * delay * MILLISECOND;
         world.operate(|operator, console| operator.back_up_cluster(console, 0));
         let (mut turns, limit) = ([(0, FIRST), (leader, id)], world.now() + 60 * SECOND);
         while world.is_calling("back up cluster") {
@@ -113,9 +117,9 @@ pub(super) fn a_backup_with_a_late_host_shows_one_moment(world: &mut World<'_>) 
                 world.write(turns[0].0, turns[0].1, 0);
                 turns.reverse();
             }
-            if world.now() >= cut_at {
-                world.cluster.network.cut_until[0][leader] = world.now() + 4 * MILLISECOND;
-                cut_at = FOREVER;
+            if world.now() >= partition_at {
+                world.cluster.network.partitioned_until[0][leader] = world.now() + 4 * MILLISECOND;
+                partition_at = FOREVER;
             }
             assert!(world.step(limit), "a backup does not end");
         }
@@ -126,14 +130,14 @@ pub(super) fn a_backup_with_a_late_host_shows_one_moment(world: &mut World<'_>) 
 
 /// Two hosts cannot reach each other, and each one gives the other one up. With leases, both calls pause, so they overlap.
 pub(super) fn only_one_of_two_rival_recoveries_succeeds(world: &mut World<'_>) {
-    world.cluster.climate.has_leases = true;
+    world.cluster.config.has_leases = true;
     let id = begin_with_group(world, 4);
-    let [lost, first, second] = cast(world, id);
+    let [lost, first, second] = leader_and_followers(world, id);
     world.pass(SECOND);
     world.stop_for_long(lost);
     let rivals = [(first, second), (second, first)];
     for (at, other) in rivals {
-        world.cluster.network.cut_until[at][other] = FOREVER;
+        world.cluster.network.partitioned_until[at][other] = FOREVER;
     }
     world.pass(6 * SECOND);
     world.check(|checks, view| checks.process(view, Record::RecoveringGroup(id)));
@@ -154,7 +158,7 @@ pub(super) fn only_one_of_two_rival_recoveries_succeeds(world: &mut World<'_>) {
 pub(super) fn a_recovery_holds_the_late_voters_of_a_new_catalog(world: &mut World<'_>) {
     world.prepare_placement(3, 3, 3..=3);
     let replicas = world.operator.placed.replicas.take();
-    world.calm();
+    world.wait_until_healthy();
     (1..3).for_each(|at| delay(world, at, FIRST, 10 * SECOND));
     world.operator.placed.replicas = replicas;
     world.wait_until("no catalog begins", 3 * SECOND, |world| {
@@ -167,7 +171,10 @@ pub(super) fn a_recovery_holds_the_late_voters_of_a_new_catalog(world: &mut Worl
     world.pass(SECOND / 2);
     world.operate(|operator, console| operator.recover(console, BTreeSet::new(), false));
     world.pass(8 * SECOND);
-    assert!(world.status(0, FIRST).term > ERA, "nothing is recovered");
+    assert!(
+        world.status(0, FIRST).term > RECOVERED_TERM,
+        "nothing is recovered"
+    );
     world.stop_for_long(1);
     world.start(1);
     world.pass(SECOND / 10);
@@ -185,7 +192,7 @@ pub(super) fn a_late_host_recovers_without_a_new_member(world: &mut World<'_>) {
     world.begin_placement(3);
     world.heal();
     // A late leader would not add the member in time.
-    let late = (world.calm() + 1) % 3;
+    let late = (world.wait_until_healthy() + 1) % 3;
     delay(world, late, FIRST, 20 * SECOND);
     world.operate(|operator, console| operator.begin_change(console, Some(3), None));
     world.pass(5 * SECOND);

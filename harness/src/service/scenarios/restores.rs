@@ -42,7 +42,7 @@ fn lose_groups(world: &mut World<'_>) -> (Rc<BackupFile>, Vec<String>) {
         world.operate(|operator, console| operator.delete_placed(console, 0, id, it.name.clone()));
     }
     world.wait_for_calls("delete");
-    world.calm();
+    world.wait_until_healthy();
     world.operate(Operator::expect_placed_again);
     (file, known.into_values().map(|it| it.name).collect())
 }
@@ -62,7 +62,7 @@ fn restore(world: &mut World<'_>, at: usize, file: &Rc<BackupFile>) -> Restored 
 }
 
 fn find(world: &mut World<'_>, at: usize, name: &str) -> Result<PlacedHandle, PlacementError> {
-    let (name, sort) = (name.to_owned(), world.cluster.climate.first);
+    let (name, sort) = (name.to_owned(), world.cluster.config.first);
     world.complete(at, |it| async move {
         PlacedHandle::find(&it, &name, sort).await
     })
@@ -74,7 +74,7 @@ fn check_restored(world: &mut World<'_>, at: usize, names: &[String]) {
     for name in names {
         let (group, sort) = (
             find(world, at, name).expect("the group is restored"),
-            world.cluster.climate.first,
+            world.cluster.config.first,
         );
         world.operate(|operator, console| operator.remember(console, &group, sort));
         use_group(world, at, group.id());
@@ -175,7 +175,7 @@ pub(super) fn a_restore_reports_no_group_that_was_lost_meanwhile(world: &mut Wor
     begin(world, 5, 1);
     let (file, names) = lose_groups(world);
     restore(world, 0, &file);
-    world.calm();
+    world.wait_until_healthy();
     let hosts = Vec::from_iter(running_replicas(&world.cluster, None).iter().map(|it| it.0));
     hosts[1..].iter().for_each(|&it| world.stop_for_long(it));
     world.pass(3 * SECOND);
@@ -196,7 +196,7 @@ pub(super) fn a_restore_reports_no_group_that_was_deleted_meanwhile(world: &mut 
         it.admin().restore(&one).group(&first).run().await
     });
     restored.expect("all hosts run");
-    world.calm();
+    world.wait_until_healthy();
     // The next restore waits for this group after it has completed the other one.
     let hosts = running_replicas(&world.cluster, None)
         .into_iter()
@@ -364,7 +364,7 @@ fn activity_of_copy(
 }
 
 pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>) {
-    world.cluster.climate.has_residents = true;
+    world.cluster.config.has_background_clients = true;
     let id = begin(world, 3, 1)[0];
     (0..100).for_each(|_| world.write(0, id, 0));
     world.wait_for_calls("write");
@@ -378,7 +378,7 @@ pub(super) fn an_inert_copy_runs_no_timers_and_no_effects(world: &mut World<'_>)
         .as_ref()
         .map_or(0, |it| it.groups[&id].1.count);
     world.operate(|operator, console| operator.delete_placed(console, 0, id, name.clone()));
-    world.calm();
+    world.wait_until_healthy();
     let (commands, effects) = activity_of_copy(world, (&file, &name), false);
     assert!(
         effects > 0 && commands > saved + effects as u64,

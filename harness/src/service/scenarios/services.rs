@@ -6,7 +6,7 @@ use almadia_host::{OpenError, Problem, ReplicaError, State};
 
 use crate::service::checks::MAX_OFFSET;
 use crate::service::cluster::{FIRST, SECOND, Signal, name};
-use crate::service::code::Skew;
+use crate::service::code::ProgramBug;
 use crate::service::operator::Operator;
 use crate::service::world::{World, stick_timers};
 
@@ -14,7 +14,7 @@ use crate::service::world::{World, stick_timers};
 pub(super) fn idle_services_outlive_a_host(world: &mut World<'_>) {
     (0..4).for_each(|_| world.create_group());
     for lost in 0..3 {
-        world.calm();
+        world.wait_until_healthy();
         let pause = world.dice.below(SECOND);
         world.pass(pause);
         world.cluster.end_process(lost, false);
@@ -54,37 +54,37 @@ fn write_for(world: &mut World<'_>, at: usize, tenths: u64) {
     }
 }
 
-fn change_program(world: &mut World<'_>, at: usize, skew: Skew) {
+fn change_program(world: &mut World<'_>, at: usize, program_bug: ProgramBug) {
     world.cluster.note(format_args!(
-        "the program on {} changes: {skew:?}",
+        "the program on {} changes: {program_bug:?}",
         name(at)
     ));
     world.checks.hosts.expects_alarms = true;
-    *world.cluster.machines[at].breakdown.skew() = (skew, None);
+    *world.cluster.machines[at].injector.program_bug() = (program_bug, None);
 }
 
 pub(super) fn a_replica_with_other_replies_stops(world: &mut World<'_>) {
-    diverged_replica_stops(world, Skew::Reply);
+    diverged_replica_stops(world, ProgramBug::Reply);
 }
 
 pub(super) fn a_replica_with_another_state_stops(world: &mut World<'_>) {
-    diverged_replica_stops(world, Skew::State);
+    diverged_replica_stops(world, ProgramBug::State);
 }
 
 pub(super) fn stuck_timer_is_reported(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     assert!(stick_timers(world));
 }
 
-fn diverged_replica_stops(world: &mut World<'_>, skew: Skew) {
-    let leader = world.calm();
+fn diverged_replica_stops(world: &mut World<'_>, program_bug: ProgramBug) {
+    let leader = world.wait_until_healthy();
     let victim = (leader + world.dice.position(2)) % 3;
     let (good, late) = ((victim + 1) % 3, (victim + 2) % 3);
     write_for(world, good, 5);
-    change_program(world, victim, skew);
+    change_program(world, victim, program_bug);
     let since = world.cluster.now;
     write_for(world, good, 10);
-    if skew == Skew::State {
+    if program_bug == ProgramBug::State {
         let verification = world.verify_now(good, FIRST);
         assert_eq!(
             verification.different,
@@ -92,7 +92,7 @@ fn diverged_replica_stops(world: &mut World<'_>, skew: Skew) {
             "`verify` misses a difference"
         );
     }
-    let limit = if skew == Skew::State {
+    let limit = if program_bug == ProgramBug::State {
         5 * SECOND
     } else {
         since + 5 * SECOND - world.cluster.now
@@ -142,7 +142,7 @@ fn diverged_replica_stops(world: &mut World<'_>, skew: Skew) {
         matches!(error, Some(OpenError::State(ReplicaError::Diverged(..)))),
         "a diverged replica starts again: {error:?}"
     );
-    change_program(world, victim, Skew::None);
+    change_program(world, victim, ProgramBug::None);
     world.cluster.wipe(victim);
     world.heal();
     world.checks.hosts.expects_alarms = false;
@@ -150,11 +150,11 @@ fn diverged_replica_stops(world: &mut World<'_>, skew: Skew) {
 
 /// While only one other replica runs, nothing shows which of the two is wrong.
 pub(super) fn one_of_two_witnesses_stops_no_replica(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let (victim, away) = ((leader + 1) % 3, (leader + 2) % 3);
     world.cluster.end_process(away, false);
     world.cluster.machines[away].starts_at = Some(world.cluster.now + 6 * SECOND);
-    change_program(world, victim, Skew::Reply);
+    change_program(world, victim, ProgramBug::Reply);
     write_for(world, leader, 3);
     world.pass(4 * SECOND);
     for at in [leader, victim] {
@@ -181,9 +181,9 @@ pub(super) fn one_of_two_witnesses_stops_no_replica(world: &mut World<'_>) {
 }
 
 pub(super) fn replicas_that_all_differ_continue(world: &mut World<'_>) {
-    world.calm();
-    change_program(world, 0, Skew::Reply);
-    change_program(world, 1, Skew::OtherReply);
+    world.wait_until_healthy();
+    change_program(world, 0, ProgramBug::Reply);
+    change_program(world, 1, ProgramBug::OtherReply);
     write_for(world, 2, 3);
     world.pass(4 * SECOND);
     assert!(
@@ -195,10 +195,10 @@ pub(super) fn replicas_that_all_differ_continue(world: &mut World<'_>) {
 /// By default, a state machine only reports. Its replicas are silent while the group is idle, and one command has to be enough.
 pub(super) fn idle_state_machine_reports_divergence(world: &mut World<'_>) {
     world.create_group();
-    world.calm();
+    world.wait_until_healthy();
     let (group, victim) = (world.operator.group_ids()[1], world.dice.position(3));
     world.cluster.machines[victim]
-        .breakdown
+        .injector
         .interrupts
         .store(true, Relaxed);
     world.write(victim, group, 0);
@@ -209,7 +209,7 @@ pub(super) fn idle_state_machine_reports_divergence(world: &mut World<'_>) {
     );
     closing_waits_for_a_comparison(world, victim, group);
     world.pass(8 * SECOND);
-    change_program(world, victim, Skew::Reply);
+    change_program(world, victim, ProgramBug::Reply);
     world.write((victim + 1) % 3, group, 0);
     world.wait_until("a diverged replica does not report it", 5 * SECOND, |it| {
         reports(it, victim, |it| matches!(it, Problem::Diverged { .. }))
@@ -237,10 +237,10 @@ pub(super) fn idle_state_machine_reports_divergence(world: &mut World<'_>) {
 
 /// The other replicas stop their checks while the host is lost, and get no further command.
 pub(super) fn a_removed_replica_no_longer_differs(world: &mut World<'_>) {
-    world.cluster.climate.is_compared = true;
-    let good = world.calm();
+    world.cluster.config.is_compared = true;
+    let good = world.wait_until_healthy();
     let victim = (good + 1) % 3;
-    change_program(world, victim, Skew::Reply);
+    change_program(world, victim, ProgramBug::Reply);
     write_for(world, good, 5);
     world.wait_until("a difference is not reported", 5 * SECOND, |it| {
         reports(it, good, |it| matches!(it, Problem::MemberDiffers { .. }))
@@ -249,7 +249,7 @@ pub(super) fn a_removed_replica_no_longer_differs(world: &mut World<'_>) {
     world.pass(10 * SECOND);
     world.begin_change(None, Some(victim));
     world.cluster.retire(victim);
-    world.calm();
+    world.wait_until_healthy();
     assert!(
         !reports(world, good, |it| matches!(
             it,
@@ -270,14 +270,14 @@ fn closing_waits_for_a_comparison(world: &mut World<'_>, at: usize, group: u64) 
         world.is_calling("close"),
         "a group is closed while its state is read"
     );
-    world.calm();
+    world.wait_until_healthy();
 }
 
 /// The disk of the state machine fails at the commands before the unknown one.
 pub(super) fn unknown_command_pauses_state_machine(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let victim = (leader + world.dice.position(2)) % 3;
-    change_program(world, victim, Skew::Old);
+    change_program(world, victim, ProgramBug::Old);
     if world.has_disk() {
         world.break_database(victim, world.cluster.now + SECOND);
     }
@@ -296,12 +296,12 @@ pub(super) fn unknown_command_pauses_state_machine(world: &mut World<'_>) {
         "a paused replica leads"
     );
     world.cluster.end_process(victim, false);
-    change_program(world, victim, Skew::None);
+    change_program(world, victim, ProgramBug::None);
     world.heal();
 }
 
 pub(super) fn late_clock_does_not_stop_the_time(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     world.cluster.machines[leader]
         .clock_error
         .store(-3_600_000, Relaxed);
@@ -358,7 +358,7 @@ pub(super) fn first_command_has_the_version_of_the_programs(world: &mut World<'_
 }
 
 pub(super) fn old_program_is_refused(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     write_for(world, leader, 3);
     for at in 0..3 {
         world.cluster.shut_down(at, world.cluster.now);

@@ -9,13 +9,13 @@ const FAILOVER: Time = 8 * SECOND;
 
 /// Waits until a group sleeps on all hosts. Returns its leader, and then the two followers.
 fn asleep(world: &mut World<'_>, group: u64) -> [usize; 3] {
-    world.calm();
+    world.wait_until_healthy();
     world.wait_until("a group does not fall asleep", 2 * SECOND, |world| {
         (0..3).all(|at| world.status(at, group).is_idle)
     });
     // The replicas still compare their results.
     world.pass(SECOND);
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     let leader = (0..3).find(|&at| world.status(at, group).is_leader);
     let leader = leader.expect("a sleeping group has a leader");
     [leader, (leader + 1) % 3, (leader + 2) % 3]
@@ -32,7 +32,7 @@ fn wait_for_step_down(world: &mut World<'_>, failure: &str, group: u64, leader: 
 }
 
 fn bytes_while_idle(world: &mut World<'_>) -> u64 {
-    world.calm();
+    world.wait_until_healthy();
     world.pass(2 * SECOND);
     let before = world.cluster.network.delivered_bytes;
     world.pass(5 * SECOND);
@@ -43,7 +43,7 @@ pub(super) fn sleeping_groups_send_nothing(world: &mut World<'_>) {
     let group = world.second_group();
     let with_one = bytes_while_idle(world);
     (0..8).for_each(|_| world.create_group());
-    world.calm();
+    world.wait_until_healthy();
     for group in world.operator.group_ids() {
         world.write(0, group, 0);
     }
@@ -60,7 +60,7 @@ pub(super) fn sleeping_groups_send_nothing(world: &mut World<'_>) {
     );
 
     // The results of these writes cannot be compared with the closed replicas.
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     let groups = world.operator.group_ids().split_off(1);
     groups
         .iter()
@@ -123,8 +123,8 @@ fn write_steadily(world: &mut World<'_>, group: u64) -> ([usize; 3], u64) {
 /// Only for state machines in memory. Those on a disk fail at random and then hand over, and the commands of services vary in size.
 pub(super) fn steady_groups_send_less_and_miss_no_failure(world: &mut World<'_>) {
     // With this limit, two awake groups are many.
-    world.cluster.climate.limits.turns = 1;
-    world.cluster.climate.has_leases = false;
+    world.cluster.config.limits.turns = 1;
+    world.cluster.config.has_leases = false;
     let group = world.second_group();
     let (_, steady) = write_steadily(world, group);
 
@@ -134,9 +134,9 @@ pub(super) fn steady_groups_send_less_and_miss_no_failure(world: &mut World<'_>)
     wait_for_step_down(world, "a leader misses a cut", group, leader);
 
     // A group with leases gets all its ticks.
-    world.calm();
+    world.wait_until_healthy();
     (0..3).for_each(|at| world.cluster.end_process(at, false));
-    world.cluster.climate.has_leases = true;
+    world.cluster.config.has_leases = true;
     (0..3).for_each(|at| world.start(at));
     let (_, usual) = write_steadily(world, group);
     assert!(
@@ -169,7 +169,7 @@ pub(super) fn sleeping_groups_miss_no_failure(world: &mut World<'_>) {
 
     let [leader, first, second] = asleep(world, group);
     for follower in [first, second] {
-        world.cluster.network.cut_until[follower][leader] = world.cluster.now + SECOND / 2;
+        world.cluster.network.partitioned_until[follower][leader] = world.cluster.now + SECOND / 2;
         world.close_for_long(follower, group);
     }
     for (stream, _) in world.cluster.network.directions_to(leader) {
@@ -185,7 +185,7 @@ pub(super) fn sleeping_groups_miss_no_failure(world: &mut World<'_>) {
 
 /// With two hosts left, a second candidate would split the votes.
 pub(super) fn sleeping_groups_fail_over_at_once(world: &mut World<'_>) {
-    world.cluster.climate.has_leases = false;
+    world.cluster.config.has_leases = false;
     (0..6).for_each(|_| world.create_group());
     let groups = world.operator.group_ids().split_off(1);
     let [leader, first, _] = asleep(world, groups[0]);
@@ -222,11 +222,11 @@ pub(super) fn a_returning_host_wakes_its_groups(world: &mut World<'_>) {
 }
 
 pub(super) fn a_sleeping_leader_has_no_lease(world: &mut World<'_>) {
-    world.cluster.climate.has_leases = true;
+    world.cluster.config.has_leases = true;
     let group = world.second_group();
     let [leader, first, _] = asleep(world, group);
     world.cluster.machines[leader].paused_until = world.cluster.now + 8 * SECOND;
-    (0..3).for_each(|other| world.cluster.network.cut_until[other][leader] = FOREVER);
+    (0..3).for_each(|other| world.cluster.network.partitioned_until[other][leader] = FOREVER);
     world.write(first, group, 0);
     world.pass(7 * SECOND);
     // The Raft node has had no tick since its last heartbeats were answered.
@@ -236,9 +236,9 @@ pub(super) fn a_sleeping_leader_has_no_lease(world: &mut World<'_>) {
 
 /// One host opens the groups earlier, so its requests for votes are lost.
 pub(super) fn new_groups_wait_for_no_timeout(world: &mut World<'_>) {
-    world.cluster.climate.has_leases = false;
-    world.calm();
-    world.operator.is_patient = true;
+    world.cluster.config.has_leases = false;
+    world.wait_until_healthy();
+    world.operator.reacts_slowly = true;
     (0..3).for_each(|_| world.operate(|operator, console| operator.create_group(console, false)));
     let groups: Vec<u64> = world
         .operator
@@ -280,9 +280,9 @@ pub(super) fn a_replica_without_its_entries_stays_awake(world: &mut World<'_>) {
 
 /// The followers wait for the results of a closed replica. The heartbeats for a read end their sleep, and then the leader fails.
 pub(super) fn waiting_for_results_delays_no_election(world: &mut World<'_>) {
-    world.cluster.climate.has_leases = false;
+    world.cluster.config.has_leases = false;
     let group = world.second_group();
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     world.close_for_long(4, group);
     world.write(0, group, 0);
     world.pass(20 * SECOND);

@@ -7,8 +7,8 @@ use crate::service::world::World;
 
 /// Makes each snapshot take about this number of steps. A step takes 10 ms on average.
 fn use_steps(world: &mut World<'_>, steps: u64) {
-    world.cluster.climate.limits.step_bytes = 256;
-    world.cluster.climate.snapshot_padding = steps * 256;
+    world.cluster.config.limits.step_bytes = 256;
+    world.cluster.config.snapshot_padding = steps * 256;
 }
 
 fn is_writing_snapshot(world: &World<'_>) -> bool {
@@ -43,7 +43,7 @@ fn keep_writing(world: &mut World<'_>) {
 
 pub(super) fn a_large_snapshot_leaves_the_disk_to_writers(world: &mut World<'_>) {
     use_steps(world, 800);
-    world.calm();
+    world.wait_until_healthy();
     if world.has_disk() {
         // Such a state machine writes snapshots only for other hosts.
         return;
@@ -99,11 +99,11 @@ fn held_entries_stop_no_writer(world: &mut World<'_>) {
 
 pub(super) fn a_large_snapshot_stops_no_other_group(world: &mut World<'_>) {
     use_steps(world, 0);
-    world.calm();
+    world.wait_until_healthy();
     // The first group keeps its small snapshots.
     use_steps(world, 1500);
     world.operate(|operator, console| operator.create_group(console, false));
-    world.calm();
+    world.wait_until_healthy();
     let group = world.operator.group_ids()[1];
     if world.has_disk() {
         return;
@@ -127,7 +127,7 @@ pub(super) fn a_large_snapshot_stops_no_other_group(world: &mut World<'_>) {
 
 pub(super) fn a_large_snapshot_delays_no_shutdown(world: &mut World<'_>) {
     use_steps(world, 300);
-    world.calm();
+    world.wait_until_healthy();
     if !world.has_disk() {
         cause_snapshot(world, FIRST);
         world.cluster.shut_down(0, FOREVER);
@@ -162,9 +162,9 @@ fn write_steadily(
 
 pub(super) fn the_log_grows_with_its_snapshots_while_the_disk_has_room(world: &mut World<'_>) {
     const SIZE: u64 = 2 * SMALL_LOG_BYTES;
-    world.cluster.climate.may_log_grow = true;
-    world.cluster.climate.snapshot_padding = SIZE;
-    world.calm();
+    world.cluster.config.may_log_grow = true;
+    world.cluster.config.snapshot_padding = SIZE;
+    world.wait_until_healthy();
     let limit = |world: &World<'_>| world.status(0, FIRST).max_log_bytes;
     write_steadily(world, (0, 1, 1 << 10), 12 * SECOND, |_| {});
     assert!(
@@ -187,11 +187,11 @@ pub(super) fn the_log_grows_with_its_snapshots_while_the_disk_has_room(world: &m
 }
 
 pub(super) fn the_replicas_of_a_large_state_take_turns(world: &mut World<'_>) {
-    world.cluster.climate.limits.step_bytes = 1 << 10;
-    world.cluster.climate.snapshot_padding = 50 << 10;
-    world.cluster.climate.may_log_grow = true;
-    world.cluster.climate.limits.large_state_bytes = 16;
-    let leader = world.calm();
+    world.cluster.config.limits.step_bytes = 1 << 10;
+    world.cluster.config.snapshot_padding = 50 << 10;
+    world.cluster.config.may_log_grow = true;
+    world.cluster.config.limits.large_state_bytes = 16;
+    let leader = world.wait_until_healthy();
     // The first snapshot shows that the state is large.
     write_steadily(world, (leader, 1, 1 << 9), 15 * SECOND, |_| {});
     let mut have_saved = [false; 3];
@@ -210,9 +210,9 @@ pub(super) fn the_replicas_of_a_large_state_take_turns(world: &mut World<'_>) {
 /// Without a brake, the log is full after a fraction of each snapshot.
 pub(super) fn writers_are_slowed_during_a_long_snapshot(world: &mut World<'_>) {
     use_steps(world, 400);
-    world.cluster.climate.limits.large_state_bytes = 16;
-    world.cluster.climate.max_log_bytes = Some(24 * SMALL_LOG_BYTES);
-    world.calm();
+    world.cluster.config.limits.large_state_bytes = 16;
+    world.cluster.config.max_log_bytes = Some(24 * SMALL_LOG_BYTES);
+    world.wait_until_healthy();
     let mut saving_ticks = 0;
     let longest = write_steadily(world, (0, 24, 200), 14 * SECOND, |world| {
         saving_ticks += u64::from(is_writing_snapshot(world));

@@ -10,9 +10,9 @@ const LOG_BYTES: u64 = 4 * SMALL_LOG_BYTES;
 
 fn begin<const N: usize>(world: &mut World<'_>) -> [u64; N] {
     world.prepare_placement(3, 3, 3..=3);
-    let climate = &mut world.cluster.climate;
-    (climate.max_log_bytes, climate.repair_after) = (Some(LOG_BYTES), 600 * SECOND);
-    (climate.snapshot_padding, climate.job_time) = (40 << 10, 5 * MILLISECOND);
+    let config = &mut world.cluster.config;
+    (config.max_log_bytes, config.repair_after) = (Some(LOG_BYTES), 600 * SECOND);
+    (config.snapshot_padding, config.job_time) = (40 << 10, 5 * MILLISECOND);
     world.begin_placement(3);
     let ids = [(); N].map(|()| create_with_data(world));
     world.heal();

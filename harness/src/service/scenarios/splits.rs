@@ -4,19 +4,20 @@ use almadia_host::{OpenError, PlacementError, Policy, Problem};
 
 use super::damage::snapshot;
 use super::placement::{
-    begin_with_group, break_kinds, cast, recover_placed, restart, set_paused, split_now, use_group,
+    begin_with_group, break_kinds, leader_and_followers, recover_placed, restart, set_paused,
+    split_now, use_group,
 };
-use super::sickness::hang;
+use super::unhealthy_hosts::hang;
 use crate::service::checks::{Record, running_replicas};
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES, Signal, name};
-use crate::service::code::{Defect, Hook, Mishap};
+use crate::service::code::{Defect, FailureMode, Hook};
 use crate::service::faults::{Fault, flip_bit};
 use crate::service::world::{World, recover};
 
 /// The host gets the first entry of the split in time, but copies its parent only after the last one.
 pub(super) fn a_lagging_parent_splits(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [_, other, late] = cast(world, id);
+    let [_, other, late] = leader_and_followers(world, id);
     match world.dice.chance(700) {
         true => world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX,
         false => world.stop_for_long(late),
@@ -32,7 +33,7 @@ pub(super) fn a_lagging_parent_splits(world: &mut World<'_>) {
 
 pub(super) fn a_split_without_its_child_is_aborted(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, first, second] = cast(world, id);
+    let [leader, first, second] = leader_and_followers(world, id);
     // In the second case, the child has a majority, but the leader of the parent does not see this.
     let broken = if world.dice.chance(400) {
         vec![first, second]
@@ -57,8 +58,8 @@ pub(super) fn a_split_without_its_child_is_aborted(world: &mut World<'_>) {
 
 pub(super) fn a_split_whose_copy_hangs_is_aborted(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, ..] = cast(world, id);
-    world.cluster.machines[leader].add_defect(Defect::new(Hook::Open, Mishap::Hangs, FOREVER));
+    let [leader, ..] = leader_and_followers(world, id);
+    world.cluster.machines[leader].add_defect(Defect::new(Hook::Open, FailureMode::Hangs, FOREVER));
     world.split_placed(0, id);
     world.wait_until("a parent stays frozen", 60 * SECOND, |it| {
         !it.is_calling("split")
@@ -69,7 +70,7 @@ pub(super) fn a_split_whose_copy_hangs_is_aborted(world: &mut World<'_>) {
 
 /// The only host of both groups runs, so the child seems to have a majority. The errors must still lead to the deletion of both.
 pub(super) fn a_split_of_a_damaged_parent_can_be_given_up(world: &mut World<'_>) {
-    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.cluster.config.max_log_bytes = Some(SMALL_LOG_BYTES);
     let id = begin_with_group(world, 4);
     world.change_policy(0, id, Policy::replicas(1));
     set_paused(world, false);
@@ -108,7 +109,7 @@ pub(super) fn a_split_of_a_damaged_parent_can_be_given_up(world: &mut World<'_>)
 /// Returns a parent, its child, and their hosts. Only the last one remains. It has the whole split in the log of the parent, but no copy.
 fn lose_all_copies_of_a_child(world: &mut World<'_>, hosts: usize) -> ([u64; 2], [usize; 3]) {
     let id = begin_with_group(world, hosts);
-    let [leader, other, late] = cast(world, id);
+    let [leader, other, late] = leader_and_followers(world, id);
     break_kinds(world, late);
     world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX;
     let child = split_now(world, id);
@@ -145,7 +146,7 @@ fn recover_all<const N: usize>(world: &mut World<'_>, groups: [u64; N], lost: &[
 /// The parent hangs while it sets its state aside for the first split. The wait for the second child must not excuse that.
 pub(super) fn a_parent_that_hangs_between_two_splits_is_reported(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, other, late] = cast(world, id);
+    let [leader, other, late] = leader_and_followers(world, id);
     world.cluster.machines[late].hanging_jobs = world.cluster.counter..u64::MAX;
     let [first, _] = [(); 2].map(|()| split_now(world, id));
     use_group(world, 0, id);
@@ -183,16 +184,16 @@ pub(super) fn a_stopped_host_takes_no_half_of_a_split(world: &mut World<'_>) {
 
 /// Returns a parent, its child, and their hosts. The last one has missed the split, and hears nothing from the catalog.
 fn miss_a_split(world: &mut World<'_>, needs_snapshot: bool) -> ([u64; 2], [usize; 3]) {
-    world.cluster.climate.max_log_bytes = needs_snapshot.then_some(SMALL_LOG_BYTES);
+    world.cluster.config.max_log_bytes = needs_snapshot.then_some(SMALL_LOG_BYTES);
     let id = begin_with_group(world, 4);
-    let [leader, other, late] = cast(world, id);
+    let [leader, other, late] = leader_and_followers(world, id);
     world.stop_for_long(late);
     let child = split_now(world, id);
     match needs_snapshot {
         true => world.fill_log(0, id),
         false => use_group(world, 0, id),
     }
-    world.cluster.network.cut_until[0][late] = FOREVER;
+    world.cluster.network.partitioned_until[0][late] = FOREVER;
     world.start(late);
     ([id, child], [leader, other, late])
 }
@@ -207,7 +208,7 @@ fn wait_for_parent(world: &mut World<'_>, id: u64, [leader, _, late]: [usize; 3]
 pub(super) fn a_host_that_catches_up_takes_the_child_first(world: &mut World<'_>) {
     let (groups, hosts @ [leader, other, late]) = miss_a_split(world, true);
     world.pass(4 * SECOND);
-    world.cluster.network.cut_until[0][late] = 0;
+    world.cluster.network.partitioned_until[0][late] = 0;
     wait_for_parent(world, groups[0], hosts);
     [leader, other]
         .into_iter()
@@ -227,9 +228,9 @@ fn miss_two_splits(world: &mut World<'_>, needs_snapshot: bool) -> ([u64; 2], [u
     let until = world.now() + 5 * SECOND;
     world.cluster.machines[late].add_defect(Defect {
         group: Some(grandchild),
-        ..Defect::new(Hook::Open, Mishap::Hangs, until)
+        ..Defect::new(Hook::Open, FailureMode::Hangs, until)
     });
-    world.cluster.network.cut_until[0][late] = 0;
+    world.cluster.network.partitioned_until[0][late] = 0;
     world.start(late);
     ([id, grandchild], hosts)
 }
@@ -251,7 +252,7 @@ fn count_set_aside(world: &mut World<'_>, at: usize, id: u64) -> Option<u64> {
     let content = world.cluster.machines[at].set_aside("before-split");
     let (content, sort) = (
         content.expect("the state is set aside"),
-        world.cluster.climate.first,
+        world.cluster.config.first,
     );
     // The simulated database fails now and then.
     let mut restore = || world.operate(|_, console| console.test_backup(id, sort, &content));
@@ -266,7 +267,7 @@ pub(super) fn a_parent_whose_child_is_given_up_sets_its_state_aside(world: &mut 
     world.cluster.repair();
     world.cluster.machines[late].add_defect(Defect {
         group: Some(child),
-        ..Defect::new(Hook::Open, Mishap::Fails, FOREVER)
+        ..Defect::new(Hook::Open, FailureMode::Fails, FOREVER)
     });
     restart(world, late);
     world.pass(3 * SECOND);
@@ -338,8 +339,8 @@ pub(super) fn a_parent_does_not_wait_forever_for_its_snapshot(world: &mut World<
 /// The remaining host has heard the leader of the parent, but not that of the catalog.
 pub(super) fn a_split_that_the_catalog_has_lost_keeps_its_data(world: &mut World<'_>) {
     let id = begin_with_group(world, 4);
-    let [leader, other, late] = cast(world, id);
-    world.cluster.network.cut_until[0][late] = FOREVER;
+    let [leader, other, late] = leader_and_followers(world, id);
+    world.cluster.network.partitioned_until[0][late] = FOREVER;
     let child = split_now(world, id);
     use_group(world, leader, id);
     world.pass(SECOND / 2);

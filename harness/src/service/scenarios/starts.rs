@@ -21,7 +21,7 @@ fn wait_for_reason(world: &mut World<'_>, words: &str) {
 }
 
 pub(super) fn wrong_settings_form_no_cluster(world: &mut World<'_>) {
-    world.cluster.climate.has_names = true;
+    world.cluster.config.has_names = true;
     world.cluster.machines[0].expired_until = FOREVER;
     world.cluster.machines[2].adjust = |it| it.name("a");
     wait_for_reason(world, "the certificate has expired");
@@ -53,7 +53,7 @@ pub(super) fn a_single_host_grows(world: &mut World<'_>) {
         "a single host ignores a new list"
     );
     world.cluster.machines[0].adjust = |it| it.cluster::<String>([]);
-    world.calm();
+    world.wait_until_healthy();
 
     world.cluster.machines[1].adjust = |it| it.cluster::<String>([]);
     world.begin_change(Some(1), None);
@@ -64,7 +64,7 @@ pub(super) fn a_single_host_grows(world: &mut World<'_>) {
         admin.calling(Some(&address), admin.add_member("b")).await
     });
     assert_eq!(added, Ok(()));
-    world.calm();
+    world.wait_until_healthy();
     world.cluster.end_process(0, false);
     (
         world.cluster.machines[0].adjust,
@@ -90,7 +90,7 @@ pub(super) fn hosts_with_a_state_found_a_cluster(world: &mut World<'_>) {
         world.cluster.end_process(at, false);
         let started = loop {
             let ((settings, files, machine), now) =
-                (world.cluster.equipment(at), world.cluster.clock(at));
+                (world.cluster.start_arguments(at), world.cluster.clock(at));
             let founder = (plan.clone(), ReplicaId(replica));
             match wrapped!(machine, it => host_engine::found(settings, files, (founder.0, founder.1, it), now))
             {
@@ -109,7 +109,7 @@ pub(super) fn hosts_with_a_state_found_a_cluster(world: &mut World<'_>) {
             .for_each(|it| world.cluster.launch(at, it));
     }
     world.write(0, FIRST, 0);
-    world.calm();
+    world.wait_until_healthy();
     for (replica, cluster) in [(1, Some(7)), (2, None)] {
         let (listed, known) = (
             [world.cluster.address(1)],
@@ -122,7 +122,7 @@ pub(super) fn hosts_with_a_state_found_a_cluster(world: &mut World<'_>) {
 
 /// A cluster of one host takes the address of a member.
 pub(super) fn another_cluster_is_reported(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.stop_for_long(2);
     // This host asks to be admitted.
     world.start(3);
@@ -154,7 +154,7 @@ fn error_of_recovery(world: &mut World<'_>, lost: &[&str]) -> Option<OpenError> 
 }
 
 pub(super) fn a_living_cluster_is_not_recovered(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.stop_for_long(0);
     let error = restore(world, 0, Vec::new()).err();
     assert!(
@@ -187,7 +187,7 @@ pub(super) fn a_living_cluster_is_not_recovered(world: &mut World<'_>) {
 
 /// One of the two remaining hosts has later entries, but cannot read them.
 pub(super) fn a_recovery_needs_the_logs_of_all_remaining_hosts(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.stop_for_long(0);
     world.write(1, FIRST, 0);
     world.wait_until("a write does not end", 10 * SECOND, |it| {
@@ -211,7 +211,7 @@ pub(super) fn long_timeouts_work(world: &mut World<'_>) {
             it.election_timeout(timeout).replace_after(timeout)
         };
     }
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let term = world.status(leader, FIRST).term;
     for direction in world.cluster.network.directions_to(leader) {
         world.cluster.network.stall(direction, u64::MAX);
@@ -227,7 +227,7 @@ pub(super) fn long_timeouts_work(world: &mut World<'_>) {
 pub(super) fn a_cluster_does_not_form_without_a_host_whose_address_another_one_has_taken(
     world: &mut World<'_>,
 ) {
-    world.cluster.climate.has_names = true;
+    world.cluster.config.has_names = true;
     world.cluster.machines[3].starts_at = Some(2 * SECOND);
     world.pass(SECOND);
     (0..2).for_each(|at| world.cluster.end_process(at, false));

@@ -10,22 +10,22 @@ use crate::service::checks::{check_rest, describe};
 use crate::service::cluster::{
     FIRST, FOREVER, Handle, Presence, SECOND, SMALL_LOG_BYTES, Signal, Time,
 };
-use crate::service::code::{Defect, Hook, Mishap, Observed, Sort};
+use crate::service::code::{Defect, FailureMode, Hook, Observed, Sort};
 use crate::service::operator::Operator;
 use crate::service::world::World;
 
 pub(super) const NEXT_COMMAND_PANICS: Defect = Defect {
     is_single: true,
-    ..Defect::new(Hook::Apply, Mishap::Panics, FOREVER)
+    ..Defect::new(Hook::Apply, FailureMode::Panics, FOREVER)
 };
 
 impl World<'_> {
     pub(super) fn has_disk(&self) -> bool {
-        self.cluster.climate.first == Sort::Disk
+        self.cluster.config.first == Sort::Disk
     }
 
     /// Waits until the cluster is complete and healthy, and returns the leader of the first group.
-    pub(super) fn calm(&mut self) -> usize {
+    pub(super) fn wait_until_healthy(&mut self) -> usize {
         self.heal();
         self.pass(SECOND);
         self.cluster
@@ -66,13 +66,13 @@ impl World<'_> {
     /// Lets transactions and flushes fail. For a state machine in memory, only `restore` fails.
     pub(super) fn break_database(&mut self, at: usize, until: Time) {
         for hook in [Hook::Apply, Hook::Flush, Hook::Restore] {
-            self.cluster.machines[at].add_defect(Defect::new(hook, Mishap::Fails, until));
+            self.cluster.machines[at].add_defect(Defect::new(hook, FailureMode::Fails, until));
         }
     }
 
     pub(super) fn state_machine(&mut self, at: usize, group: u64) -> Observed {
         self.cluster
-            .state_machine(at, group, self.cluster.climate.first)
+            .state_machine(at, group, self.cluster.config.first)
     }
 
     /// Writes twice the limit of the log, and waits for each result.
@@ -98,7 +98,7 @@ impl World<'_> {
     /// Creates a group, and waits until all members have opened it.
     pub(super) fn second_group(&mut self) -> u64 {
         self.create_group();
-        self.calm();
+        self.wait_until_healthy();
         self.operator.group_ids()[1]
     }
 
@@ -129,9 +129,9 @@ impl World<'_> {
         machines: usize,
         replicas: RangeInclusive<usize>,
     ) {
-        let climate = &mut self.cluster.climate;
-        (climate.listed, climate.has_kinds) = (hosts, true);
-        climate.snapshot_padding = climate.snapshot_padding.min(3 << 10);
+        let config = &mut self.cluster.config;
+        (config.listed, config.has_kinds) = (hosts, true);
+        config.snapshot_padding = config.snapshot_padding.min(3 << 10);
         self.cluster.set_machines(machines);
         (self.operator.members, self.operator.placed.replicas) =
             ((0..hosts).collect(), Some(replicas.into_inner()));
@@ -229,7 +229,7 @@ impl World<'_> {
 
     /// Begins to create a group with three replicas.
     pub(super) fn create_placed(&mut self, at: usize) {
-        let sort = self.cluster.climate.first;
+        let sort = self.cluster.config.first;
         self.operate(|_, console| Operator::create_placed(console, at, sort, Policy::replicas(3)));
     }
 

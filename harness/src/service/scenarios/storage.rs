@@ -6,12 +6,12 @@ use almadia_host::log::Files;
 use almadia_host::{OpenError, Problem, ReplicaError, State, host_engine};
 
 use crate::service::cluster::{FIRST, FOREVER, Running, SECOND, SMALL_LOG_BYTES, Time};
-use crate::service::code::{Defect, Hook, Mishap, Wrapped};
+use crate::service::code::{Defect, FailureMode, Hook, Wrapped};
 use crate::service::faults::{any_file, put_back};
 use crate::service::world::{World, restore};
 
 pub(super) fn the_list_of_groups_survives_crashes(world: &mut World<'_>) {
-    world.cluster.climate.limits.listed_groups = 0;
+    world.cluster.config.limits.listed_groups = 0;
     for _ in 0..if world.has_disk() { 2 } else { 0 } {
         world.second_group();
         (0..3).for_each(|at| write_and_wait(world, at));
@@ -22,12 +22,12 @@ pub(super) fn the_list_of_groups_survives_crashes(world: &mut World<'_>) {
             );
             world.cluster.crash(at);
         }
-        world.calm();
+        world.wait_until_healthy();
     }
 }
 
 pub(super) fn only_a_busy_log_has_unused_files(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     world.fill_log(leader, FIRST);
     world.pass(SECOND);
     world.wait_until("unused log files stay", 30 * SECOND, |world| {
@@ -38,7 +38,7 @@ pub(super) fn only_a_busy_log_has_unused_files(world: &mut World<'_>) {
 
 pub(super) fn a_closed_group_stops_no_other(world: &mut World<'_>) {
     let group = world.second_group();
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     (0..12).for_each(|_| world.write(0, group, SMALL_LOG_BYTES / 16));
     world.pass(SECOND / 2);
     world.close_for_long(0, group);
@@ -59,7 +59,7 @@ pub(super) fn a_closed_group_stops_no_other(world: &mut World<'_>) {
 
 /// A leader without a majority cannot remove its entries, so it copies them into a kept file.
 pub(super) fn entries_are_replaced_during_their_copy(world: &mut World<'_>) {
-    let at = world.calm();
+    let at = world.wait_until_healthy();
     let other = (at + 1) % 3;
     world.cluster.network.isolate(at, FOREVER);
     world.cluster.machines[at].has_hanging_copies = true;
@@ -87,15 +87,15 @@ pub(super) fn entries_are_replaced_during_their_copy(world: &mut World<'_>) {
 /// A host learns of a new member from its log, but cannot learn the features of this member.
 pub(super) fn an_unknown_member_does_not_lift_the_limit(world: &mut World<'_>) {
     let group = world.second_group();
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let at = (leader + 1) % 3;
-    world.operator.is_patient = true;
+    world.operator.reacts_slowly = true;
     (0..8).for_each(|_| world.write(at, group, SMALL_LOG_BYTES / 16));
     world.pass(SECOND / 2);
     world.close_for_long(at, group);
     (
-        world.cluster.network.cut_until[at][3],
-        world.cluster.network.cut_until[3][at],
+        world.cluster.network.partitioned_until[at][3],
+        world.cluster.network.partitioned_until[3][at],
     ) = (FOREVER, FOREVER);
     world.begin_change(Some(3), None);
     world.wait_until("a member is not added", 20 * SECOND, |world| {
@@ -112,8 +112,8 @@ pub(super) fn an_unknown_member_does_not_lift_the_limit(world: &mut World<'_>) {
 }
 
 pub(super) fn writers_wait_for_a_stuck_group(world: &mut World<'_>) {
-    world.calm();
-    world.cluster.machines[0].add_defect(Defect::new(Hook::Snapshot, Mishap::Fails, FOREVER));
+    world.wait_until_healthy();
+    world.cluster.machines[0].add_defect(Defect::new(Hook::Snapshot, FailureMode::Fails, FOREVER));
     world.break_database(0, FOREVER);
     (0..100).for_each(|_| world.write(0, FIRST, SMALL_LOG_BYTES / 16));
     world.pass(7 * SECOND);
@@ -135,9 +135,9 @@ pub(super) fn writers_wait_for_a_stuck_group(world: &mut World<'_>) {
 }
 
 pub(super) fn lost_files_are_noticed(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
-    world.calm();
+    world.wait_until_healthy();
     let kind = world.dice.below(4);
     let mut damaged = None;
     if kind == 3 {
@@ -216,9 +216,9 @@ pub(super) fn end_of_log(world: &World<'_>, at: usize) -> (PathBuf, u64) {
 }
 
 pub(super) fn a_missing_snapshot_is_written_again(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
-    world.calm();
+    world.wait_until_healthy();
     while let Some(file) = any_file(&world.cluster, &mut world.dice, 0, &[".snapshot"]) {
         world.cluster.machines[0]
             .disk
@@ -232,7 +232,7 @@ pub(super) fn a_missing_snapshot_is_written_again(world: &mut World<'_>) {
 
 pub(super) fn hanging_snapshots_stop_no_other_group(world: &mut World<'_>) {
     (0..4).for_each(|_| world.create_group());
-    world.calm();
+    world.wait_until_healthy();
     let first = world.cluster.counter;
     world.cluster.machines[0].hanging_jobs = first..u64::MAX;
     // Each file of the log gets entries of all groups, so all of them have to save their state.
@@ -260,7 +260,7 @@ pub(super) fn hanging_snapshots_stop_no_other_group(world: &mut World<'_>) {
 
 /// The copy contains entries that were never committed. It hears the new leader before it learns that it is outdated.
 pub(super) fn an_old_copy_applies_no_replaced_entries(world: &mut World<'_>) {
-    world.cluster.climate.has_names = true;
+    world.cluster.config.has_names = true;
     let (old, others) = cut_off_leader(world);
     (0..3).for_each(|_| write_and_wait(world, old));
     world.cluster.end_process(old, false);
@@ -269,7 +269,7 @@ pub(super) fn an_old_copy_applies_no_replaced_entries(world: &mut World<'_>) {
     world.wait_until("no other host leads", 10 * SECOND, |world| {
         !world.is_calling("write")
     });
-    world.calm();
+    world.wait_until_healthy();
     if !world.has_disk() {
         world.cluster.end_process(old, false);
         // Only its own connections are slow, because it has to look up the names.
@@ -293,7 +293,7 @@ pub(super) fn an_old_copy_applies_no_replaced_entries(world: &mut World<'_>) {
 
 /// Returns the leader, and the other hosts, which no longer hear from it.
 fn cut_off_leader(world: &mut World<'_>) -> (usize, [usize; 2]) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let others = [1, 2].map(|it| (leader + it) % 3);
     for direction in others
         .map(|at| world.cluster.network.directions_to(at))
@@ -303,18 +303,18 @@ fn cut_off_leader(world: &mut World<'_>) -> (usize, [usize; 2]) {
     }
     others
         .iter()
-        .for_each(|&at| world.cluster.network.cut_until[leader][at] = FOREVER);
+        .for_each(|&at| world.cluster.network.partitioned_until[leader][at] = FOREVER);
     (leader, others)
 }
 
 pub(super) fn reads_end_on_a_full_disk(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let follower = (leader + 1) % 3;
     world.cluster.machines[follower].fill_disk(FOREVER);
     // Without snapshots, the follower can free no space.
     world.cluster.machines[follower].add_defect(Defect::new(
         Hook::Snapshot,
-        Mishap::Fails,
+        FailureMode::Fails,
         FOREVER,
     ));
     world.break_database(follower, FOREVER);
@@ -335,7 +335,7 @@ pub(super) fn reads_end_on_a_full_disk(world: &mut World<'_>) {
 }
 
 pub(super) fn a_backup_starts_no_second_cluster(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     while world.operator.backups.is_empty() {
         world.operate(|operator, console| operator.back_up(console, 0, FIRST));
         world.pass(SECOND / 10);
@@ -358,7 +358,8 @@ pub(super) fn foreign_data_is_refused(world: &mut World<'_>) {
         world.cluster.machines[0].running.is_none()
     });
     if world.has_disk() {
-        let ((settings, files, _), now) = (world.cluster.equipment(0), world.cluster.clock(0));
+        let ((settings, files, _), now) =
+            (world.cluster.start_arguments(0), world.cluster.clock(0));
         let opened = host_engine::open(
             settings,
             files,
@@ -374,7 +375,7 @@ pub(super) fn foreign_data_is_refused(world: &mut World<'_>) {
 }
 
 pub(super) fn a_write_waits_for_a_majority_of_disks(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     (1..3).for_each(|it| world.cluster.machines[(leader + it) % 3].hangs_until = FOREVER);
     world.write(leader, FIRST, 5 << 10);
     world.pass(SECOND / 2);
@@ -385,9 +386,9 @@ pub(super) fn a_write_waits_for_a_majority_of_disks(world: &mut World<'_>) {
 }
 
 pub(super) fn snapshots_without_a_log_are_refused(world: &mut World<'_>) {
-    world.calm();
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
-    world.calm();
+    world.wait_until_healthy();
     world.cluster.end_process(0, false);
     let disk = std::mem::take(&mut world.cluster.machines[0].disk);
     for name in disk.names().expect("reads do not fail") {
@@ -409,7 +410,7 @@ pub(super) fn snapshots_without_a_log_are_refused(world: &mut World<'_>) {
 pub(super) fn a_start_on_a_full_disk_frees_the_log(world: &mut World<'_>) {
     // In one of three rounds, the state machine is ahead of the stored commit index.
     for is_broken in [true, false, false, false] {
-        world.calm();
+        world.wait_until_healthy();
         (0..12).for_each(|_| write_and_wait(world, 0));
         world.cluster.end_process(0, false);
         drop(world.cluster.machines[0].disk.remove("reserve"));

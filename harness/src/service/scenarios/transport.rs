@@ -5,12 +5,12 @@ use almadia_host::host_engine::{ConnectionId, NetEvent};
 use almadia_host::log::Files;
 
 use crate::service::cluster::{FIRST, FOREVER, ProcessId, SECOND, SMALL_LOG_BYTES, Time};
-use crate::service::code::{Defect, Hook, Mishap, Sort};
+use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::faults::{any_file, flip_bit};
 use crate::service::world::World;
 
 pub(super) fn large_commands_cause_no_election(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let term = world.status(leader, FIRST).term;
     world.cluster.network.slow_until[leader] = (8 << 10, FOREVER);
     world.write(leader, FIRST, 28 << 10);
@@ -26,14 +26,18 @@ pub(super) fn large_commands_cause_no_election(world: &mut World<'_>) {
 
 /// First the connection, and then the log of the leader is too small for all writes.
 pub(super) fn waiting_writes_are_not_multiplied(world: &mut World<'_>) {
-    world.cluster.climate.limits.queued_bytes = 32 << 10;
+    world.cluster.config.limits.queued_bytes = 32 << 10;
     for (writes, logs, stuck) in [(100, 32, 0), (50, 1, 10 * SECOND)] {
-        world.cluster.climate.max_log_bytes = Some(logs * SMALL_LOG_BYTES);
-        let leader = world.calm();
+        world.cluster.config.max_log_bytes = Some(logs * SMALL_LOG_BYTES);
+        let leader = world.wait_until_healthy();
         let before = world.status(leader, FIRST).last_entry;
 
-        for at in (0..3).filter(|_| stuck > 0 && world.cluster.climate.first != Sort::Disk) {
-            let defect = Defect::new(Hook::Snapshot, Mishap::Fails, world.cluster.now + stuck);
+        for at in (0..3).filter(|_| stuck > 0 && world.cluster.config.first != Sort::Disk) {
+            let defect = Defect::new(
+                Hook::Snapshot,
+                FailureMode::Fails,
+                world.cluster.now + stuck,
+            );
             world.cluster.machines[at].add_defect(defect);
         }
         (0..writes).for_each(|_| world.write((leader + 1) % 3, FIRST, 2 << 10));
@@ -52,8 +56,8 @@ pub(super) fn waiting_writes_are_not_multiplied(world: &mut World<'_>) {
 
 /// The log fills several times during the transfer, and the connection is reset twice.
 pub(super) fn one_transfer_is_enough(world: &mut World<'_>) {
-    world.cluster.climate.snapshot_padding = 200 << 10;
-    world.calm();
+    world.cluster.config.snapshot_padding = 200 << 10;
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
     world.cluster.network.slow_until[1] = (50 << 10, FOREVER);
     world.begin_change(Some(1), None);
@@ -88,10 +92,10 @@ pub(super) fn one_transfer_is_enough(world: &mut World<'_>) {
 }
 
 pub(super) fn a_transfer_keeps_its_rate(world: &mut World<'_>) {
-    world.cluster.climate.snapshot_padding = 1200 << 10;
-    world.cluster.climate.max_log_bytes = Some(16 * SMALL_LOG_BYTES);
-    world.cluster.climate.limits.gain_bytes = 1;
-    world.calm();
+    world.cluster.config.snapshot_padding = 1200 << 10;
+    world.cluster.config.max_log_bytes = Some(16 * SMALL_LOG_BYTES);
+    world.cluster.config.limits.gain_bytes = 1;
+    world.wait_until_healthy();
     (0..10).for_each(|_| world.fill_log(0, FIRST));
     world.pass(SECOND);
     world.begin_change(Some(1), None);
@@ -146,8 +150,8 @@ fn a_replica_catches_up_beside_the_writers(world: &mut World<'_>) {
 }
 
 pub(super) fn a_transfer_outlives_its_connection(world: &mut World<'_>) {
-    world.cluster.climate.snapshot_padding = 400 << 10;
-    world.calm();
+    world.cluster.config.snapshot_padding = 400 << 10;
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
     world.begin_change(Some(1), None);
     world.wait_until("no transfer is reported", 5 * SECOND, |world| {
@@ -182,10 +186,10 @@ fn only_writers_that_outrun_a_transfer_wait(world: &mut World<'_>) {
 
 /// The last of five transfers of 75 KiB waits for its turn, and begins again shortly before its end. Both take over 30 seconds.
 pub(super) fn a_long_transfer_is_not_repeated(world: &mut World<'_>) {
-    world.cluster.climate.snapshot_padding = 75 << 10;
-    world.cluster.climate.limits.step_bytes = 1 << 20;
+    world.cluster.config.snapshot_padding = 75 << 10;
+    world.cluster.config.limits.step_bytes = 1 << 20;
     (0..5).for_each(|_| world.create_group());
-    world.calm();
+    world.wait_until_healthy();
     let groups = world.operator.group_ids();
     groups.iter().for_each(|&it| world.fill_log(0, it));
     world.pass(3 * SECOND);
@@ -235,7 +239,7 @@ fn replace_snapshot(world: &mut World<'_>, group: u64) {
 }
 
 pub(super) fn a_damaged_snapshot_is_replaced(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let follower = (leader + 1) % 3;
     world.stop_for_long(follower);
     world.fill_log(leader, FIRST);
@@ -248,7 +252,7 @@ pub(super) fn a_damaged_snapshot_is_replaced(world: &mut World<'_>) {
 }
 
 fn a_failed_restore_is_repeated(world: &mut World<'_>) {
-    let leader = world.calm();
+    let leader = world.wait_until_healthy();
     let follower = (leader + 1) % 3;
     world.stop_for_long(follower);
     world.fill_log(leader, FIRST);
@@ -258,8 +262,8 @@ fn a_failed_restore_is_repeated(world: &mut World<'_>) {
 }
 
 pub(super) fn slow_lookups_prevent_no_connection(world: &mut World<'_>) {
-    world.cluster.climate.has_names = true;
-    world.calm();
+    world.cluster.config.has_names = true;
+    world.wait_until_healthy();
     world.cluster.dns_fault = (FOREVER, false);
     world.cluster.totals.dns_faults += 1;
     world.cluster.end_process(0, false);
@@ -288,7 +292,7 @@ pub(super) fn slow_lookups_prevent_no_connection(world: &mut World<'_>) {
 }
 
 pub(super) fn dead_connections_are_replaced_soon(world: &mut World<'_>) {
-    let follower = (world.calm() + 1) % 3;
+    let follower = (world.wait_until_healthy() + 1) % 3;
     world.fill_log(follower, FIRST);
     for direction in (0..3)
         .flat_map(|at| world.cluster.network.directions_to(at))
@@ -336,8 +340,8 @@ fn call_as_stranger(world: &mut World<'_>, to: usize, count: u64, bytes: &[u8]) 
 }
 
 pub(super) fn strangers_are_turned_away(world: &mut World<'_>) {
-    world.cluster.climate.limits.accepted = 12;
-    let leader = world.calm();
+    world.cluster.config.limits.accepted = 12;
+    let leader = world.wait_until_healthy();
     let frame = |content: &[u8]| {
         let header = [content.len() as u32, crc32fast::hash(content)];
         [header.map(u32::to_le_bytes).as_flattened(), content].concat()

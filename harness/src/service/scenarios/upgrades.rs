@@ -3,16 +3,16 @@
 use almadia_host::{Notice, Policy};
 
 use super::placement::{
-    begin_with_group, break_kinds, cast, move_now, restart, split_now, use_group,
+    begin_with_group, break_kinds, leader_and_followers, move_now, restart, split_now, use_group,
 };
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, FOREVER, SECOND, SMALL_LOG_BYTES};
-use crate::service::code::{Defect, Hook, Mishap, Sort};
+use crate::service::code::{Defect, FailureMode, Hook, Sort};
 use crate::service::operator::{Operator, Rollout};
 use crate::service::world::World;
 
 pub(super) fn begin(world: &mut World<'_>) {
-    world.cluster.climate.max_log_bytes = Some(SMALL_LOG_BYTES);
+    world.cluster.config.max_log_bytes = Some(SMALL_LOG_BYTES);
     world.operator.rollout = Rollout::Manual;
 }
 
@@ -30,8 +30,8 @@ pub(super) fn install(world: &mut World<'_>, at: usize, is_new: bool) {
 fn version(world: &World<'_>, at: usize, group: u64) -> Option<u32> {
     Some(
         world.cluster.machines[at]
-            .breakdown
-            .agendas()
+            .injector
+            .schedules()
             .get(&group)?
             .version,
     )
@@ -49,7 +49,7 @@ pub(super) fn finish(world: &mut World<'_>) {
 /// Only the new program sees the added field. A new member and the restarts need the entries that contain it.
 pub(super) fn ignored_values_outlast_snapshots(world: &mut World<'_>) {
     begin(world);
-    world.calm();
+    world.wait_until_healthy();
     world.fill_log(0, FIRST);
     install(world, 0, true);
     (0..3).for_each(|_| world.fill_log(0, FIRST));
@@ -70,14 +70,14 @@ pub(super) fn ignored_values_outlast_snapshots(world: &mut World<'_>) {
         "a start uses no provisional snapshot"
     );
     world.begin_change(Some(3), None);
-    world.calm();
+    world.wait_until_healthy();
     finish(world);
 }
 
 /// Otherwise the old programs would keep their entries forever.
 pub(super) fn an_undone_upgrade_sets_its_values_aside(world: &mut World<'_>) {
     begin(world);
-    world.calm();
+    world.wait_until_healthy();
     install(world, 0, true);
     (0..2).for_each(|_| world.fill_log(0, FIRST));
     install(world, 0, false);
@@ -102,7 +102,7 @@ pub(super) fn an_undone_upgrade_sets_its_values_aside(world: &mut World<'_>) {
 
 pub(super) fn a_backup_contains_ignored_values(world: &mut World<'_>) {
     begin(world);
-    world.calm();
+    world.wait_until_healthy();
     install(world, 0, true);
     world.fill_log(0, FIRST);
     world.pass(SECOND);
@@ -124,11 +124,11 @@ pub(super) fn a_backup_contains_ignored_values(world: &mut World<'_>) {
 /// One host needs a long time for its log, so it might still find a command that it cannot read.
 pub(super) fn a_version_waits_until_all_logs_are_read(world: &mut World<'_>) {
     world.operator.rollout = Rollout::Manual;
-    world.calm();
+    world.wait_until_healthy();
     (0..3).for_each(|_| world.write(0, FIRST, 0));
     world.pass(SECOND);
     (0..2).for_each(|at| start_with(world, at, true));
-    world.cluster.machines[2].add_defect(Defect::new(Hook::Apply, Mishap::Hangs, FOREVER));
+    world.cluster.machines[2].add_defect(Defect::new(Hook::Apply, FailureMode::Hangs, FOREVER));
     install(world, 2, true);
     world.pass(SECOND);
     assert_eq!(
@@ -220,7 +220,7 @@ pub(super) fn a_running_host_holds_the_version_of_a_kind(world: &mut World<'_>) 
 
 pub(super) fn a_host_without_a_kind_holds_its_version(world: &mut World<'_>) {
     begin(world);
-    world.cluster.climate.without_kinds = Some(4);
+    world.cluster.config.without_kinds = Some(4);
     let id = begin_with_group(world, 5);
     for (held, expected) in [(Some(1), 1), (None, 2)] {
         let result = world.complete_on(4, |it| async move { it.hold_version(held).await });
@@ -245,7 +245,7 @@ pub(super) fn a_split_waits_for_the_end_of_an_upgrade(world: &mut World<'_>) {
     // The hosts get the new program after the parent has frozen, and before they have copied it.
     (1..4).for_each(|at| install(world, at, false));
     for at in 1..4 {
-        world.cluster.machines[at].add_defect(Defect::new(Hook::Open, Mishap::Fails, FOREVER));
+        world.cluster.machines[at].add_defect(Defect::new(Hook::Open, FailureMode::Fails, FOREVER));
     }
     world.split_placed(0, id);
     world.pass(2 * SECOND);
@@ -302,7 +302,7 @@ pub(super) fn a_split_needs_the_version_of_its_commands(world: &mut World<'_>) {
 pub(super) fn an_upgraded_host_receives_the_child_that_it_has_missed(world: &mut World<'_>) {
     begin(world);
     let id = begin_with_group(world, 4);
-    let [_, _, late] = cast(world, id);
+    let [_, _, late] = leader_and_followers(world, id);
     // Only in some attempts, the host sees the frozen parent before it opens the child.
     for _ in 0..4 {
         install(world, late, false);
@@ -323,13 +323,13 @@ pub(super) fn an_upgraded_host_receives_the_child_that_it_has_missed(world: &mut
 pub(super) fn a_parent_and_its_child_do_not_wait_for_each_other(world: &mut World<'_>) {
     begin(world);
     let id = begin_with_group(world, 4);
-    let [leader, other, late] = cast(world, id);
+    let [leader, other, late] = leader_and_followers(world, id);
     [other, late]
         .into_iter()
         .for_each(|at| break_kinds(world, at));
     world.split_placed(0, id);
     world.pass(2 * SECOND);
-    world.cluster.network.cut_until[0][late] = FOREVER;
+    world.cluster.network.partitioned_until[0][late] = FOREVER;
     world.cluster.machines[other].broken_until = world.now();
     world.wait_for_calls("split");
     assert_eq!(world.totals().splits, 1);
@@ -373,8 +373,8 @@ pub(super) fn an_adopted_service_waits_for_the_version_of_its_kind(world: &mut W
 /// The host destroys its replica while its program lacks the kind.
 pub(super) fn a_group_returns_to_a_host_that_has_lacked_its_kind(world: &mut World<'_>) {
     begin(world);
-    world.cluster.climate.without_kinds = Some(4);
-    world.cluster.climate.repair_after = 60 * SECOND;
+    world.cluster.config.without_kinds = Some(4);
+    world.cluster.config.repair_after = 60 * SECOND;
     let id = begin_with_group(world, 5);
     for (has_kind, from, to) in [(true, 1, 4), (false, 4, 1), (true, 2, 4)] {
         install(world, 4, has_kind);

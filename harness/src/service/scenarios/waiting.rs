@@ -11,15 +11,9 @@ fn activity_during(
     world: &mut World<'_>,
     load: impl FnOnce(&mut World<'_>, usize),
 ) -> [Activity; 3] {
-    let leader = world.calm();
-    let usual = (
-        world.cluster.climate.job_time,
-        world.cluster.network.latency,
-    );
-    (
-        world.cluster.climate.job_time,
-        world.cluster.network.latency,
-    ) = (50, 50);
+    let leader = world.wait_until_healthy();
+    let usual = (world.cluster.config.job_time, world.cluster.network.latency);
+    (world.cluster.config.job_time, world.cluster.network.latency) = (50, 50);
     world.pass(SECOND);
     let take = |world: &mut World<'_>| {
         [0, 1, 2].map(|at| {
@@ -29,10 +23,7 @@ fn activity_during(
     };
     take(world);
     load(world, leader);
-    (
-        world.cluster.climate.job_time,
-        world.cluster.network.latency,
-    ) = usual;
+    (world.cluster.config.job_time, world.cluster.network.latency) = usual;
     take(world)
 }
 
@@ -57,7 +48,7 @@ fn polls_with_pause(world: &mut World<'_>, pause: Time) -> [u64; 3] {
 }
 
 pub(super) fn only_a_busy_host_with_one_group_polls(world: &mut World<'_>) {
-    world.cluster.climate.may_poll = true;
+    world.cluster.config.may_poll = true;
     let polls = polls_with_pause(world, BUSY);
     assert!(
         polls.iter().all(|&it| it > 50),
@@ -78,7 +69,7 @@ pub(super) fn only_a_busy_host_with_one_group_polls(world: &mut World<'_>) {
 }
 
 pub(super) fn polling_gives_way_to_a_rival(world: &mut World<'_>) {
-    world.cluster.climate.may_poll = true;
+    world.cluster.config.may_poll = true;
     let [leader, ..] = activity_during(world, |world, at| {
         world.cluster.machines[at].has_rival = true;
         write_with_pauses(world, at, 400, BUSY);
@@ -96,7 +87,7 @@ pub(super) fn polling_can_be_forbidden(world: &mut World<'_>) {
         polls_with_pause(world, BUSY) == [0; 3],
         "hosts poll by default"
     );
-    world.cluster.climate.may_poll = true;
+    world.cluster.config.may_poll = true;
     (0..3).for_each(|at| world.cluster.crash(at));
     callers_that_were_answered_together_share_a_write(world);
 }

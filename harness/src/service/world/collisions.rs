@@ -11,7 +11,7 @@ use super::disasters::{self, follow_procedure};
 use super::random::{all_groups, load};
 use crate::service::checks::running_replicas;
 use crate::service::cluster::{FIRST, MILLISECOND, SECOND, name};
-use crate::service::code::Skew;
+use crate::service::code::ProgramBug;
 use crate::service::faults::{Fault, put_back};
 use crate::service::operator::{Operator, Rollout, Task};
 use crate::service::pairs::Aim;
@@ -95,7 +95,7 @@ fn prepare(
     );
     if fault == Fault::LostCluster || operation.starts_with("restore ") {
         set_timers(world, fault);
-        let is_whole = operation != "restore group" && !world.cluster.climate.lacks_features();
+        let is_whole = operation != "restore group" && !world.cluster.config.lacks_features();
         world.operate(|operator, console| {
             if is_whole {
                 operator.back_up_cluster(console, 0);
@@ -129,8 +129,8 @@ fn set_timers(world: &mut World<'_>, fault: Fault) {
 
 fn next_timer(world: &World<'_>, group: u64) -> Option<u64> {
     let machines = world.cluster.machines.iter();
-    let agendas = machines.filter_map(|it| it.breakdown.agendas().get(&group).cloned());
-    Some(agendas.max_by_key(|it| it.time)?.timer?.0)
+    let schedules = machines.filter_map(|it| it.injector.schedules().get(&group).cloned());
+    Some(schedules.max_by_key(|it| it.time)?.timer?.0)
 }
 
 /// Copies a directory, and lets the other hosts see a later start of its host.
@@ -197,7 +197,7 @@ fn begin(world: &mut World<'_>, operation: &str) {
         "upgrade" => world.operator.rollout = Rollout::Forward,
         // A fenced write has made the operator complete the upgrade. The manual allows no downgrade after that.
         "rollback"
-            if world.cluster.climate.lacks_features()
+            if world.cluster.config.lacks_features()
                 && world.operator.rollout == Rollout::Forward => {}
         "rollback" => {
             world.operator.rollout = Rollout::Forward;
@@ -278,14 +278,15 @@ fn inflict(world: &mut World<'_>, fault: Fault, at: usize) -> bool {
             // No entry has such a time yet, so all hosts still compute the same states.
             let from = cluster.true_time() + 30_000;
             for machine in &cluster.machines {
-                *machine.breakdown.skew() = (Skew::StuckTimer(from, from + 33_000), None);
+                *machine.injector.program_bug() =
+                    (ProgramBug::StuckTimer(from, from + 33_000), None);
             }
             cluster.jump(60 * SECOND);
         }
         // The results of a single voter are right by definition.
         Fault::Divergence if !is_led => return false,
         Fault::Divergence => {
-            disasters::skew_program(world, at);
+            disasters::inject_program_bug(world, at);
             world.write(at, FIRST, 0);
         }
         Fault::LostDirectory => faults.lose(cluster, fault, at),

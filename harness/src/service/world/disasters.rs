@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use almadia_host::Problem;
 
 use super::World;
-use super::random::{all_groups, can_bear_loss, is_stable, load, storm};
+use super::random::{all_groups, can_bear_loss, is_stable, load, run_fault_phase};
 use crate::service::checks::{self, running_replicas};
 use crate::service::cluster::{EQUAL_TIMERS, FIRST, Machine, SECOND, Time, name};
-use crate::service::code::{Observed, Skew, Sort};
+use crate::service::code::{Observed, ProgramBug, Sort};
 use crate::service::faults::{Fault, Hit};
 use crate::service::operator::{Operator, Rollout, Task};
 
@@ -64,9 +64,9 @@ pub(super) fn endure(world: &mut World<'_>, fault: Fault) {
     begin_moves(world, 100);
     load(world, SECOND / 5);
     world.faults.break_for_good(&mut world.cluster, hit);
-    storm(world, 2 * SECOND);
+    run_fault_phase(world, 2 * SECOND);
     world.faults.end_passing(&mut world.cluster);
-    world.alert_operator();
+    world.end_operator_delays();
     let others: Vec<usize> = world
         .operator
         .members
@@ -123,7 +123,7 @@ fn let_logs_differ(world: &mut World<'_>, behind: usize, writer: usize) {
     world
         .cluster
         .network
-        .cut_until
+        .partitioned_until
         .iter_mut()
         .for_each(|it| it[behind] = until);
     for _ in 0..10 {
@@ -140,11 +140,11 @@ fn let_logs_differ(world: &mut World<'_>, behind: usize, writer: usize) {
 /// Lets the operator complete its procedure, at first during a storm.
 fn survive(world: &mut World<'_>) {
     if world.dice.chance(500) {
-        storm(world, 2 * SECOND);
+        run_fault_phase(world, 2 * SECOND);
         world.faults.end_all(&mut world.cluster);
     }
     follow_procedure(world);
-    storm(world, 2 * SECOND);
+    run_fault_phase(world, 2 * SECOND);
     world.heal();
     world.operator.placed.lost.clear();
 }
@@ -176,7 +176,7 @@ pub(super) fn draw_majority(world: &mut World<'_>) -> Option<BTreeSet<usize>> {
 /// Loses a majority under load.
 pub(super) fn lose_majority(world: &mut World<'_>) -> bool {
     let outdated = (world.plan.has_late_hosts && is_stable(world) && world.whole_since.is_some())
-        .then(|| super::delays::outdate_last_copy(world))
+        .then(|| super::late_hosts::outdate_last_copy(world))
         .flatten();
     let Some(lost) = outdated
         .or_else(|| draw_majority(world))
@@ -243,12 +243,12 @@ fn back_up(world: &mut World<'_>) {
 }
 
 /// The rest of a short run whose faults meet a restore.
-pub(super) fn restore_in_storm(world: &mut World<'_>) {
+pub(super) fn restore_under_faults(world: &mut World<'_>) {
     back_up(world);
     begin_restore(world);
     let delay = world.dice.below(SECOND);
     world.pass(delay);
-    storm(world, 3 * SECOND);
+    run_fault_phase(world, 3 * SECOND);
     world.faults.end_all(&mut world.cluster);
     wait_for_restore(world);
     load(world, SECOND / 2);
@@ -268,7 +268,7 @@ fn lose_cluster(world: &mut World<'_>) -> bool {
     }
     if has_whole && world.dice.chance(500) {
         world.pass(SECOND / 2);
-        storm(world, 2 * SECOND);
+        run_fault_phase(world, 2 * SECOND);
         world.faults.end_all(&mut world.cluster);
     }
     wait_for_restore(world);
@@ -326,21 +326,21 @@ pub(super) fn lose_directories(world: &mut World<'_>, lost: &[usize]) {
 /// Gives one host a program with other results in the first group. The host has to report this, and the operator follows the remedy.
 fn diverge(world: &mut World<'_>) -> bool {
     world.pass(SECOND);
-    let is_compared = world.cluster.climate.is_compared && !world.cluster.climate.has_old_release;
+    let is_compared = world.cluster.config.is_compared && !world.cluster.config.has_old_release;
     let Some(at) = world
         .any_member()
         .filter(|_| is_compared && can_bear_loss(world))
     else {
         return false;
     };
-    skew_program(world, at);
+    inject_program_bug(world, at);
     wait_for_correction(world);
-    storm(world, SECOND);
+    run_fault_phase(world, SECOND);
     world.heal();
     true
 }
 
-pub(super) fn skew_program(world: &mut World<'_>, at: usize) {
+pub(super) fn inject_program_bug(world: &mut World<'_>, at: usize) {
     world.cluster.note(format_args!(
         "the program on {} has other results",
         name(at)
@@ -353,14 +353,16 @@ pub(super) fn skew_program(world: &mut World<'_>, at: usize) {
         world.operator.corrects_programs,
     ) = (Some(FIRST), true);
     let machine = &mut world.cluster.machines[at];
-    (*machine.breakdown.skew(), machine.is_damaged) = ((Skew::Reply, Some(FIRST)), true);
+    (*machine.injector.program_bug(), machine.is_damaged) =
+        ((ProgramBug::Reply, Some(FIRST)), true);
 }
 
 /// Writes until the operator has corrected the wrong program.
 pub(super) fn wait_for_correction(world: &mut World<'_>) {
     let limit = world.now() + 20 * SECOND;
-    let is_wrong =
-        |it: &Machine| it.starts_at.is_some() && it.breakdown.skew_in(FIRST) == Skew::Reply;
+    let is_wrong = |it: &Machine| {
+        it.starts_at.is_some() && it.injector.program_bug_in(FIRST) == ProgramBug::Reply
+    };
     while let Some(at) = world.cluster.machines.iter().position(is_wrong) {
         assert!(
             world.now() < limit,
@@ -377,7 +379,7 @@ pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
     let members = world.operator.members.clone();
     let Some(&at) = members
         .first()
-        .filter(|_| !world.cluster.climate.has_old_release)
+        .filter(|_| !world.cluster.config.has_old_release)
     else {
         return false;
     };
@@ -397,11 +399,9 @@ pub(crate) fn stick_timers(world: &mut World<'_>) -> bool {
     }
     world.cluster.note("the timers of the first group stay due");
     world.faults.mark(Fault::StuckTimer, Time::MAX);
-    world
-        .cluster
-        .machines
-        .iter()
-        .for_each(|it| *it.breakdown.skew() = (Skew::StuckTimer(0, u64::MAX), Some(FIRST)));
+    world.cluster.machines.iter().for_each(|it| {
+        *it.injector.program_bug() = (ProgramBug::StuckTimer(0, u64::MAX), Some(FIRST))
+    });
     let (count, since) = (world.view().progress(at, FIRST).unwrap_or(0), world.now());
     world.cluster.jump(60 * SECOND);
     world.wait_until(

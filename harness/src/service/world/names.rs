@@ -7,7 +7,7 @@
 use almadia_host::{PlacementError, Policy};
 
 use super::World;
-use super::delays::delay;
+use super::late_hosts::delay;
 use crate::service::cluster::{FIRST, MILLISECOND, PlacedHandle, SECOND, Signal, name};
 use crate::service::code::Sort;
 use crate::service::operator::{CATALOG, Operator};

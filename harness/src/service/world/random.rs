@@ -15,7 +15,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{World, deceptions, delays, disasters, endurance, readiness};
+use super::{World, disasters, late_hosts, permanent_faults, readiness, returning_hosts};
 use crate::service::checks;
 use crate::service::cluster::{MILLISECOND, SECOND, Time};
 use crate::service::code::Upgrade;
@@ -32,18 +32,18 @@ pub(crate) fn run(world: &mut World<'_>) {
 fn run_stages(world: &mut World<'_>) {
     world.cluster.note(format_args!("{}", world.plan));
     world.clients.is_varied = true;
-    world.clients.has_time_limits = world.plan.has_time_limits;
+    world.clients.has_timeouts = world.plan.has_timeouts;
     begin(world);
     if world.whole_since.is_some() {
         world.end_excuses();
     }
     if world.plan.has_restore {
-        storm(world, SECOND);
+        run_fault_phase(world, SECOND);
         complete_rollout(world);
         world.heal();
-        return disasters::restore_in_storm(world);
+        return disasters::restore_under_faults(world);
     }
-    storm(
+    run_fault_phase(
         world,
         if world.operator.rollout.is_undecided() {
             4
@@ -53,7 +53,7 @@ fn run_stages(world: &mut World<'_>) {
     );
     complete_rollout(world);
     world.heal();
-    if world.cluster.climate.is_compared
+    if world.cluster.config.is_compared
         && world.operate(|operator, console| operator.has_release(console))
     {
         verify(world);
@@ -61,13 +61,13 @@ fn run_stages(world: &mut World<'_>) {
     match world.plan.permanent.clone()[..] {
         [] => {}
         [fault] => disasters::endure(world, fault),
-        ref faults => endurance::endure_all(world, faults),
+        ref faults => permanent_faults::endure_all(world, faults),
     }
     if world.plan.ends_with_permanent {
         return;
     }
     if world.plan.has_late_hosts {
-        delays::cause_one(world);
+        late_hosts::cause_one(world);
     }
     if disasters::cause_one(world) {
         return;
@@ -79,21 +79,21 @@ fn run_stages(world: &mut World<'_>) {
         lose_in_turn(world);
     }
     if world.plan.has_broken_path {
-        deceptions::break_path(world);
+        returning_hosts::break_path(world);
     }
     if world.plan.has_returning_hosts {
         match world.plan.has_late_hosts {
-            true => deceptions::heal_after_recovery(world),
-            false => deceptions::return_after_recovery(world),
+            true => returning_hosts::heal_after_recovery(world),
+            false => returning_hosts::return_after_recovery(world),
         }
     }
     readiness::probe(world);
 }
 
 fn begin(world: &mut World<'_>) {
-    let (plan, has_release) = (&world.plan, !world.plan.climate.has_old_release);
+    let (plan, has_release) = (&world.plan, !world.plan.config.has_old_release);
     let learners =
-        plan.voters.min(plan.climate.listed)..if has_release { plan.climate.listed } else { 0 };
+        plan.voters.min(plan.config.listed)..if has_release { plan.config.listed } else { 0 };
     if let Some((least, _)) = plan.replicas {
         world.operator.placed.to_create = (1 + world.dice.position(3)).max(3 / least);
     }
@@ -156,12 +156,12 @@ pub(super) fn all_groups(world: &World<'_>) -> Vec<u64> {
         .collect()
 }
 
-pub(super) fn storm(world: &mut World<'_>, duration: Time) {
+pub(super) fn run_fault_phase(world: &mut World<'_>, duration: Time) {
     let end = world.now() + duration;
     (
-        world.operator.is_patient,
-        world.operator.is_distracted,
-        world.cluster.is_stormy,
+        world.operator.reacts_slowly,
+        world.operator.opens_groups_late,
+        world.cluster.is_in_fault_phase,
     ) = (true, true, true);
     world.operator.placed.report_period = Some(SECOND);
     world.cluster.crashes_in_jobs = world.faults.is_enabled(Fault::CrashInJob);
@@ -188,7 +188,7 @@ pub(super) fn storm(world: &mut World<'_>, duration: Time) {
             && !world.cluster.is_calling("restore");
         world.faults.disturb_clocks(&mut world.cluster, is_outvoted);
         give_tasks(world);
-        if world.cluster.climate.has_weights && world.plan.is_placed() {
+        if world.cluster.config.has_weights && world.plan.is_placed() {
             disturb_balance(world);
         }
         if world.whole_since.is_some() && world.dice.chance(100) {
@@ -203,7 +203,7 @@ fn limit_resources(world: &mut World<'_>) {
     cluster.network.bandwidth = Some(32 << 10 << dice.below(4));
     cluster.network.extra_latency = [0, 0, 25, 130][dice.position(4)] * MILLISECOND;
     for machine in &cluster.machines {
-        let speed = &machine.breakdown.speed;
+        let speed = &machine.injector.speed;
         for (time, millis) in [
             (&speed.command_time, 20),
             (&speed.sync_time, 40),
@@ -352,21 +352,21 @@ fn lose_in_turn(world: &mut World<'_>) {
             world.operate(|operator, console| operator.begin(console, Task::ReplaceDirectories));
         }
         lose_something(world);
-        storm(world, SECOND);
+        run_fault_phase(world, SECOND);
         world.heal();
     }
 }
 
 /// Lets all hosts go back, or lets the mixed cluster heal, where the software allows this. Then upgrades all hosts.
 fn complete_rollout(world: &mut World<'_>) {
-    let climate = &world.cluster.climate;
+    let config = &world.cluster.config;
     let needs_new =
-        world.plan.is_placed() && (climate.has_old_release || climate.without_kinds.is_some());
+        world.plan.is_placed() && (config.has_old_release || config.without_kinds.is_some());
     if let Rollout::Trial(held, may_go_back) = world.operator.rollout {
-        if climate.upgrade != Upgrade::Undeclared && !needs_new {
+        if config.upgrade != Upgrade::Undeclared && !needs_new {
             if may_go_back && world.dice.chance(400) {
                 world.operator.rollout = Rollout::Back(held);
-                storm(world, SECOND);
+                run_fault_phase(world, SECOND);
             }
             world.heal();
             if world.faults.is_enabled(Fault::LostMajority)
@@ -390,9 +390,9 @@ fn complete_rollout(world: &mut World<'_>) {
             .iter()
             .any(|&at| !world.cluster.machines[at].is_new)
     {
-        storm(world, SECOND / 2);
+        run_fault_phase(world, SECOND / 2);
     }
-    storm(world, 2 * SECOND);
+    run_fault_phase(world, 2 * SECOND);
 }
 
 /// Ends the first part of a run with a comparison that has to include all members.

@@ -166,10 +166,11 @@ fn disagreement(
         .answered
         .iter()
         .any(|&it| it != FIRST || groups.len() <= 2);
-    let is_cut = |it: &Hit| matches!(it.fault, Fault::Partition | Fault::PartialPartition);
+    let is_partition = |it: &Hit| matches!(it.fault, Fault::Partition | Fault::PartialPartition);
     let mut elsewhere = all.values().flat_map(|it| &it.answered).filter(is_placed);
-    let misses_group = !hits.iter().any(is_cut) && elsewhere.any(|it| !own.answered.contains(it));
-    let heard = all.len() - usize::from(hits.iter().any(is_cut));
+    let misses_group =
+        !hits.iter().any(is_partition) && elsewhere.any(|it| !own.answered.contains(it));
+    let heard = all.len() - usize::from(hits.iter().any(is_partition));
     let is_cut_off = 2 * heard <= world.operator.members.len()
         && 2 * own.answered.iter().filter(is_placed).count()
             < groups.iter().filter(is_placed).count();

@@ -13,7 +13,7 @@ use crate::machine::Waiter;
 use crate::membership::{CATALOG, FIRST_GROUP, NamesChange, RoleChange, Wanted};
 use crate::small::SortedMap;
 use crate::status::problem::Obstacle;
-use crate::tuning::{BLIND_TICKS, ELECTION_TICKS, NEEDED_PERIODS};
+use crate::tuning::{ELECTION_TICKS, NEEDED_PERIODS, NO_NEWS_TICKS};
 
 /// A call whose change is in the list of wanted members.
 pub(super) struct MemberCall {
@@ -99,14 +99,14 @@ impl MemberCall {
                 has_no_news |=
                     group.leader().is_none() || group.members().members() == [group.replica()];
                 // The group may sleep, so it is queued to be woken.
-                groups.line_up(id);
+                groups.queue_to_wake(id);
                 incomplete.push(id.0);
             }
         }
         // A removed host does not learn that such a group was deleted, or that the other hosts have completed the change.
         let is_blind = groups.first()?.is_removed() && (!closed.is_empty() || has_no_news);
         self.blind_ticks = if is_blind { self.blind_ticks + 1 } else { 0 };
-        if self.blind_ticks > BLIND_TICKS {
+        if self.blind_ticks > NO_NEWS_TICKS {
             return Some(Err(WriteError::Stopped));
         }
         self.obstacle = Some(match (closed.is_empty(), incomplete.is_empty()) {

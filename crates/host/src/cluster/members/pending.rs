@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use almadia::NodeId;
 
 use super::{MemberChanges, PlacedGroups};
-use crate::cluster::health::Neighbors;
+use crate::cluster::neighbors::Neighbors;
 use crate::group::{Groups, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Wanted};
@@ -71,7 +71,10 @@ fn of_other_groups(
     let (me, voters) = (first.replica(), first.members().incoming());
     // The key says whether a replica has to be added or removed. The value lists the groups in which that is still to do.
     let mut differences: SortedMap<(bool, NodeId), Vec<u64>> = SortedMap::new();
-    for group in groups.irregular().filter(|it| !it.is_removed()) {
+    for group in groups
+        .with_unsettled_members()
+        .filter(|it| !it.is_removed())
+    {
         let own = group.members().incoming();
         let lacking = voters.iter().filter(|it| !own.contains(it));
         let surplus = own.iter().filter(|it| !voters.contains(it));

@@ -21,10 +21,10 @@ impl QueuedWrite for Command {
         2 * UNIT
     }
 
-    fn patience(&self) -> Patience {
-        Patience {
+    fn deadline(&self) -> Deadline {
+        Deadline {
             timeout_millis: self.timeout_millis,
-            ..Patience::default()
+            ..Deadline::default()
         }
     }
 
@@ -40,7 +40,7 @@ impl QueuedWrite for Command {
 /// The numbers of the writes in flight, for each group.
 type InFlight = [Range<u64>; 8];
 
-impl Outlet<u8, Command> for InFlight {
+impl WriteSink<u8, Command> for InFlight {
     fn goes_first(&self, key: u8) -> bool {
         key == FIRST
     }
@@ -134,7 +134,7 @@ fn groups_whose_callers_give_up_leave_the_pool() {
         host.admission
             .pools
             .values()
-            .all(|it| it.gate.in_flight == 0)
+            .all(|it| it.limit.in_flight == 0)
     );
 }
 
@@ -142,7 +142,7 @@ fn groups_whose_callers_give_up_leave_the_pool() {
 fn groups_that_lose_their_leaders_in_an_outage_stay_in_a_pool() {
     struct Leaderless;
 
-    impl Outlet<u8, Command> for Leaderless {
+    impl WriteSink<u8, Command> for Leaderless {
         fn goes_first(&self, _: u8) -> bool {
             false
         }

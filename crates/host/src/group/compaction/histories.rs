@@ -1,6 +1,6 @@
 //! The services that keep their entries although the log is full, and what the host reports about this.
 //!
-//! A replica keeps its [history](crate::machine::Lacks) during an upgrade. It also keeps its entries while its state cannot be encoded, so
+//! A replica keeps its [history](crate::machine::LossSummary) during an upgrade. It also keeps its entries while its state cannot be encoded, so
 //! that the command that corrects the state gets through. The log moves such entries into kept files, where they take no room from writers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use super::Compaction;
 use crate::group::groups::{Groups, GroupsView};
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
-use crate::machine::{Leave, SaveReason};
+use crate::machine::{ReplacementReasons, SaveReason};
 use crate::small::SortedMap;
 use crate::status::notice::Notice;
 use crate::status::problem::Problem;
@@ -34,11 +34,11 @@ impl Compaction {
     }
 
     /// Returns the circumstances that can permit a snapshot to replace the entries of a group before its upgrade has ended.
-    pub(super) fn leave_of(&self, group: &RunningGroup) -> Leave {
+    pub(super) fn replacement_reasons(&self, group: &RunningGroup) -> ReplacementReasons {
         let is_undone = group
             .service()
             .is_some_and(|it| it.is_upgrade_undone(group.raft.current_tick()));
-        Leave {
+        ReplacementReasons {
             is_upgrade_undone: is_undone,
             is_over_limit: self.is_over_limit(),
             is_history_lost: group.has_bad_snapshot,
@@ -48,8 +48,8 @@ impl Compaction {
     /// Returns whether no snapshot can replace the entries of a group now.
     pub(super) fn keeps_entries(&self, group: &RunningGroup) -> bool {
         let keeps = group
-            .lacks()
-            .is_some_and(|it| it.keeps_history(self.leave_of(group)));
+            .loss_summary()
+            .is_some_and(|it| it.keeps_history(self.replacement_reasons(group)));
         keeps || group.is_unsavable
     }
 
@@ -81,7 +81,7 @@ impl Compaction {
             let mut saved_at = earlier.get(&id).map_or(0, |&it| it.min(kept_bytes));
             if kept_bytes - saved_at > self.settings.max_log_bytes / 8 {
                 saved_at = kept_bytes;
-                self.want(group, SaveReason::Log);
+                self.request_save(group, SaveReason::Log);
             }
             self.histories.keeping.insert(id, saved_at);
             self.demands
@@ -116,10 +116,10 @@ impl Compaction {
         }
         for id in mem::take(&mut self.histories.waiting) {
             let needs_snapshot =
-                |it: &&RunningGroup| it.lacks().is_some_and(|it| it.needs_snapshot());
+                |it: &&RunningGroup| it.loss_summary().is_some_and(|it| it.needs_snapshot());
             if let Some(group) = groups.get(id).filter(needs_snapshot) {
                 if !self.keeps_entries(group) {
-                    self.want(group, SaveReason::Log);
+                    self.request_save(group, SaveReason::Log);
                 }
                 self.histories.waiting.insert(id);
             }

@@ -21,12 +21,12 @@ use crate::snapshots::DiskSpace;
 use crate::storage::Storage;
 use crate::transport::{Frame, Transport};
 use crate::tuning::{
-    BRAKE_TICKS, LARGE_TRIAL_FACTOR, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS,
-    SAVING_TICKS, SPACE_TICKS,
+    LARGE_TRIAL_FACTOR, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS, SAVING_TICKS,
+    SPACE_TICKS, THROTTLE_TICKS,
 };
 
 #[derive(Clone, Copy, Default)]
-struct Size {
+struct SnapshotSize {
     bytes: u64,
     /// The duration of the last save.
     ticks: u64,
@@ -38,7 +38,7 @@ struct Size {
 }
 
 /// A save that waits for those of other replicas.
-struct Wait {
+struct PostponedSave {
     since: Tick,
     /// The last tick at which another replica was saving.
     free_from: Tick,
@@ -52,14 +52,14 @@ struct PeerSave {
 }
 
 #[derive(Default)]
-pub(super) struct Large {
+pub(super) struct LargeStates {
     /// The snapshots of the states in memory that were saved during the last few turns of the log, and their total size.
-    sizes: SortedMap<GroupId, Size>,
+    sizes: SortedMap<GroupId, SnapshotSize>,
     total_bytes: u64,
     has_large: bool,
     space: Option<DiskSpace>,
     next_measurement: Tick,
-    waiting: SortedMap<GroupId, Wait>,
+    waiting: SortedMap<GroupId, PostponedSave>,
     /// The hosts that are saving each group.
     others: SortedMap<GroupId, SortedMap<HostId, PeerSave>>,
     /// The bytes that this host accepts in a tick, if that is limited. The same for the groups whose majority accepts less.
@@ -67,10 +67,10 @@ pub(super) struct Large {
     group_allowances: SortedMap<GroupId, u64>,
     /// The value of [`Storage::appended_bytes`] at the last tick, and the ticks of this save that have used up their allowance.
     appended_bytes: u64,
-    braked_ticks: u64,
+    throttled_ticks: u64,
 }
 
-impl Large {
+impl LargeStates {
     /// Returns the number of bytes that a leader may still append in this tick.
     pub(super) fn allowance_left(&self, id: GroupId, storage: &Storage) -> u64 {
         let of_group = self.group_allowances.get(&id).copied();
@@ -140,7 +140,7 @@ impl Compaction {
         if let Some(size) = self.large.sizes.get_mut(&group.id()) {
             size.is_untried = now < size.next_trial;
             if !size.is_untried && !self.keeps_entries(group) {
-                self.want_in_turn(group, now);
+                self.request_staggered_save(group, now);
             }
         }
     }
@@ -163,12 +163,12 @@ impl Compaction {
     }
 
     /// Requests a save that makes room in the log. A large one waits for its turn.
-    pub(super) fn want_in_turn(&mut self, group: &RunningGroup, now: Tick) {
+    pub(super) fn request_staggered_save(&mut self, group: &RunningGroup, now: Tick) {
         let id = group.id();
         if !self.is_large(id) || self.saves.is_under_way(id) || planted!(SavesAtOnce) {
-            return self.want(group, SaveReason::Log);
+            return self.request_save(group, SaveReason::Log);
         }
-        self.large.waiting.entry(id).or_insert(Wait {
+        self.large.waiting.entry(id).or_insert(PostponedSave {
             since: now,
             free_from: now,
         });
@@ -205,8 +205,8 @@ impl Compaction {
             saving.retain(|_, it| now - it.heard_at <= SAVING_TICKS);
             !saving.is_empty()
         });
-        self.begin_turns(groups, storage);
-        self.brake(groups, storage);
+        self.start_postponed_saves(groups, storage);
+        self.throttle_writers(groups, storage);
         if self.large.has_large {
             let allowance = self.large.allowance.unwrap_or(u64::MAX);
             let saving = self.saves.working(now).filter(|&id| self.is_large(id));
@@ -251,7 +251,7 @@ impl Compaction {
 
     /// Starts the postponed saves of large states. The replicas of a group save one after another, in the order of their ids. A save
     /// starts regardless if the disk is full, the log exceeds its limit by a quarter, or it has waited too long.
-    pub(super) fn begin_turns(&mut self, groups: &GroupsView, storage: &Storage) {
+    pub(super) fn start_postponed_saves(&mut self, groups: &GroupsView, storage: &Storage) {
         let now = groups.now();
         let is_urgent = storage.is_disk_full()
             || storage.size_bytes() > (storage.max_bytes() / 4).saturating_mul(5);
@@ -273,16 +273,16 @@ impl Compaction {
             !is_due
         });
         due.into_iter()
-            .for_each(|it| self.want(it, SaveReason::Log));
+            .for_each(|it| self.request_save(it, SaveReason::Log));
     }
 
     /// Throttles the writers while the log is above its limit, by dividing its free room among the ticks that a save may still take. Also
     /// computes the rate that a majority accepts, for each group in which other hosts are saving.
-    fn brake(&mut self, groups: &GroupsView, storage: &Storage) {
+    fn throttle_writers(&mut self, groups: &GroupsView, storage: &Storage) {
         let (large, now) = (&mut self.large, groups.now());
         let used = storage.appended_bytes() - large.appended_bytes;
         large.appended_bytes = storage.appended_bytes();
-        large.braked_ticks += u64::from(large.allowance.is_some_and(|it| used >= it));
+        large.throttled_ticks += u64::from(large.allowance.is_some_and(|it| used >= it));
         // A running save is expected to take as long as the last one of its group.
         let expected = |(id, ticks): (GroupId, u64)| {
             let last = large.sizes.get(&id).map_or(0, |it| it.ticks);
@@ -295,10 +295,10 @@ impl Compaction {
         let remaining = remaining.or_else(|| (is_filling && large.has_large).then(next)?);
         large.allowance = remaining.filter(|_| is_filling).map(|remaining| {
             // The longer a save has already kept the writers waiting, the longer it can still take.
-            2 * storage.room() / (BRAKE_TICKS + remaining + 3 * large.braked_ticks) + 1
+            2 * storage.room() / (THROTTLE_TICKS + remaining + 3 * large.throttled_ticks) + 1
         });
         if large.allowance.is_none() {
-            large.braked_ticks = 0;
+            large.throttled_ticks = 0;
         }
         let of_group = |(&id, saving): (&GroupId, _)| {
             let allowance = allowance_of_majority(groups.get(id)?.raft.node().membership(), saving);

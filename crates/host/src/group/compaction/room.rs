@@ -115,12 +115,12 @@ impl Compaction {
         if self.room.is_paused {
             return 0;
         }
-        // `GROUP_BYTES` leaves room for the votes and the stored values of each group. `backlog_room` is limited only on a nearly full
+        // `GROUP_BYTES` leaves room for the votes and the stored values of each group. `write_queue_room` is limited only on a nearly full
         // disk.
         let needed =
             || storage.used_bytes() + self.charged_bytes(id) + groups.len() as u64 * GROUP_BYTES;
         let may_probe = self.room.probes.contains(&id)
-            && storage.backlog_room() > 0
+            && storage.write_queue_room() > 0
             && needed() < storage.max_bytes().saturating_mul(15) / 8;
         self.paced_room_of(id, groups, storage)
             .max(may_probe.into())

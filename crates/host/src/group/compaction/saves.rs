@@ -15,19 +15,19 @@ use metrics::{counter, histogram};
 use super::{Compaction, CompactionDone};
 use crate::clock::Tick;
 use crate::error::replica::ReplicaError;
+use crate::event_log::LogLine;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
 use crate::group::watchdog::Watchdog;
 use crate::jobs::{Queue, TypedJob};
-use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{
-    Applier, Flaw, Inspection, SaveReason, Saved, Saving, SnapshotPacer, pause_after,
+    Applier, EncodingFlaw, EncodingMonitor, SaveReason, Saved, Saving, SnapshotPacer, pause_after,
 };
 use crate::membership::ReplicaKey;
 use crate::small::SortedMap;
 use crate::status::problem::Operation;
-use crate::storage::{Replacement, Storage, Written};
+use crate::storage::{ReplacedSnapshots, Storage, Written};
 use crate::tuning::{MAX_HANGING_SAVES, MAX_SAVES, STUCK_TICKS};
 
 struct Save {
@@ -49,8 +49,8 @@ pub(super) struct Saves {
     order: VecDeque<GroupId>,
     wanted: SortedMap<GroupId, SaveReason>,
     running: SortedMap<GroupId, Save>,
-    /// The groups that wait for the removal of their snapshots: see [`Replacement::holds_saves`].
-    pub(super) held: BTreeSet<GroupId>,
+    /// The groups that wait for the removal of their snapshots: see [`ReplacedSnapshots::blocks_saves`].
+    pub(super) blocked: BTreeSet<GroupId>,
 }
 
 impl Saves {
@@ -111,7 +111,7 @@ impl Saves {
         let position = self
             .order
             .iter()
-            .position(|id| !running.contains_key(id) && !self.held.contains(id))?;
+            .position(|id| !running.contains_key(id) && !self.blocked.contains(id))?;
         let may_begin = running.len() < MAX_HANGING_SAVES
             && running.len() - self.hanging(now).count() < MAX_SAVES
             && running.values().all(|it| now - it.since >= STUCK_TICKS);
@@ -145,7 +145,7 @@ fn report(save: Option<&Save>, saved: Option<&Saved>, groups: &Groups) {
         .because(reason);
     groups
         .settings
-        .journal
+        .event_log
         .record_with(line, &format_args!("in {took:.0?}"));
 }
 
@@ -213,7 +213,7 @@ impl Compaction {
     /// Requests that a group saves its state, unless it pauses after a failure.
     /// A running or queued request with the same or a stronger purpose absorbs it. `Host` is stronger than `Log`, because it needs a
     /// file.
-    pub(crate) fn want(&mut self, group: &RunningGroup, purpose: SaveReason) {
+    pub(crate) fn request_save(&mut self, group: &RunningGroup, purpose: SaveReason) {
         let (id, saves) = (group.id(), &mut self.saves);
         let is_running = saves
             .running
@@ -234,10 +234,11 @@ impl Compaction {
         while let Some(id) = self.saves.next(now) {
             if let Some((purpose, group)) = self.saves.wanted.remove(&id).zip(groups.get_mut(id)) {
                 // `leave` has the circumstances that permit a snapshot to replace the entries during an upgrade.
-                let (applier, leave) = (Arc::clone(&group.applier), self.leave_of(group));
+                let (applier, leave) =
+                    (Arc::clone(&group.applier), self.replacement_reasons(group));
                 // The job reports its progress through the inspection. A state above this size is streamed instead of being encoded in
                 // memory.
-                let inspection = Inspection::streaming(self.settings.limits.large_state_bytes);
+                let inspection = EncodingMonitor::streaming(self.settings.limits.large_state_bytes);
                 // The save also tests the encoding, so the state needs no separate trial.
                 group.is_untried = false;
                 let queue = match group.service() {
@@ -320,7 +321,7 @@ impl Compaction {
         let (purpose, flaw) = save.map_or((SaveReason::Log, None), |it| {
             (it.purpose, it.watchdog.inspection.flaw())
         });
-        let is_unsavable = matches!(flaw, Some(Flaw::Unsavable));
+        let is_unsavable = matches!(flaw, Some(EncodingFlaw::Unsavable));
         if saved.is_ok() {
             // This reports a state that its encoding has changed, or ends that report.
             self.trials.note(key, flaw, groups);
@@ -332,9 +333,9 @@ impl Compaction {
         };
         group.is_unsavable = is_unsavable;
         let batch = &mut storage.batch;
-        // The snapshot files that end before `before` become obsolete. With `holds_saves`, the next save waits for their removal, because
+        // The snapshot files that end before `before` become obsolete. With `blocks_saves`, the next save waits for their removal, because
         // its file could get the same name.
-        let (compacted, before, holds_saves) = match saved {
+        let (compacted, before, blocks_saves) = match saved {
             // A provisional file replaces no entries, because the replica keeps them during an upgrade.
             Ok(Saved::Provisional) => {
                 self.room.probes.remove(&id);
@@ -366,7 +367,7 @@ impl Compaction {
                 }
                 group.save_failed(purpose, *operation, error.to_string());
                 self.room.probes.insert(id);
-                self.want(group, purpose);
+                self.request_save(group, purpose);
                 groups.touch(id);
                 return groups.wake(id);
             }
@@ -374,12 +375,12 @@ impl Compaction {
         self.room.probes.remove(&id);
         group.save_succeeded(matches!(saved, Ok(Saved::File(_))));
         if groups.check(id, compacted) == Some(true) {
-            self.saves.held.extend(holds_saves.then_some(id));
+            self.saves.blocked.extend(blocks_saves.then_some(id));
             storage.report(Written::Compaction(
                 id,
-                Some(Replacement {
+                Some(ReplacedSnapshots {
                     before,
-                    holds_saves,
+                    blocks_saves,
                 }),
             ));
         }

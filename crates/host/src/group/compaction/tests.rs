@@ -5,7 +5,7 @@ use tempfile::TempDir;
 
 use super::Compaction;
 use crate::clock::Tick;
-use crate::log::{GroupId, Need};
+use crate::log::{GroupId, NeededEntries};
 use crate::testing::{Parts, Probe, run};
 use crate::tuning::STUCK_TICKS;
 use crate::{Operation, Problem};
@@ -32,12 +32,12 @@ fn start(folder: &TempDir, fails: &Arc<AtomicBool>) -> (Parts, Compaction) {
 
 /// Reports that the entries of these groups keep the oldest file in the log.
 fn clean(parts: &mut Parts, compaction: &mut Compaction, ids: &[GroupId]) {
-    let need = |&group| Need {
+    let need = |&group| NeededEntries {
         group,
         last: parts.storage.log(group).last_index(),
         bytes: 100,
     };
-    let blocking: Vec<Need> = ids.iter().map(need).collect();
+    let blocking: Vec<NeededEntries> = ids.iter().map(need).collect();
     compaction.cleaned(&blocking, &[], &mut parts.groups, &mut parts.storage);
 }
 
@@ -159,6 +159,6 @@ fn a_log_without_a_limit_lets_a_large_state_wait_for_its_turn() {
     clean(&mut parts, &mut compaction, &IDS[..1]);
     assert_eq!(save(&mut parts, &mut compaction), 0);
     parts.tick();
-    compaction.begin_turns(&parts.groups, &parts.storage);
+    compaction.start_postponed_saves(&parts.groups, &parts.storage);
     assert_eq!(save(&mut parts, &mut compaction), 1);
 }

@@ -11,7 +11,7 @@ use crate::clock::Tick;
 use crate::group::groups::Groups;
 use crate::jobs::{Queue, TypedJob};
 use crate::log::GroupId;
-use crate::machine::{Flaw, SaveReason, TrialEncoding};
+use crate::machine::{EncodingFlaw, SaveReason, TrialEncoding};
 use crate::membership::ReplicaKey;
 use crate::small::SortedMap;
 use crate::status::problem::{Operation, Problem};
@@ -50,9 +50,14 @@ impl Trials {
     }
 
     /// Records whether encoding and decoding has changed the state of a replica, after an encoding that has succeeded.
-    pub(super) fn note(&mut self, key: ReplicaKey, flaw: Option<Flaw>, groups: &mut Groups) {
+    pub(super) fn note(
+        &mut self,
+        key: ReplicaKey,
+        flaw: Option<EncodingFlaw>,
+        groups: &mut Groups,
+    ) {
         let earlier = self.mismatches.remove(&key.group);
-        if let Some(Flaw::Changes(mismatch)) = flaw {
+        if let Some(EncodingFlaw::Changes(mismatch)) = flaw {
             // The engine publishes a new problem at once.
             groups.has_new_problem |= earlier.is_none();
             self.mismatches.insert(key.group, (key, mismatch.text));
@@ -144,7 +149,7 @@ impl Compaction {
                     );
                     self.try_large(group, now);
                 }
-                Err(error) if matches!(flaw, Some(Flaw::Unsavable)) => {
+                Err(error) if matches!(flaw, Some(EncodingFlaw::Unsavable)) => {
                     group.save_failed(SaveReason::Log, Operation::Snapshot, error.to_string());
                     group.is_unsavable = true;
                     groups.wake(key.group);

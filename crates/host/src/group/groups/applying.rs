@@ -12,10 +12,10 @@ use almadia::Entries;
 use metrics::counter;
 
 use super::{GroupDone, Groups};
+use crate::event_log::LogLine;
 use crate::group::proposals::{WriteNumber, WriteResult};
 use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
-use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{Applied, Applier, CheckKind, MachineReport, StateSummary, Task};
 use crate::membership::ReplicaKey;
@@ -24,7 +24,7 @@ use crate::transport::Transport;
 use crate::tuning::APPLY_PERIOD;
 
 #[derive(Default)]
-pub(super) struct Collected {
+pub(super) struct PostponedTasks {
     /// The groups with tasks that have no job yet.
     groups: BTreeSet<GroupId>,
     not_before: Option<Instant>,
@@ -48,10 +48,10 @@ pub(super) fn apply_job(applier: &Arc<Applier>, is_retry: bool) -> TypedJob<Grou
     })
 }
 
-impl Collected {
+impl PostponedTasks {
     /// Queues tasks for the state machine of a group, and adds a job for them. A follower on which no caller waits postpones that job to
     /// batch more entries, unless it restores a snapshot or has fallen asleep.
-    pub(super) fn hand_out(
+    pub(super) fn queue_tasks(
         &mut self,
         group: &mut RunningGroup,
         tasks: Vec<Task>,
@@ -68,8 +68,8 @@ impl Collected {
             group.applier.add(tasks);
         }
         // No further task follows those of a group that has fallen asleep.
-        // A busy follower that skips ticks starts the job at its next tick (`has_late_tasks`). Any other one waits for `start_collected`.
-        if group.has_time() && !restores && !group.raft.is_asleep() {
+        // A busy follower that skips ticks starts the job at its next tick (`has_late_tasks`). Any other one waits for `start_postponed_tasks`.
+        if group.is_passive_follower() && !restores && !group.raft.is_asleep() {
             if has_new {
                 group.has_late_tasks = group.can_apply_late();
                 self.groups.extend((!group.has_late_tasks).then_some(id));
@@ -86,19 +86,19 @@ impl Collected {
 impl Groups {
     /// Returns when the collected tasks have to begin.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let Collected { groups, not_before } = &self.collected;
+        let PostponedTasks { groups, not_before } = &self.postponed;
         not_before.filter(|_| !groups.is_empty())
     }
 
     pub(crate) fn has_due_tasks(&self) -> bool {
-        !self.collected.groups.is_empty() && self.collected.not_before <= Some(self.view.instant)
+        !self.postponed.groups.is_empty() && self.postponed.not_before <= Some(self.view.instant)
     }
 
     /// Starts the jobs for all postponed tasks, at most once in each `APPLY_PERIOD`.
-    pub(crate) fn start_collected(&mut self) {
+    pub(crate) fn start_postponed_tasks(&mut self) {
         if self.has_due_tasks() {
-            self.collected.not_before = Some(self.view.instant + APPLY_PERIOD);
-            let due = mem::take(&mut self.collected.groups);
+            self.postponed.not_before = Some(self.view.instant + APPLY_PERIOD);
+            let due = mem::take(&mut self.postponed.groups);
             for group in due.iter().filter_map(|id| self.view.running.get(id)) {
                 self.jobs.push(apply_job(&group.applier, false));
             }
@@ -201,7 +201,7 @@ impl Groups {
                 .peer(group.leader());
             self.view
                 .settings
-                .journal
+                .event_log
                 .record_with(line, &format_args!("it replaces {count} entries"));
         } else {
             // Applied entries count as calls, by which the groups are ranked.

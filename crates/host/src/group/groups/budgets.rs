@@ -14,7 +14,7 @@ use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, Features, Liveness};
 use crate::small::SortedMap;
 use crate::transport::Transport;
-use crate::tuning::{ELECTION_TICKS, FUTILE_REPEAT_TICKS, REPEAT_TICKS};
+use crate::tuning::{ELECTION_TICKS, FUTILE_RESEND_TICKS, MAX_RESEND_TICKS};
 
 /// The rejections of a follower that has stored nothing in between.
 struct Rejections {
@@ -54,7 +54,7 @@ impl Budgets {
         self.now = now;
         if now % ELECTION_TICKS == 0 {
             self.rejections
-                .retain(|_, it| now - it.last < 2 * FUTILE_REPEAT_TICKS);
+                .retain(|_, it| now - it.last < 2 * FUTILE_RESEND_TICKS);
         }
     }
 
@@ -106,16 +106,16 @@ impl Budgets {
         let excess = (rejections.last - rejections.since).checked_sub(ELECTION_TICKS)?;
         // A follower that can lead counts as healthy, and needs no backoff.
         let pause = match group.raft.can_lead(to) {
-            _ if is_futile => FUTILE_REPEAT_TICKS,
+            _ if is_futile => FUTILE_RESEND_TICKS,
             true => 0,
-            false => excess.min(REPEAT_TICKS),
+            false => excess.min(MAX_RESEND_TICKS),
         };
         let is_answered = progress.next_index() == progress.match_index().next();
         Some((is_answered && self.now - rejections.last >= pause).into())
     }
 
     /// Sets the bytes that a leader may send to each peer, before its output is collected. Followers that are probed or keep rejecting
-    /// get at most one entry. All others get their share of the link, and are remembered for `line_up`.
+    /// get at most one entry. All others get their share of the link, and are remembered for `queue_on_full_links`.
     pub(super) fn grant(
         &mut self,
         group: &mut RunningGroup,
@@ -176,7 +176,7 @@ impl Budgets {
     }
 
     /// Queues the leader of the preceding `grant` on each link whose budget it has used up while it has further entries.
-    pub(super) fn line_up(&self, group: &RunningGroup, transport: &mut Transport) {
+    pub(super) fn queue_on_full_links(&self, group: &RunningGroup, transport: &mut Transport) {
         for &to in &self.peers {
             let waits = |it: &Progress| {
                 it.budget() == Some(0)

@@ -7,13 +7,13 @@ use std::mem;
 use std::sync::Arc;
 
 use super::{GroupDone, Groups, current};
+use crate::event_log::LogLine;
 use crate::group::running::{Activity, Pause, WakeReason};
 use crate::jobs::TypedJob;
-use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::machine::{CheckKind, ComparedCopy, Items, StateSummary};
 use crate::membership::{FIRST_GROUP, HostId, Liveness, ReplicaKey};
-use crate::service::{Checks, KindVersion, Moment};
+use crate::service::{Checks, ClockSample, KindVersion};
 use crate::settings::{Divergence, Settings};
 use crate::situations::situation;
 use crate::status::problem::Problem;
@@ -23,7 +23,7 @@ use crate::tuning::{ELECTION_TICKS, MAX_NAMED};
 
 /// Returns the version above which this host lets no service rise: the lower one of the configured and the stored pin.
 pub(super) fn held_version(settings: &Settings, storage: &Storage) -> u32 {
-    let stored = storage.about.held_version;
+    let stored = storage.metadata.held_version;
     settings.held_version.min(stored.unwrap_or(u32::MAX))
 }
 
@@ -38,7 +38,7 @@ impl Groups {
             let earlier = mem::replace(&mut checks.held_version, self.view.held_version);
             if earlier != self.view.held_version && checks.is_ahead() {
                 group.is_checking = true;
-                self.timetable.line_up(group, WakeReason::Host);
+                self.scheduler.queue_to_wake(group, WakeReason::Host);
             }
         }
     }
@@ -54,12 +54,12 @@ impl Groups {
         }
         // The horizon is the time up to which timers can be due. A timer may have been postponed since it was planned, so it is planned
         // again.
-        while let Some(id) = self.timetable.take_timer(self.clocks.horizon()) {
+        while let Some(id) = self.scheduler.take_timer(self.clocks.horizon()) {
             if let Some(group) = self.view.running.get_mut(&id) {
                 group.planned_timer = None;
-                self.timetable.set_timer(group, self.clocks.horizon());
+                self.scheduler.set_timer(group, self.clocks.horizon());
                 if group.has_near_timer && group.is_leader() {
-                    self.timetable.line_up(group, WakeReason::Callers);
+                    self.scheduler.queue_to_wake(group, WakeReason::Callers);
                 }
             }
         }
@@ -75,7 +75,7 @@ impl Groups {
             self.view
                 .running
                 .iter()
-                .filter_map(|(&id, it)| Some((id, it.service()?.agenda().time)))
+                .filter_map(|(&id, it)| Some((id, it.service()?.schedule().time)))
         };
         self.latest_time = times().map(|it| it.1).max().unwrap_or(0);
         let problem = |(group, time): (GroupId, u64)| {
@@ -110,7 +110,7 @@ impl Groups {
             );
             // A group that is awake gets no turn, and its next tick could otherwise let it sleep.
             group.is_checking = true;
-            self.timetable.line_up(group, WakeReason::Host);
+            self.scheduler.queue_to_wake(group, WakeReason::Host);
         }
         Some(())
     }
@@ -123,22 +123,22 @@ impl Groups {
             return false;
         };
         group.set_inert(false);
-        self.timetable.set_timer(group, self.clocks.horizon());
+        self.scheduler.set_timer(group, self.clocks.horizon());
         self.touched.insert(id);
         true
     }
 
     /// Asks the other replicas of a service about their programs and their losses. Repeat the call until it returns true.
-    pub(crate) fn inquire(&mut self, id: GroupId) -> bool {
+    pub(crate) fn request_versions(&mut self, id: GroupId) -> bool {
         let service = current(&mut self.view.running, id, self.view.now).filter(|it| it.is_service);
         let Some(group) = service else {
             return true;
         };
         group.is_checking = true;
-        self.timetable.wake(group);
+        self.scheduler.wake(group);
         let (members, tick) = (group.raft.node().membership(), group.raft.current_tick());
         let mut checks = group.checks.iter_mut();
-        checks.all(|it| it.inquire(members, &self.clocks, tick))
+        checks.all(|it| it.request_versions(members, &self.clocks, tick))
     }
 
     /// Passes a message of the consistency checks, such as a digest report, to a group, and acts on the outcome. This can start a job
@@ -161,7 +161,7 @@ impl Groups {
         if let Some(checks) = &mut group.checks {
             let (members, due) = (group.raft.node().membership(), checks.until_due(tick));
             // A peer has answered, so the backoff of the own reports is reset. The note can also carry the clock of its sender.
-            checks.ask_soon();
+            checks.reset_backoff();
             let note_clock = |clock| self.clocks.note(host, clock, self.view.instant);
             let members = (members, group.raft.is_placed());
             if let Some(check) = checks.receive((from, note), members, (tick, is_busy), note_clock)
@@ -171,18 +171,20 @@ impl Groups {
                     Some(GroupDone::Checked(key, check.run()))
                 }));
             }
-            let (is_calm, is_earlier) = (checks.is_calm(), checks.until_due(tick) < due);
+            let (is_calm, is_earlier) =
+                (checks.has_nothing_to_report(), checks.until_due(tick) < due);
             group.is_checking = true;
             // Nothing is left to compare or to answer. A tick of the checks can then clear `is_checking` at once.
             if is_calm {
-                let clock = Moment::of(&self.view.settings, self.view.instant).clock;
-                group.tick_checks(clock, self.timetable.may_be_quiet(id), hosts);
+                let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
+                group.tick_checks(clock, self.scheduler.may_be_quiet(id), hosts);
             }
             // A dozing group gets a tick only when its checks are due, and that time may have changed.
-            needs_plan |= (is_earlier || !group.is_checking) && group.activity == Activity::Dozing;
+            needs_plan |=
+                (is_earlier || !group.is_checking) && group.activity == Activity::AsleepUntilCheck;
         }
         if !group.is_checking && group.is_done() {
-            self.rest_at_once(id, hosts);
+            self.pause_ticks_at_once(id, hosts);
         }
         self.conclude(id, storage, transport);
         if needs_plan {
@@ -193,7 +195,7 @@ impl Groups {
     /// Lets a follower that has fallen asleep send the digest of its new results to its leader. Returns `None` for any other replica.
     pub(super) fn offer_results(&mut self, id: GroupId, transport: &mut Transport) -> Option<()> {
         let group = self.view.running.get_mut(&id);
-        let group = group.filter(|it| it.is_checking && it.is_at_rest())?;
+        let group = group.filter(|it| it.is_checking && it.is_asleep_and_applied())?;
         let (leader, checks) = (group.other_leader()?, group.checks.as_mut()?);
         checks.offer_results(leader, group.raft.current_tick());
         send_notes(id, checks, transport);
@@ -224,7 +226,7 @@ impl Groups {
                 .extend((!mem::replace(&mut group.is_untried, true)).then_some(id));
         }
         // Settling delays the regular reports, so that one digest from each follower can do the comparison when the group falls asleep.
-        if self.timetable.may_be_quiet(id) && self.timetable.may_sleep(id) {
+        if self.scheduler.may_be_quiet(id) && self.scheduler.may_sleep(id) {
             let tick = group.raft.current_tick();
             group
                 .checks
@@ -242,10 +244,10 @@ impl Groups {
             self.has_new_problem = true;
             return None;
         }
-        let agenda = findings.agenda.map(|it| *it).unwrap_or_default();
-        let (checks, version) = (group.checks.as_mut()?, agenda.version);
-        if version > checks.agenda().version && read_version(&storage.log(id)) < Some(version) {
-            storage.journal.record_with(
+        let schedule = findings.schedule.map(|it| *it).unwrap_or_default();
+        let (checks, version) = (group.checks.as_mut()?, schedule.version);
+        if version > checks.schedule().version && read_version(&storage.log(id)) < Some(version) {
+            storage.event_log.record_with(
                 LogLine::info("the group has a new version").group(id),
                 &version,
             );
@@ -254,9 +256,9 @@ impl Groups {
             }
         }
 
-        self.latest_time = self.latest_time.max(agenda.time);
-        checks.set_agenda(agenda, group.raft.current_tick());
-        self.timetable.set_timer(group, self.clocks.horizon());
+        self.latest_time = self.latest_time.max(schedule.time);
+        checks.set_schedule(schedule, group.raft.current_tick());
+        self.scheduler.set_timer(group, self.clocks.horizon());
         self.read_for_comparison((key, last), findings.copy?, findings.is_chosen)
     }
 
@@ -282,9 +284,9 @@ impl Groups {
         // job.
         group.begin_encoding(last, Arc::clone(&inspection));
         let applier = Arc::clone(&group.applier);
-        let journal = self.settings.journal.clone();
+        let event_log = self.settings.event_log.clone();
         let warn = move |error: &std::io::Error| {
-            journal.record_with(
+            event_log.record_with(
                 LogLine::warn("the state cannot be verified").group(id),
                 error,
             )
@@ -327,7 +329,7 @@ impl Groups {
     ) -> Option<()> {
         let group = self.view.running.get_mut(&id)?;
         // A leader with a duty may have to add a command by itself, for example for a timer.
-        self.touched.extend(group.has_duty().then_some(id));
+        self.touched.extend(group.has_leader_work().then_some(id));
         send_notes(id, group.checks.as_mut()?, transport);
         group.answer_verifications();
         let checks = group.checks.as_ref().filter(|_| group.diverged.is_none())?;
@@ -357,7 +359,7 @@ impl Groups {
             );
             group.pause(Pause::NeedsUpgrade(reason));
         }
-        self.timetable.wake(group);
+        self.scheduler.wake(group);
         self.publish(id);
         self.has_new_problem = true;
         Some(())

@@ -8,14 +8,14 @@ use metrics::counter;
 
 use super::budgets;
 use super::{Groups, current};
+use crate::event_log::LogLine;
 use crate::flow::Sender;
 use crate::group::running::{Activity, RunningGroup};
-use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, HostId, Liveness, ReplicaKey};
 use crate::settings::Settings;
 use crate::storage::{Storage, Written};
-use crate::transport::{Frame, SendError, Sign, Transferred, Transport, in_parts};
+use crate::transport::{Frame, SendError, SleepSignal, Transferred, Transport, in_parts};
 
 const OTHER_HISTORY: &str = "the leader contradicts an entry that this replica has committed, so the two have different histories. \
                              Keep a copy of the directories of both hosts, and then replace this replica";
@@ -90,29 +90,29 @@ fn receiver_of_writes(group: &RunningGroup) -> Option<NodeId> {
 
 /// Runs before the output of a group is collected. Announces that this replica is awake, and reports a new backlog to the leader. Also
 /// ends the lease if the settings of a peer make leases unsafe.
-fn prepare(group: &mut RunningGroup, hosts: &Liveness, transport: &mut Transport) {
+fn send_replica_news(group: &mut RunningGroup, hosts: &Liveness, transport: &mut Transport) {
     let id = group.id();
     if id != FIRST_GROUP {
         // `Awake` asks for a heartbeat. It goes to the leader, or to the possible leaders if none is known.
-        for to in group.raft.take_askees(hosts) {
-            transport.send_to_replica(to, Frame::Sign(id, Sign::Awake));
+        for to in group.raft.take_awake_recipients(hosts) {
+            transport.send_to_replica(to, Frame::SleepSignal(id, SleepSignal::Awake));
         }
     }
     // The acknowledgement of the last entries could otherwise bring the leadership before the next tick.
     if let Some(leader) = group
         .other_leader()
-        .filter(|_| group.raft.backlog_ticks.is_none() && group.has_long_backlog())
+        .filter(|_| group.raft.apply_lag_ticks.is_none() && group.has_long_apply_lag())
     {
-        group.raft.set_backlog(true);
-        transport.send_to_replica(leader, Frame::Backlog(id));
+        group.raft.set_apply_lag(true);
+        transport.send_to_replica(leader, Frame::ApplyLag(id));
     }
-    if transport.against_leases().next().is_some() && !planted!(OtherTimeout) {
+    if transport.hosts_with_shorter_lease().next().is_some() && !planted!(OtherTimeout) {
         group.raft.end_lease();
     }
 }
 
 impl Groups {
-    /// Passes a message to a group. Returns whether to call [`work`](Self::work) at once: a resting group and a steady follower
+    /// Passes a message to a group. Returns whether to call [`work`](Self::run_ready_loop) at once: a resting group and a steady follower
     /// have little to batch, and are in the cache of the processor now.
     pub(crate) fn step(&mut self, id: GroupId, message: Message, hosts: &Liveness) -> bool {
         let Some(group) = self.view.running.get_mut(&id) else {
@@ -124,7 +124,7 @@ impl Groups {
             return false;
         }
         group.catch_up(self.view.now);
-        if self.timetable.may_sleep(id) {
+        if self.scheduler.may_sleep(id) {
             // Otherwise this replica would ignore a request for its vote.
             group.raft.replace_lost_leader(hosts);
         }
@@ -134,8 +134,8 @@ impl Groups {
             self.fail(id, &OTHER_HISTORY);
             return false;
         }
-        let is_resting = group.activity == Activity::Resting && group.raft.is_idle();
-        let is_due = is_resting || group.is_steady() && !group.is_leader();
+        let is_resting = group.activity == Activity::Idle && group.raft.is_idle();
+        let is_due = is_resting || group.coalesces_ticks() && !group.is_leader();
         self.touched.extend((!is_due).then_some(id));
         self.check(id, stepped).is_some() && is_due
     }
@@ -177,13 +177,13 @@ impl Groups {
     /// Reports the end of a snapshot transfer to the Raft node. A lost file is marked for replacement, and a failed stream falls back to
     /// a file.
     pub(crate) fn snapshot_sent(&mut self, Transferred { key, to, result }: Transferred) {
-        let (journal, about) = (&self.settings.journal, |it: LogLine| {
+        let (event_log, about) = (&self.settings.event_log, |it: LogLine| {
             it.group(key.group).peer(to)
         });
         match &result {
-            Ok(()) => journal.record(about(LogLine::info("a snapshot was sent"))),
+            Ok(()) => event_log.record(about(LogLine::info("a snapshot was sent"))),
             Err(error) => {
-                journal.record_with(about(LogLine::info("a snapshot was not sent")), error)
+                event_log.record_with(about(LogLine::info("a snapshot was not sent")), error)
             }
         }
         let Some(group) = self.touch_run(key) else {
@@ -207,7 +207,7 @@ impl Groups {
 
     /// Collects the output of a group: adds its log writes to the batch, sends its messages, and passes committed entries to the state
     /// machine. A leader appends about `room` bytes of users' writes. Returns `None` if the group does not run or has failed.
-    pub(crate) fn work(
+    pub(crate) fn run_ready_loop(
         &mut self,
         id: GroupId,
         mut room: u64,
@@ -217,10 +217,10 @@ impl Groups {
     ) -> Option<GroupOutput> {
         let (now, instant) = (self.view.now, self.view.instant);
         let mut group = current(&mut self.view.running, id, now)?;
-        if self.timetable.may_sleep(id) {
+        if self.scheduler.may_sleep(id) {
             group.raft.replace_lost_leader(hosts);
         }
-        prepare(group, hosts, transport);
+        send_replica_news(group, hosts, transport);
         // A follower forwards its writes, so the budget of the link to its leader replaces the room of the log.
         let leader = receiver_of_writes(group);
         if let Some(leader) = leader {
@@ -228,19 +228,19 @@ impl Groups {
         }
         self.budgets.grant(group, hosts, transport);
         // The leader of a service sets the timestamp of its next writes, and proposes its own due commands, such as timers.
-        group.stamp(&self.view.settings, &self.clocks, self.view.instant);
+        group.prepare_service_writes(&self.view.settings, &self.clocks, self.view.instant);
         // A leader that a single request has woken may sleep again at once. The lull is the term and the last index that it then
         // announces.
-        let is_brief = group.raft.has_woken_briefly();
-        let lull = is_brief.then(|| self.timetable.try_sleep(group, hosts));
-        let lull = lull.flatten();
+        let is_briefly_awake = group.raft.has_woken_briefly();
+        let sleep_point = is_briefly_awake.then(|| self.scheduler.try_sleep(group, hosts));
+        let sleep_point = sleep_point.flatten();
         // On a full disk, the catalog writes only within its reserve. `charge` below subtracts what it has used.
         let reserved = self
             .catalog_room
             .filter(|_| id == CATALOG && group.is_leader());
         room = room.min(reserved.unwrap_or(room));
         let before = storage.batch.size_bytes();
-        let work = match group.raft.work_within(&mut storage.batch, &mut room) {
+        let work = match group.raft.ready_loop(&mut storage.batch, &mut room) {
             Ok(work) => work,
             Err(error) => return self.check(id, Err(error)),
         };
@@ -255,11 +255,12 @@ impl Groups {
         let has_new_role = mem::replace(&mut group.collected_as, role) != role;
         group.answer_reads(&work.reads);
         self.usage.note(group, &work, now, instant);
-        self.collected.hand_out(group, work.tasks, &mut self.jobs);
+        self.postponed
+            .queue_tasks(group, work.tasks, &mut self.jobs);
         self.fetching
             .collect(group, storage, transport, &mut self.jobs);
         // A leader or a follower that has used up the budget of a link, and has more to send, waits for a turn on it.
-        self.budgets.line_up(group, transport);
+        self.budgets.queue_on_full_links(group, transport);
         if let Some(leader) = leader.filter(|_| room == 0 && group.raft.has_unsent_writes()) {
             budgets::wait(group, leader, transport);
         }
@@ -267,22 +268,22 @@ impl Groups {
             storage.report(Written::Ready(group.key(), number));
         }
         // This wakes the group if it has got work. Otherwise it frees its place among the limited number of groups that wake at a time.
-        self.timetable
+        self.scheduler
             .review(group, hosts, self.view.settings.limits.turns);
         let snapshots = send((id, group), work.messages, transport);
         forward(id, work.forwarded, &self.view.settings, transport);
         if group.is_done() {
-            self.rest_at_once(id, hosts);
+            self.pause_ticks_at_once(id, hosts);
         }
-        if let Some(lull) = lull {
-            self.announce_sleep(id, lull, transport);
+        if let Some(sleep_point) = sleep_point {
+            self.announce_sleep(id, sleep_point, transport);
         }
         if is_busy {
             self.note_busy(id);
         }
         // After a single read, the group can sleep again.
         self.touched
-            .extend((is_brief && !work.reads.is_empty()).then_some(id));
+            .extend((is_briefly_awake && !work.reads.is_empty()).then_some(id));
         // The cached metrics of the leaders may be outdated now.
         self.forget_leaders(id);
         self.charge(id, (storage.batch.size_bytes() - before) as u64);

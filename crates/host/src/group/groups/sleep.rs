@@ -1,6 +1,6 @@
 //! How sleeping groups learn of failures.
 //!
-//! A sleeping replica relies on other hosts. Each of them sends [`Sign::NotLeading`] when one of its replicas ends. That news fails
+//! A sleeping replica relies on other hosts. Each of them sends [`SleepSignal::NotLeading`] when one of its replicas ends. That news fails
 //! to arrive only if the host falls silent, restarts or loses frames. The last two change its *epoch*, which each keepalive contains.
 //! So this host doubts another one whenever that falls silent, comes back, or shows another epoch.
 
@@ -8,7 +8,7 @@ use super::{Groups, current};
 use crate::group::running::{RunningGroup, WakeReason};
 use crate::log::GroupId;
 use crate::membership::{HostId, Liveness};
-use crate::transport::{Frame, Lull, Sign, Transport};
+use crate::transport::{Frame, SleepPoint, SleepSignal, Transport};
 
 impl Groups {
     /// Processes a message of the sleep protocol: the leader falls asleep, another replica looks for a leader, or the sender does not
@@ -16,46 +16,46 @@ impl Groups {
     pub(crate) fn receive_sign(
         &mut self,
         (id, from): (GroupId, HostId),
-        sign: Sign,
+        sign: SleepSignal,
         hosts: &Liveness,
         transport: &mut Transport,
     ) {
-        if sign == Sign::Awake && !self.get(id).is_some_and(RunningGroup::is_leader) {
-            transport.send(from, Frame::Sign(id, Sign::NotLeading));
+        if sign == SleepSignal::Awake && !self.get(id).is_some_and(RunningGroup::is_leader) {
+            transport.send(from, Frame::SleepSignal(id, SleepSignal::NotLeading));
         }
         let Some(RunningGroup { raft, .. }) = current(&mut self.view.running, id, self.view.now)
         else {
             return;
         };
-        let (may_sleep, from) = (self.timetable.may_sleep(id), raft.replica_on(from));
+        let (may_sleep, from) = (self.scheduler.may_sleep(id), raft.replica_on(from));
         let has_work = match sign {
-            Sign::Sleep(_, lull) => {
+            SleepSignal::Sleep(_, sleep_point) => {
                 // The lull has the term and the last index of the leader. It replaces the heartbeat that commits the last entries.
-                let stepped = raft.heartbeat_in(from, lull).map(|it| raft.step(it));
+                let stepped = raft.heartbeat_in(from, sleep_point).map(|it| raft.step(it));
                 if may_sleep {
-                    raft.sleep_as_follower(from, lull);
+                    raft.sleep_as_follower(from, sleep_point);
                 }
                 stepped.is_some_and(|it| self.check(id, it).is_some())
             }
             // A leader never sends this sign.
-            Sign::Awake => {
+            SleepSignal::Awake => {
                 raft.answer_awake(from)
                     || raft.replace_leader(from, hosts)
                     || may_sleep && raft.replace_lost_leader(hosts)
             }
             // If the sender was the leader, this replica looks for a new one. A sleeping leader wakes if it has no quorum without the
             // sender.
-            Sign::NotLeading => raft.replace_leader(from, hosts) || raft.doubt(from),
+            SleepSignal::NotLeading => raft.replace_leader(from, hosts) || raft.suspect(from),
         };
         self.touched.extend(has_work.then_some(id));
-        if matches!(sign, Sign::Sleep(..)) {
+        if matches!(sign, SleepSignal::Sleep(..)) {
             self.offer_results(id, transport);
         }
     }
 
     /// Wakes the sleeping groups that rely on a host, because messages from it may have been lost. `is_lost` means that the host is
     /// silent. If it is not, groups with results to compare with it wake up too.
-    pub(crate) fn doubt(&mut self, host: HostId, is_lost: bool) {
+    pub(crate) fn suspect(&mut self, host: HostId, is_lost: bool) {
         for group in self.view.running.values_mut() {
             group.catch_up(self.view.now);
             let replica = group.raft.replica_on(host);
@@ -64,8 +64,8 @@ impl Groups {
             let open = checks.filter(|it| !is_lost && it.is_open(replica));
             let compares = open.is_some_and(|it| it.ask_once(group.is_checking));
             group.is_checking |= compares;
-            if group.raft.doubt(replica) || compares {
-                self.timetable.line_up(group, WakeReason::Host);
+            if group.raft.suspect(replica) || compares {
+                self.scheduler.queue_to_wake(group, WakeReason::Host);
             }
         }
     }
@@ -76,7 +76,7 @@ impl Groups {
         for group in leaders.filter(|it| has_successor(it)) {
             group.catch_up(self.view.now);
             group.raft.wake();
-            self.timetable.line_up(group, WakeReason::Host);
+            self.scheduler.queue_to_wake(group, WakeReason::Host);
         }
     }
 
@@ -92,14 +92,22 @@ impl Groups {
     }
 
     /// Informs the supporters of a leader that it sleeps. This must follow its last heartbeats.
-    /// The supporters are the followers that sleep together with it, and `lull` has its term and its last index.
-    pub(crate) fn announce_sleep(&self, id: GroupId, lull: Lull, transport: &mut Transport) {
-        for &to in self.get(id).map_or(&[][..], |it| it.raft.supporters()) {
+    /// The supporters are the followers that sleep together with it, and `sleep_point` has its term and its last index.
+    pub(crate) fn announce_sleep(
+        &self,
+        id: GroupId,
+        sleep_point: SleepPoint,
+        transport: &mut Transport,
+    ) {
+        for &to in self
+            .get(id)
+            .map_or(&[][..], |it| it.raft.sleeping_followers())
+        {
             transport.send_to_replica(
                 to,
-                Frame::Sign(
+                Frame::SleepSignal(
                     id,
-                    Sign::Sleep(transport.epoch(transport.host_of(to)), lull),
+                    SleepSignal::Sleep(transport.epoch(transport.host_of(to)), sleep_point),
                 ),
             );
         }

@@ -8,8 +8,8 @@ use almadia::{Membership, NodeId};
 use metrics::{counter, gauge};
 
 use super::Groups;
+use crate::event_log::{EventLog, LogLine};
 use crate::group::running::RunningGroup;
-use crate::journal::{Journal, LogLine};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, ReplicaId};
 use crate::small::SortedMap;
@@ -74,12 +74,12 @@ fn log_changes(
     status: &GroupStatus,
     state: &State,
     has_new_voters: bool,
-    journal: &Journal,
+    event_log: &EventLog,
 ) {
     let (id, raft, node) = (group.id(), &group.raft, group.raft.node());
     if let Some(leader) = node.leader().filter(|_| !group.shows_leader()) {
         counter!("almadia_leader_changes").increment(1);
-        journal.record_with(
+        event_log.record_with(
             LogLine::info("the group has a new leader")
                 .group(id)
                 .peer(leader),
@@ -89,7 +89,7 @@ fn log_changes(
     // Without a leader, a restarted replica only applies old changes again.
     if has_new_voters && status.term > 0 && node.leader().is_some() {
         let names: Vec<_> = raft.voters().map(|it| it.0).collect();
-        journal.record_with(
+        event_log.record_with(
             LogLine::info("the members have changed").group(id),
             &names.join(", "),
         );
@@ -103,7 +103,7 @@ fn log_changes(
         } else {
             state
         };
-        journal.record_with(
+        event_log.record_with(
             LogLine::info("the state of this host has changed").group(id),
             state,
         );
@@ -140,7 +140,7 @@ impl Groups {
             &status,
             &state,
             has_new_voters,
-            &self.settings.journal,
+            &self.settings.event_log,
         );
         // `shows_leader` compares with this pair, to detect an outdated status.
         group.shown.set((node.current_term(), node.leader()));
@@ -149,7 +149,7 @@ impl Groups {
             Some(reason) => Leader::Unknown(Box::new(reason)),
             None => Leader::Known(node.leader().map_or(ReplicaId::NONE, ReplicaId::of)),
         };
-        status.version = group.service().map(|it| it.agenda().version);
+        status.version = group.service().map(|it| it.schedule().version);
         // These are the members for which the next version of a service waits.
         status.awaited = group.awaited_by_version();
         status.is_leader = group.is_leader();

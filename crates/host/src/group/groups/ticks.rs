@@ -4,17 +4,17 @@ use std::mem;
 
 use super::Groups;
 use super::applying::apply_job;
-use super::timetable::{Conditions, HostHealth, Timetable};
-use super::turns::TurnLoad;
-use crate::journal::LogLine;
+use super::scheduler::{Conditions, HostHealth, TickScheduler};
+use super::waking::WakeLoad;
+use crate::event_log::LogLine;
 
 use crate::group::running::{Activity, RunningGroup, WakeReason};
 use crate::log::GroupId;
 use crate::machine::SaveReason;
 use crate::membership::{Features, HostId, Liveness};
-use crate::service::Moment;
+use crate::service::ClockSample;
 use crate::storage::Storage;
-use crate::transport::{Frame, Lull, Transport};
+use crate::transport::{Frame, SleepPoint, Transport};
 use crate::tuning::DECLINE_TICKS;
 
 /// What has to happen after a group has had its tick.
@@ -22,7 +22,7 @@ pub(crate) struct Ticked {
     /// The purpose for which an earlier attempt has left the state unsaved.
     pub(crate) unsaved: Option<SaveReason>,
     /// The state of a leader that has fallen asleep. Its output has to be collected before [`Groups::announce_sleep`].
-    pub(crate) lull: Option<Lull>,
+    pub(crate) sleep_point: Option<SleepPoint>,
     has_work: bool,
     /// Whether the status of the group has to be published again.
     shows: bool,
@@ -31,14 +31,14 @@ pub(crate) struct Ticked {
 impl Groups {
     /// Returns the groups that get every tick. Only these have problems.
     pub(crate) fn awake(&self) -> impl Iterator<Item = &RunningGroup> {
-        self.timetable.awake.iter().filter_map(|&id| self.get(id))
+        self.scheduler.awake.iter().filter_map(|&id| self.get(id))
     }
 
     /// Returns the groups on all hosts that may have other members than the first group has.
-    pub(crate) fn irregular(&self) -> impl Iterator<Item = &RunningGroup> {
+    pub(crate) fn with_unsettled_members(&self) -> impl Iterator<Item = &RunningGroup> {
         let all = self
-            .timetable
-            .irregular
+            .scheduler
+            .with_unsettled_members
             .iter()
             .filter_map(|&it| self.get(it));
         all.filter(|it| !it.raft.is_placed())
@@ -46,28 +46,30 @@ impl Groups {
 
     /// Returns the hosts on whose keepalives sleeping groups rely.
     pub(crate) fn watched_hosts(&self) -> &[HostId] {
-        &self.timetable.conditions.hosts
+        &self.scheduler.conditions.hosts
     }
 
     /// Gives a group every tick from now on, because it has a problem.
     pub(in crate::group) fn wake(&mut self, id: GroupId) {
         if let Some(group) = self.view.running.get_mut(&id) {
-            self.timetable.wake(group);
+            self.scheduler.wake(group);
         }
     }
 
     /// Queues a group to be woken. Only a limited number of groups wake at a time.
-    pub(crate) fn line_up(&mut self, id: GroupId) {
+    pub(crate) fn queue_to_wake(&mut self, id: GroupId) {
         if let Some(group) = self.view.running.get_mut(&id) {
-            self.timetable.line_up(group, WakeReason::Host);
+            self.scheduler.queue_to_wake(group, WakeReason::Host);
         }
     }
 
     /// Moves a group that waits to be woken into the more urgent queue, because a caller needs it. It may need its first election.
-    pub(crate) fn hurry(&mut self, id: GroupId) {
+    pub(crate) fn prioritize_wake(&mut self, id: GroupId) {
         let group = self.view.running.get_mut(&id);
-        if let Some(group) = group.filter(|it| it.activity == Activity::InLine(WakeReason::Host)) {
-            self.timetable.line_up(group, WakeReason::Callers);
+        if let Some(group) =
+            group.filter(|it| it.activity == Activity::QueuedToWake(WakeReason::Host))
+        {
+            self.scheduler.queue_to_wake(group, WakeReason::Callers);
         }
     }
 
@@ -75,40 +77,40 @@ impl Groups {
     pub(super) fn wake_all(&mut self) {
         for group in self.view.running.values_mut() {
             // This recomputes whether the members of the group permit it to sleep.
-            self.timetable.check_members(group);
-            self.timetable.line_up(group, WakeReason::Host);
+            self.scheduler.check_members(group);
+            self.scheduler.queue_to_wake(group, WakeReason::Host);
             // The consistency checks of a service need ticks, unless all members support omitting the regular digest reports.
-            group.is_checking |= group.is_service && !self.timetable.conditions.can_be_quiet;
+            group.is_checking |= group.is_service && !self.scheduler.conditions.can_be_quiet;
         }
     }
 
     /// Returns the current load of the timetable, relative to `limits.turns`: the number of groups that may wake at a time.
-    fn load(&self) -> TurnLoad {
-        self.timetable.load(self.view.settings.limits.turns)
+    fn load(&self) -> WakeLoad {
+        self.scheduler.load(self.view.settings.limits.turns)
     }
 
     /// Returns whether this host wakes many groups for single requests.
     pub(super) fn is_busy(&self) -> bool {
-        self.load().is_many(self.timetable.served)
+        self.load().is_many(self.scheduler.served)
     }
 
     /// Returns whether many groups wait for a turn that no caller has asked for, as after a restart.
     pub(crate) fn is_behind(&self) -> bool {
-        self.timetable.turns.waiting(WakeReason::Host) > 4 * self.view.settings.limits.turns
+        self.scheduler.turns.waiting(WakeReason::Host) > 4 * self.view.settings.limits.turns
     }
 
-    /// Returns whether `begin_turns` can wake a queued group now.
-    pub(crate) fn has_due_turns(&self) -> bool {
-        self.timetable.turns.is_due(self.load())
+    /// Returns whether `wake_queued` can wake a queued group now.
+    pub(crate) fn can_wake_queued(&self) -> bool {
+        self.scheduler.turns.is_due(self.load())
     }
 
     /// Wakes as many queued groups as the limit allows, and marks them so that their output is collected.
-    pub(crate) fn begin_turns(&mut self) {
+    pub(crate) fn wake_queued(&mut self) {
         let load = self.load();
-        let Timetable { turns, awake, .. } = &mut self.timetable;
+        let TickScheduler { turns, awake, .. } = &mut self.scheduler;
         turns.begin(load, self.view.now, |id| {
             let waiting = self.view.running.get_mut(&id);
-            let Some(group) = waiting.filter(|it| matches!(it.activity, Activity::InLine(_)))
+            let Some(group) = waiting.filter(|it| matches!(it.activity, Activity::QueuedToWake(_)))
             else {
                 return false;
             };
@@ -131,10 +133,10 @@ impl Groups {
         self.budgets.tick(self.view.now);
         self.has_late_machine = false;
         // `served` counts the groups that have gone idle right after their work. Halving keeps it a measure of the recent load.
-        self.timetable.served /= 2;
+        self.scheduler.served /= 2;
         // The members are complete if the first group has no change left to do. The last result holds while nothing has changed.
         let own = self.first().filter(|it| it.is_member());
-        let last = &self.timetable.conditions;
+        let last = &self.scheduler.conditions;
         let still_complete = last
             .members
             .as_ref()
@@ -153,20 +155,25 @@ impl Groups {
             can_be_quiet: self.all_members_have(Features::QUIET, transport),
             hosts: hosts.unwrap_or_default(),
         };
-        if conditions != self.timetable.conditions {
-            self.timetable.conditions = conditions;
+        if conditions != self.scheduler.conditions {
+            self.scheduler.conditions = conditions;
             self.wake_all();
         }
         self.tick_clocks();
-        self.timetable.turns.tick(self.view.now);
+        self.scheduler.turns.tick(self.view.now);
         let mut due = self
-            .timetable
-            .resting
+            .scheduler
+            .idle
             .remove(&self.view.now)
             .unwrap_or_default();
         let activity = |id| self.get(id).map(|it| it.activity);
-        due.retain(|&id| matches!(activity(id), Some(Activity::Resting | Activity::Dozing)));
-        due.extend(&self.timetable.awake);
+        due.retain(|&id| {
+            matches!(
+                activity(id),
+                Some(Activity::Idle | Activity::AsleepUntilCheck)
+            )
+        });
+        due.extend(&self.scheduler.awake);
         due
     }
 
@@ -187,23 +194,23 @@ impl Groups {
             return None;
         }
         group.begin_tick(self.view.now).then_some(())?;
-        let is_removed = self.timetable.conditions.is_removed;
+        let is_removed = self.scheduler.conditions.is_removed;
         if is_removed && !group.raft.was_member() && !group.raft.is_placed() {
             // A group that has never added this replica would not report its removal.
             group.removed();
         }
         // This ends the calls that cannot succeed, and decides whether the replica can lead. Cuts are partial partitions between hosts.
-        group.supervise(may_lead, hosts.cuts());
+        group.supervise(may_lead, hosts.partitions());
         self.has_late_machine |= tick_flow(group, storage, transport);
-        self.timetable.check_members(group);
-        if !self.timetable.may_sleep(id) && group.raft.is_asleep() {
+        self.scheduler.check_members(group);
+        if !self.scheduler.may_sleep(id) && group.raft.is_asleep() {
             group.raft.wake();
         }
         let has_work = match group.raft.tick(ticks, hosts) {
             Ok(has_work) => has_work,
             Err(error) => return self.check(id, Err(error)),
         };
-        group.review_steadiness(load.is_many(load.awake) && self.timetable.may_sleep(id));
+        group.review_tick_coalescing(load.is_many(load.awake) && self.scheduler.may_sleep(id));
         // A steady follower has postponed its tasks to this tick. A failed task is retried after its backoff.
         if mem::take(&mut group.has_late_tasks) {
             self.jobs.push(apply_job(&group.applier, false));
@@ -214,14 +221,14 @@ impl Groups {
         // A replica that cannot lead, or is leaving, regularly reminds its leader of this.
         let declines = self.view.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
         if let Some(leader) = group.other_leader().filter(|_| declines) {
-            transport.send_to_replica(leader, Frame::Unfit(id));
+            transport.send_to_replica(leader, Frame::Ineligible(id));
         }
         let shows = has_work || group.activity == Activity::Awake;
         // The consistency checks need this tick. During a pause between its digests, a follower gathers results, and offers them
         // afterwards.
         if group.is_checking {
-            let clock = Moment::of(&self.view.settings, self.view.instant).clock;
-            group.tick_checks(clock, self.timetable.may_be_quiet(id), hosts);
+            let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
+            group.tick_checks(clock, self.scheduler.may_be_quiet(id), hosts);
             let pause = group
                 .checks
                 .as_ref()
@@ -231,16 +238,17 @@ impl Groups {
             }
             self.conclude(id, storage, transport);
             group = self.view.running.get_mut(&id)?;
-        } else if group.has_near_timer && group.has_duty() {
+        } else if group.has_near_timer && group.has_leader_work() {
             // The leader of a service may have to propose the command of a timer.
             self.touched.insert(id);
         }
-        let lull = (has_work && !group.is_steady()).then(|| self.timetable.try_sleep(group, hosts));
-        let lull = lull.flatten();
+        let sleep_point =
+            (has_work && !group.coalesces_ticks()).then(|| self.scheduler.try_sleep(group, hosts));
+        let sleep_point = sleep_point.flatten();
         Some(Ticked {
             unsaved: group.unsaved(),
-            lull,
-            has_work: has_work && lull.is_none(),
+            sleep_point,
+            has_work: has_work && sleep_point.is_none(),
             shows,
         })
     }
@@ -258,8 +266,8 @@ impl Groups {
 
     /// Lets a group that has finished its work go idle without waiting for its next tick, because it is in the cache of the processor
     /// now.
-    pub(super) fn rest_at_once(&mut self, id: GroupId, hosts: &Liveness) {
-        self.timetable.served += 1;
+    pub(super) fn pause_ticks_at_once(&mut self, id: GroupId, hosts: &Liveness) {
+        self.scheduler.served += 1;
         self.publish(id);
         self.plan_next_tick(id, hosts);
     }
@@ -267,34 +275,34 @@ impl Groups {
     /// Schedules the next tick of a group. Returns true if the group is idle, and so skips at least the following tick or sleeps.
     pub(super) fn plan_next_tick(&mut self, id: GroupId, hosts: &Liveness) -> bool {
         let group = self.view.running.get_mut(&id);
-        group.is_some_and(|it| self.timetable.plan(it, hosts, self.view.now))
+        group.is_some_and(|it| self.scheduler.plan(it, hosts, self.view.now))
     }
 }
 
 /// Updates what a group knows about its disk, its leader and its backlog. Returns whether its state machine works, but is late.
 fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transport) -> bool {
-    group.backlog.tick(group.applied, group.handed);
-    // `backlog_ticks` is set during a long backlog of unapplied entries. The leader learns of it at once, and is reminded regularly.
-    let is_news = group.raft.backlog_ticks.is_none() || group.backlog.is_due();
-    group.raft.set_backlog(group.has_long_backlog());
+    group.apply_lag.tick(group.applied, group.handed);
+    // `apply_lag_ticks` is set during a long backlog of unapplied entries. The leader learns of it at once, and is reminded regularly.
+    let is_news = group.raft.apply_lag_ticks.is_none() || group.apply_lag.is_due();
+    group.raft.set_apply_lag(group.has_long_apply_lag());
     group.raft.is_disk_working = storage.makes_progress() && !planted!(BusyDiskHangs);
     if let Some(leader) = group.other_leader() {
         // On a reliable connection, each loss is reported, so forwarded writes need no early retry.
         group.raft.has_reliable_leader =
             group.raft.has_writes() && transport.is_reliable(transport.host_of(leader));
-        if group.raft.backlog_ticks.is_some() && is_news {
-            transport.send_to_replica(leader, Frame::Backlog(group.id()));
+        if group.raft.apply_lag_ticks.is_some() && is_news {
+            transport.send_to_replica(leader, Frame::ApplyLag(group.id()));
         }
     }
     // A state machine that waits for the new group of a split is not at fault.
-    if group.backlog.has_become_late() && !group.awaits_child() {
+    if group.apply_lag.has_become_late() && !group.awaits_child() {
         let waiting = group.committed().0.saturating_sub(group.applied.0);
-        storage.journal.record_with(
+        storage.event_log.record_with(
             LogLine::info("the state machine is slow").group(group.id()),
             &format_args!("{waiting} entries wait"),
         );
     }
-    group.backlog.is_late()
+    group.apply_lag.is_late()
         && !group.is_machine_slow()
         && !group.is_machine_stuck()
         && !group.awaits_child()

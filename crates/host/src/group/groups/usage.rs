@@ -8,9 +8,9 @@ use metrics::{counter, gauge, histogram};
 
 use super::Groups;
 use crate::clock::Tick;
+use crate::event_log::LogLine;
 use crate::group::pipeline::Work;
 use crate::group::running::RunningGroup;
-use crate::journal::LogLine;
 use crate::log::GroupId;
 use crate::membership::CATALOG;
 use crate::status::BusyGroup;
@@ -135,7 +135,7 @@ impl Groups {
         let earlier = mem::replace(&mut usage.hot, hot.map(|it| it.group));
         if let Some(it) = hot.filter(|it| Some(it.group) != earlier) {
             let line = LogLine::info("one group gets most of the calls").group(GroupId(it.group));
-            self.view.settings.journal.record_with(
+            self.view.settings.event_log.record_with(
                 line,
                 &format_args!("{} of {} in a second", it.calls_per_second, rate(total)),
             );

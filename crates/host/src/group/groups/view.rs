@@ -9,7 +9,7 @@ use crate::clock::Tick;
 use crate::group::running::RunningGroup;
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, Features, HostId, Wanted};
-use crate::service::Moment;
+use crate::service::ClockSample;
 use crate::settings::Settings;
 use crate::small::IdMap;
 use crate::storage::Storage;
@@ -45,7 +45,7 @@ impl GroupsView {
     }
 
     /// Returns whether this host stores entries, and is not about to stop.
-    pub(crate) fn is_host_fit(&self, storage: &Storage) -> bool {
+    pub(crate) fn is_host_eligible(&self, storage: &Storage) -> bool {
         !self.is_leaving && !storage.is_disk_full() && !storage.is_failing()
     }
 
@@ -93,8 +93,8 @@ impl GroupsView {
     }
 
     /// Returns the clocks of this host at the time of the current event or round.
-    pub(crate) fn moment(&self) -> Moment {
-        Moment::of(&self.settings, self.instant)
+    pub(crate) fn moment(&self) -> ClockSample {
+        ClockSample::of(&self.settings, self.instant)
     }
 
     /// Returns whether periodic work over all groups is due at this tick. The interval is `period` ticks, or a multiple of it with many

@@ -3,7 +3,7 @@
 //! An attempt asks the first group for the first voters, unless the log has them, and then restores the state in a job.
 //!
 //! The *first voters* are the initial configuration of a group. A *start number* distinguishes the runs of a group on this host. Each job
-//! has a *weight*, and a limit on the sum bounds the openings that run at once. A `Beginning` names the source of the first state of a
+//! has a *weight*, and a limit on the sum bounds the openings that run at once. A `StateSource` names the source of the first state of a
 //! group.
 
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ use crate::group::opener::{OpenResult, Opener};
 use crate::jobs::{Queue, TypedJob, reply};
 use crate::log::GroupId;
 use crate::machine::{
-    AnyReplica, Beginning, GroupFile, Opening, Origin, Owner, Waiter, first_voters,
+    AnyReplica, GroupFile, Opening, Origin, Owner, StateSource, Waiter, first_voters,
 };
 use crate::membership::{FIRST_GROUP, HostId, Members, Plan, ReplicaKey};
 use crate::settings::Divergence;
@@ -43,7 +43,7 @@ type OpenCaller = Sender<Result<Opened, OpenError>>;
 pub(crate) struct OpenRequest {
     pub(crate) group: GroupId,
     pub(crate) replica: Arc<dyn AnyReplica>,
-    pub(crate) beginning: Beginning,
+    pub(crate) beginning: StateSource,
     pub(crate) caller: Sender<Result<Opened, OpenError>>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct OpenRequest {
 struct OpenAttempt {
     replica: Arc<dyn AnyReplica>,
     /// `None` as soon as a job has it, or the caller has given up.
-    beginning: Option<Beginning>,
+    beginning: Option<StateSource>,
     caller: OpenCaller,
     start: u32,
     voters: Bytes,
@@ -98,7 +98,7 @@ impl Attempts {
             deferred: SortedMap::new(),
             has_begun: false,
             refusing: SortedMap::new(),
-            start: storage.about.starts,
+            start: storage.metadata.starts,
             used: IdSet::default(),
             first_members: Arc::default(),
             group_file: Arc::new(GroupFile::new(storage.snapshots.files().clone())),
@@ -213,20 +213,20 @@ impl LifeCycle {
         &self,
         key: ReplicaKey,
         replica: Arc<dyn AnyReplica>,
-        (beginning, voters, members): (Beginning, ConfState, Arc<Members>),
+        (beginning, voters, members): (StateSource, ConfState, Arc<Members>),
         storage: &Storage,
         random: &mut Random,
     ) -> Opener {
         let (cluster, group) = (storage.cluster(), key.group);
 
         // The comparison of replicas grows with the square of their number, and the catalog has one on each host.
-        let is_catalog = matches!(beginning, Beginning::Catalog);
+        let is_catalog = matches!(beginning, StateSource::Catalog);
         let opening = Opening {
             beginning,
             voters,
             members,
             owner: Owner { cluster, group },
-            former_clusters: storage.about.former_clusters.clone(),
+            former_clusters: storage.metadata.former_clusters.clone(),
             origin: Origin {
                 replica: storage.me().0,
                 start: key.start,
@@ -251,9 +251,9 @@ impl LifeCycle {
 
     /// Prepares the opening of the first group. `plan` lists the founding members of the cluster, which are its first voters.
     fn first_opener(&self, plan: &Plan, storage: &Storage, random: &mut Random) -> Opener {
-        let (group, start, members) = (FIRST_GROUP, storage.about.starts, Members::new(plan));
+        let (group, start, members) = (FIRST_GROUP, storage.metadata.starts, Members::new(plan));
         let key = ReplicaKey { group, start };
-        let first = (Beginning::Empty, plan.conf_state(), Arc::new(members));
+        let first = (StateSource::Empty, plan.conf_state(), Arc::new(members));
         self.opener(key, Arc::clone(&self.first_replica), first, storage, random)
     }
 
@@ -335,7 +335,7 @@ impl LifeCycle {
         let (id, beginning) = (request.group, &request.beginning);
         let attempt = self.attempts.all.get(&id);
         let is_cancelled = attempt.is_some_and(|it| it.caller.is_closed());
-        let is_of_catalog = matches!(beginning, Beginning::Catalog | Beginning::Placed(_));
+        let is_of_catalog = matches!(beginning, StateSource::Catalog | StateSource::Placed(_));
         let error = if id < FIRST_GROUP {
             OpenError::GroupId
         } else if self.failure.is_some() {
@@ -352,7 +352,7 @@ impl LifeCycle {
             || self.has_ended(id)
         {
             OpenError::GroupInUse(id.0)
-        } else if matches!(beginning, Beginning::Backup(_)) && storage.has_entries(id) {
+        } else if matches!(beginning, StateSource::Backup(_)) && storage.has_entries(id) {
             OpenError::GroupExists(id.0)
         } else {
             return self.begin_attempt(request, groups, storage);
@@ -434,9 +434,9 @@ impl LifeCycle {
         }
         // The new run counts its writes and reads from zero. Without a new start, they would get the results of the old ones.
         // This write also ends only after all writes of the old run.
-        storage.about.starts += 1;
+        storage.metadata.starts += 1;
         // When the new number is durable, the engine calls `find_voters` with it.
-        storage.store_about(Written::Start(id, storage.about.starts));
+        storage.store_metadata(Written::Start(id, storage.metadata.starts));
     }
 
     /// Continues to open a group as soon as its start number is durable. Takes the initial voters from the log, or else asks the first
@@ -453,10 +453,10 @@ impl LifeCycle {
         };
         attempt.start = start;
         let voters = match attempt.beginning {
-            Some(Beginning::Placed(_)) => return self.attempts.ready.push_back(id),
+            Some(StateSource::Placed(_)) => return self.attempts.ready.push_back(id),
             // A backup may be restored only if the current members allow it, and the request makes sure that they are current.
-            Some(Beginning::Backup(_)) => None,
-            Some(Beginning::Empty | Beginning::Derived(_) | Beginning::Catalog) | None => {
+            Some(StateSource::Backup(_)) => None,
+            Some(StateSource::Empty | StateSource::Derived(_) | StateSource::Catalog) | None => {
                 read_first_voters(&storage.log(id))
             }
         };
@@ -473,7 +473,7 @@ impl LifeCycle {
         let Some(attempt) = self.attempts.all.get_mut(&id) else {
             return;
         };
-        let is_backup = matches!(attempt.beginning, Some(Beginning::Backup(_)));
+        let is_backup = matches!(attempt.beginning, Some(StateSource::Backup(_)));
         let is_alone = |voters: &Bytes| {
             let me = self.published.hosts.lock().replica;
             let mut voters = first_voters(voters).voters.into_iter();

@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 
 use crate::clock::Tick;
 use crate::log::GroupId;
-use crate::machine::GroupNews;
+use crate::machine::GroupListChanges;
 use crate::testing::{Parts, Probe};
 use crate::{OpenError, Problem, State};
 
@@ -100,9 +100,9 @@ fn a_deleted_group_leaves_the_log_and_is_never_opened_again() {
     parts.work();
     assert!(parts.storage.has_entries(ID));
 
-    parts.life_cycle.learn(GroupNews {
+    parts.life_cycle.learn(GroupListChanges {
         deleted: [ID].into(),
-        ..GroupNews::default()
+        ..GroupListChanges::default()
     });
     let (caller, mut removed) = oneshot::channel();
     parts.life_cycle.answer_when_removed(ID, caller);

@@ -93,11 +93,15 @@ impl<F: Files> Group<F> {
             true => needed.max(middle).min(last),
             false => needed.min(last).max(first.previous()),
         };
-        self.prepare_cut(batch, unneeded).map(Some)
+        self.prepare_removal(batch, unneeded).map(Some)
     }
 
     /// Returns the entry up to which the log can be cut, at most `index`. Adds to `batch` what must be written before the cut.
-    fn prepare_cut(&mut self, batch: &mut Batch, index: LogIndex) -> Result<LogId, StorageError> {
+    fn prepare_removal(
+        &mut self,
+        batch: &mut Batch,
+        index: LogIndex,
+    ) -> Result<LogId, StorageError> {
         let storage = self.node.storage();
         let index = index.min(self.retained_after.unwrap_or(index));
         let mut index = index.max(storage.first_index()?.previous());
@@ -121,11 +125,15 @@ impl<F: Files> Group<F> {
 
     /// Removes the entries up to `index` from the log, if the last saved state contains them. Returns false if the state has to
     /// be saved again first.
-    pub(crate) fn cut(&mut self, batch: &mut Batch, index: LogIndex) -> Result<bool, StorageError> {
+    pub(crate) fn compact_to(
+        &mut self,
+        batch: &mut Batch,
+        index: LogIndex,
+    ) -> Result<bool, StorageError> {
         if self.saved.index < index && !planted!(UnsavedCut) || self.pipeline.has_snapshot() {
             return Ok(false);
         }
-        let last = self.prepare_cut(batch, index)?;
+        let last = self.prepare_removal(batch, index)?;
         batch.cut(self.node.storage().id(), last);
         Ok(true)
     }

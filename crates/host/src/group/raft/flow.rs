@@ -11,7 +11,7 @@ use crate::files::Files;
 use crate::flow::Unapplied;
 use crate::machine::command::write_id;
 use crate::membership::{HostId, Liveness};
-use crate::tuning::{ELECTION_TICKS, MOMENT};
+use crate::tuning::{ELECTION_TICKS, RECENT_TICKS};
 
 /// A replica with a long backlog leaves the elections to the others for this number of ticks.
 const RESTRAINT_TICKS: u64 = 2 * ELECTION_TICKS;
@@ -38,7 +38,7 @@ impl<F: Files> Group<F> {
     /// Returns whether `peer` is a voter, and the voters that answer and have caught up form no quorum. Its catch-up is then urgent.
     pub(crate) fn needs_for_quorum(&self, peer: NodeId) -> bool {
         let is_current = |id| {
-            !self.peers.is_silent(id, self.now, MOMENT)
+            !self.peers.is_silent(id, self.now, RECENT_TICKS)
                 && self
                     .node
                     .progress(id)
@@ -82,23 +82,25 @@ impl<F: Files> Group<F> {
 
     /// Records at a tick whether the state machine has a long backlog. While it has one, this counts the consecutive ticks without a
     /// leader, for `lets_others_campaign`.
-    pub(crate) fn set_backlog(&mut self, is_long: bool) {
-        let earlier = self.backlog_ticks.filter(|_| self.node.leader().is_none());
-        self.backlog_ticks = is_long.then(|| earlier.map_or(0, |it| it.saturating_add(1)));
+    pub(crate) fn set_apply_lag(&mut self, is_long: bool) {
+        let earlier = self
+            .apply_lag_ticks
+            .filter(|_| self.node.leader().is_none());
+        self.apply_lag_ticks = is_long.then(|| earlier.map_or(0, |it| it.saturating_add(1)));
     }
 
     /// Returns whether this replica postpones its own election, because its state machine has a long backlog. It does so only for a
     /// limited time without a leader, and never as the only voter.
     pub(super) fn lets_others_campaign(&self) -> bool {
-        self.backlog_ticks
+        self.apply_lag_ticks
             .is_some_and(|it| u64::from(it) < RESTRAINT_TICKS)
             && self.node.leader() != Some(self.node.id())
             && self.node.membership().incoming().len() > 1
     }
 
     /// Records that the replica on another host has a long backlog.
-    pub(crate) fn note_backlog(&mut self, host: HostId) {
-        self.peers.note_backlog(self.replica_on(host), self.now);
+    pub(crate) fn note_apply_lag(&mut self, host: HostId) {
+        self.peers.note_apply_lag(self.replica_on(host), self.now);
     }
 
     /// Passes the leadership to a voter whose disk is clearly faster. The groups choose different ones. The successor must have no
@@ -110,7 +112,7 @@ impl<F: Files> Group<F> {
         let is_better = |&id: &NodeId| {
             self.node.membership().is_voter(id)
                 && self.can_pass_leadership(id)
-                && !self.peers.has_backlog(id, self.now)
+                && !self.peers.has_apply_lag(id, self.now)
                 && self.misses(id, hosts) == 0
         };
         let better = Vec::from_iter(

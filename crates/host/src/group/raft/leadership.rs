@@ -2,17 +2,17 @@
 //!
 //! Decides when this replica tries to become the leader, and when it transfers leadership to another replica.
 //!
-//! A *hand-over* is a transfer of leadership. A peer counts as running if the leader has heard it within the last `MOMENT` ticks.
+//! A *hand-over* is a transfer of leadership. A peer counts as running if the leader has heard it within the last `RECENT_TICKS` ticks.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use almadia::{CampaignError, Halted, LogIndex, NodeId, Progress, RoleKind};
 
 use super::Group;
-use crate::journal::LogLine;
+use crate::event_log::LogLine;
 use crate::log::Files;
 use crate::membership::Liveness;
-use crate::tuning::{MOMENT, UNFIT_TICKS};
+use crate::tuning::{INELIGIBLE_TICKS, RECENT_TICKS};
 
 impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now, for example because it is not a
@@ -82,7 +82,7 @@ impl<F: Files> Group<F> {
             return true;
         }
         let stored = self.node.progress(to).map(Progress::match_index);
-        self.peers.is_there(to, self.now, MOMENT)
+        self.peers.is_there(to, self.now, RECENT_TICKS)
             && self.can_lead(to)
             && stored.is_some_and(|index| self.peers.has_caught_up(index))
     }
@@ -122,13 +122,13 @@ impl<F: Files> Group<F> {
     }
 
     /// Records whether this replica cannot work. Such a replica passes its leadership on.
-    pub(crate) const fn set_unfit(&mut self, is_unfit: bool) {
-        self.is_unfit = is_unfit;
+    pub(crate) const fn set_ineligible(&mut self, is_ineligible: bool) {
+        self.is_ineligible = is_ineligible;
     }
 
     /// Returns whether this replica has a reason to pass its leadership on that concerns only this group.
     pub(crate) const fn declines_leadership(&self) -> bool {
-        self.is_unfit || self.is_leaving
+        self.is_ineligible || self.is_leaving
     }
 
     /// Lets the Raft node continue as if the state machine had applied the entries up to `index`. Otherwise a node whose state
@@ -139,24 +139,25 @@ impl<F: Files> Group<F> {
     }
 
     /// Records for some ticks that another replica is unhealthy or stopping, and so must not be chosen as a successor.
-    pub(crate) fn note_unfit(&mut self, replica: NodeId) {
-        self.unfit_until.insert(replica, self.now + UNFIT_TICKS);
+    pub(crate) fn note_ineligible(&mut self, replica: NodeId) {
+        self.ineligible_until
+            .insert(replica, self.now + INELIGIBLE_TICKS);
     }
 
     /// Records the voters whose whole host cannot lead, until the next tick. Also drops the expired records, including those of
-    /// `note_unfit`.
-    pub(super) fn note_unfit_hosts(&mut self, hosts: &Liveness) {
-        self.unfit_until
+    /// `note_ineligible`.
+    pub(super) fn note_ineligible_hosts(&mut self, hosts: &Liveness) {
+        self.ineligible_until
             .reduce(|all| all.retain(|_, until| *until > self.now));
         for host in hosts.unable_to_lead() {
             let replica = self.replica_on(host);
-            self.unfit_until.entry(replica).or_insert(self.now + 1);
+            self.ineligible_until.entry(replica).or_insert(self.now + 1);
         }
     }
 
     /// Returns whether a replica is eligible as a successor, because neither it nor its host was recently reported as unable to lead.
     pub(crate) fn can_lead(&self, replica: NodeId) -> bool {
-        !self.unfit_until.contains_key(&replica)
+        !self.ineligible_until.contains_key(&replica)
     }
 
     /// Returns whether this replica should not lead: it is unhealthy or stopping, or its disk is full or hangs.
@@ -168,7 +169,7 @@ impl<F: Files> Group<F> {
     /// have to wait. They also wait during a transfer, so this cancels a transfer whose successor has become silent.
     pub(super) fn yield_leadership(&mut self) {
         let successor = self.node.basic_status().transferee;
-        if successor.is_some_and(|it| self.peers.is_silent(it, self.now, MOMENT)) {
+        if successor.is_some_and(|it| self.peers.is_silent(it, self.now, RECENT_TICKS)) {
             self.node.cancel_transfer();
         }
         if !self.has_to_yield() {
@@ -188,7 +189,7 @@ impl<F: Files> Group<F> {
         let stored = |it| self.node.progress(it).map(Progress::match_index);
         let best = there.max_by_key(|&it| {
             (
-                !self.peers.has_backlog(it, self.now),
+                !self.peers.has_apply_lag(it, self.now),
                 stored(it),
                 hasher.hash_one((group, it)),
             )
@@ -206,6 +207,6 @@ impl<F: Files> Group<F> {
 
     /// Returns whether another replica answers, and is healthy enough to lead.
     pub(super) fn can_take_over(&self, id: NodeId) -> bool {
-        id != self.node.id() && self.can_lead(id) && self.peers.is_there(id, self.now, MOMENT)
+        id != self.node.id() && self.can_lead(id) && self.peers.is_there(id, self.now, RECENT_TICKS)
     }
 }

@@ -12,10 +12,10 @@ use almadia::{MemberChange, NodeId, Progress, RoleKind};
 use super::Group;
 use crate::log::Files;
 use crate::membership::{
-    Goal, HostId, Member, Members, Mover, NO_ROLES, ReplicaId, Roles, Step, Wanted, known_host,
-    naming,
+    Goal, HostId, LeaderView, Member, Members, NO_ROLES, ReplicaId, Roles, Step, Wanted,
+    known_host, naming,
 };
-use crate::tuning::MOMENT;
+use crate::tuning::RECENT_TICKS;
 
 impl<F: Files> Group<F> {
     /// Replaces the wanted members of the cluster and the names of its replicas.
@@ -96,8 +96,8 @@ impl<F: Files> Group<F> {
     fn answers(&self, id: NodeId) -> bool {
         match self.is_asleep() {
             _ if id == self.node.id() => true,
-            true => self.supporters().contains(&id),
-            false => self.peers.is_there(id, self.now, MOMENT),
+            true => self.sleeping_followers().contains(&id),
+            false => self.peers.is_there(id, self.now, RECENT_TICKS),
         }
     }
 
@@ -182,7 +182,8 @@ impl<F: Files> Group<F> {
             None => {
                 let is_silent =
                     |id| id != me && self.peers.is_silent(id, self.now, self.replace_after);
-                let has_just_answered = |id| id == me || self.peers.is_there(id, self.now, MOMENT);
+                let has_just_answered =
+                    |id| id == me || self.peers.is_there(id, self.now, RECENT_TICKS);
                 let members = self.node.membership();
                 let goal = self.members.goal(
                     &self.roles().learners,
@@ -214,10 +215,12 @@ impl<F: Files> Group<F> {
         };
         // The planner can replace a replica that answers but does not work. An operator has asked for exactly these members.
         let is_fit = |id| goal.is_requested || self.can_lead(id) && has_log(id);
-        let mover = Mover {
+        let mover = LeaderView {
             leader,
             members: self.node.membership(),
-            works: &|id| id == leader || self.peers.is_there(id, self.now, MOMENT) && is_fit(id),
+            works: &|id| {
+                id == leader || self.peers.is_there(id, self.now, RECENT_TICKS) && is_fit(id)
+            },
             has_log: &has_log,
             can_lead: &|id| self.can_lead(id),
         };

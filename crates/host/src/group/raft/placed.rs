@@ -32,7 +32,7 @@ pub(super) struct PlacedState {
     last_directive: LogId,
     next_transfer: Tick,
     /// The command that waits for the stamp of a service.
-    thaw: Option<Box<Bytes>>,
+    split_completion: Option<Box<Bytes>>,
 }
 
 impl PlacedState {
@@ -67,7 +67,7 @@ impl<F: Files> Group<F> {
             // A frozen group skips writes.
             self.send_again();
             // The skipped write may have carried the initial state of a service, so the next one carries it again.
-            self.stamping.begin_again();
+            self.timestamping.begin_again();
         }
         has_changed
     }
@@ -165,26 +165,33 @@ impl<F: Files> Group<F> {
 
     /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split. The command is only stored here. The
     /// leader appends it with its next writes, because a service has to give it a timestamp first.
-    pub(crate) fn thaw(&mut self, child: GroupId, command: &[u8]) {
+    pub(crate) fn complete_split(&mut self, child: GroupId, command: &[u8]) {
         self.wake();
-        self.placed.get_or_insert_default().thaw = Some(Box::new(LogCommand::thaw(child, command)));
+        self.placed.get_or_insert_default().split_completion =
+            Some(Box::new(LogCommand::complete_split(child, command)));
     }
 
     /// Returns whether the command that completes a split waits to be appended.
-    pub(super) fn has_thaw(&self) -> bool {
-        self.placed.as_ref().is_some_and(|it| it.thaw.is_some())
+    pub(super) fn has_split_completion(&self) -> bool {
+        self.placed
+            .as_ref()
+            .is_some_and(|it| it.split_completion.is_some())
     }
 
     /// Tries once to append the pending command that completes a split and unfreezes the group.
-    pub(super) fn append_thaw(&mut self) {
-        if let Some(command) = self.placed.as_mut().and_then(|it| it.thaw.take()) {
+    pub(super) fn append_split_completion(&mut self) {
+        if let Some(command) = self
+            .placed
+            .as_mut()
+            .and_then(|it| it.split_completion.take())
+        {
             self.append_directive(&command);
         }
     }
 
     /// Appends a command that concerns the placement, unless this replica does not lead or has not applied the previous one.
     fn append_directive(&mut self, command: &Bytes) {
-        if self.may_direct() && self.stamping.append(&mut self.node, command) {
+        if self.may_direct() && self.timestamping.append(&mut self.node, command) {
             self.placed.get_or_insert_default().last_directive = self.node.last_log();
             // The followers get the next commit indexes at once, and not only with later messages.
             self.requested();
@@ -259,7 +266,7 @@ impl<F: Files> Group<F> {
             self.wake();
         }
         if !is_due
-            || self.peers.has_backlog(successor, self.now)
+            || self.peers.has_apply_lag(successor, self.now)
             || !self.can_pass_leadership(successor)
         {
             return None;

@@ -10,22 +10,22 @@ use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, LogIndex, Message
 
 use super::Group;
 use crate::log::Files;
-use crate::membership::{ROUTE, ReplicaId, Reset, era_of};
+use crate::membership::{ROUTE, ReplicaId, Reset, recovery_term_of};
 
 impl<F: Files> Group<F> {
     /// Returns the term of the last recovery that this replica knows, or 0.
-    pub(crate) fn era(&self) -> u64 {
-        era_of(self.node.current_term().0)
+    pub(crate) fn recovery_term(&self) -> u64 {
+        recovery_term_of(self.node.current_term().0)
     }
 
     /// Returns whether the Raft node still has the members from before the last recovery.
-    pub(crate) fn is_held(&self) -> bool {
-        self.members_term.0 < self.era() && !planted!(HeldCampaigns)
+    pub(crate) fn is_frozen_by_recovery(&self) -> bool {
+        self.members_term.0 < self.recovery_term() && !planted!(HeldCampaigns)
     }
 
     /// Returns the number of ticks for which this replica has been held without a leader.
-    pub(crate) fn held_ticks(&self) -> u64 {
-        match self.is_held() && self.node.leader().is_none() {
+    pub(crate) fn recovery_freeze_ticks(&self) -> u64 {
+        match self.is_frozen_by_recovery() && self.node.leader().is_none() {
             true => self.now - self.led_since,
             false => 0,
         }
@@ -37,7 +37,7 @@ impl<F: Files> Group<F> {
     }
 
     /// Makes this replica wait for the recovery with this term, unless it has reached the term already.
-    pub(crate) fn hold(&mut self, term: Term) {
+    pub(crate) fn freeze_for_recovery(&mut self, term: Term) {
         if self.node.current_term() < term {
             self.wake();
             self.node.step_down(term);
@@ -72,12 +72,12 @@ impl<F: Files> Group<F> {
     /// Returns whether to drop a message because of a recovery: it has an earlier term, comes from a non-member without a term, or would
     /// start an election too early. An answer would tell a lost replica the new term.
     pub(super) fn is_from_before_recovery(&self, message: &Message) -> bool {
-        match (self.era(), message.term.0) {
+        match (self.recovery_term(), message.term.0) {
             (0, _) => false,
             (_, 0) => !self.node.membership().contains(message.from),
             (era, term) => {
                 term < era && !planted!(OldEra)
-                    || self.is_held() && matches!(message.body, Body::TimeoutNow)
+                    || self.is_frozen_by_recovery() && matches!(message.body, Body::TimeoutNow)
             }
         }
     }

@@ -15,7 +15,9 @@ use bytes::Bytes;
 use super::Group;
 use crate::group::pipeline::Work;
 use crate::log::{Files, GroupId};
-use crate::machine::{Decoded, Guard, LogCommand, RequestId, Stamp, is_routed, is_thaw, is_write};
+use crate::machine::{
+    Decoded, Guard, LogCommand, RequestId, Timestamp, is_routed, is_split_completion, is_write,
+};
 use crate::membership::{ClusterChange, Features, NamesChange};
 use crate::small::grow_queue;
 use crate::storage::GroupStorage;
@@ -58,16 +60,16 @@ impl Forwarded {
 
 /// The stamp that the leader of a service puts on its next write.
 #[derive(Debug, Default)]
-pub(super) struct Stamping {
+pub(super) struct Timestamping {
     /// Whether writes wait, because the stamp is not known.
     waits: bool,
     /// Only a leader has these.
-    stamps: Option<Box<Stamps>>,
+    leader: Option<Box<LeaderTimestamps>>,
 }
 
 #[derive(Debug, Default)]
-struct Stamps {
-    next: Option<Stamp>,
+struct LeaderTimestamps {
+    next: Option<Timestamp>,
     /// The state that the first stamp of this leader has to carry, and the term in which one has carried it.
     first_state: Option<Bytes>,
     carried: Option<Term>,
@@ -75,10 +77,10 @@ struct Stamps {
     counted: Option<(Term, Instant)>,
 }
 
-impl Stamping {
+impl Timestamping {
     /// Lets the next stamp carry the first state again, because the last one may have been skipped.
     pub(super) fn begin_again(&mut self) {
-        self.stamps.iter_mut().for_each(|it| it.carried = None);
+        self.leader.iter_mut().for_each(|it| it.carried = None);
     }
 
     /// Proposes a command, and returns false if the node refuses it. For a service, the pending timestamp goes into the context of the
@@ -88,19 +90,19 @@ impl Stamping {
         node: &mut RawNode<GroupStorage<F>>,
         command: &Bytes,
     ) -> bool {
-        let Some(stamps) = &mut self.stamps else {
+        let Some(leader) = &mut self.leader else {
             return node.propose(Bytes::new(), command.clone()).is_ok();
         };
-        let takes_stamp = is_write(command) || is_thaw(command);
-        let stamp = stamps.next.filter(|_| takes_stamp);
-        let first_state = stamps.first_state.as_deref().unwrap_or_default();
+        let takes_stamp = is_write(command) || is_split_completion(command);
+        let stamp = leader.next.filter(|_| takes_stamp);
+        let first_state = leader.first_state.as_deref().unwrap_or_default();
         let context = stamp.map(|it| it.encode(first_state)).unwrap_or_default();
         let is_appended = node.propose(context, command.clone()).is_ok();
-        let used = stamps.next.take_if(|_| is_appended && stamp.is_some());
-        if used.is_some() && stamps.first_state.take().is_some() {
-            stamps.carried = Some(node.current_term());
+        let used = leader.next.take_if(|_| is_appended && stamp.is_some());
+        if used.is_some() && leader.first_state.take().is_some() {
+            leader.carried = Some(node.current_term());
         }
-        if let Some((stamp, (_, counted))) = used.zip(stamps.counted.as_mut()) {
+        if let Some((stamp, (_, counted))) = used.zip(leader.counted.as_mut()) {
             *counted += Duration::from_millis(stamp.passed);
         }
         is_appended
@@ -108,45 +110,45 @@ impl Stamping {
 }
 
 impl<F: Files> Group<F> {
-    /// Sets the stamp for the writes that the next call of [`work_within`](Self::work_within) appends. With `None`, they wait.
+    /// Sets the stamp for the writes that the next call of [`ready_loop`](Self::ready_loop) appends. With `None`, they wait.
     /// `first_state` is the initial state of the service, which only one stamp in a term carries. This also fills in the milliseconds
     /// since the last appended stamp.
-    pub(crate) fn set_stamp(
+    pub(crate) fn set_timestamp(
         &mut self,
-        stamp: Option<Stamp>,
+        stamp: Option<Timestamp>,
         first_state: Option<Bytes>,
         now: Instant,
     ) {
         let term = self.node.current_term();
-        self.stamping.waits = stamp.is_none();
-        let stamps = self.stamping.stamps.get_or_insert_default();
+        self.timestamping.waits = stamp.is_none();
+        let leader = self.timestamping.leader.get_or_insert_default();
         // Other leaders have counted the time before this election.
-        let counted = stamps.counted.filter(|it| it.0 == term);
+        let counted = leader.counted.filter(|it| it.0 == term);
         let counted = counted.or(stamp.map(|_| (term, now)));
         let passed = counted.map_or(0, |it| {
             now.saturating_duration_since(it.1).as_millis() as u64
         });
-        **stamps = Stamps {
-            next: stamp.map(|it| Stamp { passed, ..it }),
-            first_state: first_state.filter(|_| stamps.carried != Some(term)),
-            carried: stamps.carried,
+        **leader = LeaderTimestamps {
+            next: stamp.map(|it| Timestamp { passed, ..it }),
+            first_state: first_state.filter(|_| leader.carried != Some(term)),
+            carried: leader.carried,
             counted,
         };
     }
 
     /// Returns whether the leader of a service needs a new timestamp: it has commands to append, or has had no stamp in this term.
-    pub(crate) fn needs_stamp(&self) -> bool {
-        let counted = || self.stamping.stamps.as_ref()?.counted.map(|it| it.0);
+    pub(crate) fn needs_timestamp(&self) -> bool {
+        let counted = || self.timestamping.leader.as_ref()?.counted.map(|it| it.0);
         self.has_writes()
-            || self.stamping.waits
-            || self.has_thaw()
+            || self.timestamping.waits
+            || self.has_split_completion()
             || counted() != Some(self.node.current_term())
     }
 
     /// Lets the writes wait for a stamp, in case this replica becomes the leader. Returns whether it has led until now.
-    pub(crate) fn stop_stamping(&mut self) -> bool {
-        self.stamping.waits = true;
-        self.stamping.stamps.take().is_some()
+    pub(crate) fn stop_timestamping(&mut self) -> bool {
+        self.timestamping.waits = true;
+        self.timestamping.leader.take().is_some()
     }
 
     /// Adds a request to compare the states, and returns its number. The result is the index of its entry.
@@ -160,7 +162,7 @@ impl<F: Files> Group<F> {
     pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
         self.wake();
         self.requested();
-        self.stamping
+        self.timestamping
             .append(&mut self.node, &LogCommand::begin_formats(formats))
     }
 
@@ -259,7 +261,7 @@ impl<F: Files> Group<F> {
         self.append_forwarded(&mut if self.is_disk_full { 0 } else { u64::MAX });
     }
 
-    /// Like [`propose`](Self::propose), but the writes wait until [`work_within`](Self::work_within) has room for them. Other commands
+    /// Like [`propose`](Self::propose), but the writes wait until [`ready_loop`](Self::ready_loop) has room for them. Other commands
     /// are appended at once. Writes are dropped if the disk or the queue is full, and their host sends them again.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.wake_for_request();
@@ -307,7 +309,7 @@ impl<F: Files> Group<F> {
                 continue;
             }
             let (bytes, is_routed) = (command.len(), is_routed(command));
-            if !self.stamping.append(&mut self.node, command) {
+            if !self.timestamping.append(&mut self.node, command) {
                 return;
             }
             *room = room.saturating_sub(bytes as u64);
@@ -326,7 +328,7 @@ impl<F: Files> Group<F> {
             if self.unapplied.contains(id.origin, id.number, self.applied) {
                 return true;
             }
-            let is_appended = *room > 0 && self.stamping.append(node, command);
+            let is_appended = *room > 0 && self.timestamping.append(node, command);
             if is_appended {
                 *room = room.saturating_sub(command.len() as u64);
             }
@@ -357,10 +359,11 @@ impl<F: Files> Group<F> {
         if leader == self.node.id() {
             // The command that completes a split needs a stamp like a write. Unlike a write, it is appended while the split has frozen
             // the group.
-            if !self.stamping.waits {
-                self.append_thaw();
+            if !self.timestamping.waits {
+                self.append_split_completion();
             }
-            let is_blocked = self.is_disk_full || self.stamping.waits || self.frozen().is_some();
+            let is_blocked =
+                self.is_disk_full || self.timestamping.waits || self.frozen().is_some();
             let room = if is_blocked { &mut 0 } else { room };
             let had_room = *room > 0;
             if self.forwarded.as_ref().is_some_and(|it| it.goes_first) {

@@ -14,18 +14,18 @@ use almadia::{Body, Heartbeat, LogId, Message, NodeId, RoleKind, Token};
 use bytes::BytesMut;
 
 use super::Group;
+use crate::event_log::LogLine;
 use crate::flow::Unapplied;
-use crate::journal::LogLine;
 use crate::log::Files;
 use crate::membership::{HostId, Liveness};
-use crate::transport::Lull;
+use crate::transport::SleepPoint;
 use crate::tuning::{
-    ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, MOMENT, OVERTAKEN_TICKS, PRECEDENCE, SEARCH_TICKS,
+    ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, OVERTAKEN_TICKS, PRECEDENCE, RECENT_TICKS, SEARCH_TICKS,
 };
 
 /// Whether a replica knows what the other replicas do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum PeerContact {
     Known,
     ToAsk,
     /// Any host can be the leader.
@@ -40,12 +40,12 @@ fn is_mere_answer(message: &Message) -> bool {
 
 impl<F: Files> Group<F> {
     pub(crate) const fn is_asleep(&self) -> bool {
-        self.supporters.is_some()
+        self.sleeping_followers.is_some()
     }
 
     /// Returns the followers that sleep together with this leader. The list is empty on a follower, and while the node is awake.
-    pub(crate) fn supporters(&self) -> &[NodeId] {
-        self.supporters.as_deref().unwrap_or_default()
+    pub(crate) fn sleeping_followers(&self) -> &[NodeId] {
+        self.sleeping_followers.as_deref().unwrap_or_default()
     }
 
     /// Lets the Raft node get ticks again. The followers that have slept with a leader have to answer again before they count as running.
@@ -54,8 +54,9 @@ impl<F: Files> Group<F> {
             // A long sleep counts as the time that a new leader needs to learn which peers run.
             self.peers.slept(self.now - self.slept_at);
         }
-        for supporter in self.supporters.take().into_iter().flatten() {
-            self.peers.doubt(supporter, self.now.earlier_by(MOMENT));
+        for supporter in self.sleeping_followers.take().into_iter().flatten() {
+            self.peers
+                .suspect(supporter, self.now.earlier_by(RECENT_TICKS));
         }
     }
 
@@ -63,8 +64,8 @@ impl<F: Files> Group<F> {
     pub(super) fn wake_for_request(&mut self) {
         if self.is_asleep() && self.now > self.slept_at && self.node.role() == RoleKind::Leader {
             self.end_sleep();
-            self.is_brief = true;
-            self.pace.wake(self.now);
+            self.is_briefly_awake = true;
+            self.idle_clock.wake(self.now);
         } else {
             self.wake();
         }
@@ -72,68 +73,70 @@ impl<F: Files> Group<F> {
 
     /// Returns whether a single request has woken this leader, so that it may sleep again as soon as the request is done.
     pub(crate) const fn has_woken_briefly(&self) -> bool {
-        self.is_brief
+        self.is_briefly_awake
     }
 
     /// Returns the term and the last index of this replica, if its whole log is committed and it has no work. It can sleep at this
     /// position.
-    pub(crate) fn lull(&self) -> Option<Lull> {
+    pub(crate) fn sleep_point(&self) -> Option<SleepPoint> {
         let (term, last) = (self.node.current_term(), self.node.last_log().index);
-        (self.node.commit_index() == last && !self.is_busy()).then_some(Lull { term, last })
+        (self.node.commit_index() == last && !self.is_busy()).then_some(SleepPoint { term, last })
     }
 
     /// Makes this node sleep if it is an idle leader, and the followers that run have its whole log and form a quorum with it. Returns
-    /// the position to announce to them after the last heartbeats. If `is_lull_enough` and all followers sleep too, the announcement
+    /// the position to announce to them after the last heartbeats. If `is_announcement_enough` and all followers sleep too, the announcement
     /// replaces these heartbeats.
     pub(crate) fn sleep_as_leader(
         &mut self,
         hosts: &Liveness,
-        is_lull_enough: bool,
-    ) -> Option<Lull> {
+        is_announcement_enough: bool,
+    ) -> Option<SleepPoint> {
         let is_calm = self.node.role() == RoleKind::Leader
             && !self.is_asleep()
             && self.now >= self.awake_until
             && !self.has_to_yield();
-        let lull = self.lull();
-        let lull = lull.filter(|it| is_calm && it.last == self.applied)?;
+        let sleep_point = self.sleep_point();
+        let sleep_point = sleep_point.filter(|it| is_calm && it.last == self.applied)?;
         let (me, members) = (self.node.id(), self.node.membership());
         let replicas = members.incoming().iter().chain(members.learners());
-        let mut supporters = Vec::new();
+        let mut sleeping_followers = Vec::new();
         for &peer in replicas.filter(|&&it| it != me) {
-            let has_all = self.node.progress(peer)?.match_index() == lull.last;
+            let has_all = self.node.progress(peer)?.match_index() == sleep_point.last;
             if hosts.is_replica_lost(peer) || self.peers.is_silent(peer, self.now, ABSENT_TICKS) {
                 continue;
             }
             // A follower with a full disk gets no entries, so it may sleep without them.
             let is_spared = self.spares_full_disks && hosts.is_full(peer);
-            if !(has_all || is_spared) || self.peers.is_silent(peer, self.now, MOMENT) {
+            if !(has_all || is_spared) || self.peers.is_silent(peer, self.now, RECENT_TICKS) {
                 return None;
             }
-            supporters.push(peer);
+            sleeping_followers.push(peer);
         }
-        if !self.has_quorum(&supporters) || self.node.basic_status().transferee.is_some() {
+        if !self.has_quorum(&sleeping_followers) || self.node.basic_status().transferee.is_some() {
             return None;
         }
-        let are_all = supporters.len() + 1 == members.incoming().len() + members.learners().len();
+        let are_all =
+            sleeping_followers.len() + 1 == members.incoming().len() + members.learners().len();
         // A leader that has woken briefly has had no tick.
         self.review_wanted_leader(hosts);
         // Nothing would wake this leader when a better one becomes able to lead.
-        if self.awaits_successor(&supporters, hosts) || self.better_leaders(hosts).next().is_some()
+        if self.awaits_successor(&sleeping_followers, hosts)
+            || self.better_leaders(hosts).next().is_some()
         {
             return None;
         }
 
-        if !(is_lull_enough && are_all) {
+        if !(is_announcement_enough && are_all) {
             self.node.ping();
         }
-        self.sleep(supporters);
-        Some(lull)
+        self.sleep(sleeping_followers);
+        Some(sleep_point)
     }
 
     /// Builds the heartbeat that a leader has omitted when it announced its sleep, so that this follower commits the last entries.
     /// Returns `None` unless `from` is the leader, and this follower has all its entries without having committed them.
-    pub(crate) fn heartbeat_in(&self, from: NodeId, lull: Lull) -> Option<Message> {
-        let (term, index) = (lull.term, lull.last);
+    pub(crate) fn heartbeat_in(&self, from: NodeId, sleep_point: SleepPoint) -> Option<Message> {
+        let (term, index) = (sleep_point.term, sleep_point.last);
         let has_all = self.node.last_log() == LogId { term, index };
         let is_news = self.node.leader() == Some(from) && self.node.commit_index() < index;
         (has_all && is_news).then(|| Message {
@@ -148,20 +151,22 @@ impl<F: Files> Group<F> {
     }
 
     /// Makes this node sleep if `from` is its leader, and has the same state. With a full disk, it can lack entries.
-    pub(crate) fn sleep_as_follower(&mut self, from: NodeId, lull: Lull) {
+    pub(crate) fn sleep_as_follower(&mut self, from: NodeId, sleep_point: SleepPoint) {
         let is_spared = self.is_disk_full
-            && self.node.current_term() == lull.term
-            && self.node.last_log().index < lull.last
+            && self.node.current_term() == sleep_point.term
+            && self.node.last_log().index < sleep_point.last
             && !self.is_busy();
-        if self.node.leader() == Some(from) && (self.lull() == Some(lull) || is_spared) {
+        if self.node.leader() == Some(from)
+            && (self.sleep_point() == Some(sleep_point) || is_spared)
+        {
             self.sleep(Vec::new());
         }
     }
 
-    /// Stops the ticks of the Raft node. `supporters` is empty on a follower.
-    fn sleep(&mut self, supporters: Vec<NodeId>) {
-        (self.supporters, self.news) = (Some(supporters), News::Known);
-        (self.slept_at, self.is_brief) = (self.now, false);
+    /// Stops the ticks of the Raft node. `sleeping_followers` is empty on a follower.
+    fn sleep(&mut self, sleeping_followers: Vec<NodeId>) {
+        (self.sleeping_followers, self.contact) = (Some(sleeping_followers), PeerContact::Known);
+        (self.slept_at, self.is_briefly_awake) = (self.now, false);
     }
 
     /// Keeps a leader with lease reads awake for some time after a read, because sleep would end its lease.
@@ -189,16 +194,16 @@ impl<F: Files> Group<F> {
         self.node.storage_mut().take_founders()
     }
 
-    /// Returns whether this node and `supporters` form a quorum.
-    fn has_quorum(&self, supporters: &[NodeId]) -> bool {
-        let is_there = |id| id == self.node.id() || supporters.contains(&id);
+    /// Returns whether this node and `sleeping_followers` form a quorum.
+    fn has_quorum(&self, sleeping_followers: &[NodeId]) -> bool {
+        let is_there = |id| id == self.node.id() || sleeping_followers.contains(&id);
         self.node.membership().has_quorum(is_there)
     }
 
     /// Returns whether a message is a heartbeat response of this term from a follower that sleeps with this leader.
     fn is_late_answer(&self, message: &Message) -> bool {
         matches!(message.body, Body::HeartbeatResponse(_))
-            && self.supporters().contains(&message.from)
+            && self.sleeping_followers().contains(&message.from)
             && message.term == self.node.current_term()
     }
 
@@ -215,7 +220,7 @@ impl<F: Files> Group<F> {
     /// Updates the sleep state before the Raft node gets a message. Any message ends the sleep, except a late answer to the last
     /// heartbeat. It also shows that another replica is awake, so this one stops asking. A message from a leader restarts the count of
     /// silent ticks.
-    pub(super) fn note_news(&mut self, message: &Message) {
+    pub(super) fn note_contact(&mut self, message: &Message) {
         if !self.is_late_answer(message) {
             self.end_sleep();
         }
@@ -224,7 +229,7 @@ impl<F: Files> Group<F> {
         {
             self.unheard_ticks = 0;
         }
-        self.news = News::Known;
+        self.contact = PeerContact::Known;
     }
 
     /// Counts the ticks in which a follower has heard no leader, which may be asleep. The follower regularly asks its leader for a
@@ -236,23 +241,27 @@ impl<F: Files> Group<F> {
         }
         self.unheard_ticks += 1;
         if self.unheard_ticks == SEARCH_TICKS {
-            (self.news, self.unheard_ticks) = (News::ToSearch, 0);
+            (self.contact, self.unheard_ticks) = (PeerContact::ToSearch, 0);
         } else if self.unheard_ticks % ASK_TICKS == 0 && self.node.leader().is_some() {
-            self.news = News::ToAsk;
+            self.contact = PeerContact::ToAsk;
         }
     }
 
-    /// Returns the replicas that must now get `Sign::Awake`, which asks for a heartbeat, and records the request as sent. These are the
+    /// Returns the replicas that must now get `SleepSignal::Awake`, which asks for a heartbeat, and records the request as sent. These are the
     /// leader, all voters if none is known, or all running hosts after a long silence. A leader sends heartbeats instead.
-    pub(crate) fn take_askees(&mut self, hosts: &Liveness) -> Vec<NodeId> {
-        let mut askees = match (self.news, self.node.leader()) {
-            (News::Known | News::Asked, _) => return Vec::new(),
-            (News::ToAsk, Some(leader)) => vec![leader],
-            (News::ToAsk, None) => self.node.membership().voters(),
-            (News::ToSearch, _) => hosts.running().filter_map(HostId::member_node).collect(),
+    pub(crate) fn take_awake_recipients(&mut self, hosts: &Liveness) -> Vec<NodeId> {
+        let mut askees = match (self.contact, self.node.leader()) {
+            (PeerContact::Known | PeerContact::Asked, _) => return Vec::new(),
+            (PeerContact::ToAsk, Some(leader)) => vec![leader],
+            (PeerContact::ToAsk, None) => self.node.membership().voters(),
+            (PeerContact::ToSearch, _) => hosts.running().filter_map(HostId::member_node).collect(),
         };
         let is_alone = self.node.membership().incoming() == [self.node.id()];
-        self.news = if is_alone { News::Known } else { News::Asked };
+        self.contact = if is_alone {
+            PeerContact::Known
+        } else {
+            PeerContact::Asked
+        };
         self.node.ping();
         askees.retain(|&it| it != self.node.id());
         askees
@@ -263,7 +272,7 @@ impl<F: Files> Group<F> {
     pub(crate) fn is_occupied(&self) -> bool {
         let leads = self.node.role() == RoleKind::Leader;
         self.is_busy()
-            || self.news != News::Known
+            || self.contact != PeerContact::Known
             || leads && self.applied < self.node.last_log().index
     }
 
@@ -283,21 +292,21 @@ impl<F: Files> Group<F> {
 
     /// Stops relying on the replica `host`, which may have ended. Wakes a sleeping follower of it, or a sleeping leader that has no
     /// quorum without it. Returns whether the node has woken up.
-    pub(crate) fn doubt(&mut self, host: NodeId) -> bool {
-        let Some(supporters) = &mut self.supporters else {
+    pub(crate) fn suspect(&mut self, host: NodeId) -> bool {
+        let Some(sleeping_followers) = &mut self.sleeping_followers else {
             return false;
         };
-        if let Some(at) = supporters.iter().position(|&it| it == host) {
-            supporters.remove(at);
-            self.peers.doubt(host, self.now.earlier_by(MOMENT));
+        if let Some(at) = sleeping_followers.iter().position(|&it| it == host) {
+            sleeping_followers.remove(at);
+            self.peers.suspect(host, self.now.earlier_by(RECENT_TICKS));
         }
         let wakes = match self.node.role() == RoleKind::Leader {
-            true => !self.has_quorum(self.supporters()),
+            true => !self.has_quorum(self.sleeping_followers()),
             false => self.node.leader() == Some(host),
         };
         if wakes {
             self.wake();
-            self.news = News::ToAsk;
+            self.contact = PeerContact::ToAsk;
         }
         wakes
     }
@@ -319,7 +328,7 @@ impl<F: Files> Group<F> {
             // Its lease may be valid.
             return true;
         }
-        self.news = News::ToAsk;
+        self.contact = PeerContact::ToAsk;
         let mut voters = self.node.membership().voters();
         voters.retain(|&it| it == me || it != gone && !hosts.is_replica_lost(it));
         let position = self.node.storage().id().0.checked_rem(voters.len() as u64);

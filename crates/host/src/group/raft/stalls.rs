@@ -7,7 +7,7 @@ use almadia::{LogIndex, NodeId, RoleKind};
 
 use super::Group;
 use crate::clock::Tick;
-use crate::journal::LogLine;
+use crate::event_log::LogLine;
 use crate::log::Files;
 use crate::membership::Liveness;
 use crate::situations::situation;
@@ -64,7 +64,7 @@ impl<F: Files> Group<F> {
     /// Returns whether this replica starts no election: it awaits a recovery, has a long backlog, or has just stepped down after a stall.
     /// In the last case, it would often win again with its longer log.
     pub(super) fn abstains(&self) -> bool {
-        self.is_held()
+        self.is_frozen_by_recovery()
             || self.lets_others_campaign()
             || self.stall.is_some() && self.node.leader().is_none()
     }
@@ -73,7 +73,7 @@ impl<F: Files> Group<F> {
     fn can_others_work(&self, hosts: &Liveness) -> bool {
         // A replica that only a partial partition (a cut) separates from this leader runs, and answers the others.
         let me = self.host_of(self.node.id());
-        let is_behind_cut = |id: NodeId| hosts.cuts().misses(me, [self.host_of(id)]) > 0;
+        let is_behind_cut = |id: NodeId| hosts.partitions().misses(me, [self.host_of(id)]) > 0;
         let works = |&&id: &&NodeId| self.can_take_over(id) || is_behind_cut(id);
         let membership = self.node.membership();
         [membership.incoming(), membership.outgoing()]

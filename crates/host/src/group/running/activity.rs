@@ -17,13 +17,13 @@ pub(crate) enum Activity {
     /// The group gets every tick.
     Awake,
     /// The group gets some of the ticks.
-    Resting,
+    Idle,
     /// The Raft node sleeps. The group gets a tick only when it has to compare its results, which can take long.
-    Dozing,
+    AsleepUntilCheck,
     /// The group gets no ticks.
     Asleep,
     /// The group gets no ticks until its turn.
-    InLine(WakeReason),
+    QueuedToWake(WakeReason),
 }
 
 /// The reason why a group has to wake up. The first one is more urgent.
@@ -37,22 +37,24 @@ pub(crate) enum WakeReason {
 
 /// The time for which a group needs no tick.
 #[derive(Clone, Copy)]
-pub(crate) enum Rest {
+pub(crate) enum TickPause {
     Ticks(u64),
     Sleep,
 }
 
 impl RunningGroup {
     /// Returns for how long the group needs no tick, or `None` if it needs the next one.
-    pub(crate) fn rest(&self, hosts: &Liveness) -> Option<Rest> {
+    pub(crate) fn tick_pause(&self, hosts: &Liveness) -> Option<TickPause> {
         let checks = self.checks.as_deref().filter(|_| self.is_checking);
-        let rest = match self.raft.is_asleep() {
-            true => checks.map_or(Rest::Sleep, |it| Rest::Ticks(self.until_checks(it))),
+        let tick_pause = match self.raft.is_asleep() {
+            true => checks.map_or(TickPause::Sleep, |it| {
+                TickPause::Ticks(self.until_checks(it))
+            }),
             // The members cannot change during the rest.
-            false if self.activity != Activity::Resting && !self.raft.is_member() => return None,
-            false => Rest::Ticks(self.raft.rest(hosts)?),
+            false if self.activity != Activity::Idle && !self.raft.is_member() => return None,
+            false => TickPause::Ticks(self.raft.tick_pause(hosts)?),
         };
-        self.is_well().then_some(rest)
+        self.is_well().then_some(tick_pause)
     }
 
     /// Returns the number of ticks until the consistency checks of a sleeping group have work.
@@ -76,9 +78,9 @@ impl RunningGroup {
     pub(crate) fn is_done(&self) -> bool {
         self.activity == Activity::Awake
             && !self.needs_tick
-            && self.is_at_rest()
+            && self.is_asleep_and_applied()
             && self.is_well()
-            && (!self.is_checking || self.is_settling() && !self.has_duty())
+            && (!self.is_checking || self.is_settling() && !self.has_leader_work())
     }
 
     /// Returns false if the group gets no ticks although it needs some.
@@ -86,13 +88,13 @@ impl RunningGroup {
         let is_calm = || self.raft.is_asleep() && self.is_well();
         match self.activity {
             Activity::Asleep => !self.is_checking && is_calm(),
-            Activity::Dozing => is_calm(),
-            Activity::Awake | Activity::Resting | Activity::InLine(_) => true,
+            Activity::AsleepUntilCheck => is_calm(),
+            Activity::Awake | Activity::Idle | Activity::QueuedToWake(_) => true,
         }
     }
 
     /// Returns whether the group sleeps, and has applied its whole log.
-    pub(crate) fn is_at_rest(&self) -> bool {
+    pub(crate) fn is_asleep_and_applied(&self) -> bool {
         self.raft.is_asleep() && self.applied >= self.last_entry().index
     }
 
@@ -123,7 +125,7 @@ impl RunningGroup {
 
     /// Returns whether the group has rested a moment ago, and so probably gets no further work soon.
     pub(crate) fn has_just_woken(&self) -> bool {
-        self.ticked - self.rested <= WOKEN_TICKS
+        self.ticked - self.last_skipped <= WOKEN_TICKS
     }
 
     /// Frees the unused capacity of the queues and buffers. No waiting call is lost.
@@ -135,7 +137,7 @@ impl RunningGroup {
 
     /// Frees the memory that a sleeping group does not need. This includes the state of the checks, if they have compared everything.
     pub(crate) fn fall_asleep(&mut self) {
-        self.doze();
+        self.fall_asleep_keeping_checks();
         if let Some(checks) = &mut self.checks {
             checks.forget_if_done();
         }
@@ -143,10 +145,10 @@ impl RunningGroup {
 
     /// Like `fall_asleep`, but keeps the state of the consistency checks. A group that is used again and again also keeps its buffers
     /// until its results are compared.
-    pub(crate) fn doze(&mut self) {
+    pub(crate) fn fall_asleep_keeping_checks(&mut self) {
         // The group is no longer steady, which is the mode in which a busy group skips ticks. Only later entries can make it steady
         // again.
-        (self.steady_until, self.ticked_with) = (Tick::START, self.last_entry().index);
+        (self.coalesces_until, self.ticked_with) = (Tick::START, self.last_entry().index);
         let (checks, now) = (self.checks.as_ref(), self.raft.current_tick());
         if !(self.is_checking && checks.is_some_and(|it| it.is_gathering(now))) {
             self.free_buffers();
@@ -156,7 +158,7 @@ impl RunningGroup {
 
     /// Starts the clock of a group at this tick of the engine.
     pub(crate) const fn begin_at(&mut self, tick: Tick) {
-        (self.ticked, self.rested) = (tick, tick);
+        (self.ticked, self.last_skipped) = (tick, tick);
     }
 
     /// Counts the ticks for which the group has rested, up to this tick of the engine. The Raft node does not get these ticks. They also
@@ -164,7 +166,7 @@ impl RunningGroup {
     pub(crate) fn catch_up(&mut self, tick: Tick) {
         if tick > self.ticked {
             self.raft.skip(tick - self.ticked);
-            self.rested = tick;
+            self.last_skipped = tick;
             (self.ticked, self.served, self.progressed) =
                 (tick, self.raft.current_tick(), self.raft.current_tick());
         }

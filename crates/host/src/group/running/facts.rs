@@ -57,7 +57,7 @@ impl RunningGroup {
 
     /// Returns whether this replica still has the members from before the last recovery.
     pub(crate) fn awaits_recovery(&self) -> bool {
-        self.raft.is_held()
+        self.raft.is_frozen_by_recovery()
     }
 
     /// Returns the number of ticks since the group was opened.

@@ -90,8 +90,8 @@ impl RunningGroup {
     }
 
     /// Like [`direct`](Self::direct), for the command with which a frozen group completes its split.
-    pub(crate) fn thaw(&mut self, child: GroupId, command: &[u8]) {
-        self.raft.thaw(child, command);
+    pub(crate) fn complete_split(&mut self, child: GroupId, command: &[u8]) {
+        self.raft.complete_split(child, command);
     }
 
     /// Passes on the move and the leader that the catalog wants. Returns whether the group needs ticks for them.
@@ -114,13 +114,13 @@ impl RunningGroup {
     }
 
     /// Records that the replica on a host is unhealthy or stopping, so that this leader does not choose it as a successor for some ticks.
-    pub(crate) fn note_unfit(&mut self, host: HostId) {
-        self.raft.note_unfit(self.raft.replica_on(host));
+    pub(crate) fn note_ineligible(&mut self, host: HostId) {
+        self.raft.note_ineligible(self.raft.replica_on(host));
     }
 
     /// Records that the replica on a host has many entries to apply.
-    pub(crate) fn note_backlog(&mut self, host: HostId) {
-        self.raft.note_backlog(host);
+    pub(crate) fn note_apply_lag(&mut self, host: HostId) {
+        self.raft.note_apply_lag(host);
     }
 
     /// Asks the leader once to transfer its leadership to this replica. Repeat the call until it leads.
@@ -136,7 +136,7 @@ impl RunningGroup {
     /// Makes this replica wait for the recovery with this term. It enters that term, and starts no election until it has the voters that
     /// the recovery has chosen.
     pub(crate) fn await_recovery(&mut self, term: Term) {
-        self.raft.hold(term);
+        self.raft.freeze_for_recovery(term);
     }
 
     #[cfg(test)]

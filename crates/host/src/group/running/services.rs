@@ -19,9 +19,12 @@ use crate::error::{ReadError, WriteError};
 use crate::group::proposals::{WriteNumber, WriteResult};
 use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
-use crate::machine::{CheckKind, Inspection, Items, Lacks, Stamp};
+use crate::machine::{CheckKind, EncodingMonitor, Items, LossSummary, Timestamp};
 use crate::membership::Liveness;
-use crate::service::{Checks, Checksum, Clocks, Condition, Due, LeaderProgress, Likeness, Moment};
+use crate::service::{
+    Checks, Checksum, ClockSample, Clocks, InternalCommand, LeaderProgress, LocalStatus,
+    StateComparison,
+};
 use crate::settings::{Divergence, Settings};
 use crate::status::Verification;
 use crate::status::problem::Problem;
@@ -34,8 +37,8 @@ pub(crate) enum Pause {
 }
 
 /// The last command that the leader of a service has added by itself.
-pub(super) struct Duty {
-    due: Due,
+pub(super) struct LeaderCommand {
+    due: InternalCommand,
     tick: Tick,
     /// The numbers of the commands that have followed each other without a break, and of the last ones with the same time.
     in_row: u64,
@@ -60,7 +63,7 @@ pub(super) struct Encoding {
 
 impl RunningGroup {
     /// Starts to watch the job that reads the state at `index` for `verify`, to notice if it hangs.
-    pub(crate) fn begin_encoding(&mut self, index: u64, inspection: Arc<Inspection>) {
+    pub(crate) fn begin_encoding(&mut self, index: u64, inspection: Arc<EncodingMonitor>) {
         let watchdog = Watchdog::new(inspection, self.raft.current_tick());
         self.encoding = Some(Box::new(Encoding { index, watchdog }));
     }
@@ -100,8 +103,8 @@ impl RunningGroup {
     }
 
     /// Returns which values the state of a service has lost during an upgrade, compared with its log.
-    pub(crate) fn lacks(&self) -> Option<Lacks> {
-        Some(self.service()?.losses()?.lacks())
+    pub(crate) fn loss_summary(&self) -> Option<LossSummary> {
+        Some(self.service()?.losses()?.summary())
     }
 
     /// Returns whether all replicas that this one has heard could give a complete copy of their state, which every allowed program reads.
@@ -109,7 +112,7 @@ impl RunningGroup {
     pub(crate) fn can_be_copied(&self) -> bool {
         let now = self.raft.current_tick();
         self.service()
-            .is_none_or(|it| it.are_complete(now) && !it.has_trial(now))
+            .is_none_or(|it| it.are_complete(now) && !it.can_any_program_roll_back(now))
     }
 
     /// Returns whether the program has applied all entries that this replica had when it was opened.
@@ -144,22 +147,31 @@ impl RunningGroup {
         self.is_inert = is_inert;
         self.checks
             .iter_mut()
-            .for_each(|it| it.hold_timers(is_inert));
+            .for_each(|it| it.suspend_timers(is_inert));
     }
 
     /// Prepares the leader of a service for its next writes: sets their timestamp, and proposes its own due command, such as that of a
     /// timer. On a follower, it makes writes wait for a stamp in case the replica is elected.
-    pub(crate) fn stamp(&mut self, settings: &Settings, clocks: &Clocks, now: Instant) {
+    pub(crate) fn prepare_service_writes(
+        &mut self,
+        settings: &Settings,
+        clocks: &Clocks,
+        now: Instant,
+    ) {
         if self.is_service && !self.is_leader() {
-            if self.raft.stop_stamping() {
-                self.checks.iter_mut().for_each(|it| it.stop_stamping());
+            if self.raft.stop_timestamping() {
+                self.checks.iter_mut().for_each(|it| it.stop_timestamping());
             }
             return;
         }
         let Some(is_ahead) = self.service().map(Checks::is_ahead) else {
             return;
         };
-        if !(is_ahead || self.raft.needs_stamp() || self.duty.is_some() || self.has_duty()) {
+        if !(is_ahead
+            || self.raft.needs_timestamp()
+            || self.leader_command.is_some()
+            || self.has_leader_work())
+        {
             return;
         }
         let tick = self.raft.current_tick();
@@ -173,17 +185,17 @@ impl RunningGroup {
         let Some(checks) = &mut self.checks else {
             return;
         };
-        let time = (clocks, Moment::of(settings, now), tick);
-        let stamp = checks.stamp(self.raft.node().membership(), time, own);
+        let time = (clocks, ClockSample::of(settings, now), tick);
+        let stamp = checks.next_timestamp(self.raft.node().membership(), time, own);
         let (due, first_state) = (
-            stamp.and_then(|it| checks.duty(it)),
+            stamp.and_then(|it| checks.due_command(it)),
             checks.first_state().cloned(),
         );
-        self.is_checking |= checks.has_duty();
+        self.is_checking |= checks.has_leader_work();
         match due {
-            Some(due) => self.do_duty(due, settings.limits.equal_timers),
+            Some(due) => self.propose_leader_command(due, settings.limits.equal_timers),
             None => drop(
-                self.duty
+                self.leader_command
                     .take_if(|it| it.number.is_none() && it.tick < tick),
             ),
         }
@@ -191,13 +203,13 @@ impl RunningGroup {
         let reign = (settings.seed, self.id(), self.term());
         let lineage = BuildHasherDefault::<DefaultHasher>::default().hash_one(reign);
         let lineage = if planted!(ServiceLineage) { 0 } else { lineage };
-        let stamp = stamp.map(|it| Stamp { lineage, ..it });
-        self.raft.set_stamp(stamp, first_state, now);
+        let stamp = stamp.map(|it| Timestamp { lineage, ..it });
+        self.raft.set_timestamp(stamp, first_state, now);
     }
 
     /// Returns whether this replica leads a service, and may have to add a command by itself.
-    pub(crate) fn has_duty(&self) -> bool {
-        let is_open = |it: &Checks| self.has_near_timer || it.has_duty();
+    pub(crate) fn has_leader_work(&self) -> bool {
+        let is_open = |it: &Checks| self.has_near_timer || it.has_leader_work();
         self.is_leader() && self.service().is_some_and(is_open)
     }
 
@@ -207,9 +219,9 @@ impl RunningGroup {
         if let Some(encoding) = &mut self.encoding {
             encoding.watchdog.look(self.raft.current_tick());
         }
-        let own = Condition {
+        let own = LocalStatus {
             is_placed: self.is_placed(),
-            is_idle: self.raft.is_idle() || self.is_steady(),
+            is_idle: self.raft.is_idle() || self.coalesces_ticks(),
             is_paused: self.is_machine_stuck() || self.is_encoding_hanging(),
             is_verifying: !self.verifying.is_empty(),
             may_be_quiet,
@@ -228,7 +240,7 @@ impl RunningGroup {
                     || rests && (self.raft.is_disk_full() || hosts.is_full(id))
             };
             self.is_checking =
-                checks.tick(members, now, own, &is_absent) || is_leader && checks.has_duty();
+                checks.tick(members, now, own, &is_absent) || is_leader && checks.has_leader_work();
         }
     }
 
@@ -295,7 +307,8 @@ impl RunningGroup {
     /// wait, and reports the missing replicas as unknown.
     fn verification(&self, index: u64) -> Option<Verification> {
         let node = self.raft.node();
-        let at_once = (self.is_paused() || self.is_encoding_hanging()).then_some(Likeness::Unknown);
+        let at_once =
+            (self.is_paused() || self.is_encoding_hanging()).then_some(StateComparison::Unknown);
         let (checks, mut found) = (self.checks.as_ref()?, Verification::at(index));
         let name = |id| self.raft.name(id).unwrap_or_default();
         if checks.computes_checksum(index) {
@@ -311,12 +324,12 @@ impl RunningGroup {
             }
             if id != node.id() {
                 let names = match checks
-                    .likeness(id, index, self.raft.current_tick())
+                    .compare_state(id, index, self.raft.current_tick())
                     .or(at_once)?
                 {
-                    Likeness::Same => &mut found.same,
-                    Likeness::Different => &mut found.different,
-                    Likeness::Unknown => &mut found.unknown,
+                    StateComparison::Same => &mut found.same,
+                    StateComparison::Different => &mut found.different,
+                    StateComparison::Unknown => &mut found.unknown,
                 };
                 names.push(name(id));
             }
@@ -351,7 +364,7 @@ impl RunningGroup {
         if matches!(pause, Pause::Diverged) && !planted!(ServiceDivergedReads) {
             self.applier.replica.seal();
         }
-        (self.pause, self.duty) = (Some(Box::new(pause)), None);
+        (self.pause, self.leader_command) = (Some(Box::new(pause)), None);
         self.applier.pause();
         self.raft.give_up();
         self.applier.callers.fail(WriteError::HasPaused);
@@ -379,13 +392,13 @@ impl RunningGroup {
     ///
     /// Overdue timers fire in growing batches: a replica ignores the commands that find no due timer. But a timer may never be removed. So
     /// after `max_equal` ones with the same time, and for those that are not overdue, the same command comes at most once in a tick.
-    fn do_duty(&mut self, due: Due, max_equal: u64) {
-        let (tick, last) = (self.raft.current_tick(), self.duty.as_deref());
+    fn propose_leader_command(&mut self, due: InternalCommand, max_equal: u64) {
+        let (tick, last) = (self.raft.current_tick(), self.leader_command.as_deref());
         let equal = last
             .filter(|it| it.due.overdue == due.overdue)
             .map_or(0, |it| it.equal);
         let is_fast = due.overdue.is_some() && equal < max_equal;
-        let is_early = |it: &Duty| {
+        let is_early = |it: &LeaderCommand| {
             it.number.is_some() || !is_fast && it.tick == tick && it.due.command == due.command
         };
         if self.is_paused() || self.raft.is_disk_full() || last.is_some_and(is_early) {
@@ -396,7 +409,7 @@ impl RunningGroup {
         let number = (0..count)
             .filter_map(|_| self.propose(OwnCommand::Write(&due.command)))
             .last();
-        self.duty = Some(Box::new(Duty {
+        self.leader_command = Some(Box::new(LeaderCommand {
             due,
             tick,
             in_row: in_row + count,
@@ -409,8 +422,8 @@ impl RunningGroup {
     /// compared.
     pub(crate) fn services_finished(&mut self, results: &[WriteResult]) {
         let result = |number| results.iter().find(|it| it.number == number);
-        if let Some(duty) = &mut self.duty {
-            duty.number.take_if(|it| result(*it).is_some());
+        if let Some(leader_command) = &mut self.leader_command {
+            leader_command.number.take_if(|it| result(*it).is_some());
         }
         self.verifying.reduce(|all| {
             all.retain_mut(|call| {

@@ -16,7 +16,7 @@ use crate::log::{END_FILE, FileCheck, FileId, GroupId, GroupLog};
 use crate::machine::GroupFile;
 use crate::machine::state::check_identity;
 use crate::membership::FIRST_GROUP;
-use crate::snapshots::{self, PIECE_BYTES, Snapshots, is_permanent};
+use crate::snapshots::{self, CHUNK_BYTES, Snapshots, is_permanent};
 use crate::storage::{LogWriter, Storage, snapshot_id};
 use crate::tuning::{SCRUB_ATTEMPTS, SCRUB_FILES, SCRUB_GROUPS, SCRUB_HEAD_BYTES};
 
@@ -150,7 +150,7 @@ impl ScrubWalk {
                         reader.insert(Box::new(file))
                     }
                 };
-                let mut piece = vec![0; PIECE_BYTES.min(max_bytes as usize)];
+                let mut piece = vec![0; CHUNK_BYTES.min(max_bytes as usize)];
                 let length = reader.read(&mut piece)?;
                 *read_bytes += length as u64;
                 // Only the read at the end compares the checksum.

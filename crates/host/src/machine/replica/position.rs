@@ -35,7 +35,7 @@ impl<M: Machine> Replica<M> {
     /// Lets a replica that was just opened keep its list of groups in this file. If the stored position already refers to the file,
     /// loads that part of it.
     pub(crate) fn use_group_file(&mut self, file: Arc<GroupFile>) -> Result<(), ReplicaError> {
-        if let Some(mark) = self.state.groups.mark() {
+        if let Some(mark) = self.state.groups.file_prefix() {
             file.resume(mark).map_err(ReplicaError::GroupFile)?;
         }
         self.group_file = Some(file);

@@ -8,7 +8,7 @@ use super::Catalog;
 use crate::log::GroupId;
 use crate::membership::{HostId, RESERVED};
 use crate::placement::MoveReason;
-use crate::placement::record::{Continuation, Description, Record, Seed, hosts_of};
+use crate::placement::record::{Continuation, Description, InitialSource, Record, hosts_of};
 
 /// A recovered catalog skips this number of ids, and of epochs of each group, because the lost hosts may have issued them.
 const GAP: u64 = 1 << 22;
@@ -26,7 +26,8 @@ pub(crate) struct Amendment {
 pub(crate) struct Orphan {
     pub(crate) id: GroupId,
     /// The description of the parent, and its host.
-    pub(crate) about: Description,
+    #[serde(rename = "about")]
+    pub(crate) description: Description,
     pub(crate) host: HostId,
 }
 
@@ -45,7 +46,7 @@ impl Catalog {
         if let Some(unaffected) = amendment.unaffected {
             self.head.created += GAP;
             // The first group can continue with a lower index.
-            Arc::make_mut(&mut self.head.roster).version = super::RosterVersion::default();
+            Arc::make_mut(&mut self.head.member_list).version = super::MemberListVersion::default();
             for id in unaffected {
                 self.realign(id);
                 // A repeated restore must not delete this group, even if its name is reserved again.
@@ -65,10 +66,17 @@ impl Catalog {
     }
 
     /// Creates a record for the lost child of a split, under a substitute name and with one replica on the host of its parent.
-    fn add_orphan(&mut self, Orphan { id, about, host }: Orphan) -> Option<()> {
+    fn add_orphan(
+        &mut self,
+        Orphan {
+            id,
+            description,
+            host,
+        }: Orphan,
+    ) -> Option<()> {
         let name = substitute_name(id);
-        let mut record = Record::new(about.of_child(name), &[host], false)?;
-        record.seed = Some(Box::new(Seed::LostSplit));
+        let mut record = Record::new(description.of_child(name), &[host], false)?;
+        record.initial_source = Some(Box::new(InitialSource::LostSplit));
         self.skip_ids_until(id);
         self.set(id, Some(Arc::new(record)));
         Some(())
@@ -93,18 +101,18 @@ impl Catalog {
     /// nothing is stored, for example because the group is deleted or already has this recovery.
     fn continue_group(&mut self, mut group: Continuation) -> Option<()> {
         let id = group.id;
-        let mut record = match (self.records.get(&id), group.about.take()) {
+        let mut record = match (self.records.get(&id), group.description.take()) {
             (Some(known), _) if known.is_deleted() || known.recovery_term() >= group.term => {
                 return None;
             }
             (Some(known), _) => Record::clone(known),
-            (None, about) => {
-                let mut about = about?;
-                if self.names.contains_key(&about.name) {
-                    about.name = substitute_name(id);
+            (None, description) => {
+                let mut description = description?;
+                if self.names.contains_key(&description.name) {
+                    description.name = substitute_name(id);
                 }
                 self.skip_ids_until(id);
-                Record::new(about, &hosts_of(group.target.get(..1)?), false)?
+                Record::new(description, &hosts_of(group.target.get(..1)?), false)?
             }
         };
         // The parent has no copy left, so the split cannot end. The child continues alone, with all data.
@@ -112,7 +120,7 @@ impl Catalog {
             let mut alone = Record::clone(self.get(parent)?);
             (alone.child, alone.epoch) = (None, alone.epoch + 1);
             self.set(parent, Some(Arc::new(alone)));
-            record.seed = Some(Box::new(Seed::LostSplit));
+            record.initial_source = Some(Box::new(InitialSource::LostSplit));
         }
         record.continue_as(group)?;
         self.set(id, Some(Arc::new(record)));

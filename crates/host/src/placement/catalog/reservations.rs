@@ -54,13 +54,13 @@ impl Catalog {
     }
 
     /// Returns whether a group comes from a backup, and its restore has not completed, so that its name is still reserved.
-    pub(crate) fn is_unfinished(&self, record: &Record) -> bool {
-        record.about.origin.is_some() && self.reserved.contains_key(&record.about.name)
+    pub(crate) fn is_restore_unfinished(&self, record: &Record) -> bool {
+        record.description.origin.is_some() && self.reserved.contains_key(&record.description.name)
     }
 
     /// Returns whether a group must run no timers and no effects now.
     pub(crate) fn is_inert(&self, record: &Record) -> bool {
-        record.about.is_inert() || record.is_restoring() || self.is_unfinished(record)
+        record.description.is_inert() || record.is_restoring() || self.is_restore_unfinished(record)
     }
 
     /// Returns whether the cluster is new, and still lacks groups of its backup.
@@ -105,10 +105,10 @@ impl Catalog {
 
     /// Returns whether a new group may take its name. A group from a backup needs its reservation. `RestoreOrigin::INERT` names no backup,
     /// so such a group needs an unreserved name, like an ordinary one.
-    pub(super) fn may_take_name(&self, about: &Description) -> bool {
-        let reserved = self.reserved.get(&about.name).map(|it| it.origin);
-        !self.names.contains_key(&about.name)
-            && reserved == about.origin.filter(|it| *it != RestoreOrigin::INERT)
+    pub(super) fn may_take_name(&self, description: &Description) -> bool {
+        let reserved = self.reserved.get(&description.name).map(|it| it.origin);
+        !self.names.contains_key(&description.name)
+            && reserved == description.origin.filter(|it| *it != RestoreOrigin::INERT)
     }
 
     /// Replaces the reservation of a group by the result of `change`, where `None` ends it. Returns `None` if nothing has changed.
@@ -118,7 +118,7 @@ impl Catalog {
         change: impl FnOnce(Reservation, &Record) -> Option<Reservation>,
     ) -> Option<()> {
         let record = self.get(id)?;
-        let (name, old) = self.reserved.get_key_value(&record.about.name)?;
+        let (name, old) = self.reserved.get_key_value(&record.description.name)?;
         let new = Some(change(*old, record)).filter(|it| *it != Some(*old))?;
         self.set_reservation(name.clone(), new);
         Some(())
@@ -131,7 +131,7 @@ impl Catalog {
             let least_voters = record
                 .target()
                 .len()
-                .min(record.about.policy.replicas / 2 + 1);
+                .min(record.description.policy.replicas / 2 + 1);
             Some(Reservation {
                 least_voters,
                 is_kept: false,
@@ -152,7 +152,7 @@ impl Catalog {
     /// origin of the group is unknown, and the reservation ends.
     pub(super) fn keep_restored(&mut self, id: GroupId) {
         self.change_reservation(id, |it, record| {
-            (record.about.origin == Some(it.origin)).then_some(Reservation {
+            (record.description.origin == Some(it.origin)).then_some(Reservation {
                 least_voters: 1,
                 is_kept: true,
                 ..it

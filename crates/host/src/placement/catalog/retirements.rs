@@ -27,7 +27,7 @@ impl Catalog {
         if let CatalogChange::Group(parent, _, GroupChange::Split(..)) = change {
             if self
                 .get(*parent)
-                .is_some_and(|it| is_retiring(&it.about.name))
+                .is_some_and(|it| is_retiring(&it.description.name))
             {
                 return true;
             }
@@ -43,7 +43,7 @@ impl Catalog {
     /// Returns the hosts that have to stop a group if it is deleted now.
     pub(crate) fn hosts_to_retire(&self, record: &Record) -> Vec<HostId> {
         // An adopted group begins on all hosts, and a recovery has dropped replicas on any of them.
-        if record.is_adopting || self.retirements.contains_key(&record.about.name) {
+        if record.is_adopting || self.retirements.contains_key(&record.description.name) {
             return self.members().keys().copied().collect();
         }
         hosts_of(&record.replicas)
@@ -74,7 +74,10 @@ impl Catalog {
     /// Deletes a group, and keeps its name. Returns `None` if the deletion is refused.
     pub(super) fn delete_and_retire(&mut self, id: GroupId, epoch: u64) -> Option<u64> {
         let record = self.get(id)?;
-        let (name, hosts) = (record.about.name.clone(), self.hosts_to_retire(record));
+        let (name, hosts) = (
+            record.description.name.clone(),
+            self.hosts_to_retire(record),
+        );
         let delete = CatalogChange::Group(id, Some(epoch), GroupChange::Delete);
         let result = self.apply(delete)?;
         planted!(NameFreedEarly => return Some(result));
@@ -91,7 +94,7 @@ impl Catalog {
         self.amend(amendment);
         planted!(RecoveredServesEarly => return);
         for (id, _) in recovered {
-            if let Some(name) = self.get(id).map(|it| it.about.name.clone()) {
+            if let Some(name) = self.get(id).map(|it| it.description.name.clone()) {
                 self.begin_retirement(name, id, self.members().keys().copied().collect());
             }
         }
@@ -106,20 +109,20 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Roster, RosterVersion};
+    use super::super::{MemberList, MemberListVersion};
     use super::*;
     use crate::machine::StateMachine;
     use crate::placement::machine::{CatalogMachine, restore_catalog};
     use crate::placement::{Description, Policy, Reservation, ReservationPurpose, RestoreOrigin};
 
     fn create() -> CatalogChange {
-        let about = Description {
+        let description = Description {
             name: "a".to_owned(),
             kind: "kind".to_owned(),
             policy: Policy::replicas(1),
             origin: None,
         };
-        CatalogChange::Create(about, vec![HostId(1)], None)
+        CatalogChange::Create(description, vec![HostId(1)], None)
     }
 
     /// Creates and deletes the group "a", and returns the command that frees its name.
@@ -132,16 +135,18 @@ mod tests {
     }
 
     fn with_one_host() -> Catalog {
-        let roster = Roster {
-            version: RosterVersion {
+        let member_list = MemberList {
+            version: MemberListVersion {
                 cluster: 1,
                 index: 1,
             },
             names: [(HostId(1), "1".to_owned())].into(),
-            ..Roster::default()
+            ..MemberList::default()
         };
         let mut catalog = Catalog::default();
-        catalog.apply(CatalogChange::Roster(roster)).unwrap();
+        catalog
+            .apply(CatalogChange::MemberList(member_list))
+            .unwrap();
         catalog
     }
 

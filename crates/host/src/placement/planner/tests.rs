@@ -4,18 +4,20 @@ use std::collections::BTreeSet;
 
 use super::BalanceScope;
 use crate::log::GroupId;
-use crate::membership::{Cuts, HostId};
-use crate::placement::catalog::{CatalogChange, GroupChange, Profile, Roster, RosterVersion};
+use crate::membership::{HostId, PartialPartitions};
+use crate::placement::catalog::{
+    CatalogChange, GroupChange, MemberList, MemberListVersion, Profile,
+};
 use crate::placement::record::{Description, hosts_of};
 use crate::placement::view::ClusterView;
 use crate::{MoveReason, Policy};
 
-fn plan(view: ClusterView, max_moves: usize, is_calm: bool) -> Vec<CatalogChange> {
+fn plan(view: ClusterView, max_moves: usize, is_stable: bool) -> Vec<CatalogChange> {
     super::plan(
         view,
         max_moves,
         BalanceScope {
-            is_calm,
+            is_stable,
             ..BalanceScope::ALL
         },
     )
@@ -28,13 +30,13 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
     let names = (1..=zones.len() as u64)
         .map(|it| (HostId(it), it.to_string()))
         .collect();
-    let mut changes = vec![CatalogChange::Roster(Roster {
-        version: RosterVersion {
+    let mut changes = vec![CatalogChange::MemberList(MemberList {
+        version: MemberListVersion {
             cluster: 1,
             index: 1,
         },
         names,
-        ..Roster::default()
+        ..MemberList::default()
     })];
     for (host, zone) in (1..).zip(zones.chars()) {
         let profile = Profile {
@@ -45,14 +47,14 @@ fn cluster(zones: &str, groups: usize) -> ClusterView {
         changes.push(CatalogChange::Register(HostId(host), profile));
     }
     for name in 0..groups {
-        let about = Description {
+        let description = Description {
             name: name.to_string(),
             kind: "kind".to_owned(),
             policy: Policy::replicas(3),
             origin: None,
         };
         changes.push(CatalogChange::Create(
-            about,
+            description,
             [1, 2, 3].map(HostId).to_vec(),
             None,
         ));
@@ -156,8 +158,8 @@ fn a_host_takes_part_in_a_limited_number_of_moves() {
 fn a_sick_host_is_replaced_only_after_the_time_for_repairs_and_only_by_a_spare_host() {
     for (zones, moves) in [("aaaa", 2), ("aaa", 0)] {
         let mut view = cluster(zones, 2);
-        view.health.unfit.insert(HostId(3));
-        view.health.sick.insert(HostId(3));
+        view.health.ineligible.insert(HostId(3));
+        view.health.unhealthy.insert(HostId(3));
         assert_eq!(settle(&mut view, false), []);
         view.health.given_up.insert(HostId(3));
         assert_eq!(settle(&mut view, false), vec![MoveReason::Repair; moves]);
@@ -248,7 +250,7 @@ fn the_successor_of_a_lost_directory_keeps_its_vote_while_it_is_absent() {
             GroupChange::Confirm(voter, record.epoch),
         ));
     }
-    std::sync::Arc::make_mut(&mut view.catalog.head.roster)
+    std::sync::Arc::make_mut(&mut view.catalog.head.member_list)
         .names
         .remove(&HostId(3));
     lose(&mut view, &[4]);
@@ -317,14 +319,14 @@ fn a_group_does_not_shrink_to_the_ends_of_a_cut() {
             ));
             view.health.overdue.insert(id);
         }
-        view.health.cuts = Cuts::new([(HostId(ends.0), HostId(ends.1))]);
+        view.health.partitions = PartialPartitions::new([(HostId(ends.0), HostId(ends.1))]);
         assert_eq!(settle(&mut view, false).len(), 1);
         let voters = &view.catalog.records[&id].voters;
         assert!(
             voters.len() == 2
                 && view
                     .health
-                    .cuts
+                    .partitions
                     .misses(voters[0].host(), [voters[1].host()])
                     == 0
         );
@@ -334,16 +336,19 @@ fn a_group_does_not_shrink_to_the_ends_of_a_cut() {
 #[test]
 fn a_creation_waits_for_the_first_profile_of_an_unfit_host() {
     let mut view = cluster("a", 0);
-    let about = Description {
+    let description = Description {
         name: "new".to_owned(),
         kind: "kind".to_owned(),
         policy: Policy::replicas(1),
         origin: None,
     };
-    view.health.unfit.insert(HostId(1));
+    view.health.ineligible.insert(HostId(1));
     let profiles = std::mem::take(&mut view.catalog.head.profiles);
-    assert!(matches!(view.first_hosts(&about, None, false), Ok(None)));
+    assert!(matches!(
+        view.first_hosts(&description, None, false),
+        Ok(None)
+    ));
     view.catalog.head.profiles = profiles;
-    let hosts = view.first_hosts(&about, None, false).unwrap();
+    let hosts = view.first_hosts(&description, None, false).unwrap();
     assert_eq!(hosts, Some(vec![HostId(1)]));
 }

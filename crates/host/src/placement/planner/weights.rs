@@ -40,13 +40,13 @@ impl Planner {
         let exchange = |&old: &HostId| {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);
-            let new = choice.best(&others, &receivers, |it| view.burden(it, bytes))?;
+            let new = choice.best(&others, &receivers, |it| view.fill_level(it, bytes))?;
             let is_due = match reason == MoveReason::Space {
                 true => view.needs_space(old),
                 false => evens_sizes([old, new].map(|it| view.bytes(it)), bytes as i64),
             };
             // Otherwise the step for the zones would bring the replica back.
-            let fits = choice.misfit(new, &others) <= choice.misfit(old, &others);
+            let fits = choice.zone_penalty(new, &others) <= choice.zone_penalty(old, &others);
             others.push(new);
             (is_due && fits).then_some((old, others))
         };
@@ -99,7 +99,7 @@ impl Planner {
         let hosts = hosts_of(&record.voters);
         let cost = |&&it: &&HostId| {
             (
-                choice.leader_misfit(it, &hosts),
+                choice.leader_penalty(it, &hosts),
                 view.calls(it),
                 view.leaders(it),
             )

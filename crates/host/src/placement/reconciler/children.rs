@@ -11,7 +11,7 @@
 //! `release_child` allows the command of the split, and `awaits_child` is true while that command waits. A group `begins_on` a host if its
 //! replica there starts with the first state of the group. A hold is what an unsafe recovery has stored about a replica.
 
-use super::{Local, Reconciler, ReplicaStage};
+use super::{Reconciler, ReconcilerContext, ReplicaStage};
 use crate::clock::Tick;
 use crate::group::{Groups, GroupsView, RunningGroup};
 use crate::log::GroupId;
@@ -32,7 +32,7 @@ pub(super) struct Refusals {
 /// Returns the term of a recovery whose end this replica has not applied yet.
 fn interruption(group: &RunningGroup, storage: &Storage) -> Option<u64> {
     let applied = group.term_at(group.applied);
-    let recovery = storage.hold(group.id()).map(|it| it.term);
+    let recovery = storage.recovery_freeze(group.id()).map(|it| it.term);
     recovery.filter(|&it| it > applied.map_or(0, |it| it.0))
 }
 
@@ -51,7 +51,9 @@ fn is_alone(group: &RunningGroup, storage: &Storage) -> bool {
 /// Returns whether a frozen parent may give its state to the child. After a rollback, the copy of a newer program could be unreadable. So
 /// this program leaves the copy to the other hosts, unless the split has succeeded and they may be lost.
 pub(super) fn may_copy(parent: &RunningGroup, storage: &Storage) -> bool {
-    parent.service().is_none_or(|it| !it.may_go_back())
+    parent
+        .service()
+        .is_none_or(|it| !it.can_program_roll_back())
         || parent.awaits_child() && is_alone(parent, storage)
 }
 
@@ -77,7 +79,12 @@ impl Reconciler {
 
     /// Decides whether a parent that is frozen for a split may apply its command, which drops the data of the child. If this host still
     /// needs that data, it offers the state to the child first. If the state may be the last copy, it is set aside first.
-    pub(super) fn copy_for_child(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
+    pub(super) fn copy_for_child(
+        &mut self,
+        id: GroupId,
+        record: &Record,
+        local: &mut ReconcilerContext<'_>,
+    ) {
         let Some((group, child)) = local.groups.get(id).and_then(|it| Some((it, it.child()?)))
         else {
             return;
@@ -105,14 +112,17 @@ impl Reconciler {
         } else if !is_wanted && is_due && (is_alone || !has_copies && lacks_descendant()) {
             group.applier.set_state_aside_first();
             local.groups.release_child(id, child);
-        } else if is_wanted && (is_due || storage.hold(id).is_none()) && may_copy(group, storage) {
+        } else if is_wanted
+            && (is_due || storage.recovery_freeze(id).is_none())
+            && may_copy(group, storage)
+        {
             // A recovery can commit a freeze that the child has never seen. The command of the split rules this out.
             self.offer_state(child, id, local);
         }
     }
 
     /// Lets a child begin with the state of its parent. If it runs without any data, it is opened again.
-    fn offer_state(&mut self, child: GroupId, parent: GroupId, local: &mut Local<'_>) {
+    fn offer_state(&mut self, child: GroupId, parent: GroupId, local: &mut ReconcilerContext<'_>) {
         let Some(incarnation) = self.incarnations.get_mut(&child) else {
             return;
         };

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use almadia::LogId;
 
-use super::{Local, Reconciler, ReplicaStage};
+use super::{Reconciler, ReconcilerContext, ReplicaStage};
 use crate::clock::Tick;
 use crate::log::GroupId;
 use crate::machine::Replaced;
@@ -18,14 +18,18 @@ use crate::tuning::MAX_GROUP_PROBLEMS;
 impl Reconciler {
     /// Starts a job that saves a replica to a file, if it may have writes that a recovery has dropped. Returns `None` if there is nothing
     /// to save, or if the next attempt is not due.
-    pub(super) fn begin_setting_aside(&mut self, id: GroupId, local: &mut Local<'_>) -> Option<()> {
+    pub(super) fn begin_setting_aside(
+        &mut self,
+        id: GroupId,
+        local: &mut ReconcilerContext<'_>,
+    ) -> Option<()> {
         planted!(ReplacedDestroyed => return None);
         self.may_retry(id, local.groups.now()).then_some(())?;
-        let mark = &self
+        let metadata = &self
             .incarnations
             .get(&id)
             .filter(|it| !it.is_set_aside)?
-            .mark;
+            .metadata;
         let log = local.storage.log(id);
         let last = LogId::new(
             log.term(log.last_index()).map_or(0, |it| it.0),
@@ -36,13 +40,17 @@ impl Reconciler {
             kept: local
                 .catalog
                 .record(id)?
-                .dropped_after(last, local.storage.hold(id))?,
-            replica: mark.replica,
-            is_inert: mark.is_inert,
+                .dropped_after(last, local.storage.recovery_freeze(id))?,
+            replica: metadata.replica,
+            is_inert: metadata.is_inert,
             snapshots: Arc::clone(&local.storage.snapshots),
             log,
         };
-        let (group, kind, name) = (mark.info(id), self.kind_of(mark), mark.kind.clone());
+        let (group, kind, name) = (
+            metadata.info(id),
+            self.kind_of(metadata),
+            metadata.kind.clone(),
+        );
         let file = Arc::new(OnceLock::new());
         self.enter(
             id,
@@ -79,14 +87,14 @@ impl Reconciler {
             return None;
         };
         if let Some(file) = file.get().cloned() {
-            let (group, name) = (id.0, incarnation.mark.name.clone());
+            let (group, name) = (id.0, incarnation.metadata.name.clone());
             let notice = Notice::WritesSetAside { group, name, file };
             tracing::warn!("{notice}");
             self.set_aside.insert(0, notice);
             self.set_aside.truncate(MAX_GROUP_PROBLEMS);
         }
         let stage = if *is_condemned {
-            ReplicaStage::Condemned
+            ReplicaStage::RemovalPending
         } else {
             ReplicaStage::Closed
         };

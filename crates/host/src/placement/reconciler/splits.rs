@@ -14,44 +14,49 @@
 //! `thaw` lets a frozen group propose its command, and `direct` proposes a freeze or an abort. The seed in the record of the child
 //! contains both commands, and names the parent until that has completed the split.
 
-use super::{Local, Reconciler, ReplicaStage};
+use super::{Reconciler, ReconcilerContext, ReplicaStage};
 use crate::group::GroupsView;
 use crate::log::GroupId;
 use crate::membership::{Directive, Split, SplitStage};
 use crate::placement::catalog::GroupChange;
-use crate::placement::record::{Record, Seed, hosts_of};
+use crate::placement::record::{InitialSource, Record, hosts_of};
 use crate::tuning::{LOADING_TICKS, SPLIT_TICKS};
 
 /// Lets a new group begin to serve, when it has its first state from a backup or from its parent. Runs on its leader. A frozen child
 /// first completes its split, and then the catalog is informed.
-fn begin_group(id: GroupId, record: &Record, split: Option<Split>, local: &mut Local<'_>) {
+fn begin_group(
+    id: GroupId,
+    record: &Record,
+    split: Option<Split>,
+    local: &mut ReconcilerContext<'_>,
+) {
     let stage = |split: Option<Split>| split.filter(|it| it.child == id).map(|it| it.stage);
     let is_done = |parent| {
         let parent = local.groups.get(parent);
         parent.is_some_and(|it| stage(it.split()) == Some(SplitStage::Done))
     };
-    match (record.seed.as_deref(), stage(split)) {
-        (Some(Seed::Split(parent, [_, command])), Some(SplitStage::Frozen))
+    match (record.initial_source.as_deref(), stage(split)) {
+        (Some(InitialSource::Split(parent, [_, command])), Some(SplitStage::Frozen))
             if parent.is_none_or(is_done) =>
         {
             if let Some(group) = local.groups.touch(id) {
-                group.thaw(id, command);
+                group.complete_split(id, command);
             }
         }
         // The command or the parent is lost, so the group keeps all data.
-        (None | Some(Seed::LostSplit), Some(SplitStage::Frozen)) => {
+        (None | Some(InitialSource::LostSplit), Some(SplitStage::Frozen)) => {
             if let Some(group) = local.groups.touch(id) {
                 group.direct(&Directive::Abort(id));
             }
         }
         // Without a reserved name, only the seed keeps callers from writing to a single copy.
-        (Some(Seed::Backup(_)), _)
+        (Some(InitialSource::Backup(_)), _)
             if !record.is_durable()
-                && !local.catalog.catalog().is_unfinished(record)
+                && !local.catalog.catalog().is_restore_unfinished(record)
                 && !planted!(RestoreServesEarly) => {}
-        (Some(Seed::Backup(_)), _)
+        (Some(InitialSource::Backup(_)), _)
         | (
-            Some(Seed::Split(None, _) | Seed::LostSplit),
+            Some(InitialSource::Split(None, _) | InitialSource::LostSplit),
             Some(SplitStage::Done | SplitStage::Aborted),
         ) => local.catalog.propose_for(id, GroupChange::Began),
         _ => {}
@@ -63,19 +68,20 @@ fn first_directive(
     id: GroupId,
     record: &Record,
     child: GroupId,
-    local: &mut Local<'_>,
+    local: &mut ReconcilerContext<'_>,
 ) -> Option<Directive> {
     // A service first asks its other replicas about their programs, to learn whether their states can be copied.
-    local.groups.inquire(id).then_some(())?;
+    local.groups.request_versions(id).then_some(())?;
     let (group, new) = (local.groups.touch(id)?, local.catalog.record(child));
     // A recovered parent may have lost an earlier freeze, of which other hosts have a copy.
     let mut is_possible = new.map(|it| hosts_of(&it.founders)) == Some(hosts_of(&record.voters));
-    let seed = new.and_then(|it| it.seed.as_deref());
+    let initial_source = new.and_then(|it| it.initial_source.as_deref());
     // Otherwise a group would refuse its command, and keep both halves.
-    if let Some((service, Seed::Split(_, commands))) = group.service().zip(seed) {
+    if let Some((service, InitialSource::Split(_, commands))) = group.service().zip(initial_source)
+    {
         let has_version = commands.iter().all(|it| service.accepts(it));
         // A new service has no time yet, and may still get the version that the commands need.
-        let is_new = service.agenda().time == 0 && group.age() < SPLIT_TICKS;
+        let is_new = service.schedule().time == 0 && group.age() < SPLIT_TICKS;
         if !has_version && is_new {
             return None;
         }
@@ -89,7 +95,12 @@ fn first_directive(
 
 impl Reconciler {
     /// Takes the next step of a split for a running replica. Each replica keeps the data for the child, and the leader drives the steps.
-    pub(super) fn advance_split(&mut self, id: GroupId, record: &Record, local: &mut Local<'_>) {
+    pub(super) fn advance_split(
+        &mut self,
+        id: GroupId,
+        record: &Record,
+        local: &mut ReconcilerContext<'_>,
+    ) {
         let Some(group) = local.groups.get(id) else {
             return;
         };
@@ -112,7 +123,7 @@ impl Reconciler {
         id: GroupId,
         record: &Record,
         split: Option<Split>,
-        local: &mut Local<'_>,
+        local: &mut ReconcilerContext<'_>,
     ) {
         let directive = match (split, record.child) {
             (Some(split), _) if split.stage == SplitStage::Frozen => {
@@ -137,16 +148,21 @@ impl Reconciler {
 
     /// Lets a frozen parent complete its split if the child has committed an entry of its own. Returns true if the parent should abort
     /// instead, after `SPLIT_TICKS`. That timeout begins again while this host copies the state.
-    fn continue_split(&mut self, id: GroupId, split: Split, local: &mut Local<'_>) -> bool {
+    fn continue_split(
+        &mut self,
+        id: GroupId,
+        split: Split,
+        local: &mut ReconcilerContext<'_>,
+    ) -> bool {
         let (child, now) = (split.child, local.groups.now());
         let (replica, record) = (local.groups.get(child), local.catalog.record(child));
         let committed = replica.map(|it| it.committed().0);
         let has_begun =
             committed > Some(split.index) || planted!(PlacedEarlyThaw) && committed.is_some();
-        let seed = record.and_then(|it| it.seed.as_deref());
-        if let Some(Seed::Split(_, [command, _])) = seed.filter(|_| has_begun) {
+        let initial_source = record.and_then(|it| it.initial_source.as_deref());
+        if let Some(InitialSource::Split(_, [command, _])) = initial_source.filter(|_| has_begun) {
             if let Some(group) = local.groups.touch(id) {
-                group.thaw(child, command);
+                group.complete_split(child, command);
             }
             return false;
         }

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use tempfile::TempDir;
 
-use super::{Local, Reconciler};
+use super::{Reconciler, ReconcilerContext};
 use crate::clock::Tick;
 use crate::group::LifeEvent;
 use crate::log::GroupId;
-use crate::membership::{Directed, HostId, Split, SplitStage, next_era};
-use crate::placement::catalog::{CatalogChange, GroupChange, Roster, RosterVersion};
-use crate::placement::copy::{Author, CatalogCopy};
+use crate::membership::{Directed, HostId, Split, SplitStage, next_recovery_term};
+use crate::placement::catalog::{CatalogChange, GroupChange, MemberList, MemberListVersion};
+use crate::placement::copy::{CatalogCopy, Proposer};
 use crate::placement::record::{Continuation, Description};
 use crate::placement::{Amendment, Orphan};
 use crate::storage::{PLACED, Written};
@@ -72,25 +72,25 @@ impl Subject {
 
     fn join(&mut self) {
         let names = [(self.parts.storage.me(), "a".to_owned())].into();
-        self.apply(CatalogChange::Roster(Roster {
-            version: RosterVersion {
+        self.apply(CatalogChange::MemberList(MemberList {
+            version: MemberListVersion {
                 cluster: 1,
                 index: 1,
             },
             names,
-            ..Roster::default()
+            ..MemberList::default()
         }));
     }
 
     fn create(&mut self) -> GroupId {
-        let about = Description {
+        let description = Description {
             name: "group".to_owned(),
             kind: "kind".to_owned(),
             policy: Policy::replicas(1),
             origin: None,
         };
         self.apply(CatalogChange::Create(
-            about,
+            description,
             vec![self.parts.storage.me()],
             None,
         ))
@@ -103,7 +103,7 @@ impl Subject {
             storage,
             ..
         } = &mut self.parts;
-        self.reconciler.review(&mut Local {
+        self.reconciler.review(&mut ReconcilerContext {
             catalog: &mut self.catalog,
             groups,
             life_cycle,
@@ -140,7 +140,7 @@ impl Subject {
         }
     }
 
-    fn is_marked(&self, id: GroupId) -> bool {
+    fn has_metadata(&self, id: GroupId) -> bool {
         self.parts.storage.log(id).value(PLACED).is_some()
     }
 
@@ -159,11 +159,12 @@ fn a_replica_is_opened_only_when_its_mark_is_durable() {
         subject.reconciler.due.insert(id);
         subject.review();
         assert!(
-            !subject.is_marked(id) && !subject.parts.life_cycle.is_using(id, &subject.parts.groups)
+            !subject.has_metadata(id)
+                && !subject.parts.life_cycle.is_using(id, &subject.parts.groups)
         );
     }
     subject.run(3);
-    assert!(subject.is_marked(id) && subject.parts.groups.contains(id));
+    assert!(subject.has_metadata(id) && subject.parts.groups.contains(id));
 }
 
 #[test]
@@ -176,7 +177,7 @@ fn the_mark_of_a_deleted_replica_stays_until_its_data_is_removed() {
     subject.removals.1.store(true, Relaxed);
     subject.apply(CatalogChange::Group(id, None, GroupChange::Delete));
     subject.run(20);
-    assert!(subject.removals() > 1 && subject.is_marked(id));
+    assert!(subject.removals() > 1 && subject.has_metadata(id));
     let error = "its data cannot be removed: it is busy".to_owned();
     let problem = Problem::ReplicaFailed {
         group: id.0,
@@ -208,7 +209,9 @@ fn a_catalog_that_applies_its_old_commands_again_destroys_nothing() {
     let mut subject = Subject::new(&folder);
     subject.join();
     subject.run(10);
-    assert!(subject.removals() == 0 && subject.is_marked(id) && !subject.parts.groups.contains(id));
+    assert!(
+        subject.removals() == 0 && subject.has_metadata(id) && !subject.parts.groups.contains(id)
+    );
     assert_eq!(subject.create(), id);
     subject.run(3);
     assert!(subject.parts.groups.contains(id));
@@ -223,8 +226,8 @@ fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
     subject.run(3);
     let groups = vec![Continuation {
         id,
-        term: next_era(0),
-        about: None,
+        term: next_recovery_term(0),
+        description: None,
         target: vec![HostId(7).replica(1)],
         unreadable: Vec::new(),
         barred: Vec::new(),
@@ -239,7 +242,9 @@ fn a_replica_that_a_recovery_has_given_up_stays_while_the_group_lacks_voters() {
     catalog.apply(CatalogChange::Amend(amendment));
     subject.reconciler.due.insert(id);
     subject.run(30);
-    assert!(subject.removals() == 0 && subject.is_marked(id) && !subject.parts.groups.contains(id));
+    assert!(
+        subject.removals() == 0 && subject.has_metadata(id) && !subject.parts.groups.contains(id)
+    );
 
     subject.apply(CatalogChange::Group(id, None, GroupChange::Delete));
     subject.run(30);
@@ -256,7 +261,7 @@ fn a_lost_split_is_deleted_only_if_its_parent_has_dropped_the_data() {
     let child = GroupId(parent.0 + 1);
     let orphans = vec![Orphan {
         id: child,
-        about: subject.catalog.record(parent).unwrap().about.clone(),
+        description: subject.catalog.record(parent).unwrap().description.clone(),
         host: subject.parts.storage.me(),
     }];
     subject.apply(CatalogChange::Amend(Amendment {
@@ -265,7 +270,7 @@ fn a_lost_split_is_deleted_only_if_its_parent_has_dropped_the_data() {
     }));
     subject.reconciler.due.insert(child);
     subject.run(30);
-    let has_command = |it: &Subject| it.catalog.authors.contains(&Author::Replica(child));
+    let has_command = |it: &Subject| it.catalog.proposers.contains(&Proposer::Replica(child));
     assert!(!has_command(&subject) && !subject.parts.groups.contains(child));
 
     let split = Some(Split {

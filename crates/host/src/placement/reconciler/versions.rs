@@ -9,7 +9,7 @@
 use super::{Reconciler, ReplicaStage};
 use crate::group::{Groups, GroupsView};
 use crate::log::GroupId;
-use crate::placement::catalog::{HELD, Program};
+use crate::placement::catalog::{PIN_KEY, Program};
 use crate::placement::copy::CatalogCopy;
 use crate::service::KindVersion;
 use crate::small::SortedMap;
@@ -33,12 +33,12 @@ pub(super) struct Versions {
 
 impl Versions {
     /// Puts the version at which this host pins its services into its profile. `u32::MAX` means that it pins none.
-    fn hold(&mut self, version: u32) {
+    fn set_pin(&mut self, version: u32) {
         match version {
-            u32::MAX => self.programs.remove(HELD),
+            u32::MAX => self.programs.remove(PIN_KEY),
             _ => self
                 .programs
-                .insert(HELD.to_owned(), Program { version, ready: 1 }),
+                .insert(PIN_KEY.to_owned(), Program { version, ready: 1 }),
         };
     }
 }
@@ -51,7 +51,11 @@ impl Reconciler {
             have_read: true,
             version: 1,
         };
-        for (&id, incarnation) in self.incarnations.iter().filter(|it| it.1.mark.kind == kind) {
+        for (&id, incarnation) in self
+            .incarnations
+            .iter()
+            .filter(|it| it.1.metadata.kind == kind)
+        {
             let running = groups
                 .get(id)
                 .filter(|_| matches!(incarnation.stage, ReplicaStage::Running));
@@ -81,9 +85,9 @@ impl Reconciler {
             settings
                 .limits
                 .is_time_for(self.incarnations.len(), PLAN_TICKS, groups.now());
-        self.versions.hold(groups.held_version);
+        self.versions.set_pin(groups.held_version);
         let held = head
-            .holds()
+            .pins()
             .map(|it| it.1)
             .fold(groups.held_version, u32::min);
         for (name, own) in Vec::from_iter(self.kinds.services()) {
@@ -113,7 +117,10 @@ impl Reconciler {
             };
             if self.versions.kinds.insert(name.clone(), kind) != Some(kind) {
                 catalog.versions.insert(name.clone(), kind.allowed);
-                let of_kind = self.incarnations.iter().filter(|it| it.1.mark.kind == name);
+                let of_kind = self
+                    .incarnations
+                    .iter()
+                    .filter(|it| it.1.metadata.kind == name);
                 self.due.extend(of_kind.map(|it| *it.0));
             }
             let has_read = replicas.have_read || planted!(ServiceUnreadLog);
@@ -142,7 +149,7 @@ impl Reconciler {
     /// Passes the allowed version of its kind to a running replica, if that kind is a service.
     pub(super) fn pass_version(&self, id: GroupId, groups: &mut Groups) {
         let kind = self
-            .mark_of(id)
+            .metadata_of(id)
             .and_then(|it| self.versions.kinds.get(&it.kind));
         if let Some(&kind) = kind {
             groups.set_kind(id, kind);
@@ -167,7 +174,7 @@ impl Reconciler {
                     Some(Vec::from_iter(hosts.map(|it| catalog.view.name(it.0))))
                         .filter(|it| !it.is_empty())
                 };
-                let holders = head.holds().filter(|it| it.1 <= current);
+                let holders = head.pins().filter(|it| it.1 <= current);
                 let holders = Vec::from_iter(holders.map(|it| catalog.view.name(it.0)));
                 let members = (own.version > current).then(|| {
                     lagging(|it| it.version)

@@ -19,9 +19,9 @@ use crate::group::Writes;
 use crate::jobs::reply;
 use crate::machine::{Caller, LogCommand};
 use crate::membership::{HostId, ReplicaId};
-use crate::placement::relay::{ReadRequest, Relay, Ticket};
+use crate::placement::relay::{ReadRequest, Relay, RpcId};
 use crate::placement::request::AnswerSender;
-use crate::tuning::{ELECTION_TICKS, MAX_ROUTE_PATIENCE, MAX_SEARCH_PAUSE, RENEWAL_TICKS};
+use crate::tuning::{ELECTION_TICKS, MAX_ROUTE_TIMEOUT_TICKS, MAX_SEARCH_PAUSE, RENEWAL_TICKS};
 
 /// A leader that answers fewer sleeping groups than this in a tick is probably not only busy.
 const SLOWEST_RATE: u64 = 64;
@@ -29,7 +29,7 @@ const SLOWEST_RATE: u64 = 64;
 /// The callers of finished writes, each with the host of its leader, and their results.
 pub(super) type FinishedWrites = Vec<((Caller, HostId), Option<Bytes>)>;
 
-/// The id of a read request of this host. It travels as the number of a `Ticket`.
+/// The id of a read request of this host. It travels as the number of a `RpcId`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReadNumber(pub(super) u64);
 
@@ -59,11 +59,11 @@ pub(super) struct Route {
     /// The requests from this number on have not been sent to the current leader.
     unasked: ReadNumber,
     /// The questions that the leader holds, and the tick since which it has had the oldest one.
-    held: BTreeMap<ReadNumber, (ReadRequest, AnswerSender)>,
-    held_since: Tick,
+    long_polls: BTreeMap<ReadNumber, (ReadRequest, AnswerSender)>,
+    polled_since: Tick,
     /// Whether a caller may have given up a held question, and the numbers of such questions that the leader still has.
-    pub(super) has_quitters: bool,
-    quit: Vec<ReadNumber>,
+    pub(super) has_abandoned_polls: bool,
+    cancelled: Vec<ReadNumber>,
     /// The numbers of the oldest write and of the oldest question, and the ticks since which they have been the oldest.
     fronts: [(Option<u64>, Tick); 2],
     /// The tick from which the leader has had time for the calls.
@@ -91,10 +91,10 @@ impl Route {
             has_failed: false,
             questions: BTreeMap::new(),
             unasked: ReadNumber(0),
-            held: BTreeMap::new(),
-            held_since: now,
-            has_quitters: false,
-            quit: Vec::new(),
+            long_polls: BTreeMap::new(),
+            polled_since: now,
+            has_abandoned_polls: false,
+            cancelled: Vec::new(),
             fronts: [(None, now); 2],
             sent_at: now,
             is_active: false,
@@ -114,7 +114,7 @@ impl Route {
 
     /// Postpones the timeout, because the leader may first serve the groups of the other active `routes`. Retries would only delay it.
     pub(super) fn queue_behind(&mut self, routes: usize, now: Tick) {
-        self.sent_at = now + (routes as u64 / SLOWEST_RATE).min(MAX_ROUTE_PATIENCE);
+        self.sent_at = now + (routes as u64 / SLOWEST_RATE).min(MAX_ROUTE_TIMEOUT_TICKS);
     }
 
     /// Queues a read request for the next `send`.
@@ -133,50 +133,50 @@ impl Route {
 
     /// Returns whether `send` can have work: unfinished calls, held requests that may need a new leader, or cancellations.
     pub(super) fn may_send(&self) -> bool {
-        !self.is_empty() || self.has_held() || !self.quit.is_empty()
+        !self.is_empty() || self.has_long_polls() || !self.cancelled.is_empty()
     }
 
-    pub(super) fn has_held(&self) -> bool {
-        !self.held.is_empty()
+    pub(super) fn has_long_polls(&self) -> bool {
+        !self.long_polls.is_empty()
     }
 
     /// Records that the leader keeps a request for a later answer, so that it is not retried. If its caller has given up, the next `send`
     /// cancels it. Ignores the messages of other replicas.
-    pub(super) fn hold(&mut self, replica: ReplicaId, number: ReadNumber, now: Tick) {
-        if self.leader != Some(replica) || self.held.contains_key(&number) {
+    pub(super) fn begin_long_poll(&mut self, replica: ReplicaId, number: ReadNumber, now: Tick) {
+        if self.leader != Some(replica) || self.long_polls.contains_key(&number) {
             return;
         }
-        if !self.has_held() {
-            self.held_since = now;
+        if !self.has_long_polls() {
+            self.polled_since = now;
         }
         match self
             .questions
             .remove(&number)
             .filter(|(_, caller)| !caller.is_closed())
         {
-            Some(question) => drop(self.held.insert(number, question)),
-            None => self.quit.push(number),
+            Some(question) => drop(self.long_polls.insert(number, question)),
+            None => self.cancelled.push(number),
         }
         self.pause = 0;
     }
 
     /// Moves the held requests back among the ordinary ones, and marks all read requests as unsent.
     /// An idle route restarts its waiting time.
-    fn recall_held(&mut self, now: Tick) {
-        if self.has_held() {
+    fn requeue_long_polls(&mut self, now: Tick) {
+        if self.has_long_polls() {
             if self.is_empty() {
                 self.fronts = [(None, now); 2];
             }
-            self.questions.append(&mut self.held);
+            self.questions.append(&mut self.long_polls);
             self.unasked = ReadNumber(0);
         }
     }
 
     /// Queues the held requests again if their renewal is due, and returns whether it was.
     pub(super) fn renew(&mut self, now: Tick) -> bool {
-        let is_due = self.has_held() && now - self.held_since >= RENEWAL_TICKS;
+        let is_due = self.has_long_polls() && now - self.polled_since >= RENEWAL_TICKS;
         if is_due {
-            self.recall_held(now);
+            self.requeue_long_polls(now);
         }
         is_due
     }
@@ -189,7 +189,7 @@ impl Route {
     /// Makes a replica the receiver of the calls. If it is a new one, all unfinished calls are sent again.
     pub(super) fn follow(&mut self, leader: ReplicaId, now: Tick) {
         if self.leader.replace(leader) != Some(leader) {
-            self.recall_held(now);
+            self.requeue_long_polls(now);
             self.writes.rewind();
             // If this leader fails too, the next search waits at most for the current backoff.
             self.next_search = self.next_search.min(now + self.pause);
@@ -219,8 +219,8 @@ impl Route {
 
     /// Passes an answer to the caller of a held or waiting read request, and resets the backoff of the search. Ignores duplicates.
     pub(super) fn answer(&mut self, number: ReadNumber, answer: Result<Bytes, String>) {
-        let held = self.held.remove(&number);
-        if let Some((_, caller)) = held.or_else(|| self.questions.remove(&number)) {
+        let long_polls = self.long_polls.remove(&number);
+        if let Some((_, caller)) = long_polls.or_else(|| self.questions.remove(&number)) {
             self.pause = 0;
             reply(caller, Some(answer));
         }
@@ -249,17 +249,20 @@ impl Route {
             true => WriteError::GroupDeleted,
             false => WriteError::NoSuchGroup,
         });
-        let questions = self.questions.into_values().chain(self.held.into_values());
+        let questions = self
+            .questions
+            .into_values()
+            .chain(self.long_polls.into_values());
         questions.for_each(|(_, caller)| reply(caller, None));
     }
 
     /// Drops the calls whose callers have given up. Forgets a leader that does not answer in time, so that `send` searches again. With
     /// `is_reliable`, the connection reports its losses, so writes get a longer timeout.
     pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
-        if std::mem::take(&mut self.has_quitters) {
-            self.held.retain(|&number, (_, caller)| {
+        if std::mem::take(&mut self.has_abandoned_polls) {
+            self.long_polls.retain(|&number, (_, caller)| {
                 let is_closed = caller.is_closed();
-                self.quit.extend(is_closed.then_some(number));
+                self.cancelled.extend(is_closed.then_some(number));
                 !is_closed
             });
         }
@@ -295,9 +298,9 @@ impl Route {
             .waited(now)
             .min(now.saturating_since(self.sent_at))
             .saturating_sub(delay);
-        // Each expiry also doubles the timeout, up to `MAX_ROUTE_PATIENCE`.
+        // Each expiry also doubles the timeout, up to `MAX_ROUTE_TIMEOUT_TICKS`.
         self.leader
-            .take_if(|_| self.writes.is_overdue(waited, MAX_ROUTE_PATIENCE));
+            .take_if(|_| self.writes.is_overdue(waited, MAX_ROUTE_TIMEOUT_TICKS));
     }
 
     /// Passes the messages that are due to `send`, each with the replica that receives it.
@@ -311,13 +314,13 @@ impl Route {
         mut send: impl FnMut(ReplicaId, Relay),
     ) {
         self.leader.take_if(|it| !replicas.contains(it));
-        let quit = std::mem::take(&mut self.quit).into_iter();
+        let cancelled = std::mem::take(&mut self.cancelled).into_iter();
         match self.leader {
-            None => self.recall_held(now),
-            Some(_) if quit.len() == 0 => {}
+            None => self.requeue_long_polls(now),
+            Some(_) if cancelled.len() == 0 => {}
             Some(leader) => send(
                 leader,
-                Relay::Quit(quit.map(|it| self.ticket(it)).collect()),
+                Relay::Cancel(cancelled.map(|it| self.rpc_id(it)).collect()),
             ),
         }
         if self.is_empty() {
@@ -339,8 +342,8 @@ impl Route {
     }
 
     /// Returns the id of a read request in messages: its number, and the start of this host that the ids of the writes contain too.
-    fn ticket(&self, ReadNumber(number): ReadNumber) -> Ticket {
-        Ticket {
+    fn rpc_id(&self, ReadNumber(number): ReadNumber) -> RpcId {
+        RpcId {
             start: self.writes.id(number).origin.start,
             number,
         }
@@ -375,7 +378,7 @@ impl Route {
                 break;
             }
             bytes += question.size_bytes();
-            questions.push((self.ticket(number), question.clone()));
+            questions.push((self.rpc_id(number), question.clone()));
             self.unasked = ReadNumber(number.0 + 1);
         }
         self.has_sent |= !commands.is_empty();

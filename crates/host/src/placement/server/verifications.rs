@@ -6,7 +6,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
 use super::watches::Asked;
-use crate::cluster::roll_calls::Ticket;
+use crate::cluster::scatter_gather::RpcId;
 use crate::error::WriteError;
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
@@ -16,10 +16,10 @@ use crate::placement::relay::{Relay, RelayOutbox};
 use crate::small::SortedMap;
 use crate::status::Verification;
 
-type HeldVerification = Receiver<Result<Verification, WriteError>>;
+type RunningVerification = Receiver<Result<Verification, WriteError>>;
 
 #[derive(Default)]
-pub(super) struct Verifications(SortedMap<(GroupId, Asked), HeldVerification>);
+pub(super) struct Verifications(SortedMap<(GroupId, Asked), RunningVerification>);
 
 /// Encodes a result as MessagePack. The checksums and the failures follow as a value of their own, which earlier releases ignore.
 fn encode_verification(it: &Verification) -> Vec<u8> {
@@ -63,14 +63,14 @@ impl Verifications {
 
     /// Returns whether a host waits for a verification of this group.
     pub(super) fn has_host(&self, id: GroupId, host: HostId) -> bool {
-        let next = self.0.iter_from(&(id, (host, Ticket::default()))).next();
+        let next = self.0.iter_from(&(id, (host, RpcId::default()))).next();
         next.is_some_and(|((group, asked), _)| (*group, asked.0) == (id, host))
     }
 
     /// Sends the results of the comparisons that have ended.
     /// If the replica has dropped one or is paused, `Dropped` makes the calling host retry.
     pub(super) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
-        self.0.retain(|&(id, (host, ticket)), verified| {
+        self.0.retain(|&(id, (host, rpc_id)), verified| {
             let Some(group) = groups.get(id) else {
                 return false;
             };
@@ -80,7 +80,7 @@ impl Verifications {
                 Err(TryRecvError::Closed) | Ok(Err(WriteError::Paused)) => {
                     Relay::Dropped(group.replica_id())
                 }
-                Ok(Err(error)) => Relay::Answer(ticket, Err(error.to_string())),
+                Ok(Err(error)) => Relay::Answer(rpc_id, Err(error.to_string())),
                 Ok(Ok(mut it)) => {
                     // The result lists only the other replicas. The leader comes first in `same`, or in `unknown` if its own checksum has
                     // failed.
@@ -90,7 +90,7 @@ impl Verifications {
                         false => &mut it.same,
                     };
                     names.splice(..0, own);
-                    Relay::Answer(ticket, Ok(encode_verification(&it).into()))
+                    Relay::Answer(rpc_id, Ok(encode_verification(&it).into()))
                 }
             };
             outbox.push_back((host, id, relay));

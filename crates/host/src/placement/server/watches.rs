@@ -11,13 +11,13 @@ use crate::clock::Tick;
 use crate::machine::AnyReplica;
 use crate::membership::HostId;
 use crate::placement::kinds::Kind;
-use crate::placement::relay::Ticket;
+use crate::placement::relay::RpcId;
 use crate::service::digest_of;
 use crate::small::{SortedMap, sort_by};
 use crate::tuning::RENEWAL_TICKS;
 
 /// A host, and its ticket for a question.
-pub(super) type Asked = (HostId, Ticket);
+pub(super) type Asked = (HostId, RpcId);
 
 /// A question, and the digest of the answer that its watcher has.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -32,7 +32,7 @@ pub(super) type Changes = Vec<(Asked, Option<Result<Bytes, String>>)>;
 #[derive(Default)]
 pub(super) struct Watches {
     /// Each watch, with the tick of its last renewal.
-    held: SortedMap<Asked, (WatchedQuery, Tick)>,
+    long_polls: SortedMap<Asked, (WatchedQuery, Tick)>,
     is_reviewing: bool,
     /// Whether the state has changed since the last review was ordered.
     is_outdated: bool,
@@ -64,34 +64,38 @@ pub(super) fn review(
 
 impl Watches {
     /// Keeps a watch until its answer changes, its caller gives up, or its host stops renewing it.
-    pub(super) fn hold(&mut self, asked: Asked, watched: WatchedQuery, now: Tick) {
-        self.held.insert(asked, (watched, now));
+    pub(super) fn begin_long_poll(&mut self, asked: Asked, watched: WatchedQuery, now: Tick) {
+        self.long_polls.insert(asked, (watched, now));
     }
 
     /// Keeps a watch from expiring. Returns false if it is not held.
     pub(super) fn renew(&mut self, asked: Asked, now: Tick) -> bool {
-        self.held.get_mut(&asked).map(|it| it.1 = now).is_some()
+        self.long_polls
+            .get_mut(&asked)
+            .map(|it| it.1 = now)
+            .is_some()
     }
 
     pub(super) fn release(&mut self, asked: Asked) {
-        self.held.remove(&asked);
+        self.long_polls.remove(&asked);
     }
 
     pub(super) fn release_all(&mut self) {
-        self.held.clear();
+        self.long_polls.clear();
     }
 
     /// Returns whether any held watch belongs to this host.
     pub(super) fn has_host(&self, host: HostId) -> bool {
-        let next = self.held.iter_from(&(host, Ticket::default())).next();
+        let next = self.long_polls.iter_from(&(host, RpcId::default())).next();
         next.is_some_and(|it| it.0.0 == host)
     }
 
     /// Drops the watches that were not renewed for two periods, because their hosts have stopped.
     /// Returns whether no watch remains and no review is running.
     pub(super) fn expire(&mut self, now: Tick) -> bool {
-        self.held.retain(|_, it| now - it.1 < 2 * RENEWAL_TICKS);
-        self.held.is_empty() && !self.is_reviewing
+        self.long_polls
+            .retain(|_, it| now - it.1 < 2 * RENEWAL_TICKS);
+        self.long_polls.is_empty() && !self.is_reviewing
     }
 
     /// Records that the state has changed, so that a review is due.
@@ -102,8 +106,11 @@ impl Watches {
     /// Returns the watches for a review, if one is due and none is running.
     pub(super) fn begin_review(&mut self) -> Option<Vec<(Asked, WatchedQuery)>> {
         (!self.is_reviewing && mem::take(&mut self.is_outdated)).then_some(())?;
-        self.is_reviewing = !self.held.is_empty();
-        let all = self.held.iter().map(|(&asked, it)| (asked, it.0.clone()));
+        self.is_reviewing = !self.long_polls.is_empty();
+        let all = self
+            .long_polls
+            .iter()
+            .map(|(&asked, it)| (asked, it.0.clone()));
         self.is_reviewing.then(|| all.collect())
     }
 
@@ -118,20 +125,20 @@ impl Watches {
 mod tests {
     use super::*;
 
-    const TICKET: Ticket = Ticket {
+    const RPC_ID: RpcId = RpcId {
         start: 1,
         number: 1,
     };
-    const ASKED: [Asked; 2] = [(HostId(1), TICKET), (HostId(2), TICKET)];
+    const ASKED: [Asked; 2] = [(HostId(1), RPC_ID), (HostId(2), RPC_ID)];
 
     #[test]
     fn a_change_during_a_review_causes_another_one() {
         let (mut watches, [early, late]) = (Watches::default(), ASKED);
-        watches.hold(early, WatchedQuery::default(), Tick::START);
+        watches.begin_long_poll(early, WatchedQuery::default(), Tick::START);
         assert_eq!(watches.begin_review(), None);
         watches.note_change();
         assert_eq!(watches.begin_review().unwrap().len(), 1);
-        watches.hold(late, WatchedQuery::default(), Tick::START);
+        watches.begin_long_poll(late, WatchedQuery::default(), Tick::START);
         watches.note_change();
         assert_eq!(watches.begin_review(), None);
         watches.end_review(&vec![(early, None)]);
@@ -142,7 +149,7 @@ mod tests {
     fn only_a_renewed_watch_stays() {
         let (mut watches, [renewed, other]) = (Watches::default(), ASKED);
         for asked in [renewed, other] {
-            watches.hold(asked, WatchedQuery::default(), Tick::START);
+            watches.begin_long_poll(asked, WatchedQuery::default(), Tick::START);
         }
         assert!(watches.renew(renewed, Tick::after_start(RENEWAL_TICKS)));
         assert!(!watches.expire(Tick::after_start(2 * RENEWAL_TICKS)));

@@ -22,7 +22,7 @@ pub(super) struct Latches<O> {
     queues: BTreeMap<u64, VecDeque<O>>,
     /// Whether the only claim is for the whole group.
     is_exclusive: bool,
-    held_back: VecDeque<(O, Keys)>,
+    blocked: VecDeque<(O, Keys)>,
     /// The owners that have got all their latches. The user of this type removes them.
     pub(super) granted: VecDeque<O>,
 }
@@ -33,7 +33,7 @@ impl<O: Copy + Ord> Latches<O> {
             claims: BTreeMap::new(),
             queues: BTreeMap::new(),
             is_exclusive: false,
-            held_back: VecDeque::new(),
+            blocked: VecDeque::new(),
             granted: VecDeque::new(),
         }
     }
@@ -44,15 +44,15 @@ impl<O: Copy + Ord> Latches<O> {
 
     /// Queues an owner for these keys. It appears in `granted` as soon as it has all of them, which can be at once.
     pub(super) fn request(&mut self, owner: O, keys: Keys) {
-        self.held_back.push_back((owner, keys));
+        self.blocked.push_back((owner, keys));
         self.admit();
     }
 
     /// Moves the held back owners into the queues of their keys, in order, until an owner of the whole group blocks the way.
     fn admit(&mut self) {
-        while let Some((owner, keys)) = self.held_back.pop_front() {
+        while let Some((owner, keys)) = self.blocked.pop_front() {
             if self.is_exclusive || keys.hashes.is_none() && !self.claims.is_empty() {
-                return self.held_back.push_front((owner, keys));
+                return self.blocked.push_front((owner, keys));
             }
             let mut missing = 0;
             for &key in keys.hashes.iter().flatten() {

@@ -13,12 +13,12 @@ use crate::clock::Tick;
 use crate::jobs::{Jobs, TypedJob};
 use crate::log::{Batch, GroupId};
 use crate::membership::{CATALOG, HostFence, HostId, Liveness, RESERVED};
-use crate::recovery::protocol::{Action, Failure, Outcome, RecoveryStep, Reply, failed};
+use crate::recovery::protocol::{Failure, Outcome, RecoveryAction, RecoveryStep, Reply, failed};
 use crate::storage::{RequestNumber, Written, write_diverged, write_fence};
 use crate::transport::Transport;
 use crate::tuning::REQUEST_TICKS;
 
-pub(super) struct Changing {
+pub(super) struct ReplicaChanges {
     pending: Vec<RecoveryStep>,
     /// The steps for replicas that were closed before the last write began.
     closed: Vec<RecoveryStep>,
@@ -64,11 +64,11 @@ impl LocalReplicas<'_> {
     fn lacks(&self, id: GroupId) -> bool {
         // `RESERVED` contains the ids of the catalog and of the groups that it creates.
         let is_placed = id != CATALOG && self.life_cycle.has_placement() && RESERVED.contains(&id);
-        self.is_leaving(id) || is_placed && self.reconciler.mark_of(id).is_none()
+        self.is_leaving(id) || is_placed && self.reconciler.metadata_of(id).is_none()
     }
 }
 
-impl Changing {
+impl ReplicaChanges {
     /// Starts to track a request of a recovery to change local replicas; `advance` then carries out its `steps`.
     /// Even a request without steps waits for one write of the log, which makes its fence durable. `now` starts the timeout.
     pub(super) fn new(steps: Vec<RecoveryStep>, now: Tick) -> Self {
@@ -126,11 +126,11 @@ impl Changing {
         }
         if !self.closed.is_empty() {
             let (disk, steps) = (host.disk(), mem::take(&mut self.closed).into_iter());
-            let steps = Vec::from_iter(steps.map(|it| (host.storage.hold(it.id()), it)));
+            let steps = Vec::from_iter(steps.map(|it| (host.storage.recovery_freeze(it.id()), it)));
             jobs.push(TypedJob::background(move || {
                 let batches = steps
                     .into_iter()
-                    .map(|(hold, step)| (disk.change(&step, hold), step));
+                    .map(|(freeze, step)| (disk.change(&step, freeze), step));
                 Some(AgentDone(
                     number,
                     AgentJobResult::Prepared(batches.map(|(batch, step)| (step, batch)).collect()),
@@ -168,7 +168,9 @@ impl Changing {
         let id = step.id();
         let open = host.groups.get(id).map(|it| (it.term(), it.last_entry()));
         // `Forget` removes a group without data. An open replica with an empty log is closed for this.
-        if matches!(step.action, Action::Forget) && open.is_none_or(|it| it.1 == LogId::ZERO) {
+        if matches!(step.action, RecoveryAction::Forget)
+            && open.is_none_or(|it| it.1 == LogId::ZERO)
+        {
             host.life_cycle.close_at_once(id, host.groups);
         }
         let open = open.filter(|_| host.groups.contains(id));
@@ -182,14 +184,18 @@ impl Changing {
         }
         let (term, last) =
             open.unwrap_or((host.storage.log(id).hard_state().current_term, LogId::ZERO));
-        let hold = step.check(host.storage.hold(id), term)?;
+        let freeze = step.check(host.storage.recovery_freeze(id), term)?;
         // These two actions need a closed replica.
-        if matches!(step.action, Action::SetAside { .. } | Action::Forget) {
+        if matches!(
+            step.action,
+            RecoveryAction::SetAside { .. } | RecoveryAction::Forget
+        ) {
             return Err(failed(format_args!("group {id} has opened meanwhile")));
         }
         self.needs_write = true;
-        hold.into_iter()
-            .for_each(|it| host.storage.store_hold(id, it));
+        freeze
+            .into_iter()
+            .for_each(|it| host.storage.store_recovery_freeze(id, it));
         if let Some(group) = host.groups.touch(id) {
             // The node steps down into the term of the recovery, unless it has reached that already.
             group.await_recovery(Term(step.term));
@@ -200,7 +206,7 @@ impl Changing {
             host.groups.append_recovered(id, entries);
         }
         // The group continues with this state, so the stored flag that it differs from the other replicas is cleared.
-        if matches!(step.action, Action::Continue(_))
+        if matches!(step.action, RecoveryAction::Continue(_))
             && host.groups.get(id).is_some_and(|it| it.diverged.is_some())
         {
             write_diverged(&mut host.storage.batch, id, None);
@@ -223,15 +229,17 @@ impl Changing {
             .collect::<Vec<_>>()
         {
             let term = host.storage.log(step.id()).hard_state().current_term;
-            let batch = step.check(host.storage.hold(step.id()), term).and(batch);
+            let batch = step
+                .check(host.storage.recovery_freeze(step.id()), term)
+                .and(batch);
             let Some(batch) = self.note(batch) else {
                 continue;
             };
             host.storage.batch.append_batch(&batch);
-            if matches!(step.action, Action::Forget) {
+            if matches!(step.action, RecoveryAction::Forget) {
                 // The group also leaves this host's list of the groups that run on all hosts.
                 host.life_cycle.listed().remove(&step.group);
-            } else if let (Action::SetAside { usable_from, .. }, CATALOG) =
+            } else if let (RecoveryAction::SetAside { usable_from, .. }, CATALOG) =
                 (&step.action, step.id())
             {
                 emptied_catalog = Some(*usable_from);

@@ -9,7 +9,7 @@ use crate::clock::Tick;
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{HostId, Liveness};
-use crate::recovery::protocol::{LeaderPosition, Pausing, ReplicaPosition, SessionId};
+use crate::recovery::protocol::{LeaderPosition, PauseRequest, ReplicaPosition, SessionId};
 use crate::small::SortedMap;
 use crate::tuning::{BACKUP_SPLIT_TICKS, MAX_WRITE_PAUSE, SPLIT_DELAY_TICKS};
 
@@ -41,7 +41,7 @@ fn position(group: &RunningGroup, led: Option<&SortedMap<GroupId, Term>>) -> Rep
             }
             .into(),
             voters: group.voter_sets(),
-            is_steady: led.is_some_and(|it| it.get(&group.id()) == Some(&term)),
+            led_throughout_pause: led.is_some_and(|it| it.get(&group.id()) == Some(&term)),
         }),
     }
 }
@@ -64,28 +64,32 @@ pub(super) fn running_members(groups: &GroupsView, hosts: &Liveness) -> SortedMa
 impl Pauses {
     /// Serves the request of a backup: begins or ends a pause of writes or splits, as `pausing` demands.
     /// Returns the positions of all local replicas for `No` and `End`, and an empty list otherwise.
-    pub(super) fn answer(&mut self, pausing: Pausing, groups: &GroupsView) -> Vec<ReplicaPosition> {
+    pub(super) fn answer(
+        &mut self,
+        pausing: PauseRequest,
+        groups: &GroupsView,
+    ) -> Vec<ReplicaPosition> {
         let positions = |led| groups.all().map(|it| position(it, led)).collect();
         match pausing {
-            Pausing::OnlyMembers => Vec::new(),
-            Pausing::No => positions(None),
-            Pausing::Begin(session) => {
+            PauseRequest::OnlyMembers => Vec::new(),
+            PauseRequest::No => positions(None),
+            PauseRequest::Begin(session) => {
                 let led = groups.all().filter(|it| it.is_leader());
                 let terms = led.map(|it| (it.id(), it.term())).collect();
                 // Backups that follow each other must not add up their pauses.
                 // So a new pause ends with the earliest running one. `slowness` scales the limit with the configured timeouts.
                 let until = self.writes.values().map(|it| it.0).min().unwrap_or(
-                    groups.instant + MAX_WRITE_PAUSE.mul_f64(groups.settings.slowness()),
+                    groups.instant + MAX_WRITE_PAUSE.mul_f64(groups.settings.timeout_factor()),
                 );
                 self.writes.insert(session, (until, terms));
                 Vec::new()
             }
-            Pausing::End(session) => {
+            PauseRequest::End(session) => {
                 let replicas = positions(self.writes.get(&session).map(|it| &it.1));
                 self.writes.remove(&session);
                 replicas
             }
-            Pausing::Splits(session, waits) => {
+            PauseRequest::Splits(session, waits) => {
                 match waits {
                     true => self
                         .splits

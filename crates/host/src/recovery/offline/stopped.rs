@@ -19,19 +19,19 @@ use crate::log::{Batch, GroupId};
 use crate::machine::{Machine, while_opening};
 use crate::membership::{FIRST_GROUP, HostId, Members};
 use crate::placement::Amendment;
-use crate::recovery::inventory::{Disk, Knowledge, OpenReplica};
+use crate::recovery::inventory::{Disk, InMemoryState, OpenReplica};
+use crate::recovery::participants::own_member;
 use crate::recovery::protocol::{
     AddressedRequest, Failure, HostClient, Inventory, Outcome, RecoveryRequest, Reply,
     decode_outcome, encode, failed,
 };
-use crate::recovery::survey::own_member;
 use crate::settings::Settings;
 use crate::small::SortedMap;
-use crate::storage::{GroupStorage, HostDirectory, read_hold, write_fence};
-use crate::transport::{Link, NetEffect, NetEvent, Transport, TransportEvent};
+use crate::storage::{GroupStorage, HostDirectory, read_recovery_freeze, write_fence};
+use crate::transport::{Link, NetAction, NetEvent, Transport, TransportEvent};
 use crate::tuning::MAX_TRANSPORT_TICK;
 
-pub(super) struct Stopped<'n> {
+pub(super) struct StoppedHost<'n> {
     settings: Settings,
     directory: HostDirectory,
     pub(super) disk: Disk,
@@ -56,7 +56,7 @@ struct PendingReplies<'a> {
     transport: &'a mut Transport,
     clock: Clock,
     replies: SortedMap<Link, Option<Outcome>>,
-    effects: VecDeque<NetEffect>,
+    actions: VecDeque<NetAction>,
     until: Option<Instant>,
     is_outdated: bool,
 }
@@ -68,20 +68,20 @@ impl Conversation for PendingReplies<'_> {
 
     /// Advances the clock of the transport, collects the replies, and returns the next network effect. Also notes if another host reports
     /// this directory as outdated.
-    fn poll(&mut self, now: Instant) -> Option<NetEffect> {
+    fn poll(&mut self, now: Instant) -> Option<NetAction> {
         if self.clock.ticks(now) > 0 {
             // The two closures return false, because a stopped host runs no group and accepts no snapshot.
             self.transport.tick(self.clock.tick, &|_| false);
         }
         self.until.take_if(|it| *it <= now);
-        while let Some(report) = self.transport.next_report(&mut |_| false) {
+        while let Some(report) = self.transport.next_event(&mut |_| false) {
             self.is_outdated |= matches!(report, TransportEvent::Outdated);
             if let TransportEvent::Replied(link, reply) = report {
                 self.replies.insert(link, Some(decode_outcome(reply)));
             }
         }
-        self.effects.extend(self.transport.effects());
-        self.effects.pop_front()
+        self.actions.extend(self.transport.actions());
+        self.actions.pop_front()
     }
 
     fn next_deadline(&self) -> Instant {
@@ -90,12 +90,12 @@ impl Conversation for PendingReplies<'_> {
 
     fn is_finished(&self) -> bool {
         self.until.is_none()
-            && self.effects.is_empty()
+            && self.actions.is_empty()
             && self.replies.values().all(Option::is_some)
     }
 }
 
-impl<'n> Stopped<'n> {
+impl<'n> StoppedHost<'n> {
     /// Opens the directory of a stopped host for an offline recovery, and loads the state of the first group into `machine`.
     /// Fails if the host has never started in a cluster.
     pub(super) fn open<M: Machine>(
@@ -105,14 +105,14 @@ impl<'n> Stopped<'n> {
         network: &'n mut dyn Network,
     ) -> Result<Self, OpenError> {
         let directory = HostDirectory::open(files, &settings)?;
-        let (log, about) = (directory.log.group(FIRST_GROUP), &directory.about);
-        let plan = about
+        let (log, metadata) = (directory.log.group(FIRST_GROUP), &directory.metadata);
+        let plan = metadata
             .identity
             .plan
             .clone()
-            .filter(|_| about.identity.has_started)
+            .filter(|_| metadata.identity.has_started)
             .ok_or(OpenError::Identity)?;
-        let mut replica = first_replica(machine, plan.cluster, &about.former_clusters);
+        let mut replica = first_replica(machine, plan.cluster, &metadata.former_clusters);
         let mut storage = GroupStorage::new(log.clone(), plan.conf_state());
         let mut open = || replica.open(&mut storage, &directory.snapshots, Members::new(&plan));
         // A panic of the state machine becomes an error.
@@ -131,7 +131,7 @@ impl<'n> Stopped<'n> {
         let mut transport = Transport::new(&settings, &directory);
         transport.cluster = Some(plan.cluster);
         let disk = Disk {
-            me: about.identity.replica,
+            me: metadata.identity.replica,
             log,
             snapshots: Arc::new(directory.snapshots.clone()),
         };
@@ -160,7 +160,7 @@ impl<'n> Stopped<'n> {
 
     /// Collects the facts for a survey that the files do not show.
     /// The first group counts as open, unless the recovery has replaced its state.
-    fn knowledge(&mut self) -> Knowledge {
+    fn in_memory(&mut self) -> InMemoryState {
         let (first, me) = (&self.first, self.disk.me);
         let mut inventory = Inventory {
             nonce: self.directory.random.id(),
@@ -187,7 +187,7 @@ impl<'n> Stopped<'n> {
         };
         // A copy from another host replaces the state.
         let is_current = self.disk.log.begins_after().index <= first.replicas.0;
-        Knowledge {
+        InMemoryState {
             inventory,
             open: is_current
                 .then_some((FIRST_GROUP, open))
@@ -195,17 +195,17 @@ impl<'n> Stopped<'n> {
                 .collect(),
             listed: first.listed.clone(),
             leaving: first.deleted.iter().copied().collect(),
-            ..Knowledge::default()
+            ..InMemoryState::default()
         }
     }
 
     /// Answers a request of the recovery to this host directly from its directory. An error of a write is also kept in `error`.
     fn serve(&mut self, request: RecoveryRequest) -> Outcome {
         let (fence, steps) = match request {
-            RecoveryRequest::Survey(only) => {
-                let knowledge = self.knowledge();
+            RecoveryRequest::Inventory(only) => {
+                let in_memory = self.in_memory();
                 return Ok(Reply::Inventory(Box::new(
-                    self.disk.inventory(knowledge, only)?,
+                    self.disk.inventory(in_memory, only)?,
                 )));
             }
             RecoveryRequest::Catalog => return self.disk.catalog(None),
@@ -229,7 +229,7 @@ impl<'n> Stopped<'n> {
             batch.append_batch(
                 &self
                     .disk
-                    .change(step, read_hold(&self.disk.log.other(step.id())))?,
+                    .change(step, read_recovery_freeze(&self.disk.log.other(step.id())))?,
             );
         }
         let written = self.write(&batch);
@@ -249,7 +249,7 @@ impl<'n> Stopped<'n> {
             transport: &mut self.transport,
             clock: Clock::new(self.network.time(), MAX_TRANSPORT_TICK, false),
             replies: links.map(|it| (it, None)).collect(),
-            effects: VecDeque::new(),
+            actions: VecDeque::new(),
             until,
             is_outdated: false,
         };
@@ -266,21 +266,21 @@ impl<'n> Stopped<'n> {
     }
 }
 
-impl HostClient for Stopped<'_> {
+impl HostClient for StoppedHost<'_> {
     fn me(&self) -> HostId {
         self.disk.me
     }
 
     /// Serves the requests to this host directly, sends the others, and blocks until all have ended. After an error of this host, each
     /// further request fails with `Silence`.
-    async fn ask(&mut self, questions: Vec<AddressedRequest>) -> Vec<Outcome> {
+    async fn ask(&mut self, requests: Vec<AddressedRequest>) -> Vec<Outcome> {
         // `Ok` has the link on which a reply will arrive, and `Err` an outcome that is already known.
         let mut asked = Vec::new();
         for AddressedRequest {
             to,
             member,
             request,
-        } in questions
+        } in requests
         {
             asked.push(match to.non_zero().filter(|_| to != self.disk.me) {
                 _ if self.error.is_some() => Err(Err(Failure::Silence)),

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use almadia::{Membership, NodeId};
 
-use super::{Checks, Likeness, Note};
+use super::{Checks, Note, StateComparison};
 use crate::clock::Tick;
-use crate::machine::{CheckKind, Inspection};
+use crate::machine::{CheckKind, EncodingMonitor};
 use crate::small::SortedMap;
 use crate::tuning::MAX_FAILURE_CHARS;
 
@@ -19,7 +19,7 @@ pub(crate) type Checksum = Result<(u32, Option<u64>), String>;
 #[derive(Default)]
 pub(super) struct ChecksumRuns {
     /// The jobs of this replica, by their indexes. They can end in any order.
-    running: SortedMap<u64, Arc<Inspection>>,
+    running: SortedMap<u64, Arc<EncodingMonitor>>,
     /// The highest index whose job has ended.
     ended: u64,
     found: SortedMap<(u64, NodeId), Checksum>,
@@ -45,7 +45,7 @@ impl Checks {
 
     /// Records that a job computes the checksum of this replica for the `verify` at this index. `inspection` shows the progress of that
     /// job.
-    pub(crate) fn begin_checksum(&mut self, index: u64, inspection: Arc<Inspection>) {
+    pub(crate) fn begin_checksum(&mut self, index: u64, inspection: Arc<EncodingMonitor>) {
         let all = self.checksums.get_or_insert_default();
         all.running.insert(index, inspection);
     }
@@ -57,7 +57,7 @@ impl Checks {
         index: u64,
         checksum: Checksum,
         members: &Membership,
-    ) -> Option<(u64, Arc<Inspection>)> {
+    ) -> Option<(u64, Arc<EncodingMonitor>)> {
         let checksum = checksum.map_err(|it| it.chars().take(MAX_FAILURE_CHARS).collect());
         let (me, note) = (
             self.me,
@@ -132,21 +132,21 @@ impl Checks {
 
     /// Compares the checksum `own` of this replica with that of the peer `id`. Returns `None` while the checksum of the peer can still
     /// arrive. The result is `Unknown` if either replica cannot read its data, or if the peer will send no checksum.
-    pub(super) fn likeness_to(
+    pub(super) fn compare_checksum(
         &self,
         own: &Checksum,
         id: NodeId,
         index: u64,
         tick: Tick,
-    ) -> Option<Likeness> {
+    ) -> Option<StateComparison> {
         match (own, self.checksum(id, index)) {
             (Ok(own), Some(Ok(other)))
                 if own.0 == other.0 && own.1.zip(other.1).is_none_or(|it| it.0 == it.1) =>
             {
-                Some(Likeness::Same)
+                Some(StateComparison::Same)
             }
-            (Ok(_), Some(Ok(_))) => Some(Likeness::Different),
-            (_, Some(_)) => Some(Likeness::Unknown),
+            (Ok(_), Some(Ok(_))) => Some(StateComparison::Different),
+            (_, Some(_)) => Some(StateComparison::Unknown),
             (_, None) => {
                 // A recent report whose states reach the index shows that no checksum will follow. `is_away` covers a silent or paused
                 // peer.
@@ -155,7 +155,7 @@ impl Checks {
                     .is_some_and(|it| it.last_state >= index);
                 let is_lost = self.checksums.iter().any(|it| it.lost.contains(&id));
                 (has_passed || is_lost || self.is_away(id, index, tick))
-                    .then_some(Likeness::Unknown)
+                    .then_some(StateComparison::Unknown)
             }
         }
     }

@@ -31,13 +31,13 @@ impl ClockReading {
 
 /// The clocks of this host at one moment.
 #[derive(Clone, Copy)]
-pub(crate) struct Moment {
+pub(crate) struct ClockSample {
     pub(crate) instant: Instant,
     /// The milliseconds since 1970.
     pub(crate) clock: u64,
 }
 
-impl Moment {
+impl ClockSample {
     pub(crate) fn of(settings: &Settings, instant: Instant) -> Self {
         let clock = (settings.clock.0)(instant);
         Self { instant, clock }
@@ -95,7 +95,7 @@ impl Clocks {
 
     /// Returns by how many seconds the clock of a host is ahead of the own one, or `None` without a recent reading. The network delay
     /// lowers the result.
-    pub(crate) fn offset_seconds(&self, host: HostId, now: Moment) -> Option<f64> {
+    pub(crate) fn offset_seconds(&self, host: HostId, now: ClockSample) -> Option<f64> {
         Some((self.reading_of(host.member())?.at(now.instant) as f64 - now.clock as f64) / 1000.0)
     }
 
@@ -105,7 +105,7 @@ impl Clocks {
     }
 
     /// Returns the latest time that the clocks of a majority have reached.
-    fn agreed_time(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
+    fn agreed_time(&self, members: &Membership, me: NodeId, now: ClockSample) -> Option<u64> {
         let clock = |id: NodeId| match id == me {
             true => Some(now.clock),
             false => self.reading(id).map(|it| it.at(now.instant)),
@@ -117,7 +117,7 @@ impl Clocks {
 
     /// Returns the time for the commands of the leader `me`. `None` if it knows too few clocks. This is the time of the voters, but at
     /// most `max_offset` ahead of the time that most hosts of the cluster have reached.
-    pub(super) fn time(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
+    pub(super) fn time(&self, members: &Membership, me: NodeId, now: ClockSample) -> Option<u64> {
         let time = self.time_of_voters(members, me, now)?;
         planted!(ServiceGroupClocks => return Some(time));
         let reached = match self.ticks < FIRST_CLOCKS_TICKS {
@@ -129,7 +129,7 @@ impl Clocks {
     }
 
     /// Returns the latest time that some members have reached. `needed` computes their number from that of the known clocks.
-    fn reached_by(&self, needed: impl Fn(usize) -> usize, now: Moment) -> Option<u64> {
+    fn reached_by(&self, needed: impl Fn(usize) -> usize, now: ClockSample) -> Option<u64> {
         let heard = self.members.iter().filter_map(|it| self.others.get(it));
         let mut clocks = Vec::from_iter(heard.map(|it| it.at(now.instant)).chain([now.clock]));
         clocks.sort_unstable();
@@ -138,7 +138,7 @@ impl Clocks {
 
     /// Returns the own clock, limited to within `max_offset` of the latest time that a majority of the voters has reached. Returns
     /// `None` if the clocks of a majority are unknown.
-    fn time_of_voters(&self, members: &Membership, me: NodeId, now: Moment) -> Option<u64> {
+    fn time_of_voters(&self, members: &Membership, me: NodeId, now: ClockSample) -> Option<u64> {
         let is_close =
             |it: &ClockReading| it.at(now.instant).abs_diff(now.clock) <= self.max_offset;
         if members.has_quorum(|id| id == me || self.reading(id).is_some_and(is_close)) {
@@ -168,7 +168,7 @@ impl Clocks {
 
     /// Drops old readings. Then computes the time that most members have reached, whether the own clock is wrong, and the horizon for
     /// timers. `cluster` is as in `set_members`.
-    pub(crate) fn tick(&mut self, cluster: Option<(&Membership, NodeId)>, now: Moment) {
+    pub(crate) fn tick(&mut self, cluster: Option<(&Membership, NodeId)>, now: ClockSample) {
         self.others.iter_mut().for_each(|it| it.1.age_ticks += 1);
         self.others
             .retain(|_, it| it.age_ticks <= FRESH_REPORT_TICKS);
@@ -230,7 +230,7 @@ mod tests {
             clocks.note(HostId(host), 1000, instant);
             clocks.tick(
                 None,
-                Moment {
+                ClockSample {
                     instant,
                     clock: 100,
                 },

@@ -10,7 +10,7 @@
 
 use almadia::{Membership, NodeId};
 
-use super::stream::Offer;
+use super::stream::SpanDigest;
 use super::{Checks, Note};
 use crate::clock::Tick;
 use crate::machine::CheckKind;
@@ -86,7 +86,7 @@ impl Checks {
     pub(super) fn receive_digest(
         &mut self,
         from: NodeId,
-        offer: Offer,
+        offer: SpanDigest,
         members: &Membership,
         (tick, is_busy): (Tick, bool),
     ) {

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Tick;
 use crate::machine::{Contents, Hashes, Items};
-use crate::small::{Rare, grow_map};
-use crate::tuning::QUESTION_TICKS;
+use crate::small::{LazyBox, grow_map};
+use crate::tuning::FETCH_RETRY_TICKS;
 
 /// A range of log indexes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ pub(super) struct ComparisonState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Offer {
+pub(super) struct SpanDigest {
     pub(super) span: Span,
     digest: u64,
     /// The digest of the second hashes. It travels after the note.
@@ -61,7 +61,7 @@ pub(super) struct Offer {
     pub(super) second: Option<u64>,
 }
 
-impl Offer {
+impl SpanDigest {
     /// Compares the digests that both offers have.
     pub(super) fn agrees_with(self, other: Self) -> bool {
         (self.span, self.digest) == (other.span, other.digest)
@@ -82,7 +82,8 @@ pub(super) struct ItemRequest {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ItemResponse {
-    question: ItemRequest,
+    #[serde(rename = "question")]
+    request: ItemRequest,
     /// The part of the span that this answer covers. `None` if it only contains a piece of a large item.
     last: Option<u64>,
     items: Vec<(u64, Bytes)>,
@@ -92,7 +93,7 @@ pub(super) struct ItemResponse {
 }
 
 /// The items whose bytes differ: their index, the own bytes, and those of the peer.
-pub(super) struct Doubts {
+pub(super) struct DifferingItems {
     pub(super) last: u64,
     pub(super) pairs: Vec<(u64, Bytes, Bytes)>,
 }
@@ -103,14 +104,14 @@ struct PeerComparison {
     /// The peer is done with the items of this replica up to this index.
     acknowledged: u64,
     /// The offer that waits until this replica has reached its end.
-    offer: Option<Offer>,
-    inquiry: Option<Box<Inquiry>>,
+    offer: Option<SpanDigest>,
+    fetch: Option<Box<ItemFetch>>,
 }
 
-struct Inquiry {
+struct ItemFetch {
     last: u64,
     /// The beginning of a large item.
-    pieces: Vec<u8>,
+    chunks: Vec<u8>,
     /// The tick of the next question. `None` while a job checks the doubts.
     asks_at: Option<Tick>,
 }
@@ -118,24 +119,24 @@ struct Inquiry {
 impl PeerComparison {
     /// Returns the request for the items that the peer still has to send. Returns `None` if no digest has differed, or while a job
     /// decodes the last response.
-    fn question(&self) -> Option<ItemRequest> {
-        let inquiry = self.inquiry.as_ref().filter(|it| it.asks_at.is_some())?;
+    fn request(&self) -> Option<ItemRequest> {
+        let fetch = self.fetch.as_ref().filter(|it| it.asks_at.is_some())?;
         let span = Span {
             after: self.verdict.done,
-            last: inquiry.last,
+            last: fetch.last,
         };
-        let offset = inquiry.pieces.len() as u64;
+        let offset = fetch.chunks.len() as u64;
         Some(ItemRequest { span, offset })
     }
 }
 
 pub(super) struct ItemStream {
     /// All items in `span`.
-    items: Rare<VecDeque<HashedItem>>,
+    items: LazyBox<VecDeque<HashedItem>>,
     /// The content of each item, or nothing if the replicas cannot decode it.
     contents: Option<Box<Contents>>,
     /// The ticks at which items have arrived, and the last index at each.
-    arrivals: Rare<VecDeque<(Tick, u64)>>,
+    arrivals: LazyBox<VecDeque<(Tick, u64)>>,
     span: Span,
     /// The sum before the first item.
     base: Hashes,
@@ -151,9 +152,9 @@ impl ItemStream {
     /// maximum age in ticks.
     pub(super) fn new(start: u64, limits: &'static (usize, u64)) -> Self {
         Self {
-            items: Rare::default(),
+            items: LazyBox::default(),
             contents: None,
-            arrivals: Rare::default(),
+            arrivals: LazyBox::default(),
             span: Span::empty_at(start),
             base: [0; 2],
             agreed: 0,
@@ -284,10 +285,10 @@ impl ItemStream {
     }
 
     /// Returns the digests of the items in a span.
-    fn offer_of(&self, span: Span) -> Offer {
+    fn offer_of(&self, span: Span) -> SpanDigest {
         let sum = |index| self.sum_of(self.position(index));
         let [digest, second] = difference(sum(span.last), sum(span.after));
-        Offer {
+        SpanDigest {
             span,
             digest,
             second: Some(second),
@@ -300,7 +301,7 @@ impl ItemStream {
     }
 
     /// Returns the digests of the kept items that a peer has not compared yet.
-    pub(super) fn offer(&self, to: NodeId) -> Offer {
+    pub(super) fn offer(&self, to: NodeId) -> SpanDigest {
         let acknowledged = self.peers.get(&to).map_or(0, |it| it.acknowledged);
         let span = Span {
             after: acknowledged.clamp(self.span.after, self.span.last),
@@ -310,7 +311,7 @@ impl ItemStream {
     }
 
     /// Describes all kept items. Replicas that keep the same items have the same result.
-    pub(super) fn offer_of_all(&self) -> Option<Offer> {
+    pub(super) fn offer_of_all(&self) -> Option<SpanDigest> {
         let span = Span {
             after: self.items.front()?.index - 1,
             last: self.items.back()?.index,
@@ -336,7 +337,7 @@ impl ItemStream {
 
     /// Returns whether this replica keeps no items, and knows no difference.
     pub(super) fn is_done(&self) -> bool {
-        let is_done = |it: &PeerComparison| it.verdict.differs.is_none() && it.inquiry.is_none();
+        let is_done = |it: &PeerComparison| it.verdict.differs.is_none() && it.fetch.is_none();
         self.items.is_empty() && self.peers.values().all(is_done)
     }
 
@@ -349,20 +350,20 @@ impl ItemStream {
 
     /// Stores the digest from the report of a peer, which `advance` compares later. The peer is done with the items of this replica up
     /// to the index `acknowledged`.
-    pub(super) fn offered(&mut self, from: NodeId, offer: Offer, acknowledged: u64) {
+    pub(super) fn offered(&mut self, from: NodeId, offer: SpanDigest, acknowledged: u64) {
         let peer = grow_map(&mut self.peers, from).entry(from).or_default();
         peer.acknowledged = acknowledged;
         if offer.span.after == offer.span.last && offer.span.last > peer.verdict.done {
             // The peer lacks these items, and this replica may never have one with this index.
-            (peer.verdict.done, peer.offer, peer.inquiry) = (offer.span.last, None, None);
-        } else if peer.inquiry.is_none() {
+            (peer.verdict.done, peer.offer, peer.fetch) = (offer.span.last, None, None);
+        } else if peer.fetch.is_none() {
             // A replica that is behind would never reach the end of the latest offer.
             peer.offer.get_or_insert(offer);
         }
     }
 
     /// Compares the waiting digest of a peer with the own one, as soon as this replica has reached the end of its span. If they differ,
-    /// returns a request for the items of the peer. Returns the request again every `QUESTION_TICKS` until it is answered.
+    /// returns a request for the items of the peer. Returns the request again every `FETCH_RETRY_TICKS` until it is answered.
     pub(super) fn advance(&mut self, with: NodeId, tick: Tick) -> Option<ItemRequest> {
         let Span {
             after: start,
@@ -383,25 +384,25 @@ impl ItemStream {
             } else if agrees || planted!(ServiceDigestIgnored) {
                 (verdict.done, verdict.compared) = (last, last);
             } else {
-                peer.inquiry = Some(Box::new(Inquiry {
+                peer.fetch = Some(Box::new(ItemFetch {
                     last,
-                    pieces: Vec::new(),
+                    chunks: Vec::new(),
                     asks_at: Some(tick),
                 }));
             }
         }
-        let asks_at = peer.inquiry.as_mut()?.asks_at.as_mut();
+        let asks_at = peer.fetch.as_mut()?.asks_at.as_mut();
         let asks_at = asks_at.filter(|it| **it <= tick)?;
-        *asks_at = tick + QUESTION_TICKS;
-        peer.question()
+        *asks_at = tick + FETCH_RETRY_TICKS;
+        peer.request()
     }
 
     /// Returns the first items that a question asks for, with about `max_bytes` bytes. A first item that is too large is sent in chunks.
     /// The response has no items if this replica lacks a part of the span.
-    pub(super) fn answer(&self, question: ItemRequest, max_bytes: usize) -> ItemResponse {
-        let Span { after, last } = question.span;
+    pub(super) fn answer(&self, request: ItemRequest, max_bytes: usize) -> ItemResponse {
+        let Span { after, last } = request.span;
         let mut answer = ItemResponse {
-            question,
+            request,
             last: Some(last),
             items: Vec::new(),
             seconds: Vec::new(),
@@ -413,7 +414,7 @@ impl ItemStream {
             }
             return answer;
         }
-        let (mut room, mut skipped) = (max_bytes, question.offset as usize);
+        let (mut room, mut skipped) = (max_bytes, request.offset as usize);
         for at in self.position(after)..self.position(last) {
             let (item, content) = (&self.items[at], self.content(at));
             let bytes = content.slice(std::mem::take(&mut skipped).min(content.len())..);
@@ -441,22 +442,22 @@ impl ItemStream {
         from: NodeId,
         mut answer: ItemResponse,
         tick: Tick,
-    ) -> Option<Doubts> {
+    ) -> Option<DifferingItems> {
         let peer = self.peers.get_mut(&from);
-        let peer = peer.filter(|it| it.question() == Some(answer.question))?;
-        let inquiry = peer.inquiry.as_mut()?;
-        let mut pieces = std::mem::take(&mut inquiry.pieces);
-        let is_piece = answer.last.is_none() || !pieces.is_empty();
+        let peer = peer.filter(|it| it.request() == Some(answer.request))?;
+        let fetch = peer.fetch.as_mut()?;
+        let mut chunks = std::mem::take(&mut fetch.chunks);
+        let is_piece = answer.last.is_none() || !chunks.is_empty();
         if let Some((_, first)) = answer.items.first_mut().filter(|_| is_piece) {
-            pieces.extend_from_slice(first);
+            chunks.extend_from_slice(first);
             if answer.last.is_none() {
-                (inquiry.pieces, inquiry.asks_at) = (pieces, Some(tick));
+                (fetch.chunks, fetch.asks_at) = (chunks, Some(tick));
                 return None;
             }
-            *first = pieces.into();
+            *first = chunks.into();
         }
-        inquiry.asks_at = None;
-        let last = answer.last.unwrap_or(inquiry.last);
+        fetch.asks_at = None;
+        let last = answer.last.unwrap_or(fetch.last);
         let mut seconds = answer.seconds.into_iter();
         let with_own = |(index, other)| {
             let (second, at) = (seconds.next(), self.position(index).checked_sub(1)?);
@@ -475,7 +476,7 @@ impl ItemStream {
             self.conclude(from, last, is_compared, tick);
             return None;
         }
-        Some(Doubts { last, pairs })
+        Some(DifferingItems { last, pairs })
     }
 
     /// Records the first index at which the decoded items differ, among those up to `last`. The flag is false if an item was not
@@ -488,7 +489,7 @@ impl ItemStream {
         tick: Tick,
     ) {
         let is_checked =
-            |it: &&mut PeerComparison| it.inquiry.as_ref().is_some_and(|it| it.asks_at.is_none());
+            |it: &&mut PeerComparison| it.fetch.as_ref().is_some_and(|it| it.asks_at.is_none());
         if let Some(PeerComparison { verdict, .. }) = self.peers.get_mut(&with).filter(is_checked) {
             // A peer that was started again repeats earlier items.
             let agreed = Some(self.agreed).filter(|&it| Some(it) < difference);
@@ -502,13 +503,13 @@ impl ItemStream {
     /// at the end of the span. Otherwise the next request is due at once.
     fn conclude(&mut self, with: NodeId, last: u64, is_compared: bool, tick: Tick) {
         if let Some(peer) = self.peers.get_mut(&with) {
-            let (verdict, inquiry) = (&mut peer.verdict, &mut peer.inquiry);
+            let (verdict, fetch) = (&mut peer.verdict, &mut peer.fetch);
             verdict.done = verdict.done.max(last);
             if is_compared {
                 verdict.compared = last;
             }
-            inquiry.take_if(|it| it.last <= last || verdict.differs.is_some());
-            inquiry.iter_mut().for_each(|it| it.asks_at = Some(tick));
+            fetch.take_if(|it| it.last <= last || verdict.differs.is_some());
+            fetch.iter_mut().for_each(|it| it.asks_at = Some(tick));
         }
     }
 }

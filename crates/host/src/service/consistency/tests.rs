@@ -10,9 +10,9 @@ const NODES: [NodeId; 2] = [NodeId::new(1).unwrap(), NodeId::new(2).unwrap()];
 
 /// Returns the checks of a replica whose state needs two answers.
 fn with_state(at: usize, start: u32, byte: u8) -> Checks {
-    let rules = Rules {
+    let rules = ServiceHooks {
         version: 1,
-        stamp_command: Bytes::new(),
+        noop_command: Bytes::new(),
         needs: Arc::new(|_| 0),
         has_key: Arc::new(|_| false),
         is_same: Arc::new(|_, _, other, _| Some(other.iter().all(|&it| it == other[0]))),
@@ -53,7 +53,7 @@ fn deliver(from: &mut Checks, to: &mut Checks) -> Option<DecodedCheck> {
 #[test]
 fn pieces_from_two_starts_of_a_replica_are_not_joined() {
     let members = members();
-    let own = Condition {
+    let own = LocalStatus {
         is_placed: true,
         is_idle: false,
         is_paused: false,
@@ -87,8 +87,8 @@ fn only_a_service_needs_memory_for_its_agenda() {
     for is_service in [false, true] {
         let mut checks = with_state(0, 1, 7);
         checks.rules.take_if(|_| !is_service);
-        checks.set_agenda(crate::machine::Agenda::default(), Tick::START);
-        assert_eq!(checks.schedule.is_some(), is_service);
+        checks.set_schedule(crate::machine::ServiceSchedule::default(), Tick::START);
+        assert_eq!(checks.service.is_some(), is_service);
     }
 }
 
@@ -97,7 +97,7 @@ fn a_returning_host_is_asked_once_and_then_rarely() {
     let mut checks = with_state(0, 1, 7);
     checks.rules = None;
     let members = members();
-    let own = Condition {
+    let own = LocalStatus {
         is_placed: true,
         is_idle: true,
         is_paused: false,

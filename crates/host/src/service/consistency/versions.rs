@@ -8,9 +8,9 @@
 
 use almadia::{Membership, NodeId};
 
-use super::{Checks, Clocks, ServiceAgenda};
+use super::{Checks, Clocks, ServiceTracker};
 use crate::clock::Tick;
-use crate::tuning::{ELECTION_TICKS, FRESH_REPORT_TICKS, UNDONE_TICKS};
+use crate::tuning::{ELECTION_TICKS, FRESH_REPORT_TICKS, ROLLBACK_TICKS};
 
 /// What a host knows about the kind of a placed service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(crate) struct LeaderProgress {
 
 /// A version that all members have allowed at this tick, when the log ended with this entry.
 #[derive(Clone, Copy)]
-pub(super) struct Rise {
+pub(super) struct PendingUpgrade {
     version: u32,
     tick: Tick,
     last_entry: u64,
@@ -53,33 +53,33 @@ pub(super) struct Rise {
 impl Checks {
     /// Returns whether the program has a higher version than the group.
     pub(crate) fn is_ahead(&self) -> bool {
-        self.agenda().version < self.version()
+        self.schedule().version < self.version()
     }
 
     /// Returns whether the program with this version can still be rolled back, because neither the group nor its kind has reached that
     /// version. The older program may be unable to read its snapshots.
-    fn is_on_trial(&self, program: u32) -> bool {
+    fn can_roll_back(&self, program: u32) -> bool {
         let allowed = self.kind().map_or(0, |it| it.allowed);
-        program > allowed.max(self.agenda().version) && !planted!(ServiceSplitOnTrial)
+        program > allowed.max(self.schedule().version) && !planted!(ServiceSplitOnTrial)
     }
 
     /// Returns whether the program of this host can still be rolled back.
-    pub(crate) fn may_go_back(&self) -> bool {
-        self.is_on_trial(self.version())
+    pub(crate) fn can_program_roll_back(&self) -> bool {
+        self.can_roll_back(self.version())
     }
 
     /// Returns whether the program of this replica, or of a peer with a recent report, can still be rolled back. Returns false before
     /// the first command, because such a group may only be waiting for its first version.
-    pub(crate) fn has_trial(&self, tick: Tick) -> bool {
+    pub(crate) fn can_any_program_roll_back(&self, tick: Tick) -> bool {
         let peers = self.peers.keys().filter_map(|&id| self.fresh(id, tick));
         let mut programs = peers.map(|it| it.version).chain([self.version()]);
-        self.agenda().time > 0 && programs.any(|it| self.is_on_trial(it))
+        self.schedule().time > 0 && programs.any(|it| self.can_roll_back(it))
     }
 
     /// Returns whether the group has the version that a command needs.
     pub(crate) fn accepts(&self, command: &[u8]) -> bool {
         let needs = self.rules.as_ref().map_or(0, |it| (it.needs)(command));
-        needs <= self.agenda().version || planted!(ServiceSplitRefused)
+        needs <= self.schedule().version || planted!(ServiceSplitRefused)
     }
 
     /// Returns the highest version to which this replica lets the group rise. This is 0 until the program has read all stored data of
@@ -98,11 +98,11 @@ impl Checks {
         if !self.is_service() || !self.knows_versions() {
             return false;
         }
-        let (own, schedule) = (self.version(), self.schedule.get_or_insert_default());
-        let earlier = schedule.kind.replace(kind);
+        let (own, service) = (self.version(), self.service.get_or_insert_default());
+        let earlier = service.kind.replace(kind);
         // A host has run a newer program until now. `is_upgrade_undone` counts from this tick.
         if earlier.is_some_and(|it| it.newest > own) {
-            schedule.newer_seen = tick;
+            service.newer_seen = tick;
         }
         earlier != Some(kind) && self.may_rise()
     }
@@ -112,35 +112,42 @@ impl Checks {
         self.is_ahead()
             && self
                 .kind()
-                .is_none_or(|it| it.allowed > self.agenda().version)
+                .is_none_or(|it| it.allowed > self.schedule().version)
     }
 
     /// Returns whether this replica has to notice each change of another program. A placed one learns of this through its kind. It has to
     /// while its program is newer than the group, or while its state lacks fields that another version has written.
     pub(super) fn follows_programs(&self) -> bool {
         self.kind().is_none()
-            && (self.is_ahead() || self.losses().is_some_and(|it| it.lacks().is_incomplete()))
+            && (self.is_ahead() || self.losses().is_some_and(|it| it.summary().is_incomplete()))
     }
 
     /// Asks the other replicas for their reports. Returns whether those on running hosts have answered, or have had time to do so. This
     /// only starts an inquiry, unless a recent one exists: `tick` sends the requests. A host counts as running if it has recently sent
     /// its clock.
-    pub(crate) fn inquire(&mut self, members: &Membership, clocks: &Clocks, tick: Tick) -> bool {
-        let inquiry = &mut self.schedule.get_or_insert_default().inquiry;
-        inquiry.take_if(|it| tick - *it >= FRESH_REPORT_TICKS);
-        let since = *inquiry.get_or_insert(tick);
+    pub(crate) fn request_versions(
+        &mut self,
+        members: &Membership,
+        clocks: &Clocks,
+        tick: Tick,
+    ) -> bool {
+        let version_request = &mut self.service.get_or_insert_default().version_request;
+        version_request.take_if(|it| tick - *it >= FRESH_REPORT_TICKS);
+        let since = *version_request.get_or_insert(tick);
         let is_awaited = |id| id != self.me && clocks.knows(id) && !self.has_heard(id, since);
         tick - since >= ELECTION_TICKS || !members.members().into_iter().any(is_awaited)
     }
 
     /// Returns the tick at which an inquiry has begun, while answers can still count.
-    pub(super) fn running_inquiry(&self, tick: Tick) -> Option<Tick> {
-        let since = self.schedule.as_ref()?.inquiry;
+    pub(super) fn running_version_request(&self, tick: Tick) -> Option<Tick> {
+        let since = self.service.as_ref()?.version_request;
         since.filter(|it| tick - it < ELECTION_TICKS)
     }
 
-    pub(super) fn end_inquiry(&mut self) {
-        self.schedule.iter_mut().for_each(|it| it.inquiry = None);
+    pub(super) fn end_version_request(&mut self) {
+        self.service
+            .iter_mut()
+            .for_each(|it| it.version_request = None);
     }
 
     /// Returns whether a report of the peer has arrived at the tick `since` or later.
@@ -150,7 +157,7 @@ impl Checks {
 
     /// Returns the versions of the kind of a placed group, or `None` for a group on all hosts.
     fn kind(&self) -> Option<KindVersion> {
-        self.schedule
+        self.service
             .as_ref()?
             .kind
             .filter(|_| !planted!(ServiceKindIgnored))
@@ -178,7 +185,7 @@ impl Checks {
         match (own.is_complete || !self.knows_versions()) && peers.iter().all(Option::is_some) {
             true if planted!(ServiceEarlyVersion) => (self.version(), false),
             true => (lowest, false),
-            false => (0, lowest > self.agenda().version),
+            false => (0, lowest > self.schedule().version),
         }
     }
 
@@ -192,30 +199,31 @@ impl Checks {
         clocks: &Clocks,
         tick: Tick,
     ) -> Option<u32> {
-        let (current, is_new) = (self.agenda().version, self.agenda().time == 0);
+        let (current, is_new) = (self.schedule().version, self.schedule().time == 0);
         let (version, may_rise_soon) = self.allowed(members, own, tick);
-        let schedule = self.schedule.get_or_insert_default();
-        schedule.rise.take_if(|it| it.version != version);
+        let service = self.service.get_or_insert_default();
+        service.upgrade.take_if(|it| it.version != version);
         if version <= current {
             return (!(is_new && may_rise_soon && tick.since_start() < ELECTION_TICKS))
                 .then_some(current);
         }
         let last_entry = own.last_entry;
-        let rise = **schedule.rise.get_or_insert_with(|| {
-            Box::new(Rise {
+        let upgrade = **service.upgrade.get_or_insert_with(|| {
+            Box::new(PendingUpgrade {
                 version,
                 tick,
                 last_entry,
             })
         });
         // A host can have gone back after its last report. And the last entries can be from an old program.
-        let has_confirmed =
-            |id: NodeId| id == self.me || self.peers.get(&id).is_some_and(|it| it.tick > rise.tick);
+        let has_confirmed = |id: NodeId| {
+            id == self.me || self.peers.get(&id).is_some_and(|it| it.tick > upgrade.tick)
+        };
         let is_confirmed = match self.kind() {
-            Some(_) => is_new || self.inquire(members, clocks, tick),
+            Some(_) => is_new || self.request_versions(members, clocks, tick),
             None => members.members().into_iter().all(has_confirmed),
         };
-        let is_safe = is_new || is_confirmed && own.applied >= rise.last_entry;
+        let is_safe = is_new || is_confirmed && own.applied >= upgrade.last_entry;
         Some(if is_safe { version } else { current })
     }
 
@@ -227,7 +235,7 @@ impl Checks {
             false => self.fresh(id, tick).map_or(0, |it| it.allows),
         };
         let mut awaited = members.members();
-        awaited.retain(|&it| self.kind().is_none() && allows(it) <= self.agenda().version);
+        awaited.retain(|&it| self.kind().is_none() && allows(it) <= self.schedule().version);
         awaited
     }
 
@@ -236,14 +244,14 @@ impl Checks {
     pub(super) fn watch_programs(&mut self, others: &[NodeId], tick: Tick) {
         let of = |&id: &NodeId| self.fresh(id, tick).map_or(u32::MAX, |it| it.version);
         if self.kind().is_none() && others.iter().map(of).max() > Some(self.version()) {
-            self.schedule.get_or_insert_default().newer_seen = tick;
+            self.service.get_or_insert_default().newer_seen = tick;
         }
     }
 
-    /// Returns whether an upgrade counts as rolled back, because no host has run a newer program for `UNDONE_TICKS`.
+    /// Returns whether an upgrade counts as rolled back, because no host has run a newer program for `ROLLBACK_TICKS`.
     pub(crate) fn is_upgrade_undone(&self, tick: Tick) -> bool {
-        let is_long_ago = |it: &ServiceAgenda| tick - it.newer_seen > UNDONE_TICKS;
+        let is_long_ago = |it: &ServiceTracker| tick - it.newer_seen > ROLLBACK_TICKS;
         self.kind().is_none_or(|it| it.newest <= self.version())
-            && self.schedule.as_deref().is_some_and(is_long_ago)
+            && self.service.as_deref().is_some_and(is_long_ago)
     }
 }

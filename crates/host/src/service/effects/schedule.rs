@@ -12,7 +12,7 @@ use crate::log::GroupId;
 /// The number of effects of a group that a leader looks at. It grows by this step while effects fail, so that these block no others.
 const WINDOW: usize = 256;
 pub(crate) const MAX_WINDOW: usize = 64 * WINDOW;
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EffectLimits {
@@ -29,7 +29,7 @@ enum EffectStage {
     Running,
     /// The attempt still runs, but the state no longer has the effect.
     Obsolete,
-    Paused(Instant),
+    BackingOff(Instant),
 }
 
 struct GroupEffects<T> {
@@ -66,7 +66,7 @@ pub(crate) struct EffectSchedule<T> {
     groups: BTreeMap<GroupId, GroupEffects<T>>,
     /// The groups that wait to start an attempt, in round-robin order. A group *has a turn* while it is in this queue.
     turns: VecDeque<GroupId>,
-    pauses: BTreeSet<(Instant, GroupId, EffectId)>,
+    backoffs: BTreeSet<(Instant, GroupId, EffectId)>,
     running: usize,
 }
 
@@ -76,14 +76,14 @@ impl<T> EffectSchedule<T> {
             limits,
             groups: BTreeMap::new(),
             turns: VecDeque::new(),
-            pauses: BTreeSet::new(),
+            backoffs: BTreeSet::new(),
             running: 0,
         }
     }
 
     /// Returns whether an effect waits for the end of its backoff.
-    pub(crate) fn has_pauses(&self) -> bool {
-        !self.pauses.is_empty()
+    pub(crate) fn has_backoffs(&self) -> bool {
+        !self.backoffs.is_empty()
     }
 
     /// Returns how many pending effects of a group to list. The number grows with the retried effects, so that these do not block later
@@ -95,7 +95,7 @@ impl<T> EffectSchedule<T> {
 
     /// Returns the source of a group whose effects should be listed again, because its last list was full and its window has grown
     /// since.
-    pub(crate) fn outgrown(&self, id: GroupId) -> Option<&T> {
+    pub(crate) fn source_to_list_again(&self, id: GroupId) -> Option<&T> {
         let group = self.groups.get(&id)?;
         (group.filled? < self.window(id)).then_some(&group.source)
     }
@@ -142,10 +142,10 @@ impl<T> EffectSchedule<T> {
                     *stage = EffectStage::Running
                 }
                 EffectStage::Running | EffectStage::Obsolete => *stage = EffectStage::Obsolete,
-                EffectStage::Due(_) | EffectStage::Paused(_) if is_pending => {}
+                EffectStage::Due(_) | EffectStage::BackingOff(_) if is_pending => {}
                 // These two arms remove the effect from its queue, and return false, so that `retain` drops it too.
                 EffectStage::Due(place) => return group.due.waiting.remove(&place).is_none(),
-                EffectStage::Paused(end) => return !self.pauses.remove(&(end, id, *effect)),
+                EffectStage::BackingOff(end) => return !self.backoffs.remove(&(end, id, *effect)),
             }
             true
         });
@@ -161,8 +161,8 @@ impl<T> EffectSchedule<T> {
     /// Starts the next attempt, and returns the source of its group, the effect and the number of the attempt. First queues the effects
     /// whose backoff has ended. Returns `None` if no effect is due, or the concurrency limits allow none.
     pub(crate) fn begin(&mut self, now: Instant) -> Option<(&T, EffectId, u32)> {
-        while self.pauses.first().is_some_and(|it| it.0 <= now) {
-            let (_, id, effect) = self.pauses.pop_first()?;
+        while self.backoffs.first().is_some_and(|it| it.0 <= now) {
+            let (_, id, effect) = self.backoffs.pop_first()?;
             let group = self.groups.get_mut(&id)?;
             group.effects.get_mut(&effect)?.0 = group.due.push(effect);
             self.review(id);
@@ -193,12 +193,12 @@ impl<T> EffectSchedule<T> {
         let (stage, attempts) = group.effects.remove(&effect)?;
         (group.running, self.running) = (group.running - 1, self.running - 1);
         if stage == EffectStage::Running {
-            let pause = FIRST_PAUSE * (1 << (attempts - 1).min(20));
+            let pause = FIRST_BACKOFF * (1 << (attempts - 1).min(20));
             let end = now + pause.min(self.limits.max_pause);
             group
                 .effects
-                .insert(effect, (EffectStage::Paused(end), attempts));
-            self.pauses.insert((end, id, effect));
+                .insert(effect, (EffectStage::BackingOff(end), attempts));
+            self.backoffs.insert((end, id, effect));
         }
         self.review(id);
         Some(())
@@ -269,7 +269,7 @@ mod tests {
             // Each attempt takes longer than a pause.
             now += 2 * LIMITS.max_pause;
             schedule.end(GroupId(7), effect, now);
-            if schedule.outgrown(GroupId(7)).is_some() {
+            if schedule.source_to_list_again(GroupId(7)).is_some() {
                 list(&mut schedule);
             }
             effect.index == 1000
@@ -287,6 +287,6 @@ mod tests {
         schedule.found(GroupId(7), 7, &ids([]), WINDOW);
         schedule.end(GroupId(7), running, now);
         assert_eq!(begun(&mut schedule, now + LIMITS.max_pause), []);
-        assert!(schedule.groups.is_empty() && !schedule.has_pauses() && schedule.running == 0);
+        assert!(schedule.groups.is_empty() && !schedule.has_backoffs() && schedule.running == 0);
     }
 }

@@ -107,14 +107,15 @@ impl Sending {
             transfer.stage = SendStage::AwaitsOffset;
             transfer.extend(connections.now);
         }
-        let has_room =
-            has_allowance && transfer.has_credit() && connections.backlog(link) <= self.piece_bytes;
+        let has_room = has_allowance
+            && transfer.has_credit()
+            && connections.unsent_bytes(link) <= self.chunk_bytes;
         (transfer.stage == SendStage::Content && has_room).then_some(())?;
-        let piece = self.streams.next_piece(id)?;
-        self.allowance -= piece.content_bytes as i64;
-        transfer.done_bytes += piece.content_bytes;
+        let chunk = self.streams.next_chunk(id)?;
+        self.allowance -= chunk.content_bytes as i64;
+        transfer.done_bytes += chunk.content_bytes;
         // The chunk without content is the last one, and carries the checksum.
-        transfer.send(link, (piece.bytes, piece.content_bytes == 0), connections);
+        transfer.send(link, (chunk.bytes, chunk.content_bytes == 0), connections);
         Some(())
     }
 

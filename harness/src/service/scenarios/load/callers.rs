@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use almadia_host::Policy;
 
-use crate::service::checks::{Record, Ticket};
+use crate::service::checks::{CallId, Record};
 use crate::service::cluster::{FIRST, MILLISECOND, SECOND, Signal, Time};
 use crate::service::operator::{Operator, find_placed};
 use crate::service::world::World;
@@ -50,16 +50,13 @@ impl<'w, 'a> Callers<'w, 'a> {
         let variant = world.plan.load_variant as usize;
         let (count, round_trip) = CLUSTERS[variant % CLUSTERS.len()];
         world.prepare_placement(3, 3, 3..=3);
-        let climate = &mut world.cluster.climate;
-        (
-            climate.is_loaded,
-            climate.max_log_bytes,
-            climate.repair_after,
-        ) = (true, Some(256 << 20), 300 * SECOND);
-        (climate.snapshot_padding, climate.job_time) = (0, MILLISECOND);
+        let config = &mut world.cluster.config;
+        (config.is_loaded, config.max_log_bytes, config.repair_after) =
+            (true, Some(256 << 20), 300 * SECOND);
+        (config.snapshot_padding, config.job_time) = (0, MILLISECOND);
         let (sort, policy) = (
-            climate.first,
-            Policy::replicas(3).leader_zone(climate.zone(0)),
+            config.first,
+            Policy::replicas(3).leader_zone(config.zone(0)),
         );
         world.cluster.network.latency = round_trip / 2;
         world.begin_placement(3);
@@ -102,16 +99,16 @@ impl<'w, 'a> Callers<'w, 'a> {
         self.world.operate(|operator, console| {
             let found = find_placed(operator, console, at, group).expect("the host runs");
             let (number, command) = console.numbered(&began.to_le_bytes(), bytes, None);
-            let ticket = Ticket { number, at, group };
-            console.record(Record::Began(ticket));
-            console.record(Record::Hasty(ticket));
+            let call = CallId { number, at, group };
+            console.record(Record::Began(call));
+            console.record(Record::Sheddable(call));
             console.call_until(began + timeout, at, ("write", group), async move {
                 let result = match found.await {
                     Ok(handle) => handle.with_load_shedding(timeout).write(command).await,
                     Err(refusal) => return refusal,
                 };
                 succeeded.set(result.is_ok().then(|| clock.get()));
-                Signal::Record(Record::Wrote(ticket, result, false))
+                Signal::Record(Record::Wrote(call, result, false))
             });
         });
         attempt

@@ -120,10 +120,10 @@ fn a_replica_that_cannot_campaign_keeps_asking_all_hosts() {
     let mut group = open(me, members);
     let mut hosts = Liveness::default();
     hosts.heard(leader);
-    let mut asked = group.take_askees(&hosts);
+    let mut asked = group.take_awake_recipients(&hosts);
     for _ in 0..2 * SEARCH_TICKS {
         group.tick(1, &hosts).unwrap();
-        asked.extend(group.take_askees(&hosts));
+        asked.extend(group.take_awake_recipients(&hosts));
     }
     assert_eq!(asked, [former, leader, leader]);
 }
@@ -171,15 +171,31 @@ fn a_lull_commits_only_the_log_of_its_leader() {
     let mut groups = leader_and_follower();
     groups[0].node.propose("", "").unwrap();
     settle(&mut groups);
-    let (leader, lull) = (groups[0].node.id(), groups[0].lull().unwrap());
-    let (follower, term, last) = (&mut groups[1], lull.term.next(), lull.last.next());
-    for other in [Lull { term, ..lull }, Lull { last, ..lull }] {
+    let (leader, sleep_point) = (groups[0].node.id(), groups[0].sleep_point().unwrap());
+    let (follower, term, last) = (
+        &mut groups[1],
+        sleep_point.term.next(),
+        sleep_point.last.next(),
+    );
+    for other in [
+        SleepPoint {
+            term,
+            ..sleep_point
+        },
+        SleepPoint {
+            last,
+            ..sleep_point
+        },
+    ] {
         assert_eq!(follower.heartbeat_in(leader, other), None);
     }
-    assert_eq!(follower.heartbeat_in(NodeId::new(3).unwrap(), lull), None);
-    let heartbeat = follower.heartbeat_in(leader, lull).unwrap();
+    assert_eq!(
+        follower.heartbeat_in(NodeId::new(3).unwrap(), sleep_point),
+        None
+    );
+    let heartbeat = follower.heartbeat_in(leader, sleep_point).unwrap();
     follower.step(heartbeat).unwrap();
-    follower.sleep_as_follower(leader, lull);
+    follower.sleep_as_follower(leader, sleep_point);
     assert!(follower.is_asleep());
 }
 
@@ -208,7 +224,7 @@ fn a_single_read_needs_no_tick() {
     let (mut groups, mut hosts) = (leader_and_follower(), Liveness::default());
     (0..ABSENT_TICKS).for_each(|_| hosts.tick());
     hosts.heard(groups[1].node.id());
-    groups[0].skip(MOMENT);
+    groups[0].skip(RECENT_TICKS);
     assert!(groups[0].sleep_as_leader(&hosts, true).is_some());
     groups[0].skip(1);
     groups[0].read();

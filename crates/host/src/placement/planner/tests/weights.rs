@@ -122,8 +122,8 @@ fn without_balancing_repairs_and_drains_continue() {
     );
     lose(&mut view, &[1]);
     assert_eq!(settle(&mut view, true), [Repair; 6]);
-    let roster = std::sync::Arc::make_mut(&mut view.catalog.head.roster);
-    roster.draining.insert("2".to_owned(), 0);
+    let member_list = std::sync::Arc::make_mut(&mut view.catalog.head.member_list);
+    member_list.draining.insert("2".to_owned(), 0);
     assert_eq!(settle(&mut view, true), [Drain; 6]);
 }
 

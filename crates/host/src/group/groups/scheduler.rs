@@ -1,0 +1,258 @@
+//! Which groups get a tick.
+//!
+//! The engine does not look at a group whose Raft node sleeps, unless the group has callers, problems, a near timer or results to compare. An idle
+//! group that cannot sleep *rests*: it gets only some of the ticks.
+//!
+//! A group that has to wake up first waits *in line* for a *turn*, which limits how many groups wake at once. The parameter `turns` is
+//! that limit. The *timer* of a service is the time at which its leader has to propose a command by itself.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::num::NonZeroU64;
+
+use almadia::{Membership, NodeId};
+
+use super::waking::{WakeLimiter, WakeLoad};
+use crate::clock::Tick;
+use crate::group::running::{Activity, RunningGroup, TickPause, WakeReason};
+use crate::log::GroupId;
+use crate::membership::{FIRST_GROUP, HostId, Liveness};
+use crate::service::Checks;
+use crate::small::SortedMap;
+use crate::transport::SleepPoint;
+
+#[derive(Default)]
+pub(super) struct TickScheduler {
+    pub(super) awake: BTreeSet<GroupId>,
+    /// The resting groups, by their next tick. Some of them may have woken up or ended.
+    pub(super) idle: SortedMap<Tick, Vec<GroupId>>,
+    pub(super) turns: WakeLimiter,
+    /// The number of the groups that have rested right after their work. Each tick halves it.
+    pub(super) served: usize,
+    /// The timers of services that are not near yet, by their times.
+    timers: BTreeSet<(u64, GroupId)>,
+    /// The groups whose members are not [`Conditions::members`], and the placed groups that move or rely on other hosts.
+    pub(super) with_unsettled_members: BTreeSet<GroupId>,
+    pub(super) conditions: Conditions,
+}
+
+/// Whether this host should lead. Each change wakes all groups, because a sleeping leader would not notice it.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) enum HostHealth {
+    Good,
+    /// The host has a problem that can end soon, or that only some groups have to act on.
+    #[default]
+    Troubled,
+    /// The log takes no entries, so each leader hands over.
+    Blocked,
+}
+
+/// The facts about this host and its cluster to which all groups react.
+#[derive(Default, PartialEq)]
+pub(super) struct Conditions {
+    pub(super) is_removed: bool,
+    pub(super) health: HostHealth,
+    pub(super) member_changes: u64,
+    /// The members that each group on all hosts should have. `None` while the members change.
+    pub(super) members: Option<Membership>,
+    /// The hosts whose keepalives are watched.
+    pub(super) hosts: Vec<HostId>,
+    /// Whether all members know how groups sleep.
+    pub(super) can_sleep: bool,
+    /// Whether all members send their clocks, and settle results.
+    pub(super) can_be_quiet: bool,
+}
+
+impl TickScheduler {
+    /// Returns the limit of turns together with the number of awake groups, which decide whether this host is crowded.
+    pub(super) fn load(&self, turns: usize) -> WakeLoad {
+        let awake = self.awake.len();
+        WakeLoad { turns, awake }
+    }
+
+    /// Wakes a group at once, and keeps it awake at least until its next tick.
+    pub(super) fn wake(&mut self, group: &mut RunningGroup) {
+        group.needs_tick = true;
+        self.wake_for_work(group);
+    }
+
+    /// Wakes a group without a turn. Unlike after `wake`, it may go idle again before its next tick.
+    fn wake_for_work(&mut self, group: &mut RunningGroup) {
+        if mem::replace(&mut group.activity, Activity::Awake) != Activity::Awake {
+            self.awake.insert(group.id());
+        }
+    }
+
+    /// Records whether the timer of a service is near, which means not after the time `horizon`. A later timer is stored for
+    /// `take_timer`, unless the group has an earlier entry there. Many services postpone their timer with each command, which then
+    /// changes nothing here.
+    pub(super) fn set_timer(&mut self, group: &mut RunningGroup, horizon: u64) {
+        let time = group.service().and_then(Checks::timer_time);
+        group.has_near_timer = time.is_some_and(|it| it <= horizon);
+        let is_earlier =
+            |&time: &u64| time > horizon && group.planned_timer.is_none_or(|it| time < it.get());
+        if let Some(time) = time.filter(is_earlier) {
+            self.remove_timer(group);
+            self.timers.insert((time, group.id()));
+            group.planned_timer = NonZeroU64::new(time);
+        }
+    }
+
+    fn remove_timer(&mut self, group: &RunningGroup) {
+        if let Some(time) = group.planned_timer {
+            self.timers.remove(&(time.get(), group.id()));
+        }
+    }
+
+    /// Returns the next group whose planned timer has come near.
+    pub(super) fn take_timer(&mut self, horizon: u64) -> Option<GroupId> {
+        self.timers.first().filter(|it| it.0 <= horizon)?;
+        self.timers.pop_first().map(|it| it.1)
+    }
+
+    /// Removes a group that has ended, and frees its turn. Its entries among the resting and the waiting groups are skipped later.
+    pub(super) fn forget(&mut self, group: &RunningGroup) {
+        let id = group.id();
+        self.remove_timer(group);
+        self.awake.remove(&id);
+        self.with_unsettled_members.remove(&id);
+        self.turns.end(id);
+    }
+
+    /// Makes a group wait for its turn, unless it is awake. `line` selects the queue. A group that waits already only moves to a more
+    /// urgent one.
+    pub(super) fn queue_to_wake(&mut self, group: &mut RunningGroup, line: WakeReason) {
+        // Only a tick notices a change of the host, so the group must not go idle before it has had one.
+        group.needs_tick |= line == WakeReason::Host;
+        match group.activity {
+            Activity::Awake => {}
+            Activity::QueuedToWake(earlier) if earlier <= line => {}
+            Activity::QueuedToWake(_)
+            | Activity::Idle
+            | Activity::AsleepUntilCheck
+            | Activity::Asleep => {
+                group.activity = Activity::QueuedToWake(line);
+                self.turns.add(line, group.id());
+            }
+        }
+    }
+
+    /// Records whether a group is *irregular*, and so must not sleep. A group on all hosts is irregular unless it has the settled members
+    /// of the cluster. A placed one is irregular while its members change, or if this host does not watch the keepalives of a voter.
+    pub(super) fn check_members(&mut self, group: &RunningGroup) {
+        let (raft, own) = (&group.raft, group.raft.node().membership());
+        let is_watched = |&it: &NodeId| self.conditions.hosts.contains(&HostId::of_node(it));
+        let is_regular = match raft.is_placed() {
+            true => {
+                raft.is_member()
+                    && raft.is_complete()
+                    && !own.is_joint()
+                    && own.incoming().iter().all(is_watched)
+            }
+            false => Some(own) == self.conditions.members.as_ref(),
+        };
+        match is_regular {
+            true => self.with_unsettled_members.remove(&group.id()),
+            false => self.with_unsettled_members.insert(group.id()),
+        };
+    }
+
+    /// Returns whether the cluster and the members of a group permit its sleep. The first group, with the metadata of the cluster, never
+    /// sleeps.
+    pub(super) fn may_sleep(&self, id: GroupId) -> bool {
+        id != FIRST_GROUP && self.conditions.can_sleep && !self.with_unsettled_members.contains(&id)
+    }
+
+    /// Returns whether a group may omit its regular digest reports and its last heartbeat before sleep. All members must support this.
+    pub(super) fn may_be_quiet(&self, id: GroupId) -> bool {
+        id != FIRST_GROUP && self.conditions.can_be_quiet
+    }
+
+    /// Lets the Raft node of a leader sleep, if nothing needs its ticks. Returns the term and the last index to announce to its
+    /// followers.
+    pub(super) fn try_sleep(
+        &self,
+        group: &mut RunningGroup,
+        hosts: &Liveness,
+    ) -> Option<SleepPoint> {
+        let id = group.id();
+        // A retaining leader keeps entries for a follower that catches up from a snapshot, and paces them at each tick.
+        (self.may_sleep(id) && !group.is_retaining()).then_some(())?;
+        group.raft.sleep_as_leader(hosts, self.may_be_quiet(id))
+    }
+
+    /// Runs after the output of a group was collected. Wakes an idle group that has got work. Frees its turn for the next group, unless
+    /// its Raft node has unfinished work or it is irregular.
+    pub(super) fn review(&mut self, group: &mut RunningGroup, hosts: &Liveness, turns: usize) {
+        let stays = match group.activity {
+            Activity::Awake => true,
+            Activity::AsleepUntilCheck | Activity::Asleep => group.may_stay_asleep(),
+            Activity::Idle | Activity::QueuedToWake(_) => group.tick_pause(hosts).is_some(),
+        };
+        if !stays {
+            self.wake_for_work(group);
+        }
+        if !group.raft.is_occupied() && !self.with_unsettled_members.contains(&group.id()) {
+            self.turns.end(group.id());
+            // Most of these groups only wait until they can sleep again.
+            if self.load(turns).is_overloaded()
+                && group.has_just_woken()
+                && !group.coalesces_ticks()
+            {
+                group.free_buffers();
+            }
+        }
+    }
+
+    /// Plans the next tick of a group. Returns whether it does not get the tick after `now`.
+    pub(super) fn plan(&mut self, group: &mut RunningGroup, hosts: &Liveness, now: Tick) -> bool {
+        let activity = match group.tick_pause(hosts) {
+            None => {
+                self.wake_for_work(group);
+                return false;
+            }
+            Some(TickPause::Ticks(tick_pause)) => {
+                self.idle
+                    .entry(now + tick_pause)
+                    .or_default()
+                    .push(group.id());
+                if group.raft.is_asleep() && group.is_settling() {
+                    // The replicas still compare their results, so this frees only buffers. `fall_asleep` also drops the state of a
+                    // finished comparison.
+                    group.fall_asleep_keeping_checks();
+                }
+                match group.raft.is_asleep() {
+                    true => Activity::AsleepUntilCheck,
+                    false => Activity::Idle,
+                }
+            }
+            Some(TickPause::Sleep) => {
+                group.fall_asleep();
+                Activity::Asleep
+            }
+        };
+        if mem::replace(&mut group.activity, activity) == Activity::Awake {
+            self.awake.remove(&group.id());
+        }
+        true
+    }
+
+    /// Returns whether this timetable contains the timer and the ticks that a group expects. This serves the check of the invariants.
+    pub(super) fn is_planned(&self, group: &RunningGroup) -> bool {
+        let planned = group
+            .planned_timer
+            .map(NonZeroU64::get)
+            .filter(|&it| self.timers.contains(&(it, group.id())));
+        let timer = group.service().and_then(Checks::timer_time);
+        if !group.has_near_timer && timer.is_some_and(|time| planned.is_none_or(|it| it > time)) {
+            return false;
+        }
+        match group.activity {
+            Activity::Awake => self.awake.contains(&group.id()),
+            Activity::Idle | Activity::AsleepUntilCheck => {
+                self.idle.values().any(|it| it.contains(&group.id()))
+            }
+            Activity::Asleep | Activity::QueuedToWake(_) => true,
+        }
+    }
+}

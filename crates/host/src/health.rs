@@ -1,0 +1,108 @@
+//! Judgements about whole hosts that need more than keepalives, and the answers for operators. They work with and without placement.
+//!
+//! * `partitions` finds the pairs of running hosts that cannot reach each other. Leaders and the planner avoid them.
+//! * `voters` keeps the wanted number of voters, or reports that a learner should vote.
+//! * `stopping` asks all hosts for their working replicas, and tells whether some hosts can be stopped.
+//! * `local` looks at each group that this host should run, for its readiness and its verification.
+//! * `checksums` decides whether the replicas of all groups of a database are equal.
+//! * `serving` decides whether calls through this host succeed, and `lag` whether its catalog is outdated.
+//! * `joining` tells a new host which member it may have to replace.
+//!
+//! The hosts exchange [`Message`]s in `Frame::HealthCheck`. None of them wakes a group, and safety depends on none of them.
+
+pub(crate) mod checksums;
+pub(crate) mod joining;
+mod lag;
+pub(crate) mod local;
+mod partitions;
+pub(crate) mod serving;
+pub(crate) mod stopping;
+mod voters;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot::Sender;
+
+use self::local::{Inspected, InspectionScope, UnreadyGroup};
+pub(crate) use self::partitions::PartitionDetector;
+use self::serving::{ProbeStep, ProbedGroups, Sampler};
+use self::stopping::{ClusterReplicas, ReplicaReport, StopChecks};
+pub(crate) use self::voters::VoterKeeper;
+use crate::cluster::scatter_gather::RpcId;
+use crate::error::WriteError;
+use crate::log::GroupId;
+use crate::membership::HostId;
+use crate::placement::machine::encode;
+use crate::status::Verification;
+use crate::transport::{Frame, Transport};
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Message {
+    Probe(partitions::Probe),
+    /// The sender cannot reach these running hosts.
+    #[serde(rename = "Cuts")]
+    PartialPartitions(Vec<HostId>),
+    Zone(String),
+    /// The name of the receiver, which is not wanted, and the members that do not answer.
+    Vacancies(String, Vec<String>),
+    /// Asks for the replicas of the receiver.
+    #[serde(rename = "Call")]
+    ListReplicas(RpcId),
+    /// One part of the answer, and the number of all parts. They can arrive in any order.
+    #[serde(rename = "Answer")]
+    Replicas(RpcId, Vec<ReplicaReport>, usize),
+    /// The index of the catalog of the sender.
+    CatalogAt(u64),
+    /// The answer of a host whose catalog has this higher index.
+    CatalogAhead(u64),
+    /// Only small packets pass between the sender and this host. Earlier releases ignore this message.
+    Blocked(HostId),
+}
+
+/// Messages with their receivers.
+pub(crate) type HealthOutbox = Vec<(HostId, Message)>;
+
+/// A call of a handle.
+pub(crate) enum HealthRequest {
+    CollectReplicas(Sender<Result<ClusterReplicas, WriteError>>),
+    Inspect(InspectionScope, Sender<Vec<Inspected>>),
+    /// One look of a probe, and the group that has answered this probe.
+    ProbeStep(
+        ProbedGroups,
+        Option<GroupId>,
+        Sender<Result<ProbeStep, UnreadyGroup>>,
+    ),
+    Verify(GroupId, Sender<Result<Verification, WriteError>>),
+    MayCompareChecksums(Sender<Result<(), String>>),
+}
+
+#[derive(Default)]
+pub(crate) struct HealthChecks {
+    pub(crate) partitions: PartitionDetector,
+    pub(crate) voters: VoterKeeper,
+    pub(crate) stop_checks: StopChecks,
+    pub(crate) lag: lag::CatalogLag,
+    pub(crate) sampler: Sampler,
+}
+
+/// Reports that only small packets pass between this host and `peer`, so that all members test their paths to both. The faulty host would
+/// otherwise stay half connected.
+pub(crate) fn announce_blocked(peer: HostId, members: Vec<HostId>, transport: &mut Transport) {
+    for member in members {
+        transport.test_path(member);
+        send(vec![(member, Message::Blocked(peer))], transport);
+    }
+}
+
+/// Encodes each message, and sends it to its host in a `HealthChecks` frame.
+pub(crate) fn send(messages: HealthOutbox, transport: &mut Transport) {
+    for (to, message) in messages {
+        transport.send(to, Frame::HealthCheck(encode(&message).into()));
+    }
+}
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin::<Message>("checkup", encode, crate::placement::machine::decode);
+}

@@ -1,0 +1,140 @@
+//! The calls of the handles.
+//!
+//! A call of a group that does not run is dropped. Its caller notices this from the closed channel.
+
+use bytes::Bytes;
+use tokio::sync::oneshot::Sender;
+
+use super::Engine;
+use super::event::{CallerRequest, Destination};
+use crate::error::WriteError;
+use crate::jobs::reply;
+use crate::machine::{Caller, Guard};
+use crate::membership::{FIRST_GROUP, Features};
+use crate::storage::{HostMetadata, Written};
+
+/// Returns whether a call has to wait until the first group runs.
+const fn needs_cluster(request: &CallerRequest) -> bool {
+    !matches!(
+        request,
+        CallerRequest::CallHost(_)
+            | CallerRequest::Open(_)
+            | CallerRequest::Close(..)
+            | CallerRequest::HealthCheck(_)
+            | CallerRequest::Recover(_)
+            | CallerRequest::HandOver(_)
+            | CallerRequest::Stop(_)
+    )
+}
+
+impl Engine {
+    /// Passes the request of a handle to the part that serves it. Until the first group runs, most requests wait in `early_calls`.
+    pub(super) fn call(&mut self, request: CallerRequest) {
+        if let Some(early_calls) = self
+            .early_calls
+            .as_mut()
+            .filter(|_| needs_cluster(&request))
+        {
+            return early_calls.push(request);
+        }
+        let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
+        let (members, transport) = (&mut self.members, &mut self.transport);
+        let parts = &mut self.placement;
+
+        match request {
+            CallerRequest::Write(to, command, caller) => self.write(to, command, caller),
+            CallerRequest::Read(target, needs_majority, reader) => {
+                if let Some(group) = groups.touch_target(target) {
+                    group.read(needs_majority, reader);
+                }
+            }
+            CallerRequest::Transfer(target, to, caller) => {
+                if let Some(group) = groups.touch_target(target) {
+                    group.transfer(to, caller);
+                }
+            }
+            CallerRequest::Verify(target, caller) => {
+                // Verification compares the states of the replicas, for which all members must know the messages.
+                let is_known = groups.all_members_have(Features::NOTES, transport);
+                if let Some(group) = groups.touch_target(target) {
+                    group.verify(is_known, caller);
+                }
+            }
+            CallerRequest::ChangeMembers(change, caller) => {
+                members.change_names(change, caller, groups.wanted(), &self.placement.catalog)
+            }
+            CallerRequest::ChangeRole(change, caller) => {
+                members.change_role(change, caller, groups, transport)
+            }
+            CallerRequest::KeepVoters(count, it) => {
+                members.keep_voters(count, it, groups, transport)
+            }
+            CallerRequest::HealthCheck(request) => self.serve_health_request(*request),
+            CallerRequest::CallHost(address) => transport.call(address),
+            CallerRequest::Open(request) => life_cycle.open(*request, groups, &mut self.storage),
+            // These calls cannot end the first group, or a group that the catalog manages.
+            CallerRequest::Close(id, caller) | CallerRequest::Delete(id, caller)
+                if id <= FIRST_GROUP || life_cycle.belongs_to_catalog(id) =>
+            {
+                reply(caller, Err(WriteError::NoSuchGroup))
+            }
+            CallerRequest::Close(id, caller) => life_cycle.close(id, caller, groups),
+            CallerRequest::Abandon(key, caller) => life_cycle.abandon(key, caller, groups),
+            CallerRequest::Delete(id, caller) => {
+                members.delete_group(id, caller, groups, transport)
+            }
+            CallerRequest::Place(request) => self.serve_placement_request(*request),
+            CallerRequest::ReadLocal(read) => self.read_local(*read),
+            CallerRequest::Listen(it) => parts.leaderships.add(it, &parts.catalog, groups),
+            CallerRequest::Recover(call) => self.recover(*call),
+            CallerRequest::Store(change, caller) => self.store(change, caller),
+            CallerRequest::RestoreStage(caller) => {
+                reply(caller, self.storage.metadata.restore_stage)
+            }
+            CallerRequest::HandOver(caller) => self.leave(Some(caller)),
+            CallerRequest::Stop(true) => self.leave(None),
+            CallerRequest::Stop(false) => self.stop(),
+        }
+    }
+
+    /// Passes a write to admission control. Refuses a fenced write or a transaction while some member may not understand its entry.
+    fn write(&mut self, to: Destination, command: Bytes, caller: Caller) {
+        let is_known = match caller.guard.as_deref() {
+            None => true,
+            // If all members know fenced writes, this also lets the first group record that.
+            Some(Guard::Fence(_)) => self
+                .members
+                .enable_fenced_writes(&self.groups, &self.transport),
+            // This guard marks a transaction.
+            Some(Guard::Latches) => self.storage.metadata.formats.has(Features::TRANSACTIONS),
+        };
+        if !is_known {
+            // A failed host knows no members, and an upgrade would not help it.
+            let error = match self.life_cycle.has_stopped(FIRST_GROUP) {
+                true => WriteError::Stopped,
+                false => WriteError::NeedsUpgrade,
+            };
+            return reply(caller.result, Err(error));
+        }
+        // A round can wait briefly for the writes that it expects, so each one is counted.
+        self.linger.write_arrived();
+        self.admit(to, command, caller);
+    }
+
+    /// Changes the metadata of this host, and writes it to the log. The caller gets its answer when the write is durable.
+    fn store(&mut self, change: impl FnOnce(&mut HostMetadata), caller: Sender<()>) {
+        change(&mut self.storage.metadata);
+        self.storage.store_metadata(Written::HostMetadata);
+        // The change may have pinned or released the version of the services.
+        self.groups.hold_version(&self.storage);
+        self.metadata_waiters.push(caller);
+    }
+
+    /// Passes the leadership of all groups to other hosts. Without a caller, the host stops afterwards.
+    fn leave(&mut self, caller: Option<Sender<()>>) {
+        self.hand_over.begin(caller, &mut self.groups);
+        // The keepalives now mark this host as unfit to lead, and the peers should learn that at once.
+        self.neighbors
+            .send_keepalives(&self.groups, &self.storage, &mut self.transport);
+    }
+}

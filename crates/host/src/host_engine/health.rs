@@ -1,0 +1,153 @@
+//! The connections of the checkup to the other parts.
+//!
+//! The checkup diagnoses the cluster. A stop check (roll call) asks all hosts about their replicas, to find out whether a host can stop
+//! safely. A cut is a partial partition between two hosts.
+
+use super::Engine;
+use super::event::CallerRequest;
+use crate::error::WriteError;
+use crate::health::local::{Inspector, may_compare_checksums};
+use crate::health::serving::Prober;
+use crate::health::{self, HealthOutbox, HealthRequest, Message, joining, stopping};
+use crate::jobs::reply;
+use crate::membership::{Features, HostId, Member};
+use crate::placement::machine::decode;
+use crate::transport::report_undecodable;
+use crate::tuning::PROBE_TICKS;
+
+impl Engine {
+    /// Serves a diagnostic request of an operator, such as whether a host can be stopped safely, or whether the replicas of a group
+    /// agree.
+    pub(super) fn serve_health_request(&mut self, request: HealthRequest) {
+        let (groups, storage, parts) = (&mut self.groups, &self.storage, &mut self.placement);
+        let inspector = Inspector {
+            life_cycle: &self.life_cycle,
+            storage,
+            catalog: &parts.catalog,
+            reconciler: &parts.reconciler,
+        };
+        match request {
+            // This host is no member. Dropping the request ends the call.
+            HealthRequest::CollectReplicas(_)
+                if groups.first().is_none_or(|it| it.is_removed()) => {}
+            HealthRequest::CollectReplicas(caller)
+                if !groups.all_members_have(Features::HEALTH_CHECK, &self.transport) =>
+            {
+                reply(caller, Err(WriteError::NeedsUpgrade))
+            }
+            HealthRequest::CollectReplicas(caller) => {
+                let hosts = (&self.neighbors.hosts, groups.is_host_eligible(storage));
+                let (own, catalog) = (
+                    (storage.me(), storage.metadata.starts),
+                    parts.catalog.catalog(),
+                );
+                let all = (&**groups, catalog.shared());
+                let calls = self.health.stop_checks.begin(caller, own, all, hosts);
+                health::send(calls, &mut self.transport);
+            }
+            HealthRequest::Inspect(scope, caller) => {
+                reply(caller, inspector.inspect(scope, groups))
+            }
+            HealthRequest::ProbeStep(sample, last_responder, caller) => {
+                let mut prober = Prober {
+                    has_watches: groups.all_members_have(Features::WATCHES, &self.transport),
+                    parts: inspector,
+                    groups,
+                    router: &mut parts.router,
+                    hosts: &self.neighbors.hosts,
+                    lag: &self.health.lag,
+                };
+                let sampler = &mut self.health.sampler;
+                sampler.last_responder = last_responder.or(sampler.last_responder);
+                reply(caller, prober.step(sample, sampler));
+            }
+            HealthRequest::MayCompareChecksums(caller) => reply(
+                caller,
+                may_compare_checksums(groups.first(), &self.transport),
+            ),
+            HealthRequest::Verify(id, caller) => {
+                if let Some(key) = groups.get(id).map(|it| it.key()) {
+                    self.call(CallerRequest::Verify(Some(key), caller));
+                }
+            }
+        }
+    }
+
+    /// Handles a message of another host about the health of the cluster: partial partitions, zones, stop checks or the lag of the
+    /// catalog.
+    pub(super) fn receive_health_message(&mut self, from: HostId, content: &[u8]) {
+        let (groups, hosts, part) = (&self.groups, &self.neighbors.hosts, &mut self.health);
+        let (me, now, mut outbox) = (self.storage.me(), groups.now(), HealthOutbox::new());
+        match decode(content) {
+            Some(Message::Probe(it)) => {
+                outbox.extend(part.partitions.probed((from, it), me, hosts, now))
+            }
+            Some(Message::PartialPartitions(others)) => {
+                part.partitions.note_announcement(from, others, now)
+            }
+            // Large packets get lost between the sender and `other`, so this host tests its own paths to both.
+            Some(Message::Blocked(other)) => {
+                let ends = other.non_zero().into_iter().chain([from]);
+                ends.for_each(|it| self.transport.test_path(it));
+            }
+            Some(Message::Zone(zone)) => part.voters.note_zone(from, zone),
+            // The stop check of another host asks about the replicas on this one.
+            Some(Message::ListReplicas(rpc_id)) => {
+                let is_fit = groups.is_host_eligible(&self.storage);
+                outbox = stopping::answer((from, rpc_id), groups, (hosts, is_fit));
+            }
+            Some(Message::Replicas(rpc_id, replicas, parts)) => {
+                outbox = part.stop_checks.receive(rpc_id, replicas, parts)
+            }
+            // The cluster does not want this new host under its name. See `advise`.
+            Some(Message::Vacancies(name, silent)) => {
+                self.groups.advice = Some((joining::explain(&name, &silent), now))
+            }
+            // The sender checks whether its copy of the catalog lags. Only a host that is ahead answers.
+            Some(Message::CatalogAt(index)) => {
+                let own = self.placement.catalog.catalog().index();
+                outbox.extend((own > index).then_some((from, Message::CatalogAhead(own))));
+            }
+            Some(Message::CatalogAhead(index)) => part.lag.note_lead(from, index, now),
+            None => report_undecodable("checkup", Some(from)),
+        }
+        health::send(outbox, &mut self.transport);
+    }
+
+    /// Answers a host that asks to join under an unwanted name with the names of the silent members, which it may be meant to replace.
+    pub(super) fn advise(&mut self, host: HostId, member: &Member) {
+        let advice = joining::advice(member, &self.groups, &self.neighbors.hosts, &self.transport);
+        let message = host.non_zero().zip(advice);
+        health::send(Vec::from_iter(message), &mut self.transport);
+    }
+
+    /// Advances the running stop checks. Every `PROBE_TICKS`, also looks for partial partitions, a lagging catalog and a wrong number of
+    /// voters.
+    pub(super) fn tick_health_checks(&mut self) {
+        let (groups, hosts, part) = (
+            &mut self.groups,
+            &mut self.neighbors.hosts,
+            &mut self.health,
+        );
+        let (me, now) = (self.storage.me(), groups.now());
+        health::send(part.stop_checks.tick(), &mut self.transport);
+        if now % PROBE_TICKS != 0 {
+            return;
+        }
+        let (mut others, earlier) = (groups.member_ids(), hosts.partitions().clone());
+        others.retain(|&it| it != me);
+        let mut outbox = part.partitions.tick(me, &others, hosts, now);
+        // With other cuts, another replica may be the better leader, and a sleeping leader would not notice.
+        if *hosts.partitions() != earlier {
+            groups.wake_leaders(|_| true);
+        }
+        let (copy, peers) = (&mut self.placement.catalog, (&*hosts, &self.transport));
+        part.lag.tick(copy, groups, peers, &mut outbox);
+        let hosts = (&*hosts, groups.is_host_eligible(&self.storage));
+        // The change promotes or demotes members, and the first group has to commit it.
+        if let Some(change) = part.voters.tick(groups, hosts, &mut outbox) {
+            self.members.request_once(change);
+        }
+        health::send(outbox, &mut self.transport);
+    }
+}

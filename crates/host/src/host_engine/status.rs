@@ -1,0 +1,181 @@
+//! The status of the whole host, from the problems and the work of all parts.
+
+use std::sync::Arc;
+
+use metrics::Label;
+
+use super::Engine;
+use crate::cluster::report::{clock_offset_gauge, reachable_gauge};
+use crate::cluster::upgrade;
+use crate::group::RunningGroup;
+use crate::log::GroupId;
+use crate::membership::{Features, HostId, ReplicaId};
+use crate::status::BusyGroup;
+use crate::status::notice::Notice;
+use crate::status::problem::{HostKey, Problem};
+use crate::status::published::HostStatus;
+use crate::tuning::{ELECTION_TICKS, MAX_GROUP_PROBLEMS};
+
+impl Engine {
+    /// Publishes the members and their reachability, which the statuses of all groups share.
+    pub(super) fn publish_hosts(&self) {
+        self.reporter.publish_hosts(
+            &self.neighbors,
+            &self.groups,
+            &self.storage,
+            &self.transport,
+        );
+    }
+
+    /// Returns the name of a placed group, from the catalog or else from its local replica.
+    fn group_name(&self, id: GroupId) -> Option<String> {
+        let record = self.placement.catalog.record(id);
+        let mark = self.placement.reconciler.metadata_of(id);
+        let name = record.map(|it| &it.description.name);
+        name.or(mark.map(|it| &it.name)).cloned()
+    }
+
+    /// Passes the recorded log lines to `tracing`, with the names of their groups and hosts. A stopped engine also flushes the summaries.
+    pub(super) fn flush_event_log(&self) {
+        let now = Some(self.groups.instant).filter(|_| !self.is_stopped);
+        let host_name = |id| self.reporter.published.hosts.lock().name(id);
+        self.settings
+            .event_log
+            .flush(now, &|id| self.group_name(id), &host_name);
+    }
+
+    /// Updates the metrics of each other member. The labels are the names of the members, so a replaced host continues its series.
+    fn record_peers(&mut self) {
+        let (groups, me, mut peers) = (&self.groups, self.storage.me(), Vec::new());
+        for id in groups.member_ids().into_iter().filter(|&it| it != me) {
+            let Some(name) = groups.first().and_then(|it| it.host_name(id)) else {
+                continue;
+            };
+            let labels = [Label::new("peer", Arc::<str>::from(name))];
+            self.transport.record_metrics(id, &labels);
+            reachable_gauge(&labels).set(u8::from(self.neighbors.is_reachable(id)));
+            if let Some(seconds) = groups.clocks.offset_seconds(id, groups.moment()) {
+                clock_offset_gauge(&labels).set(seconds);
+            }
+            peers.extend(labels);
+        }
+        // This sets the gauges of former members to NaN.
+        self.reporter.keep_peers(peers);
+    }
+
+    /// Collects the problems of all parts for the status, and adds the names of their groups and members.
+    fn problems(&self) -> Vec<Problem> {
+        let (placement, now) = (&self.placement, self.groups.now());
+        // A paused first group opens no catalog. Only its own problem has the right remedy.
+        let is_paused = self.groups.first().is_some_and(RunningGroup::is_paused);
+        let of_groups = (self.life_cycle.problems(now))
+            .chain(placement.catalog.problem().filter(|_| !is_paused))
+            .chain(placement.coordinator.problems())
+            .chain(placement.reconciler.problems(&self.life_cycle))
+            .chain(placement.router.problems(&placement.catalog, now))
+            .chain(self.groups.awake().flat_map(RunningGroup::problems));
+        let mut all: Vec<Problem> = (self.storage.problems())
+            .chain(placement.catalog.restore_problem())
+            .chain(self.scrubber.problems(now, &self.storage))
+            .chain(self.compaction.problems(now))
+            .chain(self.reporter.joining_problem(&self.groups, &self.transport))
+            .chain(self.groups.clock_problems())
+            .chain(upgrade::problem(&self.settings, &self.storage))
+            .chain(of_groups.take(MAX_GROUP_PROBLEMS))
+            .chain(self.transport.problems())
+            .chain(self.neighbors.problems(&self.groups, &self.transport))
+            .chain(self.health.voters.problem.clone())
+            .chain(self.flow.bottlenecks.problems(|id| {
+                self.groups
+                    .first()
+                    .and_then(|it| it.host_name(id))
+                    .unwrap_or_else(|| id.to_string())
+            }))
+            .collect();
+        let hosts = self.reporter.published.hosts.lock();
+        let member_name = |host: HostKey<'_>| match host {
+            HostKey::Id(id) => hosts.name(id),
+            HostKey::Address(address) => {
+                let mut ids = self.groups.member_ids().into_iter();
+                let id = ids.find(|&id| self.transport.address(id).is_some_and(|it| it == address));
+                hosts.name(id?).filter(|it| it != address)
+            }
+        };
+        all.iter_mut()
+            .for_each(|it| it.add_names(|id| self.group_name(id), member_name));
+        all
+    }
+
+    /// Returns the notices that name the members that delay the end of an upgrade, and those whose settings prevent leases.
+    fn notices_about_members(&self) -> impl Iterator<Item = Notice> {
+        // After a start, the others need time to connect.
+        let first = self.groups.first().filter(|it| it.is_current());
+        let names = |ids: Vec<HostId>| {
+            let names = Vec::from_iter(ids.into_iter().filter_map(|it| first?.host_name(it)));
+            (!names.is_empty()).then_some(names)
+        };
+        let awaited = upgrade::awaited(
+            &self.groups,
+            &self.neighbors.hosts,
+            &self.storage,
+            &self.transport,
+        );
+        let upgrade = names(awaited).map(|members| Notice::UpgradeWaits { members });
+        let leases = names(self.transport.hosts_with_shorter_lease().collect())
+            .map(|members| Notice::NoLeases { members });
+        upgrade.into_iter().chain(leases)
+    }
+
+    /// Builds the status of this host from all parts, publishes it for the handles, and updates the metrics.
+    pub(super) fn publish_host(&mut self) {
+        // The periodic call comes one tick after each multiple of its period, so the remainder is 1.
+        if self.groups.now() % (2 * ELECTION_TICKS) == 1 {
+            self.record_peers();
+        }
+        self.groups.rank_busiest();
+        self.storage.record_metrics();
+        let (groups, storage) = (&self.groups, &self.storage);
+        let (life_cycle, neighbors) = (&self.life_cycle, &self.neighbors);
+        let (wanted, catalog) = (groups.wanted(), &self.placement.catalog);
+        let mut transfers: Vec<_> = self.transport.transfers().collect();
+        // The id of a placed replica also contains its incarnation, but the status names only hosts.
+        if catalog.is_enabled() {
+            transfers
+                .iter_mut()
+                .for_each(|it| it.replica = ReplicaId(it.replica).host().0);
+        }
+        let (writes, reads) = self.placement.router.waiting_callers();
+        groups.record_metrics(writes + self.flow.admission.waiting_writes(), reads);
+        self.flow.bottlenecks.record_metrics();
+        let status = HostStatus {
+            problems: self.problems(),
+            notices: self
+                .placement
+                .reconciler
+                .notices(catalog)
+                .chain(self.compaction.notices())
+                .chain(self.notices_about_members())
+                .chain(self.placement.reconciler.set_aside.iter().cloned())
+                .map(|it| it.named(|id| self.group_name(id)))
+                .collect(),
+            wanted_members: wanted.staying().cloned().collect(),
+            learners: wanted.roles().learners.clone(),
+            pending_changes: self
+                .members
+                .pending(groups, life_cycle, storage, neighbors, catalog),
+            transfers,
+            // `u32::MAX` means that no version of the services is pinned.
+            held_version: Some(groups.held_version).filter(|&it| it != u32::MAX),
+            compatible_with: self.settings.compatible_with.clone(),
+            has_ended_upgrade: storage.metadata.formats.has(Features::FORMATS),
+            kind_versions: catalog.versions.clone(),
+            busiest_groups: Vec::from_iter(groups.busiest().iter().map(|it| BusyGroup {
+                name: self.group_name(GroupId(it.group)),
+                ..*it
+            })),
+            log_bytes: storage.size_bytes(),
+            max_log_bytes: storage.max_bytes(),
+        };
+        self.reporter.publish(status, &self.settings.event_log);
+    }
+}

@@ -1,0 +1,187 @@
+//! The order in which the parts get a tick.
+
+use std::time::Instant;
+
+use super::Engine;
+use crate::clock::Tick;
+use crate::cluster::Bootstrap;
+use crate::event_log::LogLine;
+use crate::group::{HostHealth, RunningGroup};
+use crate::jobs::reply;
+use crate::log::GroupId;
+use crate::membership::{CATALOG, FIRST_GROUP};
+use crate::status::State;
+use crate::tuning::{DETAILS_TICKS, LOGGED_PAUSE};
+
+impl Engine {
+    /// Lets the time pass. The lease of another host begins when that host sends a message, so this comes before each event. It
+    /// also comes before each round, so that reads use only a lease that is valid now.
+    pub(super) fn advance(&mut self, now: Instant) {
+        if self.is_stopped {
+            return;
+        }
+        self.groups.set_instant(now);
+        self.transport.instant = Some(now);
+        if now > self.clock.next {
+            self.note_pause(now);
+        }
+        let ticks = self.clock.ticks(now);
+        let transport_tick = match &mut self.transport_clock {
+            Some(clock) => (clock.ticks(now) > 0).then_some(clock.tick),
+            None => (ticks > 0).then_some(self.clock.tick),
+        };
+        if let Some(elapsed) = transport_tick {
+            self.transport.tick(elapsed, &|id| self.groups.contains(id));
+            self.handle_transport_events();
+            self.follow_up();
+            self.needs_round = true;
+        }
+        if ticks > 0 {
+            self.needs_round = true;
+            self.tick(ticks);
+            // Callers that wait for a status check it again at each tick.
+            self.reporter.published.ticked.notify_waiters();
+        }
+    }
+
+    /// Logs a warning if the tick comes very late. Without this message, a frozen machine would look like a broken network. Also counts
+    /// the pause in a metric. The first tick after the start is exempt.
+    fn note_pause(&self, now: Instant) {
+        let late = now - self.clock.next;
+        if late >= LOGGED_PAUSE && self.groups.now() > Tick::START {
+            metrics::counter!("almadia_pauses").increment(1);
+            let line = LogLine::warn("this host has paused")
+                .because("its process was suspended, or has lacked processor time or memory");
+            self.settings
+                .event_log
+                .record_with(line, &format_args!("for {late:.1?}"));
+        }
+    }
+
+    /// Runs the periodic work of all parts, and publishes the status. `ticks` is the number of ticks that have elapsed.
+    fn tick(&mut self, ticks: u32) {
+        // The storage probes its log only while other hosts rely on it.
+        let takes_part = |it: &RunningGroup| it.takes_part(it.replica());
+        self.storage.tick(self.groups.all().any(takes_part));
+        // These groups have read or written parts of a snapshot, so they do not count as hanging.
+        for id in self.storage.snapshots.progress.take() {
+            self.life_cycle.note_progress(id, &mut self.groups);
+        }
+        self.tick_groups(ticks);
+        let now = self.groups.now();
+        self.life_cycle.tick(now, &self.storage, &self.transport);
+        self.follow_up();
+        self.tick_health_checks();
+        self.tick_placement();
+        self.tick_flow();
+        self.tick_members();
+        self.end_upgrade();
+        self.with_agent(|agent, host, _| agent.tick(host));
+        self.allow_kept_files();
+        let (groups, storage, transport) =
+            (&mut self.groups, &mut self.storage, &mut self.transport);
+        self.compaction.tick(groups, storage, transport);
+        self.scrubber.tick(groups, storage);
+        // This allows elections again when a lease from before the restart has expired.
+        self.inherited_lease
+            .tick(&self.settings, storage, groups.instant);
+        // The neighbors send the keepalives, which mark this host as unfit if its catalog has failed.
+        let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
+        self.neighbors.lacks_catalog = self.placement.catalog.has_failed(groups);
+        self.neighbors.tick(stage, groups, storage, transport);
+        self.bootstrap.iter_mut().for_each(Bootstrap::tick);
+        self.advance_bootstrap();
+        if let Some(early_calls) = &mut self.early_calls {
+            early_calls.retain(|it| !it.is_abandoned());
+        }
+        self.follow_up();
+        // The result is true when a stopping host has passed on its leaderships, or has waited too long.
+        if self.hand_over.tick(&self.groups) {
+            return self.stop();
+        }
+        self.publish_hosts();
+        if now % DETAILS_TICKS == 1 {
+            self.publish_host();
+        }
+        // These metrics visit all groups, so their interval grows with the number of groups.
+        if now == Tick::after_start(1) || self.groups.is_time_for_all(DETAILS_TICKS) {
+            self.groups.record_leaders();
+        }
+    }
+
+    /// Decides whether this host is healthy enough to lead, and ticks the groups that are due. Then reacts to hosts that have fallen
+    /// silent or come back.
+    fn tick_groups(&mut self, ticks: u32) {
+        self.neighbors.hosts.tick();
+        let first = self.groups.get(FIRST_GROUP);
+        if first.is_some_and(|it| it.is_removed()) {
+            // A removed host gets no keepalives, but must still pass its groups to the others.
+            self.neighbors.hosts.forget_conditions();
+        }
+        // Without the first group and the catalog, this host learns of no changes of the members. As a leader, it could not carry them out.
+        let catalog = &self.placement.catalog;
+        let knows_members = first.is_some_and(|it| !it.is_removed() && it.makes_progress())
+            && !catalog.has_failed(&self.groups);
+        let is_troubled =
+            !knows_members || self.storage.is_disk_full() || self.storage.is_hanging();
+        let health = match is_troubled {
+            _ if self.storage.is_blocked() => HostHealth::Blocked,
+            true => HostHealth::Troubled,
+            false => HostHealth::Good,
+        };
+        let (has_placement, transport) = (catalog.is_enabled(), &self.transport);
+        for id in self.groups.begin_tick(health, has_placement, transport) {
+            self.tick_group(id, ticks, knows_members);
+        }
+        // This advances the clocks of all groups, so they must have had their tick.
+        for host in self.neighbors.changes(self.groups.watched_hosts()) {
+            self.suspect(host);
+        }
+    }
+
+    /// Ticks one group, and starts the snapshot or the sleep that it asks for. `knows_members` is false if this host no longer learns of
+    /// membership changes, and so must not lead.
+    fn tick_group(&mut self, id: GroupId, ticks: u32, knows_members: bool) {
+        let (groups, storage) = (&mut self.groups, &mut self.storage);
+        let (transport, compaction) = (&mut self.transport, &mut self.compaction);
+        // A group notices a full disk by itself, and a hanging one if it writes. Only the catalog goes on writing to a full one.
+        let is_blocked = storage.is_blocked() || id == CATALOG && storage.is_disk_full();
+        let may_lead = knows_members && !is_blocked && !compaction.is_hanging(id, groups.now());
+        let hosts = &self.neighbors.hosts;
+        let Some(ticked) = groups.tick(id, (ticks, may_lead), hosts, storage, transport) else {
+            return;
+        };
+        if let Some((purpose, group)) = ticked.unsaved.and_then(|it| Some((it, groups.get(id)?))) {
+            compaction.request_save(group, purpose);
+        }
+        // The leader of an idle group has fallen asleep. Its last messages must precede the announcement.
+        if let Some(sleep_point) = ticked.sleep_point {
+            self.process_group(id);
+            self.groups
+                .announce_sleep(id, sleep_point, &mut self.transport);
+        }
+        // This plans the next tick of the group, and returns whether to process its output at once.
+        if self.groups.end_tick(id, &ticked, &self.neighbors.hosts) {
+            self.process_group(id);
+        }
+    }
+
+    /// Answers the calls whose membership changes have ended. Fails all groups if the configured name conflicts with the recorded one.
+    fn tick_members(&mut self) {
+        let (groups, catalog) = (&mut self.groups, &self.placement.catalog);
+        let results = self.members.tick(groups, &self.life_cycle, catalog);
+        if !results.is_empty() {
+            // The callers may look at the status next.
+            groups.all().for_each(|it| groups.publish(it.id()));
+            self.publish_hosts();
+            self.publish_host();
+        }
+        results
+            .into_iter()
+            .for_each(|(caller, result)| reply(caller, result));
+        let (name, groups) = (self.settings.name.as_ref(), &mut self.groups);
+        if let Some(error) = self.members.check_name(name, groups, &self.transport) {
+            self.life_cycle.fail_all(&State::Failed(error), groups);
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The time that the leader of a service gives to its commands, and the timers that become due.
+//!
+//! A *stamp* is the time and the version of the group, which the leader attaches to a log entry. The *agenda* is what the applied state
+//! shows: its time, its version and its next timer. All times are milliseconds since 1970.
+
+use almadia::Membership;
+use bytes::Bytes;
+
+use super::versions::LeaderProgress;
+use super::{Checks, ClockSample, Clocks};
+use crate::clock::Tick;
+use crate::machine::{ServiceSchedule, Timestamp};
+use crate::tuning::OVERDUE_TICKS;
+
+/// A command that a leader has to add by itself.
+pub(crate) struct InternalCommand {
+    pub(crate) command: Bytes,
+    /// The time of a timer that was due before the last command.
+    pub(crate) overdue: Option<u64>,
+}
+
+/// A timer that is still due after commands.
+pub(super) struct Overdue {
+    time: u64,
+    /// The ticks of the first and of the last of these commands.
+    first: Tick,
+    last: Tick,
+}
+
+impl Checks {
+    /// Returns the time, the version and the next timer of the service, as `set_schedule` has last stored them. Before that, all are
+    /// empty.
+    pub(crate) fn schedule(&self) -> &ServiceSchedule {
+        static EMPTY: ServiceSchedule = ServiceSchedule {
+            time: 0,
+            version: 0,
+            passed: 0,
+            timer: None,
+            first_state: None,
+        };
+        self.service.as_ref().map_or(&EMPTY, |it| &it.schedule)
+    }
+
+    /// Stores the time, the version and the next timer of a service after applied commands. Tracks how long the same timer stays due,
+    /// so that `timer_fault` can report it.
+    pub(crate) fn set_schedule(&mut self, schedule: ServiceSchedule, tick: Tick) {
+        if !self.is_service() {
+            return;
+        }
+        let time = schedule.timer.as_ref().map(|it| it.0);
+        let due = time.filter(|&it| it <= schedule.time);
+        let service = self.service.get_or_insert_default();
+        let same = service.overdue.as_ref().filter(|it| Some(it.time) == due);
+        let first = same.map_or(tick, |it| it.first);
+        (service.overdue, service.schedule) = (
+            due.map(|time| {
+                Box::new(Overdue {
+                    time,
+                    first,
+                    last: tick,
+                })
+            }),
+            schedule,
+        );
+    }
+
+    /// Suspends or resumes the timers of a service. They are suspended while the group is inert: a restored copy that must run no timers
+    /// and no effects.
+    pub(crate) fn suspend_timers(&mut self, holds: bool) {
+        if self.is_service() && holds != self.are_timers_suspended() {
+            let service = self.service.get_or_insert_default();
+            (service.are_timers_suspended, service.overdue) = (holds, None);
+        }
+    }
+
+    fn are_timers_suspended(&self) -> bool {
+        self.service
+            .as_ref()
+            .is_some_and(|it| it.are_timers_suspended)
+    }
+
+    /// Returns what is wrong with the next timer: its command cannot be encoded, or it has stayed due for more than `OVERDUE_TICKS`
+    /// despite applied commands.
+    pub(crate) fn timer_fault(&self) -> Option<String> {
+        let service = self
+            .service
+            .as_ref()
+            .filter(|it| !it.are_timers_suspended)?;
+        match (&service.schedule.timer, service.overdue.as_deref()) {
+            (Some((_, Err(error))), _) => Some(format!("the command of its timer is {error}")),
+            (_, Some(it)) if it.last - it.first > OVERDUE_TICKS => {
+                Some("its timer stays due, although the command was applied. That command must remove or postpone the timer".to_owned())
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the time of the next timer in milliseconds since 1970, or `None` if there is none or timers are suspended. Returns 0 if
+    /// the timer is already due or its command cannot be encoded, so that the host handles it at once.
+    pub(crate) fn timer_time(&self) -> Option<u64> {
+        let schedule = self.schedule();
+        let (time, command) = schedule
+            .timer
+            .as_ref()
+            .filter(|_| !self.are_timers_suspended())?;
+        Some(if command.is_err() || *time <= schedule.time {
+            0
+        } else {
+            *time
+        })
+    }
+
+    /// Returns whether the last attempt to stamp has failed, because keepalives have not brought the clocks of a majority.
+    pub(super) fn lacks_clocks(&self) -> bool {
+        self.service.as_ref().is_some_and(|it| it.lacks_clocks)
+    }
+
+    /// Returns whether a leader has work even without a caller. It may still wait for the clocks of a majority, have to store the
+    /// initial state, or be able to raise the version.
+    pub(crate) fn has_leader_work(&self) -> bool {
+        self.lacks_clocks() || self.first_state().is_some() || self.may_rise()
+    }
+
+    /// Stops waiting for the clocks of the other hosts, because this replica no longer leads.
+    pub(crate) fn stop_timestamping(&mut self) {
+        self.service
+            .iter_mut()
+            .for_each(|it| it.lacks_clocks = false);
+    }
+
+    /// Returns the stamp for the next entries of this leader, or `None` if they have to wait for the clocks or the reports of others.
+    /// Records whether clocks are missing, so that the reports ask for them. Pass `own` only while the program has a higher version than
+    /// the group, which may then rise.
+    pub(crate) fn next_timestamp(
+        &mut self,
+        members: &Membership,
+        (clocks, now, tick): (&Clocks, ClockSample, Tick),
+        own: Option<LeaderProgress>,
+    ) -> Option<Timestamp> {
+        let time = clocks.time(members, self.me, now);
+        self.service.get_or_insert_default().lacks_clocks = time.is_none();
+        let time = time?;
+        let version = match own {
+            Some(own) => self.next_version(members, own, clocks, tick)?,
+            None => self.schedule().version,
+        };
+        Some(Timestamp {
+            time,
+            version,
+            ..Timestamp::default()
+        })
+    }
+
+    /// Returns the encoded initial state of the service, until the log contains it. It has to precede any command. A simulated host of an
+    /// earlier release stores none.
+    pub(crate) fn first_state(&self) -> Option<&Bytes> {
+        self.schedule()
+            .first_state
+            .as_ref()
+            .filter(|_| self.knows_versions())
+    }
+
+    /// Returns the command that a leader with this stamp has to append: a timer that is due, or one that only carries the stamp. The
+    /// latter has no effect of its own, and is needed to raise the version or to store the initial state.
+    pub(crate) fn due_command(&self, stamp: Timestamp) -> Option<InternalCommand> {
+        let schedule = self.schedule();
+        let (command, overdue) = match schedule
+            .timer
+            .as_ref()
+            .filter(|_| !self.are_timers_suspended())
+        {
+            Some((time, Ok(command))) if *time <= stamp.time.max(schedule.time) => {
+                (command, Some(*time).filter(|&it| it < schedule.time))
+            }
+            _ if stamp.version > schedule.version || self.first_state().is_some() => {
+                (&self.rules.as_ref()?.noop_command, None)
+            }
+            Some(_) | None => return None,
+        };
+        let command = command.clone();
+        Some(InternalCommand { command, overdue })
+    }
+}

@@ -1,0 +1,280 @@
+//! The comparison of the logs of several hosts, for the recovery of a cluster that has lost its majority.
+//!
+//! Decides which log each group continues with:
+//!
+//! 1. The log must contain every entry that a remaining host knows to be committed.
+//! 2. If several logs contain all these entries, the group continues with the log whose last entry has the highest term. If
+//!    several of them end with this term, it continues with the longest one.
+//!
+//! The new cluster keeps the whole log, even if some of its entries were never committed.
+//!
+//! Rule 1 is necessary because a log can end with the highest term, but lack a committed entry. For example:
+//!
+//! 1. The leader of term 3 appends an entry at index 7, but loses its leadership before this entry is committed.
+//! 2. The leader of term 4 has an entry of term 2 at index 7. It commits this entry together with an entry of term 4.
+//! 3. All hosts with entries of term 4 are lost. Now the log of the leader of term 3 ends with the highest term, but lacks the
+//!    committed entry of term 2.
+//!
+//! This code uses no sockets.
+
+use std::iter;
+
+use almadia::{
+    AppendEntries, Entries, EntriesRequest, HardState, LogId, LogIndex, Purpose, StorageError,
+};
+use serde::{Deserialize, Serialize};
+
+use super::group::write;
+use crate::log::{Batch, Files, GroupId, GroupLog};
+
+/// The maximum size of the log entries that are read at once, in bytes.
+const ENTRIES_BYTES: u64 = 16 << 20;
+
+/// A short description of the log of a group. Hosts compare these descriptions to find the latest log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias = "Reach")]
+pub struct LogExtent {
+    /// The id of the group.
+    pub group: u64,
+    /// The index of the last entry that is known to be committed. Another host with a later log sends only the entries after this
+    /// index, because committed entries never change.
+    pub committed: u64,
+    /// The index of the last entry.
+    pub index: u64,
+    /// The terms of the entries from the index `committed` to the end of the log. Each pair contains a term, and the index of the
+    /// first of these entries that has this term. For example, `[(2, 5), (4, 8)]` means that the entries 5 to 7 have the term 2,
+    /// and all later entries have the term 4.
+    pub terms: Vec<(u64, u64)>,
+}
+
+/// The id of an entry in the formats of the host. It is encoded as a pair, even where other structs are maps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "(u64, u64)", into = "(u64, u64)")]
+pub(crate) struct EntryId {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+impl EntryId {
+    pub(crate) const ZERO: Self = Self { term: 0, index: 0 };
+
+    pub(crate) const fn log_id(self) -> LogId {
+        LogId::new(self.term, self.index)
+    }
+}
+
+impl From<LogId> for EntryId {
+    fn from(id: LogId) -> Self {
+        Self {
+            term: id.term.0,
+            index: id.index.0,
+        }
+    }
+}
+
+impl From<(u64, u64)> for EntryId {
+    fn from((term, index): (u64, u64)) -> Self {
+        Self { term, index }
+    }
+}
+
+impl From<EntryId> for (u64, u64) {
+    fn from(id: EntryId) -> Self {
+        (id.term, id.index)
+    }
+}
+
+impl LogExtent {
+    pub(crate) const fn group_id(&self) -> GroupId {
+        GroupId(self.group)
+    }
+
+    /// Returns the description of this log.
+    ///
+    /// # Errors
+    ///
+    /// If the log cannot be read.
+    pub fn of<F: Files>(log: &GroupLog<F>) -> Result<Self, StorageError> {
+        let last = log.last_index();
+        let committed = log.hard_state().commit_index.min(last);
+        // Only committed entries are compacted, even if the stored commit index is older.
+        let committed = committed.max(log.begins_after().index);
+        let mut terms = Vec::new();
+        for index in committed.0..=last.0 {
+            terms.push((log.term(LogIndex(index))?.0, index));
+        }
+        terms.dedup_by_key(|&mut (term, _)| term);
+        Ok(Self {
+            group: log.id().0,
+            committed: committed.0,
+            index: last.0,
+            terms,
+        })
+    }
+
+    /// Returns the description for a group that has no log on this host.
+    #[must_use]
+    pub fn nothing(group: u64) -> Self {
+        Self {
+            group,
+            committed: 0,
+            index: 0,
+            terms: vec![(0, 0)],
+        }
+    }
+
+    /// Returns the term and the index of the last entry.
+    #[must_use]
+    pub fn last(&self) -> LogId {
+        self.id_at(self.index)
+    }
+
+    /// Returns the term and the index of the last entry that is known to be committed.
+    pub(crate) fn last_committed(&self) -> LogId {
+        self.id_at(self.committed)
+    }
+
+    /// Returns the id of the entry at `index`, which should be between `committed` and the last index. An earlier index gets the term
+    /// 0.
+    pub(crate) fn id_at(&self, index: u64) -> LogId {
+        let earlier = self.terms.iter().rev().find(|&&(_, from)| from <= index);
+        LogId::new(earlier.map_or(0, |&(term, _)| term), index)
+    }
+
+    /// Returns the log with which a group continues, by the two rules in the overview. `extent` returns the description of an item.
+    pub(crate) fn latest<T>(logs: &[T], extent: impl Fn(&T) -> &Self) -> Option<&T> {
+        let committed = logs.iter().map(|it| extent(it).last_committed()).max()?;
+        let complete = logs.iter().filter(|it| !extent(it).lacks(committed));
+        complete.max_by_key(|it| extent(it).last())
+    }
+
+    /// Returns whether the log lacks this committed entry. If so, the log is outdated, even if it contains other entries after
+    /// this index.
+    pub(crate) fn lacks(&self, committed: LogId) -> bool {
+        let index = committed.index.0;
+        index > self.committed && (index > self.index || self.id_at(index) != committed)
+    }
+}
+
+/// Returns the entries of a log from the index `next` on. Reads them in parts, because the whole log may not fit into memory.
+pub fn entries_from<F: Files>(
+    log: &GroupLog<F>,
+    mut next: LogIndex,
+) -> impl Iterator<Item = Result<Entries, StorageError>> + use<F> {
+    let log = log.clone();
+    iter::from_fn(move || {
+        let last = log.last_index();
+        if next > last {
+            return None;
+        }
+        let request = EntriesRequest::new(next, last, ENTRIES_BYTES, Purpose::Scan);
+        let entries = log.entries(&request);
+        let end = entries.as_ref().ok().and_then(Entries::last_id);
+        // An error ends the iteration.
+        next = end.map_or(last, |end| end.index).next();
+        Some(entries)
+    })
+}
+
+/// Returns the messages that bring the log of another host up to date. `other` describes that log. The entries come from `log`,
+/// which `own` describes. The module documentation defines which of the two logs is later.
+///
+/// * If `log` is later, the messages contain the entries that the other host has to add.
+/// * If `log` is later, but compaction has removed all these entries, there is one message without entries. From this message,
+///   the other host learns that it cannot complete its log.
+/// * If `log` is not later, but has a higher commit index, there is one message without entries. From this message, the other
+///   host learns the commit index.
+/// * Otherwise, there are no messages.
+///
+/// All messages contain the commit index of `log`.
+pub fn later_entries<F: Files>(
+    log: &GroupLog<F>,
+    own: &LogExtent,
+    other: &LogExtent,
+) -> impl Iterator<Item = Result<AppendEntries, StorageError>> + use<F> {
+    // A log that lacks a committed entry of the other one is outdated, and yields no messages.
+    let own = Some(own).filter(|own| !own.lacks(other.last_committed()));
+    let committed = own.map(LogExtent::last_committed).unwrap_or_default();
+    let is_later =
+        |own: &&LogExtent| other.lacks(own.last_committed()) || own.last() > other.last();
+    let later = own.filter(is_later).map(LogExtent::last);
+    let first = log.first_index().max(LogIndex(other.committed).next());
+    let entries = later.map(|_| entries_from(log, first));
+    let reader = log.clone();
+    let entries = entries.into_iter().flatten().map(move |entries| {
+        let entries = entries?;
+        let before = entries.iter().next().map(|entry| entry.id.index.previous());
+        let before = before.unwrap_or_default();
+        let term = reader.term(before)?;
+        Ok(append(LogId::new(term.0, before.0), entries, committed))
+    });
+    let is_gone = log.last_index() < first;
+    let without_entries = match later {
+        Some(last) => is_gone.then_some(last),
+        // The other host has this entry, but does not know that it is committed.
+        None => (committed.index.0 > other.committed).then_some(committed),
+    };
+    let without_entries = without_entries.map(|id| Ok(append(id, Entries::empty(), committed)));
+    entries.chain(without_entries)
+}
+
+const fn append(prev_log: LogId, entries: Entries, committed: LogId) -> AppendEntries {
+    AppendEntries {
+        prev_log,
+        leader_commit: committed.index,
+        entries,
+    }
+}
+
+/// Returns the changes that add the entries and the commit index from a message to this log. The message comes from
+/// [`later_entries`] on another host. The new entries replace all existing entries from the first difference on.
+///
+/// Returns `None` if this log lacks the entry before the new ones.
+pub fn take_over<F: Files>(log: &GroupLog<F>, later: &AppendEntries) -> Option<Batch> {
+    let AppendEntries {
+        prev_log,
+        entries,
+        leader_commit,
+    } = later;
+    let contains = |id: LogId| log.term(id.index) == Ok(id.term);
+    if !contains(*prev_log) {
+        return None;
+    }
+    let last = entries.last_id().unwrap_or(*prev_log);
+    let mut batch = Batch::default();
+    // Entries that are the same in both logs stay durable meanwhile.
+    let known = entries.iter().take_while(|entry| contains(entry.id));
+    let new = entries.slice(known.count(), entries.len());
+    let old = log.hard_state();
+    let hard_state = HardState {
+        current_term: old.current_term.max(last.term),
+        // The vote counts only in the term in which it was given.
+        voted_for: old.voted_for.filter(|_| old.current_term >= last.term),
+        commit_index: old.commit_index.max(last.index.min(*leader_commit)),
+    };
+    if !new.is_empty() || hard_state != old {
+        write(&mut batch, log.id(), None, &[new], Some(hard_state));
+    }
+    Some(batch)
+}
+
+/// Returns descriptions of the logs of all groups on this host. `log` can belong to any of these groups, because it gives access
+/// to the logs of the others.
+///
+/// # Errors
+///
+/// If a log cannot be read.
+pub fn reaches<F: Files>(log: &GroupLog<F>) -> Result<Vec<LogExtent>, StorageError> {
+    // The id 0 has the data of the host itself, and is no Raft group.
+    let groups = log.groups().into_iter().filter(|&group| group > GroupId(0));
+    groups
+        .map(|group| LogExtent::of(&log.other(group)))
+        .collect()
+}
+
+#[cfg(test)]
+#[test]
+fn the_released_bytes_stay() {
+    use crate::testing::samples;
+    samples::pin_json::<LogExtent>("reach");
+}

@@ -1,0 +1,268 @@
+//! One direction of the messages between two hosts.
+//!
+//! A host sends frames only over links that it has dialed. It has two lanes to each peer, so that heartbeats and votes do not
+//! wait behind large entries. The receiver confirms from time to time that bytes have arrived. A lane whose bytes are not
+//! confirmed is replaced, even if the opposite direction works.
+//!
+//! The budget of the peer keeps a lane short. A broken lane drops its frames, and so does one that has no budget and is full.
+//! That is safe, because Raft and the callers' hosts send important ones again.
+//!
+//! The features of a link depend on the release of the peer. With `SUPERVISION`, it confirms bytes and knows pings. With `FLOW`, it also
+//! answers *marks* with *receipts*, from which the budget learns how many bytes are in flight.
+
+use std::time::Duration;
+
+use almadia::Body;
+use bytes::BytesMut;
+
+use super::connections::Connections;
+use super::net::Link;
+use super::wire::{Frame, MAX_FRAME_BYTES};
+use crate::membership::Features;
+use crate::tuning::{
+    CONFIRM_TIMEOUT, IDLE_TIMEOUT, MAX_BACKOFF, MAX_CONTROL_BYTES, MIN_BACKOFF, PADDING_BYTES,
+    PING_INTERVAL, SILENCE_TIMEOUT, UNCONFIRMED_LIFETIME,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ChannelKind {
+    /// Small frames that keep leaders in place.
+    Control,
+    /// Entries, commands, and the frames that must keep their order with them.
+    Data,
+}
+
+impl ChannelKind {
+    pub(super) const fn other(self) -> Self {
+        match self {
+            Self::Control => Self::Data,
+            Self::Data => Self::Control,
+        }
+    }
+
+    /// Returns the lane on which a frame travels.
+    pub(super) fn of(frame: &Frame) -> Self {
+        let Frame::Message(_, message) = frame else {
+            return if is_bulk(frame) {
+                Self::Data
+            } else {
+                Self::Control
+            };
+        };
+        match message.body {
+            Body::AppendEntries(_)
+            | Body::AppendEntriesResponse(_)
+            | Body::InstallSnapshot(_)
+            | Body::TimeoutNow
+            | Body::Propose(_) => Self::Data,
+            Body::RequestVote(_)
+            | Body::RequestVoteResponse(_)
+            | Body::PreVote(_)
+            | Body::PreVoteResponse(_)
+            | Body::Heartbeat(_)
+            | Body::HeartbeatResponse(_)
+            | Body::ReadIndex(_)
+            | Body::ReadIndexResponse(_)
+            | Body::TransferLeader { .. } => Self::Control,
+        }
+    }
+}
+
+/// Returns whether a frame contains users' data.
+fn is_bulk(frame: &Frame) -> bool {
+    matches!(frame, Frame::Message(_, it) if matches!(&it.body, Body::AppendEntries(append) if !append.entries.is_empty()))
+        || matches!(frame, Frame::Commands(..) | Frame::Relay(..))
+        || matches!(frame, Frame::Note(_, note) | Frame::HealthCheck(note) if note.len() > MAX_CONTROL_BYTES)
+}
+
+#[derive(Default)]
+pub(super) struct Channel {
+    pub(super) link: Option<Link>,
+    /// The features of the open link. `None` until its handshake is complete.
+    features: Option<Features>,
+    /// Encoded frames that were not passed to the link yet.
+    pending: BytesMut,
+
+    opened: Duration,
+    /// The times of the last frame, and of the last frame or ping.
+    used: Duration,
+    tested: Duration,
+    /// The time of the first write after the last confirmation.
+    unconfirmed_since: Option<Duration>,
+    /// The last time at which the link had no backlog, or has reduced it.
+    pub(super) drained: Duration,
+    retry_at: Duration,
+    backoff: Duration,
+    /// Whether frames were lost, and the lane has not worked since.
+    pub(super) is_lost: bool,
+    /// Whether the other lane to the peer has stalled since the last confirmation on this link.
+    pub(super) has_outlived_other: bool,
+    /// The number of confirmations since this link has got its padding.
+    since_padding: Option<u8>,
+}
+
+impl Channel {
+    /// Returns the number of bytes that wait in the lane and in its link.
+    pub(super) fn queued_bytes(&self, connections: &Connections) -> u64 {
+        self.unsent_bytes(connections) + self.pending.len() as u64
+    }
+
+    fn unsent_bytes(&self, connections: &Connections) -> u64 {
+        self.link.map_or(0, |link| connections.unsent_bytes(link))
+    }
+
+    /// Returns how many more bytes can be queued before frames with users' data are dropped.
+    pub(super) fn room(&self, connections: &Connections) -> u64 {
+        let limit = connections.limits.queued_bytes;
+        limit.saturating_sub(self.queued_bytes(connections))
+    }
+
+    /// Adds a frame. Returns false if the frame is dropped, because too many bytes wait.
+    pub(super) fn push(&mut self, frame: &Frame, connections: &Connections) -> bool {
+        // Repeated commands could otherwise displace the acknowledgements without which they are never committed.
+        let reserve = match is_bulk(frame) {
+            // The budget limits commands, and their sender would retry them only after a long time. Routes ask for the room first.
+            true if matches!(frame, Frame::Commands(..)) && self.expects_receipts() => {
+                MAX_FRAME_BYTES / 2
+            }
+            true => 0,
+            false => MAX_FRAME_BYTES,
+        };
+        if self.queued_bytes(connections) > connections.limits.queued_bytes + reserve as u64 {
+            return false;
+        }
+
+        self.used = connections.now;
+        frame.encode(&mut self.pending);
+        true
+    }
+
+    /// Adds a mark, which asks the peer for a receipt. Flow control learns from it that the earlier bytes have arrived.
+    pub(super) fn push_ack_request(&mut self) {
+        Frame::AckRequest.encode(&mut self.pending);
+    }
+
+    /// Returns whether the peer answers marks, or may do so as soon as the link is open.
+    pub(super) fn expects_receipts(&self) -> bool {
+        self.features
+            .map_or(!self.is_lost, |it| it.has(Features::FLOW))
+    }
+
+    /// Returns whether the lane has frames or is being tested, and may try to connect now. The caller sets `is_tested` to learn whether a
+    /// peer that it hears accepts connections again.
+    pub(super) fn wants_link(&self, now: Duration, is_tested: bool) -> bool {
+        self.link.is_none() && (is_tested || !self.pending.is_empty()) && now >= self.retry_at
+    }
+
+    /// Passes the waiting frames to the link, if it is open.
+    pub(super) fn flush(&mut self, connections: &mut Connections) {
+        let has_work = self.features.is_some() && !self.pending.is_empty();
+        if let Some(link) = self.link.filter(|_| has_work) {
+            self.tested = connections.now;
+            self.unconfirmed_since.get_or_insert(connections.now);
+            connections.send(link, self.pending.split().freeze());
+            // Frees the memory of a buffer that a burst has made large.
+            if self.pending.capacity() > 1 << 20 {
+                self.pending = BytesMut::new();
+            }
+        }
+    }
+
+    /// Returns whether the link is open, and the other host knows this feature.
+    pub(super) fn has(&self, feature: Features) -> bool {
+        self.features.is_some_and(|it| it.has(feature))
+    }
+
+    /// Records that the handshake is complete, with the features that both hosts know. Resets the backoff.
+    pub(super) fn opened(&mut self, features: Features, now: Duration) {
+        self.features = Some(features);
+        (self.opened, self.drained) = (now, now);
+        self.backoff = Duration::ZERO;
+    }
+
+    /// Records that the peer has acknowledged bytes on this link.
+    pub(super) fn confirmed(&mut self) {
+        self.unconfirmed_since = None;
+        self.since_padding = self.since_padding.map(|it| it.saturating_add(1));
+    }
+
+    /// Returns whether the link has never opened, or has stopped carrying bytes.
+    pub(super) fn has_stalled(&self, now: Duration) -> bool {
+        self.features.is_none()
+            || self
+                .unconfirmed_since
+                .is_some_and(|it| now - it > CONFIRM_TIMEOUT)
+    }
+
+    /// Adds enough pings to fill a packet, once for each link. This tests whether large packets reach the peer, which fails with a wrong
+    /// MTU.
+    pub(super) fn pad(&mut self, now: Duration) {
+        if self.since_padding.is_none() {
+            (self.since_padding, self.used) = (Some(0), now);
+            while self.pending.len() < PADDING_BYTES {
+                Frame::Ping.encode(&mut self.pending);
+            }
+        }
+    }
+
+    /// Lets `pad` add its pings again on the same link, for a new test of the path.
+    pub(super) const fn forget_padding(&mut self) {
+        self.since_padding = None;
+    }
+
+    /// Returns whether the padding has reached the peer. That takes three acknowledgements, because two can be for earlier bytes: one on
+    /// its way, and one that was due.
+    pub(super) fn has_carried_padding(&self) -> bool {
+        self.since_padding > Some(2)
+    }
+
+    /// Ends the wait before the next attempt to connect, because the other host runs again.
+    pub(super) const fn hurry(&mut self) {
+        self.retry_at = Duration::ZERO;
+    }
+
+    /// Records that the link has failed. The waiting frames are dropped, because they are too old when the host runs again. The backoff
+    /// before the next attempt doubles, up to `MAX_BACKOFF`.
+    pub(super) fn failed(&mut self, now: Duration) {
+        let backoff = (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+        *self = Self {
+            retry_at: now + backoff,
+            backoff,
+            is_lost: self.is_lost,
+            ..Self::default()
+        };
+    }
+
+    /// Tests an open link, and closes it if it is dead or no longer needed. `heard` is the time of the last frame from the peer.
+    pub(super) fn tick(&mut self, connections: &mut Connections, heard: Duration) {
+        let (Some(link), Some(_), now) = (self.link, self.features, connections.now) else {
+            return;
+        };
+        // A peer of the first release confirms nothing. Any frame from it then counts as a sign of life, and its link is renewed
+        // regularly.
+        let confirms = self.has(Features::SUPERVISION);
+        let since = self.unconfirmed_since;
+        let (limit, since) = match confirms {
+            true => (connections.extended(CONFIRM_TIMEOUT), since),
+            false => (
+                connections.extended(SILENCE_TIMEOUT),
+                since.map(|it| it.max(heard)),
+            ),
+        };
+        let is_old = !confirms && now - self.opened > UNCONFIRMED_LIFETIME;
+        let unsent_bytes = connections.unsent_bytes(link);
+        let is_blocked = !confirms && unsent_bytes > 0 && now - self.drained > SILENCE_TIMEOUT;
+        if unsent_bytes == 0 {
+            self.drained = now;
+        }
+        if is_blocked || since.is_some_and(|since| now - since > limit) {
+            connections.close(link);
+        } else if now - self.used > IDLE_TIMEOUT || is_old && unsent_bytes == 0 {
+            // The lane forgets the link first, so that its end does not count as a failure.
+            (self.link, self.features, self.unconfirmed_since) = (None, None, None);
+            connections.close(link);
+        } else if confirms && now - self.tested >= PING_INTERVAL {
+            Frame::Ping.encode(&mut self.pending);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! What follows from the settings and the releases of other hosts: whether an upgrade may end, and whether leases are safe.
+//!
+//! The *terms* of a host are the settings in its handshake: the storage formats that it allows, and its lease time. That is the time for
+//! which it promises not to vote after it has heard a leader.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::Transport;
+use super::wire::{Hello, HelloAnswer, PeerSettings};
+use crate::membership::{Features, HostId};
+use crate::settings::Settings;
+use crate::small::SortedMap;
+
+pub(super) struct KnownSettings {
+    pub(super) own: PeerSettings,
+    others: SortedMap<HostId, PeerSettings>,
+    /// The hosts that can vote for another leader while a lease of this one lasts.
+    with_shorter_lease: BTreeSet<HostId>,
+    /// The formats that the cluster has begun, and the hosts that it has removed.
+    required: Features,
+    removed: BTreeSet<HostId>,
+}
+
+impl KnownSettings {
+    pub(super) fn new(settings: &Settings) -> Self {
+        Self {
+            own: PeerSettings {
+                formats: settings.allowed_formats(),
+                lease_millis: settings.lease_millis(),
+            },
+            others: SortedMap::new(),
+            with_shorter_lease: BTreeSet::new(),
+            required: Features::NONE,
+            removed: BTreeSet::new(),
+        }
+    }
+
+    /// Records the settings in the handshake of a peer, and whether its lease time is shorter than that of this host. A peer that
+    /// announces no lease time counts as shorter. A release that sends no terms is not recorded.
+    pub(super) fn note(&mut self, hello: &Hello) {
+        self.others.remove(&hello.from);
+        self.with_shorter_lease.remove(&hello.from);
+        if let Some(peer_settings) = hello.peer_settings {
+            self.others.insert(hello.from, peer_settings);
+            self.with_shorter_lease
+                .extend((peer_settings.lease_millis < self.own.lease_millis).then_some(hello.from));
+        }
+    }
+
+    /// Refuses a caller whose release lacks the storage formats that the cluster has begun. A removed host is admitted, because it can
+    /// still have to leave further groups.
+    pub(super) fn refusal(&self, hello: &Hello) -> Option<HelloAnswer> {
+        let is_admitted = hello.features.has(self.required) || self.removed.contains(&hello.from);
+        let host = hello
+            .name
+            .as_ref()
+            .or(hello.address.as_ref())
+            .map_or("a host", String::as_str);
+        (!is_admitted).then(|| {
+            HelloAnswer::Refused(format!(
+                "the cluster has ended an upgrade, so {host} needs the current release"
+            ))
+        })
+    }
+}
+
+impl Transport {
+    /// Returns the formats that the cluster may begin, as far as a host has informed this process.
+    pub(crate) fn allowed_formats(&self, host: HostId) -> Features {
+        let peer_settings = match host {
+            id if id == self.identity().replica => Some(&self.peer_settings.own),
+            id => self.peer_settings.others.get(&id),
+        };
+        peer_settings.map_or(Features::NONE, |it| it.formats)
+    }
+
+    /// Refuses hosts that lack these storage formats from now on, except the `removed` ones.
+    pub(crate) fn require(&mut self, formats: Features, removed: BTreeSet<HostId>) {
+        (self.peer_settings.required, self.peer_settings.removed) = (formats, removed);
+    }
+
+    /// Returns the recently heard hosts that make leases unsafe, because they could vote for another leader before a lease of this host
+    /// ends.
+    pub(crate) fn hosts_with_shorter_lease(&self) -> impl Iterator<Item = HostId> {
+        let with_shorter_lease = self
+            .peer_settings
+            .with_shorter_lease
+            .iter()
+            .filter_map(|it| it.non_zero());
+        with_shorter_lease.filter(|id| {
+            let lease = Duration::from_millis(self.peer_settings.own.lease_millis.unwrap_or(0));
+            self.peers
+                .get(id)
+                .is_some_and(|it| self.connections.now - it.heard <= 2 * lease)
+        })
+    }
+}
