@@ -15,7 +15,7 @@ use crate::service::own_types::decode_own;
 
 /// The names of types are in no format. These have changed since their descriptions were recorded: the end of the name of a format,
 /// the old name, and the new one.
-const RENAMED: [(&str, &str, &str); 24] = [
+const RENAMED: [(&str, &str, &str); 43] = [
     ("answer", "Answer:", "HelloAnswer:"),
     ("catalog", "Purpose:", "ReservationPurpose:"),
     ("catalog", "Stored(", "StoredCatalog("),
@@ -26,7 +26,7 @@ const RENAMED: [(&str, &str, &str); 24] = [
     ("checkup", "Lead:", "LeaderReport:"),
     ("checkup", "Standing:", "ReplicaReport:"),
     ("", "Fence:", "HostFence:"),
-    ("mark", "Mark:", "ReplicaMark:"),
+    ("mark", "Mark:", "ReplicaMetadata:"),
     ("note", "Answer:", "ItemResponse:"),
     ("note", "Question:", "ItemRequest:"),
     ("note", "Standing:", "DigestReport:"),
@@ -40,6 +40,25 @@ const RENAMED: [(&str, &str, &str); 24] = [
     ("request", "Wanted:", "CopyRequest:"),
     ("service-header", "Header:", "SnapshotHeader:"),
     ("state-parts", "Mark:", "FilePrefix:"),
+    ("", "About:", "HostMetadata:"),
+    ("", "Action:", "RecoveryAction:"),
+    ("", "Census:", "ClusterInventory:"),
+    ("", "Fate:", "ListedState:"),
+    ("", "Hold:", "RecoveryFreeze:"),
+    ("", "Kept:", "StoredKey:"),
+    ("", "Lacks:", "LossSummary:"),
+    ("", "Lineup:", "StoredMembership:"),
+    ("", "Offer:", "SpanDigest:"),
+    ("", "Pausing:", "PauseRequest:"),
+    ("", "Reach:", "LogExtent:"),
+    ("", "Remarks:", "HeaderExtension:"),
+    ("", "Roster:", "MemberList:"),
+    ("", "RosterVersion:", "MemberListVersion:"),
+    ("", "Seed:", "InitialSource:"),
+    ("", "Sighting:", "ReplicaSummary:"),
+    ("", "Supplement:", "UpgradeInfo:"),
+    ("", "Terms:", "PeerSettings:"),
+    ("", "Ticket:", "RpcId:"),
 ];
 
 /// The description of the id of a host. That type is transparent, so it has none.
