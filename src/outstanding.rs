@@ -1,7 +1,7 @@
-//! The sizes of log pieces that wait for an acknowledgement from a peer, the state machine or a quorum.
+//! The sizes of log chunks that wait for an acknowledgement from a peer, the state machine or a quorum.
 //!
-//! A piece is a number of consecutive entries, for example those in one message. This module owns the
-//! last index and the size of each piece, and the sum of the sizes. It does not know the entries, and
+//! A chunk is a number of consecutive entries, for example those in one message. This module owns the
+//! last index and the size of each chunk, and the sum of the sizes. It does not know the entries, and
 //! callers compare the sum with their limits.
 
 use alloc::boxed::Box;
@@ -12,22 +12,22 @@ use core::hash::{Hash, Hasher};
 use crate::buffer::{give_back, pop_front_if};
 use crate::types::LogIndex;
 
-/// The pieces of a log that wait for an acknowledgement, oldest first.
+/// The chunks of a log that wait for an acknowledgement, oldest first.
 #[derive(Clone, Default)]
 pub(crate) struct Outstanding {
-    /// The last index of the newest piece, or zero if no piece waits. The newest piece is stored here
+    /// The last index of the newest chunk, or zero if no chunk waits. The newest chunk is stored here
     /// and not in the queue, because usually it is the only one.
     newest: LogIndex,
-    /// The bytes of the newest piece.
+    /// The bytes of the newest chunk.
     newest_bytes: u64,
-    /// The pieces before the newest one.
+    /// The chunks before the newest one.
     older: Option<Box<Older>>,
-    /// The size of all pieces together, in bytes.
+    /// The size of all chunks together, in bytes.
     bytes: u64,
 }
 
-/// A queue of the pieces before the newest one. It contains the last index and the size in bytes of
-/// each piece. [`Outstanding`] allocates the queue only when there are such pieces, so an idle node
+/// A queue of the chunks before the newest one. It contains the last index and the size in bytes of
+/// each chunk. [`Outstanding`] allocates the queue only when there are such chunks, so an idle node
 /// needs no memory for it.
 #[derive(Clone, Default)]
 struct Older(VecDeque<(LogIndex, u64)>);
@@ -42,7 +42,7 @@ impl Outstanding {
         self.newest.0 == 0
     }
 
-    /// Returns the last index of the oldest piece.
+    /// Returns the last index of the oldest chunk.
     pub(crate) fn oldest(&self) -> Option<LogIndex> {
         self.chunks().next().map(|(last, _)| last)
     }
@@ -57,7 +57,7 @@ impl Outstanding {
         older.chain(newest)
     }
 
-    /// Adds a piece that ends at `last`. All other pieces must end before this index.
+    /// Adds a chunk that ends at `last`. All other chunks must end before this index.
     #[inline]
     pub(crate) fn add(&mut self, last: LogIndex, bytes: u64) {
         if !self.is_empty() {
@@ -73,7 +73,7 @@ impl Outstanding {
         older.0.push_back((self.newest, self.newest_bytes));
     }
 
-    /// Removes the pieces that end at or before `index`, because they are acknowledged.
+    /// Removes the chunks that end at or before `index`, because they are acknowledged.
     #[inline]
     pub(crate) fn free_through(&mut self, index: LogIndex) {
         if self.newest <= index {
@@ -91,7 +91,7 @@ impl Outstanding {
             return;
         };
         if self.newest.0 == 0 {
-            // All other pieces end before the newest one, which was removed.
+            // All other chunks end before the newest one, which was removed.
             older.clear();
         }
         while let Some((_, bytes)) = pop_front_if(older, |&(last, _)| last <= index) {

@@ -1,6 +1,6 @@
 //! The Raft protocol of one node: the state that all roles share, the current role, and every change of role.
 //!
-//! Owns the order in which a message is processed. First, `door.rs` validates it. Then its term is compared
+//! Owns the order in which a message is processed. First, `validation.rs` validates it. Then its term is compared
 //! with the node's term (Raft 5.1). Then the code of the current role handles it. Finally, the role may
 //! change. Each role handles its messages in its own file, in one `match`. Only this file assigns the role.
 
@@ -128,21 +128,21 @@ impl<S: Storage> Raft<S> {
         self.core.check_running()?;
         match self.step_fast_path(message) {
             Ok(FastPath::NotTaken) => self.step_slow_path(message).map(|()| FastPath::NotTaken),
-            Ok(fast_path) => Ok(fast_path),
+            Ok(outcome) => Ok(outcome),
             Err(error) => Err(self.core.halt(error).into()),
         }
     }
 
-    /// Processes a message that the fast path in `steady.rs` does not handle.
+    /// Processes a message that the fast path in `fast_path.rs` does not handle.
     pub(crate) fn step_slow_path(&mut self, message: &mut Message) -> Result<(), StepError> {
-        let result = self.take(message);
+        let result = self.validate_and_receive(message);
         if let Err(error) = &result {
-            self.refused(message, error);
+            self.report_refusal(message, error);
         }
         result
     }
 
-    fn refused(&mut self, message: &Message, error: &StepError) {
+    fn report_refusal(&mut self, message: &Message, error: &StepError) {
         let (from, kind) = (message.from, message.body.kind());
         if let StepError::Halted(halted) = error {
             self.core.halt(halted.error.clone());
@@ -151,7 +151,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    fn take(&mut self, message: &mut Message) -> Result<(), StepError> {
+    fn validate_and_receive(&mut self, message: &mut Message) -> Result<(), StepError> {
         validation::check(&self.core, message)?;
         self.learn_commit(message)?;
         self.core.note_delay(message);
@@ -305,7 +305,7 @@ impl<S: Storage> Raft<S> {
         if let Next::Follow { leader } = next {
             return self.follow(leader, body);
         }
-        Ok(self.go(next)?)
+        Ok(self.transition(next)?)
     }
 
     /// Makes this node a follower of the leader that has sent this message. Then processes the message.
@@ -333,7 +333,7 @@ impl<S: Storage> Raft<S> {
 
     // --- Changes of role ---
 
-    fn go(&mut self, next: Next) -> Result<(), StorageError> {
+    fn transition(&mut self, next: Next) -> Result<(), StorageError> {
         if matches!(next, Next::Stay) {
             return Ok(());
         }
@@ -494,7 +494,7 @@ impl<S: Storage> Raft<S> {
         let pre_candidate = PreCandidate::start(&mut self.core)?;
         let next = pre_candidate.outcome(&self.core);
         self.set_role(Role::PreCandidate(pre_candidate), false);
-        self.go(next)
+        self.transition(next)
     }
 
     fn become_candidate(&mut self, leadership_transfer: bool) -> Result<(), StorageError> {
@@ -508,29 +508,37 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
+    /// Becomes the leader of the current term, after a quorum has voted for this node (Raft 5.2).
     fn become_leader(&mut self) -> Result<(), StorageError> {
+        // Otherwise the node could forget its vote in a crash, and elect a second leader of this term.
         assert!(
             self.core.vote_is_durable(),
             "a leader's own vote must be durable"
         );
-        let waited = self.core.election_elapsed;
-        self.core
-            .adaptive_timeout
-            .begin_to_lead(waited, &self.core.config);
+        // Prompt votes show that the disks are fast, so the timeouts return to their usual length (Deviation D14).
+        let election_ticks = self.core.election_elapsed;
+        self.core.adaptive_timeout.begin_to_lead(election_ticks, &self.core.config);
+        // The group has a leader now. From here on, the clock measures the time until the first quorum check.
         self.core.heard_from_leader();
+        // Only a campaign needs the search for uncommitted membership changes. Its result stays in `pending_changes`, and limits what this leader commits.
         self.core.change_search = None;
+        // Only a leader sends snapshots, so no node could answer a request of this one.
         self.core.snapshot_request = SnapshotRequest::None;
         let votes = match &self.role {
             Role::Candidate(candidate) => candidate.tally().clone(),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Leader(_) => Tally::default(),
         };
         let leader = Leader::start(&mut self.core, &votes)?;
-        self.set_role(Role::Leader(Box::new(leader)), false);
+        // The node has already entered this term as a candidate.
+        let in_new_term = false;
+        self.set_role(Role::Leader(Box::new(leader)), in_new_term);
+        // A caller may wait on this node for the result of a leadership transfer, which any new leader decides.
         let id = self.core.id();
         self.core.settle_transfer(id);
         Ok(())
     }
 
+    /// Replaces the role. Emits an event if the kind of the role or the term has changed.
     fn set_role(&mut self, role: Role, in_new_term: bool) {
         let before = self.role.kind();
         self.role = role;

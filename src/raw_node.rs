@@ -206,11 +206,11 @@ impl<S: Storage> RawNode<S> {
     /// [`StepError::into_reply`] if there is one, and continue.
     pub fn step(&mut self, mut message: Message) -> Result<(), StepError> {
         let before = self.quiet;
-        let fast_path = self.active().step(&mut message)?;
-        if fast_path == FastPath::NoNewWork {
+        let outcome = self.active().step(&mut message)?;
+        if outcome == FastPath::NoNewWork {
             self.quiet = before.interrupted();
         }
-        if fast_path != FastPath::NotTaken {
+        if outcome != FastPath::NotTaken {
             // The message owns no memory now. A normal drop would check this, which takes longer than
             // the rest of this function.
             forget(message);

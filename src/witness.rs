@@ -1,6 +1,6 @@
-//! The marks that a witness stores in place of data.
+//! The markers that a witness stores in place of data.
 //!
-//! Owns the marks by which the entries, snapshots and hard state of a witness are recognized.
+//! Owns the markers by which the entries, snapshots and hard state of a witness are recognized.
 //! `raft/witness.rs` decides which entries a leader sends to a witness.
 
 use alloc::vec::Vec;
@@ -11,13 +11,13 @@ use crate::entry::{Entries, Entry, Payload, Snapshot};
 use crate::message::{Body, Message};
 use crate::types::{HardState, LogIndex};
 
-/// The mark that replaces data which a witness does not store. An entry without its payload has this
-/// mark as its context. A snapshot without its content has this mark as its data.
+/// The marker that replaces data which a witness does not store. An entry without its payload has this
+/// marker as its context. A snapshot without its content has this marker as its data.
 const MARKER: &[u8] = b"almadia: witness";
 
 /// The highest bit of a stored commit index. A witness sets this bit to mark its hard state. Real
 /// indexes never contain the bit, because they are at most [`LogIndex::MAX`]. If all bits of a stored
-/// index are set, this is not a mark: the index is damaged.
+/// index are set, this is not a marker: the index is damaged.
 const WITNESS_BIT: u64 = !LogIndex::MAX.0;
 
 /// Returns whether this payload and this context mark an entry whose payload was removed for a witness.
@@ -142,13 +142,13 @@ impl HardState {
         }
     }
 
-    /// Returns this hard state with the mark of a witness in its commit index.
+    /// Returns this hard state with the marker of a witness in its commit index.
     pub(crate) const fn marked_by_witness(mut self) -> Self {
         self.commit_index.0 |= WITNESS_BIT;
         self
     }
 
-    /// Returns this hard state without the mark of a witness in its commit index.
+    /// Returns this hard state without the marker of a witness in its commit index.
     pub(crate) const fn without_marker(mut self) -> Self {
         self.commit_index = self.committed();
         self

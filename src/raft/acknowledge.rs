@@ -162,7 +162,7 @@ impl<S: Storage> Raft<S> {
             }
             Role::Follower(_) | Role::PreCandidate(_) => Next::Stay,
         };
-        Ok(self.go(next).map_err(|error| Halted { error })?)
+        Ok(self.transition(next).map_err(|error| Halted { error })?)
     }
 
     fn note_applied(&mut self, index: LogIndex) -> Result<(), AcknowledgeError> {
@@ -198,7 +198,7 @@ impl<S: Storage> Raft<S> {
             Role::Follower(follower) if follower.is_to_take_over(&self.core) => Next::TakeOver,
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => Next::Stay,
         };
-        self.go(next)
+        self.transition(next)
     }
 
     /// Removes entries from memory that are no longer needed there.

@@ -104,9 +104,10 @@ impl AdaptiveTimeout {
     pub(super) fn time_out(&mut self, term: Term, config: &Config) {
         self.timed_out_in = term;
         self.timeouts_left = self.timeouts_left.saturating_sub(1);
-        self.splits = match take(&mut self.has_rival) {
-            true => self.splits.saturating_add(1),
-            false => 0,
+        self.splits = if take(&mut self.has_rival) {
+            self.splits.saturating_add(1)
+        } else {
+            0
         };
         // Each series begins without an estimate, so that a long partition does not add them up.
         if self.splits == SPLITS && !self.has_evidence() {

@@ -22,16 +22,16 @@ impl<S: Storage> Raft<S> {
     pub(crate) fn tick(&mut self) -> Result<(), Halted> {
         self.core.check_running()?;
         self.core.tick();
-        let is_held = self.hold_clock(1);
+        let is_paused = self.pause_clock(1);
         let next = match &mut self.role {
             // Even a timeout of zero has to wait.
-            _ if is_held => Ok(Next::Stay),
+            _ if is_paused => Ok(Next::Stay),
             Role::Follower(follower) => Ok(follower.tick(&mut self.core)),
             Role::PreCandidate(pre_candidate) => Ok(pre_candidate.tick(&mut self.core)),
             Role::Candidate(candidate) => Ok(candidate.tick(&mut self.core)),
             Role::Leader(leader) => leader.tick(&mut self.core),
         };
-        let result = next.and_then(|next| self.go(next));
+        let result = next.and_then(|next| self.transition(next));
         self.finish(result)
     }
 
@@ -55,7 +55,7 @@ impl<S: Storage> Raft<S> {
     /// Returns the number of ticks until this node next has work, or [`u32::MAX`] for never.
     pub(crate) fn ticks_until_action(&self) -> u32 {
         let of_role = match &self.role {
-            Role::Follower(_) | Role::Candidate(_) if self.clock_is_held() => u32::MAX,
+            Role::Follower(_) | Role::Candidate(_) if self.clock_is_paused() => u32::MAX,
             Role::Follower(_) | Role::Candidate(_) => self.ticks_until_election(),
             Role::PreCandidate(_) => self.core.ticks_until_pre_vote(),
             Role::Leader(leader) => leader.ticks_until_action(&self.core),
@@ -91,12 +91,12 @@ impl<S: Storage> Raft<S> {
     /// example, while a read waits, because each read counts the ticks until its timeout.
     pub(crate) fn only_the_clock_counts(&self) -> bool {
         let hands_over = matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some());
-        !hands_over && !self.core.counts_ticks() && !self.clock_is_held()
+        !hands_over && !self.core.counts_ticks() && !self.clock_is_paused()
     }
 
     /// Returns whether the clock stands still, because an election waits until the vote of this node is
     /// durable. Another election would not help, because it would wait for the same disk.
-    fn clock_is_held(&self) -> bool {
+    fn clock_is_paused(&self) -> bool {
         let is_in_election = match &self.role {
             Role::Follower(follower) => follower.leader.is_none() && self.core.voted_for.is_some(),
             Role::Candidate(_) => true,
@@ -108,7 +108,7 @@ impl<S: Storage> Raft<S> {
     /// Returns whether this node takes part in no further election, because the write of its vote is slow.
     /// Otherwise candidates could add writes faster than the disk completes them.
     pub(super) fn is_busy_voting(&self) -> bool {
-        self.clock_is_held() && self.core.adaptive_timeout.is_write_slow(&self.core.config)
+        self.clock_is_paused() && self.core.adaptive_timeout.is_write_slow(&self.core.config)
     }
 
     /// Sets the clock and the election timeout, which then also holds after a split vote. Returns false if the
@@ -127,22 +127,22 @@ impl<S: Storage> Raft<S> {
         is_free
     }
 
-    /// Returns whether the clock stands still.
-    fn hold_clock(&mut self, ticks: u32) -> bool {
-        let is_held = self.clock_is_held();
-        if is_held {
+    /// Keeps the clock at zero during these ticks if the own vote is not durable yet. Returns whether it has done so.
+    fn pause_clock(&mut self, ticks: u32) -> bool {
+        let is_paused = self.clock_is_paused();
+        if is_paused {
             self.core
                 .adaptive_timeout
                 .wait_for_disk(ticks, &self.core.config);
             self.core.restart_clock();
         }
-        is_held
+        is_paused
     }
 
     /// Advances the clock by `ticks`. The caller has checked that the node has no work during this time.
     fn skip(&mut self, ticks: u32) {
         self.core.skip(ticks);
-        self.hold_clock(ticks);
+        self.pause_clock(ticks);
         if let Role::Leader(leader) = &mut self.role {
             leader.skip_transfer(ticks);
         }
@@ -167,7 +167,7 @@ impl<S: Storage> Core<S> {
             }
         }
         let outcome = self.transfers.tick();
-        self.emit_transfer_event(outcome);
+        self.queue_transfer_outcome(outcome);
     }
 
     /// Returns the number of ticks until the next work that does not depend on the role.

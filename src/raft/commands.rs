@@ -110,7 +110,7 @@ impl<S: Storage> Raft<S> {
                 leader.start_transfer(&mut self.core, transferee)?;
                 self.core.await_transfer(transferee);
                 let next = leader.hand_over_if_ready(&mut self.core);
-                let result = next.and_then(|next| self.go(next));
+                let result = next.and_then(|next| self.transition(next));
                 Ok(self.finish(result)?)
             }
             Role::Follower(follower) => {

@@ -4,7 +4,7 @@
 //! longer needs, or can be unaware of its own vote. Owns the rules that end these states:
 //!
 //! * Vote requests and refusals contain the commit index of their sender.
-//! * A node that cannot win, or cannot campaign, exchanges commit indexes with all members. This is an inquiry.
+//! * A node that cannot win, or cannot campaign, exchanges commit indexes with all members. This is a commit query.
 //! * A leader takes no commit index from a peer. So it steps down if it needs one.
 //!
 //! The invariant: if a quorum of the newest applied membership can communicate, and one of its nodes has applied this
@@ -116,7 +116,7 @@ impl<S: Storage> Core<S> {
             .would_commit_change(index.min(self.log.last_index()))
     }
 
-    /// Makes an inquiry if elections fail while the log has an uncommitted change (Thesis 4.1). Only a learner may know
+    /// Sends a commit query if elections fail while the log has an uncommitted change (Thesis 4.1). Only a learner may know
     /// that it is committed.
     pub(super) fn query_commit_if_stuck(&mut self) -> Result<(), StorageError> {
         if self.failed_rounds % (ROUNDS_BEFORE_QUERY + 1) < ROUNDS_BEFORE_QUERY
@@ -124,12 +124,12 @@ impl<S: Storage> Core<S> {
         {
             return Ok(());
         }
-        // The refusals can overtake granted pre-votes. So the inquiry counts as a round, and the next one has none.
+        // The refusals can overtake granted pre-votes. So the query counts as a round, and the next one has none.
         self.failed_rounds = self.failed_rounds.saturating_add(1);
         self.send_commit_query()
     }
 
-    /// Makes an inquiry in place of a campaign. A witness can be the only node that knows of a commit, and its peers
+    /// Sends a commit query in place of a campaign. A witness can be the only node that knows of a commit, and its peers
     /// may not know the witness yet. A node without a vote can have its own promotion in its log.
     pub(super) fn query_commit_without_campaign(
         &mut self,

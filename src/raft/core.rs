@@ -65,7 +65,7 @@ pub(crate) struct Core<S> {
     pub(crate) membership: Membership,
     /// Further memberships that a candidate or a new leader must respect. Usually there are none.
     pub(super) pending_changes: Option<Box<PendingChanges>>,
-    /// The progress of the search for a backlog, until there is a leader.
+    /// The progress of the search for uncommitted membership changes, until there is a leader.
     pub(super) change_search: Option<Box<ChangeSearch>>,
     pub(super) retry: CampaignRetry,
     /// The commit group of each member, and the known witnesses, if the embedder has reported any.
@@ -86,7 +86,7 @@ pub(crate) struct Core<S> {
     pub(crate) election_elapsed: u32,
     /// The value of `election_elapsed` at which the next election is due.
     pub(crate) randomized_election_timeout: u32,
-    /// Elections that timed out since this node heard from a leader, and inquiries about the commit index. Each
+    /// Elections that timed out since this node heard from a leader, and commit queries. Each
     /// one changes the next timeout.
     pub(crate) failed_rounds: u32,
     pub(super) adaptive_timeout: AdaptiveTimeout,
@@ -270,7 +270,7 @@ impl<S: Storage> Core<S> {
 
     // --- The receiver's side of replication ---
 
-    /// Processes AppendEntries from the leader of the current term (Figure 2). `door.rs` has checked
+    /// Processes AppendEntries from the leader of the current term (Figure 2). `validation.rs` has checked
     /// that the entries are well-formed and do not contradict committed entries.
     pub(crate) fn on_append_entries(
         &mut self,
@@ -347,7 +347,7 @@ impl<S: Storage> Core<S> {
     }
 
     /// Processes Heartbeat from the leader of the current term. The leader knows that both logs are equal up
-    /// to the commit index in the heartbeat, so this node can commit up to this index. `door.rs` has checked
+    /// to the commit index in the heartbeat, so this node can commit up to this index. `validation.rs` has checked
     /// that the log reaches this index.
     pub(crate) fn on_heartbeat(&mut self, leader: NodeId, heartbeat: &mut Heartbeat) {
         self.log.commit_to(heartbeat.leader_commit);

@@ -88,7 +88,7 @@ impl<S: Storage> Raft<S> {
             }
             Role::Follower(_) | Role::PreCandidate(_) => Next::Stay,
         };
-        self.go(next)
+        self.transition(next)
     }
 
     /// Restores the state machine from a snapshot that is durable in the log.

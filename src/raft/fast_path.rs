@@ -6,7 +6,7 @@
 //! * New entries come from the known leader, and begin directly after the end of the log.
 //! * An acknowledgement comes from a known peer that is in the state `Replicate`.
 //!
-//! All other messages take the slow path through `door.rs` and the roles. For a message on the fast path, the
+//! All other messages take the slow path through `validation.rs` and the roles. For a message on the fast path, the
 //! slow path would have the same result.
 
 use super::core::{Core, SnapshotRequest};

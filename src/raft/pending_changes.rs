@@ -50,7 +50,7 @@ impl<S: Storage> Core<S> {
     }
 
     /// Continues the search as far as `Storage` can return the entries now. Returns `None` if the log is too
-    /// short for a backlog.
+    /// short for several uncommitted changes.
     fn search_further(&self) -> Result<Option<Box<ChangeSearch>>, StorageError> {
         if !self.may_have_several_changes() {
             return Ok(None);
@@ -76,7 +76,7 @@ impl<S: Storage> Core<S> {
         Ok(())
     }
 
-    /// Returns the backlog that a search has found, if there is one.
+    /// Returns the pending changes that a search has found, if they affect the voters.
     fn pending_changes_of(
         &self,
         search: Option<&ChangeSearch>,
@@ -121,7 +121,7 @@ impl<S: Storage> Core<S> {
     /// Returns the memberships in which this node needs a quorum of votes.
     fn electorates(&self) -> &[Membership] {
         match &self.pending_changes {
-            Some(pending_changes) => &pending_changes.memberships,
+            Some(pending) => &pending.memberships,
             None => ::core::slice::from_ref(&self.membership),
         }
     }
@@ -164,19 +164,19 @@ impl<S: Storage> Core<S> {
         self.pending_changes.as_ref()?.changes.first().copied()
     }
 
-    /// Removes the applied changes from the backlog.
+    /// Forgets the applied changes, so that the leader can commit the next one.
     #[cold]
     pub(super) fn drop_applied_changes(&mut self) {
         let applied = self.log.last_applied();
-        self.pending_changes.take_if(|pending_changes| {
-            pending_changes.changes.retain(|&index| index > applied);
-            pending_changes.changes.is_empty()
+        self.pending_changes.take_if(|pending| {
+            pending.changes.retain(|&index| index > applied);
+            pending.changes.is_empty()
         });
     }
 }
 
 impl<S: Storage> Raft<S> {
-    /// Returns an error if this node must not start an election now. Otherwise returns its backlog, if any.
+    /// Returns an error if this node must not start an election now. Otherwise returns its pending changes, if any.
     pub(super) fn plan_campaign(&self) -> Result<Option<Box<PendingChanges>>, CampaignError> {
         self.check_may_campaign()?;
         let search = self
@@ -186,7 +186,7 @@ impl<S: Storage> Raft<S> {
         self.core.pending_changes_of(search.as_deref())
     }
 
-    /// Starts the usual election. But a single voter commits the first change of its backlog instead, because no
+    /// Starts the usual election. But a single voter commits the first of its pending changes instead, because no
     /// other node can lead without this change. Its embedder may need the entry to reach the new voter.
     pub(super) fn campaign_after_timeout(&mut self) -> Result<(), CampaignError> {
         self.check_may_campaign()?;

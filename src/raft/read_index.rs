@@ -271,12 +271,18 @@ struct Lease {
     /// clock restarts at zero at each quorum check. So the sum of `before` and the clock is the time since
     /// the election.
     before: u64,
-    /// The rounds that no quorum has answered yet. Each consists of its number and the time at which it was
-    /// sent. Times are in ticks since the election of this leader.
-    sent: VecDeque<(u64, u64)>,
+    /// The rounds that have not extended the lease yet, oldest first.
+    sent: VecDeque<SentRound>,
     /// The time at which the leader sent the newest round of heartbeats that a quorum has answered. The lease
     /// starts at this time.
     acknowledged: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct SentRound {
+    number: u64,
+    /// In ticks since the election of this leader.
+    sent_at: u64,
 }
 
 impl Lease {
@@ -389,7 +395,10 @@ impl Leader {
         let Rounds { last, lease, .. } = &mut self.rounds;
         *last += 1;
         if let Some(lease) = lease {
-            lease.sent.push_back((*last, lease.now(core)));
+            lease.sent.push_back(SentRound {
+                number: *last,
+                sent_at: lease.now(core),
+            });
             if lease.sent.len() > Lease::MAX_SENT {
                 lease.sent.pop_front();
             }
@@ -458,20 +467,24 @@ impl Leader {
         self.extend_lease(core);
     }
 
+    /// Lets the lease start at the time at which the leader sent the newest round that a quorum has answered (Thesis 6.4.1). The time of the answers would be too late: a voter's promise not to vote begins when it receives the heartbeat.
     fn extend_lease<S: Storage>(&mut self, core: &Core<S>) {
+        // A leader that was elected with several uncommitted membership changes in its log may be several memberships behind its group (Deviation D15). Its quorums then need not overlap those that can elect another leader.
+        if core.pending_changes.is_some() {
+            return;
+        }
+        // The lease leaves `self` during the loop, because `is_confirmed` borrows all of `self`.
         let Some(mut lease) = self.rounds.lease.take() else {
             return;
         };
-        // The quorums of a leader with a backlog may be outdated.
-        let confirmed = |&(number, _): &(u64, u64)| {
-            core.pending_changes.is_none() && self.is_confirmed(core, number)
-        };
-        while let Some((_, sent)) = pop_front_if(&mut lease.sent, confirmed) {
-            lease.acknowledged = Some(sent);
+        let is_answered = |round: &SentRound| self.is_confirmed(core, round.number);
+        while let Some(round) = pop_front_if(&mut lease.sent, is_answered) {
+            lease.acknowledged = Some(round.sent_at);
         }
         self.rounds.lease = Some(lease);
     }
 
+    /// Returns whether a quorum has answered the round with this number, or a later one.
     fn is_confirmed<S: Storage>(&self, core: &Core<S>, number: u64) -> bool {
         core.membership.has_quorum(|voter| {
             voter == core.id()

@@ -65,7 +65,7 @@ impl<S: Storage> Raft<S> {
         let is_voter = self.core.membership.is_voter(self.core.id());
         let next = match &mut self.role {
             Role::Leader(leader) => leader.membership_changed(&mut self.core)?,
-            // A node without a vote must end its campaign (Thesis 4.2.2, Deviation D6). A backlog is valid only
+            // A node without a vote must end its campaign (Thesis 4.2.2, Deviation D6). The quorums for pending changes are valid only
             // for the voters with which the campaign began.
             Role::PreCandidate(_) | Role::Candidate(_)
                 if !is_voter || self.core.pending_changes.is_some() && !keeps_voters =>
@@ -74,7 +74,7 @@ impl<S: Storage> Raft<S> {
             }
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => Next::Stay,
         };
-        self.go(next)
+        self.transition(next)
     }
 }
 

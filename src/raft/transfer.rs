@@ -153,22 +153,22 @@ impl<S: Storage> Core<S> {
     pub(super) fn await_transfer(&mut self, transferee: NodeId) {
         let ticks = self.config.max_election_timeout_ticks.saturating_mul(3);
         let outcome = self.transfers.expect(transferee, self.current_term, ticks);
-        self.emit_transfer_event(outcome);
+        self.queue_transfer_outcome(outcome);
     }
 
     /// Notes the leader of the current term. If this ends a transfer, reports the result.
     pub(super) fn settle_transfer(&mut self, leader: NodeId) {
         let outcome = self.transfers.leader_found(leader, self.current_term);
-        self.emit_transfer_event(outcome);
+        self.queue_transfer_outcome(outcome);
     }
 
     /// Reports the result of a transfer, if it was requested on this node.
     fn end_transfer(&mut self, transferee: NodeId, result: Result<(), TransferFailure>) {
         let outcome = self.transfers.end(transferee, result);
-        self.emit_transfer_event(outcome);
+        self.queue_transfer_outcome(outcome);
     }
 
-    pub(super) fn emit_transfer_event(&mut self, outcome: Option<TransferOutcome>) {
+    pub(super) fn queue_transfer_outcome(&mut self, outcome: Option<TransferOutcome>) {
         if let Some(outcome) = outcome {
             self.next_ready().transfer_outcomes.push(outcome);
         }

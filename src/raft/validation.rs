@@ -1,5 +1,5 @@
 //! Validation of messages: a message is checked here before it can change anything. Only the most frequent
-//! messages skip this file, because the fast path in `steady.rs` checks them itself.
+//! messages skip this file, because the fast path in `fast_path.rs` checks them itself.
 //!
 //! Checks the content of a message, and compares the message with the log. Changes nothing, so a rejected
 //! message leaves the node unchanged. A late, repeated or outdated message is not an error here: the roles

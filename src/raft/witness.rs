@@ -75,14 +75,14 @@ impl MemberAttributes {
 }
 
 /// Checks that the node does not start from the wrong kind of log. A witness must not use the log of a data
-/// node, and a data node must not use the log of a witness. To distinguish the logs, a witness adds a mark
+/// node, and a data node must not use the log of a witness. To distinguish the logs, a witness adds a marker
 /// to its stored hard state.
 ///
 /// Returns two hard states: the one with which the node starts, and the one that counts as persisted.
-/// Usually, both are the stored hard state without the mark. A new witness also starts with the stored hard
-/// state, but has not stored the mark yet. To make the node write the mark, the default hard state counts
+/// Usually, both are the stored hard state without the marker. A new witness also starts with the stored hard
+/// state, but has not stored the marker yet. To make the node write the marker, the default hard state counts
 /// as persisted. As soon as the hard state differs from the default, the node writes it together with the
-/// mark. A new witness must have an empty log, and must not have voted.
+/// marker. A new witness must have an empty log, and must not have voted.
 pub(super) fn check_role(
     config: &Config,
     stored: HardState,
@@ -102,7 +102,7 @@ pub(super) fn check_role(
 }
 
 impl<S: Storage> Core<S> {
-    /// Returns the hard state as it must be stored. On a witness, it contains the mark of a witness.
+    /// Returns the hard state as it must be stored. On a witness, it contains the marker of a witness.
     pub(crate) fn hard_state_to_store(&self) -> HardState {
         if self.config.witness {
             self.hard_state().marked_by_witness()

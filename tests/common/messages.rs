@@ -1,4 +1,4 @@
-//! Arbitrary messages, most of them nearly plausible, because nonsense stops at the door.
+//! Arbitrary messages, most of them nearly plausible, because validation rejects nonsense.
 //!
 //! Owns what may be said, and how what is relative to the receiver becomes numbers. Knows nothing of
 //! what must come of it.

@@ -1,4 +1,4 @@
-//! How much is on its way to a peer, in which pieces, and what starts it again when it is lost.
+//! How much is on its way to a peer, in which chunks, and what starts it again when it is lost.
 
 use almadia::{Config, LogId, LogIndex, MessageKind, NodeId, ProgressState, StepError};
 

@@ -27,15 +27,15 @@ fn asking() -> (Node, Output) {
 #[test]
 fn a_follower_asks_for_a_snapshot_of_its_whole_log_until_it_comes() {
     let (mut node, output) = asking();
-    let wish = requested((1, 3), 2, 3);
+    let request = requested((1, 3), 2, 3);
     // What was acknowledged before is said again: the leader has to commit it first.
     let acknowledged = message(2, 1, 1, with_commit(accepted(3), 2));
     assert_eq!(
         output.messages,
-        [message(2, 1, 1, wish.clone()), acknowledged]
+        [message(2, 1, 1, request.clone()), acknowledged]
     );
     let output = tell(&mut node, 1, 1, heartbeat(2));
-    assert!(output.messages.contains(&message(2, 1, 1, wish.clone())));
+    assert!(output.messages.contains(&message(2, 1, 1, request.clone())));
     tell(
         &mut node,
         1,
@@ -48,7 +48,7 @@ fn a_follower_asks_for_a_snapshot_of_its_whole_log_until_it_comes() {
     );
     assert_eq!(node.last_applied(), index(3));
     let output = tell(&mut node, 1, 1, heartbeat(3));
-    assert!(!output.messages.iter().any(|it| it.body == wish));
+    assert!(!output.messages.iter().any(|it| it.body == request));
 }
 
 /// What was acknowledged must be in the snapshot: so the log does not grow meanwhile, and a
@@ -96,9 +96,9 @@ fn a_request_is_repeated_where_it_was_not_heard() {
     ] {
         let (mut node, _) = asking();
         let output = tell(&mut node, 1, 1, append.clone());
-        let wish = requested((1, 3), 2, 3);
-        let has_wish = output.messages.iter().any(|it| it.body == wish);
-        assert_eq!(has_wish, repeated, "{append:?}");
+        let request = requested((1, 3), 2, 3);
+        let has_request = output.messages.iter().any(|it| it.body == request);
+        assert_eq!(has_request, repeated, "{append:?}");
     }
 }
 
@@ -174,8 +174,8 @@ fn a_snapshot_that_another_follows_is_not_applied_before_it_is_persisted() {
     node.applied(index(20)).unwrap();
 }
 
-/// A follower of raft-rs that waits for a snapshot answers heartbeats with nothing but its wish. So
-/// each of these wishes stands for an answer: one that could not be fulfilled, or whose snapshot
+/// A follower of raft-rs that waits for a snapshot answers heartbeats with nothing but its request. So
+/// each of these requests stands for an answer: one that could not be fulfilled, or whose snapshot
 /// was lost, is fulfilled later.
 #[test]
 fn a_wish_for_a_snapshot_is_an_answer_to_a_heartbeat() {
@@ -183,16 +183,16 @@ fn a_wish_for_a_snapshot_is_an_answer_to_a_heartbeat() {
     let last = node.last_log();
     tell(&mut node, 3, last.term.0, accepted(last.index.0));
     let last = (last.term.0, last.index.0);
-    let wish = || requested(last, last.1, last.1);
-    let output = tell(&mut node, 2, last.0, wish());
+    let request = || requested(last, last.1, last.1);
+    let output = tell(&mut node, 2, last.0, request());
     assert!(output.snapshots_to(2).is_empty(), "there is none yet");
     let storage = node.storage_mut();
     storage.save_snapshot(snapshot(last, 3)).unwrap();
-    let output = tell(&mut node, 2, last.0, wish());
+    let output = tell(&mut node, 2, last.0, request());
     assert_eq!(output.snapshots_to(2).len(), 1);
     node.report_snapshot(id(2), SnapshotStatus::Failed);
     assert!(settle(&mut node).snapshots_to(2).is_empty());
-    let output = tell(&mut node, 2, last.0, wish());
+    let output = tell(&mut node, 2, last.0, request());
     assert_eq!(output.snapshots_to(2).len(), 1, "the first one was lost");
 }
 
@@ -224,21 +224,21 @@ fn a_snapshot_is_asked_of_a_leader() {
 #[test]
 fn a_request_outlives_its_leader() {
     let (mut node, _) = asking();
-    let wishes = |output: &Output| {
-        let is_wish = |body: &Body| {
+    let count_requests = |output: &Output| {
+        let is_request = |body: &Body| {
             matches!(
                 body,
                 Body::AppendEntriesResponse(AppendEntriesResponse::SnapshotRequested { .. })
             )
         };
-        output.to(3).iter().filter(|it| is_wish(&it.body)).count()
+        output.to(3).iter().filter(|it| is_request(&it.body)).count()
     };
     let output = tell(&mut node, 3, 2, heartbeat(2));
-    assert_eq!(wishes(&output), 0);
+    assert_eq!(count_requests(&output), 0);
     tell(&mut node, 3, 2, append((1, 3), &[2], 2));
     assert_eq!(node.last_log().index, index(4), "the log grows until then");
     let output = tell(&mut node, 3, 2, heartbeat(2));
-    assert_eq!(wishes(&output), 1);
+    assert_eq!(count_requests(&output), 1);
     assert!(
         output
             .messages
@@ -248,7 +248,7 @@ fn a_request_outlives_its_leader() {
     tell(&mut node, 3, 3, accepted(5));
     assert_eq!(node.commit_index(), index(5));
     let output = tell(&mut node, 3, 4, heartbeat(5));
-    assert_eq!(wishes(&output), 0);
+    assert_eq!(count_requests(&output), 0);
 }
 
 #[test]

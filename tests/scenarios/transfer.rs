@@ -190,7 +190,7 @@ fn e40_a_transfer_to_a_learner_is_refused() {
     assert_eq!(node, before);
 }
 
-/// A follower passes the wish on, and learns how it ends.
+/// A follower passes the request on, and learns how it ends.
 #[test]
 fn any_node_may_be_asked() {
     let mut network = Network::of_logs(&[&[], &[], &[]]);
@@ -211,8 +211,8 @@ fn a_follower_that_asked_is_told_the_end() {
     node.step(message(1, 2, 1, heartbeat(0))).unwrap();
     node.transfer_leader(id(2)).unwrap();
     let ready = take(&mut node);
-    let wish = Body::TransferLeader { transferee: id(2) };
-    assert!(ready.messages.contains(&message(2, 1, 1, wish)));
+    let request = Body::TransferLeader { transferee: id(2) };
+    assert!(ready.messages.contains(&message(2, 1, 1, request)));
     persist(&mut node, &ready);
     node.step(message(1, 2, 1, Body::TimeoutNow)).unwrap();
     assert_eq!(outcomes(&mut node), []);

@@ -51,8 +51,8 @@ fn lead_and_fail(network: &mut Network, requests: &[Message]) {
 
 fn leader_after_the_transferee_fails(network: &mut Network) -> Option<u64> {
     network.node(1).transfer_leader(id(2)).unwrap();
-    let wish = settle(network.node(1)).messages;
-    let requests = deliver(network, &wish, 2);
+    let first_messages = settle(network.node(1)).messages;
+    let requests = deliver(network, &first_messages, 2);
     lead_and_fail(network, &requests);
     network.tick_all(200);
     leader_of(network)

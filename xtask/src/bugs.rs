@@ -180,7 +180,7 @@ pub(crate) const BUGS: &[Bug] = &[
         ("raft/read_index.rs", "core.membership.has_quorum(|voter| {\n            voter == core.id()\n", "core.membership.has_quorum(|voter| {\n            crate::bug(\"B67\") || voter == core.id()\n"),
     ]),
     bug!("B68", "a lease lasts from the answer, and not from the sending", Some("leases-slow"), ["leases"], [
-        ("raft/read_index.rs", "lease.acknowledged = Some(sent);", "lease.acknowledged = Some(if crate::bug(\"B68\") { lease.now(core) } else { sent });"),
+        ("raft/read_index.rs", "lease.acknowledged = Some(round.sent_at);", "lease.acknowledged = Some(if crate::bug(\"B68\") { lease.now(core) } else { round.sent_at });"),
     ]),
     bug!("B68-margin", "a lease has no margin", Some("leases"), ["leases"], [
         ("raft/read_index.rs", "let duration = election_timeout_ticks.saturating_sub(lease_margin_ticks);", "let duration = if crate::bug(\"B68-margin\") { election_timeout_ticks } else { election_timeout_ticks.saturating_sub(lease_margin_ticks) };"),
@@ -214,7 +214,7 @@ pub(crate) const BUGS: &[Bug] = &[
         ("raft/output.rs", "        if let Some(change) = self.unapplied", "        let limit = if crate::bug(\"K2\") && self.log.applying() > self.durability.log() { LogIndex::MAX } else { limit };\n        if let Some(change) = self.unapplied"),
     ]),
     bug!("K3", "a node with several uncommitted changes needs only a quorum of its own membership", Some("hurried-lost-commits"), [], [
-        ("raft/backlog.rs", "if !self.may_have_backlog() {", "if !self.may_have_backlog() || crate::bug(\"K3\") {"),
+        ("raft/pending_changes.rs", "if !self.may_have_several_changes() {", "if !self.may_have_several_changes() || crate::bug(\"K3\") {"),
     ]),
     bug!("K4", "a change is applied before its commit is durable", Some("hurried"), ["two-changes"], [
         ("raft/output.rs", "let limit = self.durability.change_limit(&self.config);", "let limit = if crate::bug(\"K4\") { self.durability.log() } else { self.durability.change_limit(&self.config) };"),
@@ -224,23 +224,23 @@ pub(crate) const BUGS: &[Bug] = &[
         ("raft/clock.rs", "follower.leader.is_none() &&", "follower.leader.is_none() && !crate::bug(\"K5\") &&"),
     ]),
     bug!("K6", "a node takes a commit index without its term", Some("seven"), [], [
-        ("raft/inquiry.rs", "if !self.reach_term_of_commit(", "if !crate::bug(\"K6\") && !self.reach_term_of_commit("),
+        ("raft/commit_query.rs", "if !self.reach_term_of_commit(", "if !crate::bug(\"K6\") && !self.reach_term_of_commit("),
     ]),
     bug!("K7", "a late call changes the membership of a later snapshot", Some("hurried-late-calls"), [], [
         ("raft/reconfigure.rs", "if core.unapplied.take_superseded(", "if !crate::bug(\"K7\") && core.unapplied.take_superseded("),
     ]),
     bug!("K8", "a node ignores the commit index of a voter that it does not know yet", Some("dead-ends"), [], [
-        ("raft/inquiry.rs", "if !is_news || is_checked", "if crate::bug(\"K8\") && !is_member || !is_news || is_checked"),
+        ("raft/commit_query.rs", "if !is_news || is_checked", "if crate::bug(\"K8\") && !is_member || !is_news || is_checked"),
     ]),
     bug!("K8-witness", "only a campaign asks for commit indexes", Some("witness-dead-ends"), [], [
-        ("raft/inquiry.rs", "if !is_needed {", "if !is_needed || crate::bug(\"K8-witness\") {"),
+        ("raft/commit_query.rs", "if !is_needed {", "if !is_needed || crate::bug(\"K8-witness\") {"),
     ]),
     bug!("K8-leader", "a leader without check-quorum keeps outdated members", Some("dead-ends-pre-vote-only"), [], [
         ("raft/leader.rs", "self.has_outdated_members(core)?", "!crate::bug(\"K8-leader\") && self.has_outdated_members(core)?"),
-        ("raft/inquiry.rs", "leads && (is_member", "leads && (crate::bug(\"K8-leader\") || is_member"),
+        ("raft/commit_query.rs", "leads && (is_member", "leads && (crate::bug(\"K8-leader\") || is_member"),
     ]),
     bug!("K11", "the fast path counts acknowledgements of an earlier term", Some("reelections"), [], [
-        ("raft/steady.rs", "message.term != core.current_term {", "message.term != core.current_term && !(crate::bug(\"K11\") && message.term < core.current_term && matches!(self.role, Role::Leader(_))) {"),
+        ("raft/fast_path.rs", "message.term != core.current_term {", "message.term != core.current_term && !(crate::bug(\"K11\") && message.term < core.current_term && matches!(self.role, Role::Leader(_))) {"),
     ]),
     bug!("K11-compaction", "needed_log_start ignores the stored commit index", Some("unneeded-entries"), [], [
         ("raft/explain.rs", "let unneeded = self.core.durability.commit_index();", "let unneeded = if crate::bug(\"K11-compaction\") { LogIndex::MAX } else { self.core.durability.commit_index() };"),
@@ -255,7 +255,7 @@ pub(crate) const BUGS: &[Bug] = &[
         ("raft/witness.rs", "            .filter(|_| self.is_witness(peer))\n", "            .filter(|_| self.is_witness(peer) && !crate::bug(\"W2\"))\n"),
     ]),
     bug!("W3", "a data node takes entries without their payloads", Some("witness"), [], [
-        ("raft/door.rs", "Some(entry) if !core.config.witness =>", "Some(entry) if !core.config.witness && !crate::bug(\"W3\") =>"),
+        ("raft/validation.rs", "Some(entry) if !core.config.witness =>", "Some(entry) if !core.config.witness && !crate::bug(\"W3\") =>"),
     ]),
     bug!("W4", "a witness confirms that the only copy is removed", Some("witness-one-step-changes"), ["witness-changes"], [
         ("raft/witness.rs", "            Some(removal) if removal > core.log.last_applied() => {", "            Some(removal) if removal > core.log.last_applied() && !crate::bug(\"W4\") => {"),

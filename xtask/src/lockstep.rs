@@ -118,7 +118,7 @@ const BUGS: &[Bug] = &[
         ("raft/core.rs", "        self.forward_reads(leader);", "        if !(crate::bug(\"L34-never\") && self.id().get() == 1) {\n            self.forward_reads(leader);\n        }"),
     ]),
     bug!("L35", "a member is refused as a stranger", [
-        ("raft/door.rs", "if members_only && !core.knows(from) {", "if members_only && (!core.knows(from) || crate::bug(\"L35\") && core.id().get() == 1 && core.log.last_index().0 % 4 == 0) {"),
+        ("raft/validation.rs", "if members_only && !core.knows(from) {", "if members_only && (!core.knows(from) || crate::bug(\"L35\") && core.id().get() == 1 && core.log.last_index().0 % 4 == 0) {"),
     ]),
     bug!("L38", "what the storage could not give is not asked for again", [
         ("progress.rs", "self.commit_sent = self.commit_sent.min(commit_index);\n        self.fetching = false;", "self.commit_sent = self.commit_sent.min(commit_index);\n        self.fetching &= crate::bug(\"L38\");"),

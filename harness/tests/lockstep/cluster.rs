@@ -43,7 +43,7 @@ struct Cluster {
     cut: Vec<NodeId>,
     /// Snapshots whose fate the transport has to report.
     snapshots: Vec<(NodeId, bool)>,
-    /// Of a thousand steps that are neither a message nor a wish, how many are the pair's ticks.
+    /// Of a thousand steps that are neither a message nor a request, how many are the pair's ticks.
     pair_ticks: u64,
     /// Whether leadership and membership change all the time.
     is_restless: bool,

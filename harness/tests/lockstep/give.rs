@@ -115,7 +115,7 @@ impl Pair {
         Ok(())
     }
 
-    /// What raft-rs would do with a wish that almadia has refused, it is not asked to do.
+    /// What raft-rs would do with a request that almadia has refused, it is not asked to do.
     fn refused(&mut self, before: &Before, input: &Input, refused: &Refused) -> Result<(), Stop> {
         let raft = &self.theirs.node.raft;
         let (leads, leader) = (raft.state == StateRole::Leader, self.theirs.leader());

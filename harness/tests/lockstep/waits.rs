@@ -1,4 +1,4 @@
-//! The rules for elections that fail: longer waits (Deviation D14), and the inquiry (Deviation D13).
+//! The rules for elections that fail: longer waits (Deviation D14), and the commit query (Deviation D13).
 //!
 //! Owns a model of both, which predicts each tick and each message. It reads only the inputs and the state of
 //! raft-rs, and must not depend on what almadia has done. The compared node has no slow writes of its own.
@@ -178,7 +178,7 @@ impl Pair {
         }
     }
 
-    /// Adds the expected inquiry to the vote requests of raft-rs, or notes that it has won.
+    /// Adds the expected commit query to the vote requests of raft-rs, or notes that it has won.
     pub(crate) fn follow_campaign(&mut self, before: &Before, theirs: &mut Vec<Message>) {
         let raft = &self.theirs.node.raft;
         if raft.state == StateRole::Leader && before.role != RoleKind::Leader {

@@ -183,20 +183,20 @@ impl Node {
 
     fn step(&mut self, message: Message) -> Result<(), String> {
         let Message { from, ref body, .. } = message;
-        let is_wish = matches!(body, Body::Propose(_) | Body::TransferLeader { .. });
-        let wish = is_wish.then(|| body.clone());
-        match (self.call(|raft| raft.step(message)), wish) {
+        let is_request = matches!(body, Body::Propose(_) | Body::TransferLeader { .. });
+        let request = is_request.then(|| body.clone());
+        match (self.call(|raft| raft.step(message)), request) {
             (Ok(()), _) => Ok(()),
             (Err(StepError::Propose(error)), Some(Body::Propose(proposals))) => {
                 self.not_proposed(from, proposals, &error)
             }
-            (Err(StepError::Transfer(error)), Some(wish)) => {
+            (Err(StepError::Transfer(error)), Some(request)) => {
                 if let TransferError::NotLeader {
                     leader: Some(leader),
                 } = error
                 {
                     let term = self.raft.current_term();
-                    self.pass_on(from, leader, term, wish);
+                    self.pass_on(from, leader, term, request);
                 }
                 Ok(())
             }
