@@ -1,7 +1,7 @@
 //! The client: typed calls to a cluster of which it is no member.
 //!
 //! `connection` sends one request to one host. This module chooses the host, and repeats the request. `leaders` knows the best
-//! host for each group. `watch` follows a question.
+//! host for each group. `watch` follows a query.
 
 pub(crate) mod connection;
 mod leaders;
@@ -237,7 +237,7 @@ impl Client {
     }
 }
 
-/// Leaves the host of an attempt that is dropped. Callers with their own short time limit would otherwise stay with a host that hangs.
+/// Leaves the host of an attempt that is dropped. Callers with their own short timeout would otherwise stay with a host that hangs.
 struct Doubt<'a>(&'a Client, Option<usize>);
 
 impl Drop for Doubt<'_> {
@@ -325,7 +325,7 @@ impl<S: Service> RemoteGroup<S> {
             to_message_pack(&command, ErrorKind::Invalid)?.into(),
             Instant::now(),
         );
-        let reply = self.client.persist(&self.path, |at, is_repetition| {
+        let reply = self.client.persist(&self.path, |at, is_retry| {
             let Shared {
                 timeout,
                 attempt_timeout,
@@ -336,7 +336,7 @@ impl<S: Service> RemoteGroup<S> {
                 .request("call", &body)
                 .header(KEY, key)
                 .header(TIMEOUT, u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-            if is_repetition {
+            if is_retry {
                 request = request.header(AGE, first.elapsed().as_millis() + 1);
             }
             async move {
@@ -353,11 +353,11 @@ impl<S: Service> RemoteGroup<S> {
 }
 
 impl<S: Placeable> RemoteGroup<S> {
-    /// Returns the answer to a question. The state contains every command whose call had returned before this one began.
+    /// Returns the answer to a query. The state contains every command whose call had returned before this one began.
     ///
     /// # Errors
     ///
-    /// If there is no such group, if the question is refused, or if no host answers in time.
+    /// If there is no such group, if the query is refused, or if no host answers in time.
     pub async fn query(&self, question: S::Question) -> Result<S::Answer, Error> {
         let body = to_message_pack(&question, ErrorKind::Invalid)?.into();
         let answer = self.client.persist(&self.path, |at, _| {
@@ -367,7 +367,7 @@ impl<S: Placeable> RemoteGroup<S> {
         decode(&answer.await.map_err(Error::unapplied)?)
     }
 
-    /// Returns a watch for the answer to a question.
+    /// Returns a watch for the answer to a query.
     pub fn watch(&self, question: S::Question) -> RemoteWatch<S> {
         RemoteWatch::new(
             self.clone(),

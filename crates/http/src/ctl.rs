@@ -138,7 +138,7 @@ async fn stop(session: &Session, is_forced: bool) -> Result<Reply, Error> {
         return Ok(check);
     }
     session.confirm("The host stops. Start its program again to bring it back.")?;
-    // Another host can have stopped during the question.
+    // Another host can have stopped during the prompt.
     if let Some(check) = objection().await? {
         return Ok(check);
     }

@@ -36,7 +36,7 @@ pub enum ErrorKind {
     TooSlow,
     /// The cluster refuses the request in its current state. Status 409.
     Conflict,
-    /// The group may have forgotten the key of the command, so the repetition was not sent. Status 410.
+    /// The group may have forgotten the key of the command, so the retry was not sent. Status 410.
     KeyForgotten,
     /// The request is too large. Status 413.
     TooLarge,
@@ -72,7 +72,7 @@ impl Error {
         self
     }
 
-    /// A question or a search changes nothing, whatever has happened to it.
+    /// A query or a search changes nothing, whatever has happened to it.
     pub(crate) fn unapplied(mut self) -> Self {
         self.may_be_applied = false;
         self

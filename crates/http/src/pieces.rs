@@ -12,9 +12,9 @@ const PIECE_BYTES: usize = 1 << 20;
 struct Pieces<E>(mpsc::Sender<Result<Bytes, E>>);
 
 impl<E> Write for Pieces<E> {
-    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(piece)));
-        sent.map(|()| piece.len())
+    fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(chunk)));
+        sent.map(|()| chunk.len())
             .map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 

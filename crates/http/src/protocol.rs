@@ -9,7 +9,7 @@ pub(crate) const JSON: &str = "application/json";
 pub(crate) const MESSAGE_PACK: &str = "application/vnd.msgpack";
 
 pub(crate) const KEY: &str = "idempotency-key";
-/// Marks a repetition of a call. The value is the time since the first attempt, in milliseconds.
+/// Marks a retry of a call. The value is the time since the first attempt, in milliseconds.
 pub(crate) const AGE: &str = "almadia-repeats-after-ms";
 /// The time for which the caller of a command waits, in milliseconds.
 pub(crate) const TIMEOUT: &str = "almadia-timeout-ms";

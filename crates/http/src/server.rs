@@ -6,7 +6,7 @@
 //! 2. `gate` checks its origin and its token with `access`, for the role that `routes` names. That table becomes the `router` and the `openapi` document.
 //!    For a group, it asks the function of the user (`tenants`).
 //! 3. `calls`, `watches` or `admin` receives the `body`. `format` decodes it, with the checks in `depth` and `unchanged`.
-//! 4. `services` finds the group, and hides its type. Questions wait for their `turns`.
+//! 4. `services` finds the group, and hides its type. Queries wait for their `turns`.
 //! 5. `failure` turns an error of the host into a response, and `refusal` counts those of the server.
 //!
 //! `monitoring` has the routes for probes and for people, and `own` guards those of the user. `settings` and `config` describe a process,
@@ -151,7 +151,7 @@ impl<M: Machine> Api<M> {
         self
     }
 
-    /// Adds the commands, replies, questions and answers of a service to the OpenAPI document. Call this for each service of the API.
+    /// Adds the commands, replies, queries and answers of a service to the OpenAPI document. Call this for each service of the API.
     ///
     /// This needs the feature `schemars`. Hide the commands that callers may not send with `#[schemars(skip)]`.
     #[cfg(feature = "schemars")]

@@ -32,9 +32,9 @@ mod upgrade;
 
 /// The number of clients that send requests at the same time.
 const CLIENTS: usize = 8;
-/// The time limit for the check whether the history of one key is linearizable.
+/// The timeout for the check whether the history of one key is linearizable.
 const SEARCH: Duration = Duration::from_secs(60);
-/// The time limit for a cluster to answer again after its last fault has ended.
+/// The timeout for a cluster to answer again after its last fault has ended.
 const RECOVERY: Duration = Duration::from_secs(60);
 
 /// Why a check fails.
@@ -65,7 +65,7 @@ pub(crate) enum CheckError {
     /// The history of this key is not linearizable: a single copy of the data could not have given all these answers.
     #[error("the history of key {0} is not linearizable")]
     NotLinearizable(String),
-    /// The check of this key's history has exceeded its time limit.
+    /// The check of this key's history has exceeded its timeout.
     #[error("it took too long to check whether the history of key {0} is linearizable")]
     Undecided(String),
     /// These two members have different data, although all faults have ended.

@@ -31,11 +31,11 @@ mod screen;
 mod table;
 mod verify;
 
-/// The time limit for an answer. A node gives up a request after five seconds, so no answer comes much later than that.
+/// The timeout for an answer. A node gives up a request after five seconds, so no answer comes much later than that.
 const PATIENCE: Duration = Duration::from_secs(7);
-/// The time limit for a membership change. It is long, because a change ends only when the new node has all data.
+/// The timeout for a membership change. It is long, because a change ends only when the new node has all data.
 const LONG: Duration = Duration::from_secs(130);
-/// The time limit for a status. It is short, because a node can return its status immediately.
+/// The timeout for a status. It is short, because a node can return its status immediately.
 const STATUS_PATIENCE: Duration = Duration::from_secs(2);
 /// The JSON-RPC error codes after which another node may succeed: "unavailable", "outcome unknown" and "disk full".
 const ANOTHER_MAY: [i64; 3] = [UNAVAILABLE, -32001, -32004];
@@ -459,9 +459,9 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    fn new(addresses: Vec<String>, tls: Option<ClientTls>, patience: Duration) -> Self {
+    fn new(addresses: Vec<String>, tls: Option<ClientTls>, timeout: Duration) -> Self {
         let clients = addresses.into_iter();
-        let clients = clients.map(|address| Client::new(address, patience).secured(tls.clone()));
+        let clients = clients.map(|address| Client::new(address, timeout).secured(tls.clone()));
         Self {
             clients: clients.collect(),
             tls,
@@ -469,13 +469,13 @@ impl Nodes {
         }
     }
 
-    /// Returns new connections to the same nodes. `patience` is the time limit for an answer.
-    pub(crate) fn again(&self, patience: Duration) -> Self {
+    /// Returns new connections to the same nodes. `timeout` applies to each answer.
+    pub(crate) fn again(&self, timeout: Duration) -> Self {
         let addresses = self
             .clients
             .iter()
             .map(|client| client.address().to_owned());
-        Self::new(addresses.collect(), self.tls.clone(), patience)
+        Self::new(addresses.collect(), self.tls.clone(), timeout)
     }
 
     /// Sends a write with a sequence number. Because of this number, the write is applied only once, even if several nodes

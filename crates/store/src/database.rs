@@ -48,7 +48,7 @@ use crate::state::{RegionFiles, RegionMachine, State};
 
 /// The maximum time between two checks of the regions. A signal that regions have changed causes an earlier check.
 const LOOK: Duration = Duration::from_millis(500);
-/// The time limit for a request that this node makes itself.
+/// The timeout for a request that this node makes itself.
 const OWN_REQUEST: Duration = Duration::from_secs(5);
 
 /// The database of a node. Its data are replicated to the other nodes.

@@ -110,8 +110,8 @@ impl Processes {
 
     /// Creates a client of a node, which waits for each answer for at most this time.
     #[must_use]
-    pub fn client(&self, at: usize, patience: Duration) -> Client {
-        Client::new(self.nodes[at].client.clone(), patience).secured(self.tls.clone())
+    pub fn client(&self, at: usize, timeout: Duration) -> Client {
+        Client::new(self.nodes[at].client.clone(), timeout).secured(self.tls.clone())
     }
 
     /// Gives one node further arguments, from its next start on.

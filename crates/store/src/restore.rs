@@ -62,14 +62,14 @@ fn clear(options: &Options, directory: &NodeDirectory) -> Result<(), Failure> {
         let path = options.data.display();
         return Err(format!("{path} already contains data; use a new directory").into());
     }
-    let mark = directory.path(RESTORING);
+    let flag_file = directory.path(RESTORING);
     // Only an unfinished restore on one node is certain to have no later writes.
-    let is_private = mark.metadata().is_ok_and(|it| it.len() == 0);
+    let is_private = flag_file.metadata().is_ok_and(|it| it.len() == 0);
     if !is_private && DATA.iter().any(|name| directory.path(name).exists()) {
         // The node may only have lost its identity.
         eprintln!("the old files are now in {}", set_aside(&options.data)?);
     }
-    fs::write(&mark, "")?;
+    fs::write(&flag_file, "")?;
     // These files come from a failed attempt.
     for path in DATA.map(|name| directory.path(name)) {
         match path.is_dir() {
@@ -92,7 +92,7 @@ pub(crate) async fn on_one_node(options: &Options, path: &Path) -> Result<(), Fa
     let restored = fill_one_node(options, &directory, path).await;
     drop(fs::remove_dir_all(folder));
     let is_placed = restored?;
-    // With an identity, the node can get writes. The mark would allow their removal.
+    // With an identity, the node can get writes. The flag file would allow their removal.
     fs::remove_file(directory.path(RESTORING))?;
     directory.store_identity(&options.cluster, options.id)?;
     if is_placed {
@@ -190,10 +190,10 @@ pub(crate) async fn on_cluster(
     let peers = listen(options, &options.listen_peers()?).await?;
     if !is_member && !has_begun_cluster(&directory) {
         clear(options, &directory)?;
-        let mark = directory.path(RESTORING);
-        fs::write(&mark, "with further nodes")?;
-        fs::File::open(&mark)?.sync_all()?;
-        sync_name(&mark)?;
+        let flag_file = directory.path(RESTORING);
+        fs::write(&flag_file, "with further nodes")?;
+        fs::File::open(&flag_file)?.sync_all()?;
+        sync_name(&flag_file)?;
     }
     let Parts {
         state, host, first, ..

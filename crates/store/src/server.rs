@@ -30,7 +30,7 @@ const LOOK: Duration = Duration::from_millis(500);
 const OUTDATED: &str = "the directory was an old copy, which the other nodes reject";
 /// The names of the files and folders that contain the data of a node.
 pub(crate) const DATA: [&str; 4] = ["state.redb", "state.sums", "host", FOLDER];
-/// The time limit for a stopping node to transfer leadership to other nodes and to write its data.
+/// The timeout for a stopping node to transfer leadership to other nodes and to write its data.
 const STOP: Duration = Duration::from_secs(5);
 /// The same limit for a node that gives up its data.
 const LEAVE: Duration = Duration::from_secs(1);

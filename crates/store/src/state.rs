@@ -59,7 +59,7 @@ const POSITION: u8 = b'p';
 const SESSION: u8 = b's';
 /// The first byte of the keys that list the clients of a region in the order of their last writes.
 const SESSION_BY_AGE: u8 = b't';
-/// The key of a mark that a node has after the recovery of its cluster, until all remaining regions are open.
+/// The key of a flag that a node has after the recovery of its cluster, until all remaining regions are open.
 const RECOVERED: u8 = b'z';
 /// The first byte of the keys that map a region to the region from which it was split off.
 const PARENT: u8 = b'q';

@@ -17,7 +17,7 @@ use crate::error::{Error, ErrorKind};
 /// A connection without any bytes for this time is dead. Hosts of every release send a comment at least once in a minute.
 const SILENCE: Duration = Duration::from_secs(75);
 
-/// Delivers the answer to a question whenever it changes. [`RemoteGroup::watch`] returns it.
+/// Delivers the answer to a query whenever it changes. [`RemoteGroup::watch`] returns it.
 ///
 /// Like a [`Watch`](almadia_host::Watch), it never goes back in time, and can miss an answer that lasts only for a moment. It notices a host
 /// that has vanished without a sign after 75 seconds.
@@ -111,7 +111,7 @@ impl<S: Placeable> RemoteWatch<S> {
     ///
     /// # Errors
     ///
-    /// The same errors as [`RemoteGroup::query`]. The time limit applies only while the watch has no host.
+    /// The same errors as [`RemoteGroup::query`]. The timeout applies only while the watch has no host.
     pub async fn next(&mut self) -> Result<S::Answer, Error> {
         loop {
             let answer = match &mut self.events {

@@ -129,7 +129,7 @@ async fn until_signal(work: impl Future<Output = Result<Reply, Error>>) -> Resul
         _ = terminated.recv() => terminate,
     };
     remark("error: a signal has ended the backup. No file was changed");
-    // The runtime would wait for the answer to a question.
+    // The runtime would wait for the answer to a prompt.
     std::process::exit(128 + received.as_raw_value())
 }
 
@@ -175,21 +175,21 @@ async fn download(
         .await?
         .into_body();
     let (mut bytes, mut progress) = (0, Progress(Instant::now()));
-    let cut = |it| {
+    let incomplete = |it| {
         Error::unavailable(format!(
             "the backup is incomplete, and the log of the host may name the cause: {it}"
         ))
     };
     while let Some(frame) = tokio::time::timeout(SILENCE, body.frame())
         .await
-        .map_err(|it| cut(broken(&it)))?
+        .map_err(|it| incomplete(broken(&it)))?
     {
-        let piece = frame
-            .map_err(|it| cut(broken(&it)))?
+        let chunk = frame
+            .map_err(|it| incomplete(broken(&it)))?
             .into_data()
             .unwrap_or_default();
-        file.write_all(&piece).map_err(unwritable)?;
-        bytes += piece.len();
+        file.write_all(&chunk).map_err(unwritable)?;
+        bytes += chunk.len();
         progress.show(|| format!("{} MiB saved", bytes >> 20));
     }
     file.rewind().map_err(unwritable)?;

@@ -36,7 +36,7 @@ enum Condition {
     Ready,
     /// It belongs to its cluster, but can be cut off. After the loss of a majority, no host is better.
     Member,
-    /// It waits to join, was removed, or refuses the question.
+    /// It waits to join, was removed, or refuses the request.
     Outside,
     Silent,
 }

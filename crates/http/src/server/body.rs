@@ -38,12 +38,12 @@ pub(super) async fn receive(
         let mut bytes = Vec::with_capacity(announced);
         while let Some(frame) = body.frame().await {
             let broken = |it| Error::invalid(format!("the body cannot be read: {it}"));
-            let piece = frame.map_err(broken)?.into_data().unwrap_or_default();
+            let chunk = frame.map_err(broken)?.into_data().unwrap_or_default();
             // A body in chunks announces no size.
-            if within_limit((bytes.len() + piece.len()) as u64)? > SMALL_BYTES && share.is_none() {
+            if within_limit((bytes.len() + chunk.len()) as u64)? > SMALL_BYTES && share.is_none() {
                 share = reserve(max).await?;
             }
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&chunk);
         }
         Ok::<_, Error>(bytes)
     };

@@ -234,10 +234,10 @@ mod tests {
     #[test]
     fn a_result_counts_until_its_last_piece_is_dropped() {
         let memory = Memory::new(2 << 20);
-        let piece = memory.for_result(vec![0; 5 << 20]).unwrap().slice(..1);
+        let chunk = memory.for_result(vec![0; 5 << 20]).unwrap().slice(..1);
         assert!(memory.for_result(vec![0; SMALL_BYTES + 1]).is_err());
         assert!(memory.for_result(vec![0; SMALL_BYTES]).is_ok());
-        drop(piece);
+        drop(chunk);
         assert!(memory.for_result(vec![0; 1 << 20]).is_ok());
     }
 }

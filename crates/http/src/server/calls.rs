@@ -1,4 +1,4 @@
-//! The routes for callers: commands, questions, watches and new groups.
+//! The routes for callers: commands, queries, watches and new groups.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ struct Calls {
     host_id: u64,
     gate: Arc<Gate>,
     services: Arc<Services>,
-    /// A call with a key gives up after this time. Otherwise it could be applied when the group has forgotten its repetition.
+    /// A call with a key gives up after this time. Otherwise it could be applied when the group has forgotten its retry.
     key_time: Duration,
 }
 
@@ -175,7 +175,7 @@ impl Calls {
 
     async fn call(self: Arc<Self>, mut request: Parts, body: Body) -> Outcome {
         let (arrival, key) = (Instant::now(), &key_in(&request.headers)?);
-        let patience = timeout_in(&request.headers)?;
+        let caller_timeout = timeout_in(&request.headers)?;
         let (name, command) = &self.receive(&mut request, body, Operation::Call).await?;
         let now = Instant::now();
         let deadline = match key {
@@ -188,7 +188,7 @@ impl Calls {
                 "the request has taken too long for its key",
             ));
         }
-        let shed_at = patience
+        let shed_at = caller_timeout
             .map_or(deadline, |it| arrival + it.min(deadline - arrival))
             .into_std();
         let call = self.services.with_group(name, |it| async move {

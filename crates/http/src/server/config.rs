@@ -58,7 +58,7 @@ impl ServerConfig {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The size of a command or a question, in bytes. Default: 1 MiB.
+    /// The size of a command or a query, in bytes. Default: 1 MiB.
     #[serde(deserialize_with = "size")]
     pub body_bytes: usize,
     /// The memory for the bodies and the results of all callers, in bytes. Those of up to 8 KiB do not count. Default: 256 MiB.

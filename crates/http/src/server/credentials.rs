@@ -68,13 +68,13 @@ fn read_tls(config: &ServerConfig, current: Option<Tls>) -> Result<Option<Tls>, 
         it.with_no_client_auth()
             .with_single_cert(chain.clone(), secret)
     });
-    let unfit = |it| {
+    let unusable = |it| {
         failure(
             key,
             format!("{it}. Check that this is the key of the first certificate"),
         )
     };
-    let acceptor = Arc::new(tls.map_err(unfit)?).into();
+    let acceptor = Arc::new(tls.map_err(unusable)?).into();
     Ok(current
         .filter(|it| it.chain == chain)
         .or(Some(Tls { chain, acceptor })))

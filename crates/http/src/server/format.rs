@@ -29,7 +29,7 @@ pub(super) enum Format {
     MessagePack,
 }
 
-/// An encoded command or question. The result has the same format.
+/// An encoded command or query. The result has the same format.
 pub(super) struct Encoded {
     pub(super) format: Format,
     bytes: Bytes,

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::routes::Route;
 
-/// The schemas of commands, replies, questions and answers.
+/// The schemas of commands, replies, queries and answers.
 #[derive(Default)]
 pub(super) struct Schemas {
     /// One for each described service, in the order above.

@@ -26,7 +26,7 @@ const MAX_KEPT: usize = 200_000;
 type Pending<'a, T> = BoxFuture<'a, Result<T, Error>>;
 pub(super) type Answers = BoxStream<'static, Result<Vec<u8>, Error>>;
 
-/// The key of a call. A repetition also has the time of the first attempt.
+/// The idempotency key of a call. A retry also has the time of the first attempt.
 pub(super) struct Key(pub(super) Bytes, pub(super) Option<Instant>);
 
 pub(super) trait Group: Send + Sync {

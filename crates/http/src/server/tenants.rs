@@ -18,7 +18,7 @@ pub(super) type Authorize =
 pub enum Operation {
     /// Apply a command.
     Call,
-    /// Ask a question.
+    /// Send a query.
     Query,
     /// Begin a watch, or receive its next answer.
     Watch,

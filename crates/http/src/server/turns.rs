@@ -1,4 +1,4 @@
-//! Limits the questions that one group answers at the same time. The size of an answer is unknown until it has taken its memory.
+//! Limits the queries that one group answers at the same time. The size of an answer is unknown until it has taken its memory.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,12 +8,12 @@ use tokio::sync::Semaphore;
 use crate::error::Error;
 
 const TURNS: u32 = 64;
-/// After an answer of this size, a question takes one more turn.
+/// After an answer of this size, a query takes one more turn.
 const TURN_BYTES: usize = 256 << 10;
 
 pub(super) struct Turns {
     free: Semaphore,
-    /// The turns for the next question. The number falls slowly, because small and large answers can alternate.
+    /// The turns for the next query. The number falls slowly, because small and large answers can alternate.
     needed: AtomicU32,
 }
 
@@ -27,9 +27,9 @@ impl Turns {
 
     pub(super) async fn take(
         &self,
-        question: impl Future<Output = Result<Vec<u8>, Error>>,
+        query: impl Future<Output = Result<Vec<u8>, Error>>,
     ) -> Result<Vec<u8>, Error> {
-        // A question that has waited must see the size of the answers since then.
+        // A query that has waited must see the size of the answers since then.
         let _first = self.free.acquire().await;
         let further = self.needed.load(Relaxed) - 1;
         let _turns = match self.free.try_acquire_many(further) {
@@ -39,7 +39,7 @@ impl Turns {
                 self.free.acquire_many(further + 1).await
             }
         };
-        let answer = question.await?;
+        let answer = query.await?;
         let own = (answer.len() / TURN_BYTES).min(TURNS as usize - 1) as u32 + 1;
         let needed = own.max(self.needed.load(Relaxed) - 1);
         self.needed.store(needed, Relaxed);

@@ -51,7 +51,7 @@ struct Running {
     _permit: OwnedSemaphorePermit,
 }
 
-/// A host that is cut off or sick learns of no change. Its watches have to end, so that their callers go to another host.
+/// A host that is cut off or unhealthy learns of no change. Its watches have to end, so that their callers go to another host.
 async fn doubt_while_behind(watches: Weak<Watches>, period: Duration) {
     loop {
         tokio::time::sleep(period).await;

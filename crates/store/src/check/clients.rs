@@ -86,10 +86,10 @@ impl Worker {
         dice: SmallRng,
         records: Arc<Records>,
     ) -> Self {
-        let patience = Duration::from_secs(7);
+        let timeout = Duration::from_secs(7);
         let nodes: Vec<_> = nodes
             .iter()
-            .map(|node| Client::new(node.clone(), patience))
+            .map(|node| Client::new(node.clone(), timeout))
             .collect();
         Self {
             at: name.len() % nodes.len(),
@@ -150,8 +150,8 @@ impl Worker {
             json!({ "key": key(0), "consistency": self.reads }),
         );
         // Only a stale read has to be answered.
-        let patience = Duration::from_secs(if self.reads == "stale" { 30 } else { 1 });
-        if let Ok(answer) = Client::new(node, patience).call("get", params).await {
+        let timeout = Duration::from_secs(if self.reads == "stale" { 30 } else { 1 });
+        if let Ok(answer) = Client::new(node, timeout).call("get", params).await {
             record(Operation::Read(number_in(&answer["value"])?), began);
         }
         Ok(())

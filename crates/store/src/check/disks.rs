@@ -72,8 +72,8 @@ impl Disk {
     pub(super) fn fill(&self) -> io::Result<()> {
         let mut file = File::create(&self.filler)?;
         for size in [1 << 20, 4096] {
-            let piece = vec![1; size];
-            while file.write_all(&piece).is_ok() {}
+            let chunk = vec![1; size];
+            while file.write_all(&chunk).is_ok() {}
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ use crate::processes::{Node, Processes, free_address};
 const LOG_BYTES: u64 = 8 << 20;
 /// If a node is silent for this number of seconds, a node with the same id and an empty directory can replace it.
 const REPLACE_AFTER: &str = "2";
-/// The time limit for all members to take part again after a fault.
+/// The timeout for all members to take part again after a fault.
 const RETURN: Duration = Duration::from_secs(60);
 
 /// With placement, regions split above this size, in bytes.

@@ -53,15 +53,15 @@ pub(super) enum Verdict {
     Linearizable,
     /// No order of the operations explains all results.
     Impossible,
-    /// The search has exceeded its time limit.
+    /// The search has exceeded its timeout.
     Undecided,
 }
 
-/// Searches for an order of the operations in which each operation can have its recorded result. `patience` is the time limit.
+/// Searches for an order of the operations in which each operation can have its recorded result. Gives up after `timeout`.
 #[must_use]
-pub(super) fn check(mut events: Vec<Event>, patience: Duration) -> Verdict {
+pub(super) fn check(mut events: Vec<Event>, timeout: Duration) -> Verdict {
     events.sort_by_key(|event| event.began);
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let mut search = Search {
         taken: vec![0; events.len().div_ceil(64)],
         events,

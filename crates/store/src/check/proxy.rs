@@ -27,7 +27,7 @@ const MAX_GREETING_BYTES: usize = 64 << 10;
 pub(super) enum Weather {
     /// All data pass without delay.
     Fair,
-    /// Every piece of data is delayed by this time.
+    /// Every chunk of data is delayed by this time.
     Slow(Duration),
     /// No data pass, but connections stay open.
     Stopped,

@@ -14,7 +14,7 @@ use crate::processes::Processes;
 
 /// The time between the upgrades of two nodes.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The time limit for all nodes to convert their data, after the last node was upgraded.
+/// The timeout for all nodes to convert their data, after the last node was upgraded.
 const CHANGE: Duration = Duration::from_secs(60);
 
 pub(super) async fn check(

@@ -19,7 +19,7 @@ use super::{Nodes, decode};
 use crate::Failure;
 use crate::state::State;
 
-/// The time limit for one part of the backup. The node waits a minute for regions without a leader.
+/// The timeout for one part of the backup. The node waits a minute for regions without a leader.
 const PART: Duration = Duration::from_secs(120);
 
 /// Writes a backup of all regions into a file.

@@ -16,7 +16,7 @@ use crate::kv::{CLOSED, REPAIR};
 /// If `almadia-host` has not updated its status for longer than this, this node reports that its disk does not finish a write.
 /// Normally, the status is updated several times within this period.
 const MAX_AGE: Duration = Duration::from_secs(2);
-/// The time limit for the verdict of a host that is stuck.
+/// The timeout for the verdict of a host that is stuck.
 const PROBE: Duration = Duration::from_secs(3);
 
 const GAP: &str = "this node has not received all regions yet";

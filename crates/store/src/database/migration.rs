@@ -27,9 +27,9 @@ const MIN_PIECE_BYTES: u64 = 1 << 20;
 /// Copies records into a region that is not open yet.
 async fn load(group: &PlacedGroup, mut records: Export) -> Result<(), Failure> {
     loop {
-        let piece = block_in_place(|| records.next_piece())?;
-        if piece.is_empty()
-            || group.write(PlacedCommand::Load(piece).encode()).await?.0 != Outcome::Done
+        let chunk = block_in_place(|| records.next_piece())?;
+        if chunk.is_empty()
+            || group.write(PlacedCommand::Load(chunk).encode()).await?.0 != Outcome::Done
         {
             return Ok(());
         }

@@ -12,11 +12,11 @@ use crate::command::{Command, Message};
 use crate::state::{CheckedData, Notice};
 
 fn checksum(mut data: impl Read) -> io::Result<u32> {
-    let (mut hasher, mut piece) = (crc32fast::Hasher::new(), vec![0; 64 << 10]);
+    let (mut hasher, mut chunk) = (crc32fast::Hasher::new(), vec![0; 64 << 10]);
     loop {
-        match data.read(&mut piece) {
+        match data.read(&mut chunk) {
             Ok(0) => return Ok(hasher.finalize()),
-            Ok(length) => hasher.update(&piece[..length]),
+            Ok(length) => hasher.update(&chunk[..length]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }

@@ -1,6 +1,6 @@
 //! The requests of clients: reads and writes of keys.
 //!
-//! Owns the time limit of requests, and decides which error a client receives. `almadia-host` sends each request to the leader of
+//! Owns the timeout of requests, and decides which error a client receives. `almadia-host` sends each request to the leader of
 //! the region.
 
 use std::io;
@@ -24,7 +24,7 @@ use crate::kv::CLOSED;
 use crate::region::{KeyRange, RegionId};
 use crate::state::{Answer, Question, RegionMachine};
 
-/// The time limit for a request. After this time, the client receives an error.
+/// The timeout for a request. After this time, the client receives an error.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 /// The maximum time before a failed request is tried again. A signal that regions have changed causes an earlier attempt.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -242,7 +242,7 @@ impl Database {
         }
     }
 
-    /// Asks the region that contains this key. Tries again until the region can be read, or until the time limit.
+    /// Asks the region that contains this key. Tries again until the region can be read, or until the timeout.
     async fn read(
         &self,
         key: &[u8],

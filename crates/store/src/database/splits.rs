@@ -16,7 +16,7 @@ use crate::Failure;
 use crate::command::{Command, Outcome, PlacedCommand};
 use crate::region::RegionId;
 
-/// The time limit for the split of a placed region. It waits for a move, and copies the region.
+/// The timeout for the split of a placed region. It waits for a move, and copies the region.
 const COPY: Duration = Duration::from_secs(30);
 /// The number of regions that a node splits by itself at the same time.
 const MAX_SPLITS: usize = 4;

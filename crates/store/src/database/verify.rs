@@ -10,7 +10,7 @@ use super::routes::Group;
 use crate::command::Digest;
 use crate::region::RegionId;
 
-/// The time limit for the slowest replica. `cli verify` waits a little longer.
+/// The timeout for the slowest replica. `cli verify` waits a little longer.
 const READING: Duration = Duration::from_secs(120);
 
 impl Database {

@@ -61,10 +61,10 @@ impl StorageBackend for Protected {
 
 fn read_part(file: &CheckedFile, from: &[u8], to: &[u8]) -> Result<Part, redb::Error> {
     let is_repaired = Arc::new(AtomicBool::new(false));
-    let mark = Arc::clone(&is_repaired);
+    let flag = Arc::clone(&is_repaired);
     let database = Database::builder()
         .set_cache_size(CACHE_BYTES)
-        .set_repair_callback(move |_| mark.store(true, Ordering::Relaxed))
+        .set_repair_callback(move |_| flag.store(true, Ordering::Relaxed))
         .create_with_backend(Protected(file.clone()))?;
     let (mut part, start) = (Part::default(), Instant::now());
     let table = database.begin_read()?.open_table(TABLE)?;

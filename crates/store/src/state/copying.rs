@@ -16,18 +16,18 @@ use super::{
 use crate::kv::{Filling, Layers, Records};
 use crate::region::{Region, RegionId, gaps};
 
-/// A copy is created in pieces of about this size, in bytes.
+/// A copy is created in chunks of about this size, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 /// The maximum length of a key or a value in a copy, in bytes. A longer one is an error.
 const MAX_BYTES: u32 = 1 << 30;
 
-/// A copy of some regions, as a stream of bytes. Reading from it creates the next piece of the copy, so that even a large region
+/// A copy of some regions, as a stream of bytes. Reading from it creates the next chunk of the copy, so that even a large region
 /// needs little memory.
 pub(crate) struct Export {
     layers: Layers,
     /// The ranges of records that were not read yet, each from its first key to the key after the last one.
     left: VecDeque<Bounds>,
-    piece: Cursor<Vec<u8>>,
+    chunk: Cursor<Vec<u8>>,
 }
 
 /// Returns the ranges that contain all records of a region. The description of the region comes first, and then its parent.
@@ -58,7 +58,7 @@ impl Export {
         Self {
             layers,
             left: bounds.into_iter().collect(),
-            piece: Cursor::default(),
+            chunk: Cursor::default(),
         }
     }
 
@@ -71,15 +71,15 @@ impl Export {
 
     /// Returns the next whole records, or none at the end.
     pub(crate) fn next_piece(&mut self) -> io::Result<Vec<u8>> {
-        let mut piece = Vec::new();
-        while let Some((from, to)) = self.left.front_mut().filter(|_| piece.len() < PIECE_BYTES) {
+        let mut chunk = Vec::new();
+        while let Some((from, to)) = self.left.front_mut().filter(|_| chunk.len() < PIECE_BYTES) {
             let mut next = None;
             self.layers.scan(from, to, |key, value| {
-                if piece.len() >= PIECE_BYTES {
+                if chunk.len() >= PIECE_BYTES {
                     next = Some(key.to_vec());
                     return Ok(false);
                 }
-                write_pair(&mut piece, key, value);
+                write_pair(&mut chunk, key, value);
                 Ok(true)
             })?;
             match next {
@@ -87,18 +87,18 @@ impl Export {
                 None => drop(self.left.pop_front()),
             }
         }
-        Ok(piece)
+        Ok(chunk)
     }
 }
 
 impl Read for Export {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.piece.read(buffer)?;
+        let read = self.chunk.read(buffer)?;
         if read > 0 || buffer.is_empty() {
             return Ok(read);
         }
-        self.piece = Cursor::new(self.next_piece()?);
-        self.piece.read(buffer)
+        self.chunk = Cursor::new(self.next_piece()?);
+        self.chunk.read(buffer)
     }
 }
 

@@ -28,12 +28,12 @@ pub(crate) enum Question {
     Pinned(u64, Bounds),
 }
 
-/// Each question sets only its own fields.
+/// Each query sets only its own fields.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Answer {
     pub(crate) value: Option<ByteBuf>,
     pub(crate) pairs: Pairs,
-    /// The key at which the next question has to continue.
+    /// The key at which the next query has to continue.
     pub(crate) next: Option<Vec<u8>>,
     pub(crate) region: Option<Region>,
 }

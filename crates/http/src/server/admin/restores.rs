@@ -108,13 +108,13 @@ async fn store(admin: &Admin, body: Body) -> Result<TempPath, Error> {
         ))
     };
     let (file, path) = NamedTempFile::new().map_err(unwritable)?.into_parts();
-    let (mut file, mut pieces) = (tokio::fs::File::from_std(file), body.into_data_stream());
+    let (mut file, mut chunks) = (tokio::fs::File::from_std(file), body.into_data_stream());
     let late = |_| Error::new(ErrorKind::TooSlow, "the backup has stopped arriving");
-    while let Some(piece) = timeout(admin.gate.limits.timeout, pieces.next())
+    while let Some(chunk) = timeout(admin.gate.limits.timeout, chunks.next())
         .await
         .map_err(late)?
     {
-        file.write_all(&piece.map_err(Error::invalid)?)
+        file.write_all(&chunk.map_err(Error::invalid)?)
             .await
             .map_err(unwritable)?;
     }

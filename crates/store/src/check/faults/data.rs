@@ -12,7 +12,7 @@ use super::{Faults, Kind, REGION_BYTES, RETURN, regions};
 use crate::check::{CheckError, disks};
 use crate::client::Client;
 
-/// The time limit for a node to report that its disk does not finish a write.
+/// The timeout for a node to report that its disk does not finish a write.
 const NOTICED: Duration = Duration::from_secs(10);
 
 impl Faults {
