@@ -1,25 +1,20 @@
 //! Groups that live on a few hosts: the types for users, and the decisions about where the replicas are.
 //!
+//! One replicated catalog says which hosts have the replicas of each group. Every host follows it, and makes its own replicas match it. The decisions are pure functions of a `ClusterView`: the local copy of the catalog, and the health of the hosts. A command of the catalog contains a complete decision, and is refused if the record has changed since.
+//!
 //! The way of a move:
 //!
-//! 1. `planner` finds a better host for a replica, or `orders` turns a call of a user into a change.
-//! 2. `catalog` commits the new target in the `record` of the group. Each host follows the catalog, and the new one opens a replica.
-//! 3. The leader of the group changes its members. Each remaining voter confirms this to the catalog.
-//! 4. The catalog drops the old replica, and its host destroys it.
+//! 1. `planner::plan` finds a better host for a replica, or `ClusterView::decide` turns a call of a user into a change.
+//! 2. `Catalog::apply` stores the new target in the record of the group. On the new host, `Reconciler::review` opens a replica.
+//! 3. The leader of the group changes its members. Each remaining voter confirms this to the catalog in `Reconciler::drive_replica`.
+//! 4. `Record::confirm` drops the old replica when all have, and the reconciler of its host destroys it.
 //!
-//! The catalog, the planner, the orders and the `report` are pure functions of a `view` of the cluster, which includes its `health`. These parts
-//! act on them:
+//! The way of a call:
 //!
-//! * `copy` follows the catalog, and sends commands to it. The `coordinator` runs the planner on its leader, and ends `drains`.
-//! * The `reconciler` creates and destroys the replicas of this host, and completes their moves and splits.
-//! * The `router` passes the calls of this host to the leaders, as `relay` messages. The `server` answers them.
-//! * `transactions` latches, evaluates and logs the requests for a `transactional` state machine.
-//! * `local_reads` use the replica on this host, and `leaderships` reports the groups that it leads.
-//! * The `announcer` passes the groups that have changed to the `inbox` of each runner of effects.
-//! * `restoring` chooses the steps of a restore.
-//! * A recovery tells the catalog its result with an [`Amendment`].
-//! * `collector` asks all hosts about their replicas, and `sizes` measures them.
-//! * The `meter` sends the `weight` of each active group to the catalog: its size and its load.
+//! 1. `Router::write` or `Router::ask` queues it on the host of the caller, which keeps it until its result arrives.
+//! 2. `Router::send` sends it to the leader as a `Relay` message, and sends it again if the leader changes.
+//! 3. `Server::serve` proposes the writes, and starts one linearizable read for the queries. A transaction first passes `Transactions::add`, which latches its keys and evaluates it.
+//! 4. `send_results` or `Server::done` replies, and `Router::receive` ends the call.
 
 mod announcer;
 mod catalog;
@@ -84,25 +79,26 @@ pub(crate) use self::request::{OrderSender, PlacedReplica, PlacementRequest, Wat
 pub(crate) use self::restoring::{NONE_UNFINISHED, NameUse, RestoreStep};
 pub(crate) use self::retirements::Retirements;
 pub(crate) use self::router::Router;
-pub(crate) use self::server::{Answered, Server, decode_verification, send_results};
+pub(crate) use self::server::{Answered, Server, CallAddress, decode_verification, send_results};
 pub(crate) use self::sizes::Measured;
 pub(crate) use self::transactions::{Evaluated, Transactions};
 use crate::machine::OnDisk;
 use crate::service::{Served, Service};
 
-/// A state machine of a placed group. It answers typed questions, because a closure cannot travel to another host.
+/// A state machine of a placed group. It answers typed queries, because a closure cannot travel to another host.
 ///
 /// Other groups can implement it too, for [`Replicated::query`](crate::Replicated::query) and [`Replicated::watch`](crate::Replicated::watch).
 ///
 /// Implement this in addition to [`Service`], [`StateMachine`](crate::StateMachine) or [`DiskStateMachine`](crate::DiskStateMachine).
-/// Questions and answers have the [format and the limits](Service#types) of the commands of a service.
+/// Queries and answers have the [format and the limits](Service#types) of the commands of a service.
 pub trait Placeable {
     /// The argument of [`Placed::query`](crate::Placed::query). Usually, this is an enum.
+    #[doc(alias = "query")]
     type Question: Serialize + DeserializeOwned;
     /// The result of [`Placed::query`](crate::Placed::query).
     type Answer: Serialize + DeserializeOwned;
 
-    /// Answers a question on the host of the leader. It should be short, because it shares a thread with the commands of several groups.
+    /// Answers a query on the host of the leader. It should be short, because it shares a thread with the commands of several groups.
     fn answer(&self, question: Self::Question) -> Self::Answer;
 
     /// Returns the size of the state, by which the planner balances the replicas. Default: `None`, which balances them by number.

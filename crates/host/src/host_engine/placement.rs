@@ -1,15 +1,17 @@
 //! The connections between the parts that serve placed groups.
 //!
-//! A placed group (a shard) has replicas on only some hosts. The catalog is the Raft group that records them, and the reconciler makes the
-//! local replicas match it. The router sends calls to the leaders as `Relay` messages, and the server answers them there. The meter
-//! measures sizes and loads, and a survey asks all hosts for the status of their replicas.
+//! The parts queue their `Relay` messages in one outbox, which `follow_up_placement` sends. Messages of this host to itself take the same way, and arrive in the next `placement_round`.
 
 use std::mem;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use tokio::sync::oneshot::Sender;
+
 use super::Engine;
 use super::event::Destination;
 use crate::cluster::OwnRequest;
+use crate::cluster::scatter_gather::RpcId;
 use crate::group::GroupsView;
 use crate::jobs::reply;
 use crate::log::GroupId;
@@ -17,8 +19,8 @@ use crate::membership::{CATALOG, Features, HostId};
 use crate::placement::collector::ResponsePart;
 use crate::placement::machine::{decode, encode};
 use crate::placement::{
-    Announcer, BackupToken, CatalogCopy, Coordinator, Kinds, Leaderships, LocalRead, Meter, Order,
-    PlacedReplica, PlacementError, PlacementRequest, Reconciler, ReconcilerContext, Relay,
+    Announcer, BackupToken, CallAddress, CatalogCopy, Coordinator, Kinds, Leaderships, LocalRead, Meter, Order,
+    PlacedReplica, PlacementError, PlacementRequest, ReadRequest, Reconciler, ReconcilerContext, Relay,
     RelayOutbox, Retirements, Router, Server, StatusCollector, Transactions, collector,
     local_replicas, read_replica_metadata,
 };
@@ -124,27 +126,18 @@ impl Engine {
         self.placement.catalog.size_bytes()
     }
 
-    /// Serves a request of a handle about placed groups (shards) or their catalog.
+    /// Serves a request of a handle about placed groups or their catalog.
     pub(super) fn serve_placement_request(&mut self, request: PlacementRequest) {
-        let (now, groups, parts) = (self.groups.now(), &mut self.groups, &mut self.placement);
-        let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);
-        let (router, collector, outbox) =
-            (&mut parts.router, &mut parts.collector, &mut parts.outbox);
+        let now = self.groups.now();
+        let groups = &mut self.groups;
+        let parts = &mut self.placement;
+        let PlacementParts { catalog, reconciler, collector, outbox, .. } = parts;
         match request {
-            PlacementRequest::Enable(caller) if groups.wanted().roles().has_placement => {
-                reply(caller, Ok(()))
-            }
-            PlacementRequest::Enable(caller)
-                if groups.all_members_have(Features::PLACEMENT, &self.transport) =>
-            {
-                let refusal = PlacementError::IdsInUse;
-                let answer = |is_done: bool| reply(caller, is_done.then_some(()).ok_or(refusal));
-                self.members.request(OwnRequest::Enable(Box::new(answer)));
-            }
-            PlacementRequest::Enable(caller) => reply(caller, Err(PlacementError::NeedsUpgrade)),
+            PlacementRequest::Enable(caller) => self.request_placement(caller),
             PlacementRequest::Read(reader) => {
                 if let Some(group) = groups.touch(CATALOG) {
-                    group.read(true, reader);
+                    let needs_majority = true;
+                    group.read(needs_majority, reader);
                 }
             }
             PlacementRequest::Watch(watcher) => catalog.watch(watcher, now, groups),
@@ -162,48 +155,59 @@ impl Engine {
             }
             PlacementRequest::Order(order, caller) => catalog.order(order, caller),
             PlacementRequest::Restore(order, backup, restorer, caller) => {
-                // The backup stays on this host. The catalog records only the ticket, by which the new replica finds it.
-                let ticket = BackupToken(self.random.id());
-                reconciler.keep_backup(ticket, backup, restorer);
-                catalog.order(order(self.storage.me(), ticket), caller);
+                // The backup stays on this host. The catalog records only the token, by which the new replica finds it.
+                let token = BackupToken(self.random.id());
+                reconciler.keep_backup(token, backup, restorer);
+                catalog.order(order(self.storage.me(), token), caller);
             }
             PlacementRequest::CanReserve(caller) => reply(
                 caller,
                 groups.all_members_have(Features::RESTORES, &self.transport),
             ),
-            PlacementRequest::Adopt(about, id, caller) => {
+            PlacementRequest::Adopt(description, id, caller) => {
                 if let Some(group) = groups.get(id) {
-                    catalog.adopt(about, group, caller);
+                    catalog.adopt(description, group, caller);
                 }
             }
             PlacementRequest::Status(of, caller) => {
                 let is_known = groups.all_members_have(Features::WATCHES, &self.transport);
-                collector.begin((of, is_known, caller), catalog, outbox)
+                collector.begin(of, is_known, caller, catalog, outbox)
             }
-            PlacementRequest::Report(about, caller) => collector.report(about, caller, catalog),
+            PlacementRequest::Report(status, caller) => collector.report(status, caller, catalog),
             PlacementRequest::Announce(runner) => parts.announcer.add(runner, reconciler, groups),
-            // The caller waits until these hosts no longer use the dropped replicas of a group.
-            PlacementRequest::Retire(id, hosts, caller) => parts.retirements.begin(
-                (id, hosts, caller),
+            PlacementRequest::Retire(id, hosts, caller) => parts.retirements.begin(id, hosts, caller,
                 catalog,
                 &self.neighbors.hosts,
                 &self.storage,
             ),
-            // A job reads from the backup whether its group runs no timers and no effects.
             PlacementRequest::IsInert(backup, caller) => collector.read_inert_flag(backup, caller),
-            // A caller has given up, so the leader need not hold its request any longer.
-            PlacementRequest::Cancel(id) => router.cancel(id, now),
+            PlacementRequest::Cancel(id) => parts.router.cancel(id, now),
             PlacementRequest::Locals(caller) => reply(caller, local_replicas(reconciler, groups)),
             PlacementRequest::Number(caller) => reply(caller, self.random.id()),
-            PlacementRequest::Ask(id, question, caller) => {
-                router.ask(id, question, caller, catalog, now)
+            PlacementRequest::Ask(id, request, caller) => { parts.router.ask(id, request, caller, catalog, now)
             }
         }
     }
 
+    /// Asks the first group to enable placement, unless it has done so, or a member does not support it.
+    fn request_placement(&mut self, caller: Sender<Result<(), PlacementError>>) {
+        if self.groups.wanted().roles().has_placement {
+            return reply(caller, Ok(()));
+        }
+        if !self.groups.all_members_have(Features::PLACEMENT, &self.transport) {
+            return reply(caller, Err(PlacementError::NeedsUpgrade));
+        }
+        let answer = |is_done: bool| {
+            let result = if is_done { Ok(()) } else { Err(PlacementError::IdsInUse) };
+            reply(caller, result);
+        };
+        self.members.request(OwnRequest::Enable(Box::new(answer)));
+    }
+
     /// Begins a read of the replica of a placed group on this host, without routing it to another host.
     pub(super) fn read_local(&mut self, read: LocalRead) {
-        let (parts, groups) = (&mut self.placement, &mut self.groups);
+        let parts = &mut self.placement;
+        let groups = &mut self.groups;
         if parts.retirements.delays_calls(read.group, &parts.catalog) {
             return read.retry_later();
         }
@@ -227,59 +231,56 @@ impl Engine {
         }
     }
 
-    /// Handles a message about the placed group `id`, such as routed calls, their results or a status survey. `from` can be this host
+    /// Handles a message about the placed group `id`, such as routed calls, their results or a status request. `from` can be this host
     /// itself.
     fn handle_relay(&mut self, from: HostId, id: GroupId, relay: Relay) {
-        let (parts, groups, hosts) = (&mut self.placement, &mut self.groups, &self.neighbors.hosts);
-        let (reconciler, collector) = (&parts.reconciler, &mut parts.collector);
-        let (server, outbox) = (&mut parts.server, &mut parts.outbox);
+        let groups = &mut self.groups;
+        let hosts = &self.neighbors.hosts;
+        let parts = &mut self.placement;
+        let reconciler = &parts.reconciler;
+        let collector = &mut parts.collector;
+        let outbox = &mut parts.outbox;
         // The list of the replicas that make no progress precedes the answer.
-        if let Relay::Status(ticket) | Relay::Describe(ticket) = relay {
-            let found = reconciler.stalled((id, ticket), &parts.catalog, groups, &self.life_cycle);
+        if let Relay::Status(rpc_id) | Relay::Describe(rpc_id) = relay {
+            let found = reconciler.stalled(id, rpc_id, &parts.catalog, groups, &self.life_cycle);
             outbox.extend(found.map(|it| (from, id, it)));
         }
         // The answered callers will probably write again, and a round can pause for them. That would delay any other busy group.
-        if let (Relay::Results(results), Some(_)) = (&relay, groups.only_busy()) {
-            self.linger.answered(results.len(), groups.instant);
+        if let Relay::Results(results) = &relay {
+            if groups.only_busy().is_some() {
+                self.linger.answered(results.len(), groups.instant);
+            }
         }
         match relay {
-            Relay::Calls(replica, commands, questions) => {
-                if parts.retirements.delays_calls(id, &parts.catalog)
-                    && server.delay((from, id, replica), reconciler, groups)
-                {
-                    return;
-                }
-                let reads = questions.iter().filter(|it| it.1.is_query()).count();
-                parts.meter.count_reads(id, reads, groups);
-                let calls = (commands, questions);
-                let requests = server.serve((from, id, replica), calls, reconciler, groups, outbox);
-                requests.and_then(|it| parts.transactions.add(id, it, reconciler, groups));
+            Relay::Calls(replica, commands, requests) => {
+                let address = CallAddress { from, group: id, replica };
+                self.serve_calls(address, commands, requests);
             }
-            Relay::Retire(ticket, index) => {
+            Relay::Retire(rpc_id, index) => {
                 parts
                     .retirements
-                    .asked((from, ticket), (id, index), groups.now())
+                    .asked(from, rpc_id, id, index, groups.now())
             }
-            Relay::Retired(ticket) => parts.retirements.answered(ticket),
+            Relay::Retired(rpc_id) => parts.retirements.answered(rpc_id),
             // The leader keeps large results of writes of this host. The reply lets it drop those that have arrived.
             Relay::Keeps(replica) => {
                 outbox.push_back((from, id, parts.router.release_results(id, replica)))
             }
-            Relay::Cancel(rpc_ids) => server.cancel((from, id), &rpc_ids),
-            Relay::Status(ticket) => {
-                let survey = (from, ticket, self.storage.log(id));
+            Relay::Cancel(rpc_ids) => parts.server.cancel(from, id, &rpc_ids),
+            Relay::Status(rpc_id) => {
+                let request = (from, rpc_id, self.storage.log(id));
                 let others = (hosts, &self.transport, &parts.catalog);
-                collector.answer(survey, reconciler, groups, others);
+                collector.answer(request, reconciler, groups, others);
             }
-            Relay::Describe(ticket) => {
+            Relay::Describe(rpc_id) => {
                 let others = (hosts, &self.transport, &parts.catalog);
-                collector.describe((from, ticket, id), reconciler, groups, others, outbox);
+                collector.describe((from, rpc_id, id), reconciler, groups, others, outbox);
             }
-            Relay::Summaries(ticket, summaries) => {
-                collector.receive(ticket, ResponsePart::Summaries(summaries), outbox)
+            Relay::Summaries(rpc_id, summaries) => {
+                collector.receive(rpc_id, ResponsePart::Summaries(summaries), outbox)
             }
-            Relay::Stalled(ticket, replicas) => {
-                collector.receive(ticket, ResponsePart::Stalled(replicas), outbox)
+            Relay::Stalled(rpc_id, replicas) => {
+                collector.receive(rpc_id, ResponsePart::Stalled(replicas), outbox)
             }
             Relay::Via(origin, to, content) if to == self.storage.me() => match decode(&content) {
                 None | Some(Relay::Via(..)) => report_undecodable("relay", origin.non_zero()),
@@ -287,7 +288,10 @@ impl Engine {
             },
             // This host is the third one between two that cannot reach each other. It forwards only what comes directly from its origin.
             Relay::Via(origin, to, _) => {
-                if let Some(to) = to.non_zero().filter(|_| origin == from) {
+                if origin != from {
+                    return;
+                }
+                if let Some(to) = to.non_zero() {
                     self.transport.send(to, relay.to_frame(id));
                 }
             }
@@ -301,12 +305,29 @@ impl Engine {
         }
     }
 
+    /// Passes routed calls to the local replica, unless it is a recovered one that must not serve yet.
+    fn serve_calls(&mut self, address: CallAddress, commands: Vec<Bytes>, requests: Vec<(RpcId, ReadRequest)>) {
+        let id = address.group;
+        let groups = &mut self.groups;
+        let parts = &mut self.placement;
+        let reconciler = &parts.reconciler;
+        if parts.retirements.delays_calls(id, &parts.catalog) && parts.server.delay(address, reconciler, groups) {
+            return;
+        }
+        let queries = requests.iter().filter(|(_, request)| request.is_query());
+        parts.meter.count_reads(id, queries.count(), groups);
+        let outbox = &mut parts.outbox;
+        let transactions = parts.server.serve(address, commands, requests, reconciler, groups, outbox);
+        if let Some(transactions) = transactions {
+            parts.transactions.add(id, transactions, reconciler, groups);
+        }
+    }
+
     /// Passes the changed records of the catalog to the parts that depend on them, and sends the queued messages. A message for an
     /// unreachable host also goes through a third host, in case of a partial partition.
     pub(super) fn follow_up_placement(&mut self) {
         let placement = &mut self.placement;
-        // This passes the received results to their callers.
-        placement.router.deliver();
+        placement.router.deliver_results();
         placement.catalog.observe(&self.groups, &self.life_cycle);
         for id in mem::take(&mut placement.catalog.changed) {
             placement.reconciler.due.insert(id);
@@ -325,7 +346,7 @@ impl Engine {
         }
         while let Some((host, id, relay)) = placement.outbox.pop_front() {
             let me = self.storage.me();
-            let Some(to) = host.non_zero().filter(|_| host != me) else {
+            let Some(to) = host.non_zero().filter(|&to| to != me) else {
                 placement.loopback.push((id, relay));
                 continue;
             };
@@ -341,14 +362,14 @@ impl Engine {
     /// round before the groups work, so that they see the new requests.
     pub(super) fn placement_round(&mut self) {
         let parts = &mut self.placement;
-        let (catalog, reconciler) = (&mut parts.catalog, &mut parts.reconciler);
-        let (groups, life_cycle, storage) =
-            (&mut self.groups, &mut self.life_cycle, &mut self.storage);
+        let catalog = &mut parts.catalog;
+        let reconciler = &mut parts.reconciler;
+        let groups = &mut self.groups;
         let local = &mut ReconcilerContext {
             catalog,
             groups,
-            life_cycle,
-            storage,
+            life_cycle: &mut self.life_cycle,
+            storage: &mut self.storage,
         };
         reconciler.review(local);
         parts.retirements.lead(local, &self.neighbors.hosts);
@@ -359,33 +380,34 @@ impl Engine {
         for id in mem::take(&mut reconciler.activated) {
             parts.announcer.applied(id, reconciler, groups);
         }
-        // These are commands for the first group, which records adoptions.
-        for change in reconciler.requests.drain(..) {
+        for change in reconciler.cluster_changes.drain(..) {
             self.members.request_once(change);
         }
         catalog.send(groups);
-        let (transport, outbox) = (&mut self.transport, &mut parts.outbox);
-        parts.router.send(catalog, groups, transport, outbox);
+        parts.router.send(catalog, groups, &mut self.transport, &mut parts.outbox);
         self.follow_up();
         for (id, relay) in mem::take(&mut self.placement.loopback) {
             // These messages about dropped replicas can give `retirements.advance` above further work.
             self.needs_round |= matches!(relay, Relay::Retire(..) | Relay::Retired(_));
             self.handle_relay(self.storage.me(), id, relay);
         }
-        self.placement.router.deliver();
+        self.placement.router.deliver_results();
     }
 
     /// Runs the periodic work of the parts for placed groups, and opens the replica of the catalog if that is due. The watchers are calls
     /// that wait for a condition of the catalog. They run even without placement.
     pub(super) fn tick_placement(&mut self) {
-        let (parts, groups, storage) = (&mut self.placement, &mut self.groups, &mut self.storage);
-        let (catalog, hosts, now) = (&mut parts.catalog, &self.neighbors.hosts, groups.now());
+        let parts = &mut self.placement;
+        let groups = &mut self.groups;
+        let storage = &mut self.storage;
+        let catalog = &mut parts.catalog;
+        let hosts = &self.neighbors.hosts;
+        let now = groups.now();
         if catalog.is_enabled() {
             if let Some(request) = catalog.next_opening(now) {
                 self.life_cycle.open(request, groups, storage);
             }
             parts.reconciler.review_versions(catalog, groups, storage);
-            // The coordinator runs the planner, and returns the commands that end the drains of removed members.
             for change in parts.coordinator.tick(
                 catalog,
                 &parts.reconciler,
@@ -398,9 +420,11 @@ impl Engine {
             parts
                 .reconciler
                 .tick(groups, storage, &self.transport.arriving());
-            let is_full = |host: HostId| match host == storage.me() {
-                true => storage.is_disk_full(),
-                false => host.non_zero().is_some_and(|it| hosts.is_host_full(it)),
+            let is_full = |host: HostId| {
+                if host == storage.me() {
+                    return storage.is_disk_full();
+                }
+                host.non_zero().is_some_and(|it| hosts.is_host_full(it))
             };
             parts.router.tick(catalog, is_full, &self.transport, now);
             // On a full disk, the catalog needs its reserve for the commands that free the space.
@@ -410,7 +434,6 @@ impl Engine {
             parts
                 .meter
                 .tick(may_report, catalog, &parts.reconciler, groups);
-            // These four ticks mainly enforce the timeouts of their requests.
             parts.server.tick(groups, &mut parts.outbox);
             parts.transactions.tick(groups);
             parts.retirements.tick(groups);

@@ -2,9 +2,6 @@
 //!
 //! Each new leader applies an entry of its own term. So a runner also learns of the groups that this host takes over, and idle groups
 //! cost nothing.
-//!
-//! A runner is a task that carries out the side effects that the state machines of one kind request. The mark of a replica has the name
-//! and the kind of its group.
 
 use std::sync::{Arc, Weak};
 
@@ -14,7 +11,7 @@ use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::CATALOG;
 
-/// The inbox of each runner, with the kind of its groups.
+/// The inbox of each runner of effects, with the kind of its groups.
 #[derive(Default)]
 pub(crate) struct Announcer(Vec<(String, Weak<Inbox>)>);
 
@@ -29,7 +26,10 @@ fn announce(
         && group.is_leader()
         && !group.is_tentative_child()
         && !group.is_inert();
-    if let Some(inbox) = inbox.upgrade().filter(|_| is_due) {
+    if !is_due {
+        return;
+    }
+    if let Some(inbox) = inbox.upgrade() {
         inbox.add(EffectSource {
             id: group.id(),
             name: Some(metadata.name.as_str().into()),
@@ -50,7 +50,7 @@ impl Announcer {
         // The id of the catalog selects all placed replicas.
         let running = reconciler.running(CATALOG, groups);
         running.for_each(|(metadata, group)| announce(metadata, group, &runner));
-        self.0.retain(|it| it.1.strong_count() > 0);
+        self.0.retain(|(_, inbox)| inbox.strong_count() > 0);
         self.0.push(runner);
     }
 

@@ -1,9 +1,6 @@
 //! The catalog: the hosts and the placed groups of a cluster, and the commands that change them.
 //!
 //! A command contains a complete decision, and the catalog only checks that it is still valid. So the planner can change between releases.
-//!
-//! A kind is a named type of state machine. A host can hold (pin) a version, so that the versions of services do not rise above it. The
-//! target of a group is the set of its voters after the current move. A seed is the source of the first state of a new group.
 
 mod amendment;
 mod reservations;
@@ -35,7 +32,7 @@ pub(crate) struct MemberList {
     pub(crate) draining: BTreeMap<String, u64>,
 }
 
-/// The state of the first group from which a roster comes.
+/// The state of the first group from which a member list comes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MemberListVersion {
     pub(crate) cluster: u64,
@@ -57,7 +54,7 @@ impl MemberList {
     }
 }
 
-/// The key among the programs of a host for the version that it holds. Earlier releases take it for a kind that no host has.
+/// The key among the programs of a host for the version at which it pins its services. Earlier releases take it for a kind that no host has.
 pub(super) const PIN_KEY: &str = "\0held";
 
 /// What a host reports about itself.
@@ -145,7 +142,7 @@ impl Head {
             })
     }
 
-    /// Returns the members that hold a version, with this version.
+    /// Returns the members that pin a version, with this version.
     pub(super) fn pins(&self) -> impl Iterator<Item = (HostId, u32)> {
         let profiles = self.profiles.iter();
         profiles.filter_map(|(&host, it)| Some((host, it.programs.get(PIN_KEY)?.version)))
@@ -234,14 +231,14 @@ pub(crate) enum CatalogChange {
     MemberList(MemberList),
     Register(HostId, Profile),
     Pause(bool),
-    /// Creates a group. With the ticket of a backup, it begins only on the first host.
+    /// Creates a group. With the token of a backup, it begins only on the first host.
     Create(Description, Vec<HostId>, Option<BackupToken>),
     /// Takes over a group on all hosts, with its target.
     Adopt(Description, GroupId, Adoption),
     /// Changes a group, unless an epoch is given and the group has another one.
     Group(GroupId, Option<u64>, GroupChange),
     Amend(Amendment),
-    /// Creates a group for these hosts. It begins on the further host, which has the backup with this ticket.
+    /// Creates a group for these hosts. It begins on the further host, which has the backup with this token.
     Restore(Description, Vec<HostId>, HostId, BackupToken),
     /// Reserves names for the groups of a backup.
     Reserve(Vec<(String, Reservation)>),
@@ -312,7 +309,7 @@ pub(crate) enum GroupChange {
     Split(String, [Bytes; 2]),
     /// The log of the parent has completed (true) or aborted the split with this child.
     SplitEnded(GroupId, bool),
-    /// The group no longer needs its seed.
+    /// The group has its first state, and no longer needs the source of it.
     Began,
     /// The group continues with only the data of this replica. Only earlier releases write this.
     Recover(ReplicaId),
@@ -385,16 +382,15 @@ impl Catalog {
     ) {
         let splitting = self
             .groups()
-            .filter(|it| it.1.has_unfinished_split())
-            .map(|(id, it)| (id, it.parent().unwrap_or(id)))
+            .filter(|(_, record)| record.has_unfinished_split())
+            .map(|(id, record)| (id, record.parent().unwrap_or(id)))
             .collect();
-        (
-            self.groups()
-                .filter(|it| !self.is_restore_unfinished(it.1))
-                .map(|(id, it)| (id, Some(it.description.clone())))
-                .collect(),
-            splitting,
-        )
+        let descriptions = self
+            .groups()
+            .filter(|(_, record)| !self.is_restore_unfinished(record))
+            .map(|(id, record)| (id, Some(record.description.clone())))
+            .collect();
+        (descriptions, splitting)
     }
 
     /// Returns a copy for another thread. It shares the records, and lacks the index of the names and the reservations.
@@ -420,7 +416,7 @@ impl Catalog {
     /// Returns the records of all groups that are not deleted.
     pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &Record)> {
         let records = self.records.iter().map(|(&id, it)| (id, &**it));
-        records.filter(|it| !it.1.is_deleted())
+        records.filter(|(_, record)| !record.is_deleted())
     }
 
     /// Replaces or removes the record of a group, and updates all that is derived from it: names, moves, loads and the list of changes.
@@ -458,12 +454,12 @@ impl Catalog {
             return None;
         }
         let head = &mut self.head;
-        let stays = |&host: &HostId| head.member_list.stays(host);
+        
         match change {
             CatalogChange::MemberList(member_list) => {
-                head.member_list
-                    .is_before(member_list.version)
-                    .then_some(())?;
+                if !head.member_list.is_before(member_list.version) {
+                    return None;
+                }
                 Arc::make_mut(&mut head.profiles)
                     .retain(|id, _| member_list.names.contains_key(id));
                 head.member_list = Arc::new(member_list);
@@ -486,45 +482,68 @@ impl Catalog {
             CatalogChange::Balance(is_on) => head.balancing = Some(is_on),
             CatalogChange::Weigh(weights) => self.weigh(weights),
             CatalogChange::Create(description, hosts, None) => {
-                hosts.iter().all(stays).then_some(())?;
-                return self
-                    .add(None, Record::new(description, &hosts, false)?)
-                    .map(|id| id.0);
+                return self.create(description, &hosts).map(|id| id.0);
             }
             CatalogChange::Create(description, hosts, Some(token)) => {
                 let founder = *hosts.first()?;
                 return self.apply(CatalogChange::Restore(description, hosts, founder, token));
-            }
-            CatalogChange::Restore(description, hosts, founder, token) => {
-                hosts.iter().chain([&founder]).all(stays).then_some(())?;
-                // Only the founder has the backup. It begins as the only voter, and a move adds the others.
-                let mut record = Record::new(description, &[founder], false)?;
-                record.initial_source = Some(Box::new(InitialSource::Backup(token)));
-                record.retarget(&hosts, MoveReason::Operator)?;
-                return self
-                    .add(None, record)
-                    .inspect(|&id| self.begin_restored(id))
-                    .map(|id| id.0);
-            }
-            CatalogChange::Adopt(description, id, adoption) => {
-                let mut hosts = adoption.voters.iter().chain(&adoption.target);
-                hosts.all(stays).then_some(())?;
-                let mut record = Record::new(description, &adoption.voters, true)?;
-                record.founders = adoption.founders;
-                record.retarget(&adoption.target, MoveReason::Operator)?;
-                return self.add(Some(id), record).map(|id| id.0);
-            }
-            CatalogChange::Group(id, epoch, change) => {
-                let record = self.get(id).filter(|it| {
-                    epoch.is_none_or(|epoch| epoch == it.epoch || planted!(PlacedOldPlan))
-                })?;
-                return self
-                    .change_group(id, Record::clone(record), change)
-                    .map(|id| id.0);
-            }
-        }
-        Some(0)
-    }
+                }
+                CatalogChange::Restore(description, hosts, founder, token) => {
+                    let created = self.create_from_backup(description, &hosts, founder, token);
+                    return created.map(|id| id.0);
+                }
+                CatalogChange::Adopt(description, id, adoption) => {
+                    return self.adopt(description, id, adoption).map(|id| id.0);
+                }
+                CatalogChange::Group(id, epoch, change) => {
+                    let record = self.get(id)?;
+                    let is_outdated = epoch.is_some_and(|epoch| epoch != record.epoch);
+                    planted!(PlacedOldPlan => let is_outdated = false);
+                    if is_outdated {
+                        return None;
+                    }
+                    let changed = self.change_group(id, Record::clone(record), change);
+                    return changed.map(|id| id.0);
+                }
+                }
+                Some(0)
+                }
+
+                /// Returns whether all these hosts are members that are not being removed. Only such hosts may receive replicas.
+                fn all_stay(&self, hosts: &[HostId]) -> bool {
+                    hosts.iter().all(|&host| self.head.member_list.stays(host))
+                }
+
+                fn create(&mut self, description: Description, hosts: &[HostId]) -> Option<GroupId> {
+                    if !self.all_stay(hosts) {
+                        return None;
+                    }
+                    self.add(None, Record::new(description, hosts, false)?)
+                }
+
+                /// Creates a group whose backup is on the host `founder`. That host begins as the only voter, and a move spreads the group to `hosts`.
+                fn create_from_backup(&mut self, description: Description, hosts: &[HostId], founder: HostId, token: BackupToken) -> Option<GroupId> {
+                    if !self.all_stay(hosts) || !self.all_stay(&[founder]) {
+                        return None;
+                    }
+                    let mut record = Record::new(description, &[founder], false)?;
+                    record.initial_source = Some(Box::new(InitialSource::Backup(token)));
+                    record.retarget(hosts, MoveReason::Operator)?;
+                    let id = self.add(None, record)?;
+                    self.set_least_voters(id);
+                    Some(id)
+                }
+
+                /// Records a group on all hosts as a placed group. It keeps its id and its voters, and then moves to its target.
+                fn adopt(&mut self, description: Description, id: GroupId, adoption: Adoption) -> Option<GroupId> {
+                    if !self.all_stay(&adoption.voters) || !self.all_stay(&adoption.target) {
+                        return None;
+                    }
+                    let mut record = Record::new(description, &adoption.voters, true)?;
+                    record.founders = adoption.founders;
+                    record.retarget(&adoption.target, MoveReason::Operator)?;
+                    self.add(Some(id), record)
+                }
 
     /// Stores the measured sizes and loads of groups. The first such command turns balancing on, unless an operator has turned it off.
     fn weigh(&mut self, weights: Vec<GroupWeight>) {
@@ -555,6 +574,20 @@ impl Catalog {
         Some(id)
     }
 
+    /// Creates the child of a split on the hosts of its parent, with the same leader. Returns `None` unless the parent is at rest and the name is free.
+    fn add_child(&mut self, parent_id: GroupId, parent: &Record, name: String, commands: [Bytes; 2]) -> Option<GroupId> {
+        if !parent.is_at_rest() {
+            return None;
+        }
+        let description = parent.description.of_child(name);
+        let mut child = Record::new(description, &hosts_of(&parent.voters), false)?;
+        child.leader = parent.leader;
+        // Without an estimate, a large child could move for the numbers of replicas.
+        child.weight.bytes = parent.weight.bytes / 2;
+        child.initial_source = Some(Box::new(InitialSource::Split(Some(parent_id), commands)));
+        self.add(None, child)
+    }
+
     /// Applies a change to the record of a group, and raises its epoch. Returns the id of the group, or that of the child of a new split.
     /// Returns `None` if the change is refused.
     fn change_group(
@@ -563,7 +596,8 @@ impl Catalog {
         mut record: Record,
         change: GroupChange,
     ) -> Option<GroupId> {
-        let (mut result, leader) = (id, record.leader);
+        let mut result = id;
+        let old_leader = record.leader;
         record.epoch += 1;
         match change {
             GroupChange::Retarget(hosts, reason) => {
@@ -572,32 +606,26 @@ impl Catalog {
                 };
                 let is_paused = self.head.is_paused && reason != MoveReason::Operator
                     || !self.head.is_balancing() && reason.is_balancing();
-                (hosts.iter().all(is_allowed) && !record.is_splitting() && !is_paused)
-                    .then_some(())?;
+                if !hosts.iter().all(is_allowed) || record.is_splitting() || is_paused {
+                    return None;
+                }
                 record.retarget(&hosts, reason)?;
             }
             GroupChange::Confirm(replica, epoch) => record.confirm(replica, epoch)?,
-            GroupChange::Lead(host) => record.leader = (!self.head.is_paused).then_some(host)?,
+            GroupChange::Lead(_) if self.head.is_paused => return None,
+            GroupChange::Lead(host) => record.leader = host,
             GroupChange::Policy(policy) => {
                 record.description.policy = policy;
                 record.drop_spares();
             }
             GroupChange::Broken(replica, is_broken) => {
                 record.broken.retain(|&it| it != replica);
-                record
-                    .broken
-                    .extend((is_broken && record.replicas.contains(&replica)).then_some(replica));
+                if is_broken && record.replicas.contains(&replica) {
+                    record.broken.push(replica);
+                }
             }
             GroupChange::Split(name, commands) => {
-                let description = record
-                    .is_at_rest()
-                    .then(|| record.description.of_child(name))?;
-                let mut child = Record::new(description, &hosts_of(&record.voters), false)?;
-                child.leader = record.leader;
-                // Without an estimate, a large child could move for the numbers of replicas.
-                child.weight.bytes = record.weight.bytes / 2;
-                child.initial_source = Some(Box::new(InitialSource::Split(Some(id), commands)));
-                result = self.add(None, child)?;
+                result = self.add_child(id, &record, name, commands)?;
                 record.child = Some(result);
             }
             GroupChange::SplitEnded(child, is_done) => {
@@ -608,34 +636,36 @@ impl Catalog {
                 }
                 self.set(child, is_done.then(|| Arc::new(begun)));
             }
-            // The child of a split keeps its seed until its parent has completed the split.
-            GroupChange::Began => {
-                record.initial_source = record.parent().is_none().then_some(None)?
-            }
+            // The child of a split needs the commands in its source until its parent has completed the split.
+            GroupChange::Began if record.parent().is_some() => return None,
+            GroupChange::Began => record.initial_source = None,
             GroupChange::Recover(replica) => {
-                (record.recovered_from, record.is_adopting) = (Some(replica), false);
+                record.recovered_from = Some(replica);
+                record.is_adopting = false;
                 record.found_on(&[replica.host()])?;
             }
             GroupChange::Recovered(term) => record.note_recovery(term)?,
             GroupChange::Delete => {
                 // Only the log of a parent shows whether its child has begun.
-                record.child.is_none().then_some(())?;
+                if record.child.is_some() {
+                    return None;
+                }
                 // Deleting the child of a running split aborts that split, which removes the child.
                 if let Some(parent) = record.parent() {
                     let abort =
                         CatalogChange::Group(parent, None, GroupChange::SplitEnded(id, false));
                     return self.apply(abort).map(|_| id);
                 }
-                (record.replicas, record.is_adopting) = (Vec::new(), false);
+                record.replicas = Vec::new();
+                record.is_adopting = false;
             }
         }
         // A new leader of an idle group may again move for the numbers of leaders.
-        record.weight.was_busy &= record.leader == leader || record.weight.calls > 0;
+        record.weight.was_busy &= record.leader == old_leader || record.weight.calls > 0;
         // A host that has missed an adoption needs the record to remove its data.
         let is_kept = !record.is_deleted() || !RESERVED.contains(&id);
         self.set(id, is_kept.then(|| Arc::new(record)));
-        // If enough voters of a restored group now have the data, this ends the reservation of its name.
-        self.finish_restored(id);
+        self.end_reservation_if_restored(id);
         Some(result)
     }
 }

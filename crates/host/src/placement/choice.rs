@@ -1,7 +1,4 @@
 //! Which hosts are best for a group. Zones come first, and then what the hosts already store and lead.
-//!
-//! A host is well if it answers, and has no known fault. Its burden orders hosts by lack of room, stored bytes and number of replicas.
-//! `partitions.misses` counts the hosts that it cannot reach because of partial partitions.
 
 use std::cmp::Reverse;
 
@@ -27,7 +24,7 @@ pub(super) struct HostChooser<'a> {
     pub(super) salt: u64,
 }
 
-/// The faults of a host for a replica, with the worst one first. The default has none.
+/// How a replica on a host would break the zone rules, with the worst violation first. The default breaks none.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ZonePenalty {
     /// The number of the other hosts of the group in its zone.
@@ -36,7 +33,7 @@ pub(super) struct ZonePenalty {
     lacks_leader: bool,
 }
 
-/// The faults of a host for the leader, with the worst one first.
+/// What speaks against a host as the leader, with the worst reason first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LeaderPenalty {
     /// The number of the other hosts of the group that it cannot reach.
@@ -72,21 +69,10 @@ impl HostChooser<'_> {
     ) -> Option<HostId> {
         let others = candidates.iter().copied().filter(|it| !hosts.contains(it));
         others.min_by_key(|&it| {
-            let (is_ineligible, zone_penalty) =
-                (!self.view.is_eligible(it), self.zone_penalty(it, hosts));
-            let is_cut = self
-                .view
-                .health
-                .partitions
-                .misses(it, hosts.iter().copied())
-                > 0;
-            (
-                is_ineligible,
-                is_cut,
-                zone_penalty,
-                cost(it),
-                shuffle(self.salt, it),
-            )
+            let is_ineligible = !self.view.is_eligible(it);
+            let zone_penalty = self.zone_penalty(it, hosts);
+            let is_partitioned = self.view.health.partitions.misses(it, hosts.iter().copied()) > 0;
+            (is_ineligible, is_partitioned, zone_penalty, cost(it), shuffle(self.salt, it))
         })
     }
 
@@ -148,7 +134,7 @@ impl HostChooser<'_> {
         hosts
     }
 
-    /// Returns how badly a host can lead.
+    /// Rates a host as the leader of a group on `hosts`. Lower is better.
     pub(super) fn leader_penalty(&self, host: HostId, hosts: &[HostId]) -> LeaderPenalty {
         let misses = self
             .view
@@ -168,10 +154,11 @@ impl HostChooser<'_> {
         let ignores_numbers = self.weight.was_busy || !self.view.catalog.head.is_balancing();
         sort_by_key(hosts, |&it| {
             let is_current = Some(it) == current;
-            // The current leader is replaced only when its host is lost, but a new one must be well.
-            let is_away = match is_current {
-                true => self.view.is_lost(it),
-                false => !self.view.is_eligible(it),
+            // The current leader is replaced only when its host is lost, but a new one must be eligible.
+            let is_away = if is_current {
+                self.view.is_lost(it)
+            } else {
+                !self.view.is_eligible(it)
             };
             (
                 is_away,

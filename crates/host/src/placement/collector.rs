@@ -1,9 +1,6 @@
 //! What only the replicas know: which of them lead, how far their learners are, and where their logs end. Asking wakes no group.
 //!
-//! A *survey* asks the hosts for this. `begin` and `receive` run on the asking host, and `describe` and `answer` on the asked ones. The
-//! answer has a `ReplicaSummary` for each described replica. `ScatterGather` tracks the requests, their retries and their timeout. In place of a
-//! group, `CATALOG` means all placed groups. The *mark* of a local replica is its stored identity: its id, and the name and the kind of
-//! its group.
+//! The collector gathers this status from the hosts. `begin` and `receive` run on the asking host, and `describe` and `answer` on the asked ones. In place of a group, `CATALOG` means all placed groups.
 
 use std::sync::Arc;
 
@@ -40,16 +37,20 @@ pub(crate) enum ResponsePart {
 }
 
 /// The answer for a host, without the sizes.
-struct StatusResponse(HostId, RpcId, Vec<ReplicaSummary>);
+struct StatusResponse {
+    to: HostId,
+    rpc_id: RpcId,
+    summaries: Vec<ReplicaSummary>,
+}
 
 impl StatusResponse {
     /// Adds the measured sizes, and returns the message for the asking host.
     fn with(self, sizes: &SortedMap<GroupId, u64>) -> Outgoing {
-        let Self(host, rpc_id, mut summaries) = self;
+        let Self { to, rpc_id, mut summaries } = self;
         for summary in &mut summaries {
             summary.size_bytes = sizes.get(&summary.group).copied();
         }
-        (host, CATALOG, Relay::Summaries(rpc_id, summaries))
+        (to, CATALOG, Relay::Summaries(rpc_id, summaries))
     }
 }
 
@@ -62,7 +63,7 @@ pub(crate) enum CollectorDone {
 pub(crate) struct StatusCollector {
     /// The number of this start of the host.
     start: u32,
-    /// A question names one placed group, or the catalog for all.
+    /// A request names one placed group, or the catalog for all.
     calls: ScatterGather<GroupId, ResponsePart, Sender<CollectedStatus>>,
     sizes: Sizes<StatusResponse>,
     pub(crate) jobs: Jobs<CollectorDone>,
@@ -81,7 +82,7 @@ fn percent_of(done: u64, all: u64, estimate: u64) -> u8 {
     (100.0 * done as f64 / all.max(1) as f64) as u8
 }
 
-/// Describes a running replica for a survey: its term, its voters, and how far each learner has caught up.
+/// Describes a running replica: its term, its voters, and how far each learner has caught up.
 fn summarize(
     group: &RunningGroup,
     (hosts, transport, catalog): KnownReplicas<'_>,
@@ -124,29 +125,31 @@ impl StatusCollector {
         }
     }
 
-    /// Starts a survey for `caller`. Asks only the hosts of the group `of`, if they all support that request (`is_known`). Otherwise asks
+    /// Starts to collect the status for `caller`. Asks only the hosts of the group `of`, if they all support that request (`is_known`). Otherwise asks
     /// all running hosts about all groups.
     pub(crate) fn begin(
         &mut self,
-        (of, is_known, caller): (GroupId, bool, Sender<CollectedStatus>),
+        of: GroupId,
+        is_known: bool,
+        caller: Sender<CollectedStatus>,
         catalog: &CatalogCopy,
         outbox: &mut RelayOutbox,
     ) {
-        let record = catalog.record(of).filter(|_| is_known);
-        let of = record.map_or(CATALOG, |_| of);
+        let record = if is_known { catalog.record(of) } else { None };
+        let of = if record.is_some() { of } else { CATALOG };
         let is_asked = |&host: &HostId| {
             catalog.view.is_running(host) && record.is_none_or(|it| it.replica_on(host).is_some())
         };
         let members = catalog.view.catalog.head.member_list.names.keys().copied();
-        let questions = members.filter(is_asked).map(|host| (host, of));
-        self.calls.begin(self.start, questions, caller);
+        let requests = members.filter(is_asked).map(|host| (host, of));
+        self.calls.begin(self.start, requests, caller);
         self.follow_up(outbox);
     }
 
-    /// Adds a part of the answer of a host to its survey, and answers the caller if the survey is complete.
+    /// Adds a part of the answer of a host to its collection, and answers the caller if that is complete.
     pub(crate) fn receive(&mut self, rpc_id: RpcId, part: ResponsePart, outbox: &mut RelayOutbox) {
         let is_last = matches!(part, ResponsePart::Summaries(_));
-        // Only the leader describes a single group. After its answer, the survey waits only briefly for the other hosts.
+        // Only the leader describes a single group. After its answer, the collector waits only briefly for the other hosts.
         if matches!(&part, ResponsePart::Summaries(it) if !it.is_empty()) {
             self.calls.shorten_timeout(rpc_id, |&of| of != CATALOG);
         }
@@ -154,32 +157,32 @@ impl StatusCollector {
         self.follow_up(outbox);
     }
 
-    /// Sends the requests that are due. Passes the merged answers of each complete or expired survey to its caller.
+    /// Sends the requests that are due. Passes the merged answers of each complete or expired collection to its caller.
     fn follow_up(&mut self, outbox: &mut RelayOutbox) {
         while let Some((host, rpc_id, of)) = self.calls.next_request() {
-            let question = match of {
+            let request = match of {
                 CATALOG => Relay::Status(rpc_id),
                 _ => Relay::Describe(rpc_id),
             };
-            outbox.push_back((host, of, question));
+            outbox.push_back((host, of, request));
         }
         while let Some((caller, responses)) = self.calls.next_result() {
-            let mut findings = CollectedStatus::default();
+            let mut status = CollectedStatus::default();
             for part in responses.into_iter().flat_map(|it| it.parts) {
                 match part {
-                    ResponsePart::Summaries(summaries) => findings.summaries.extend(summaries),
+                    ResponsePart::Summaries(summaries) => status.summaries.extend(summaries),
                     ResponsePart::Stalled(replicas) => {
                         for (group, replica) in replicas {
-                            findings.stalled.entry(group).or_default().push(replica);
+                            status.stalled.entry(group).or_default().push(replica);
                         }
                     }
                 }
             }
-            reply(caller, findings);
+            reply(caller, status);
         }
     }
 
-    /// Retries or ends the surveys of this host. If the job that measures sizes hangs, sends the answers that wait for it without sizes.
+    /// Retries or ends the requests of this host. If the job that measures sizes hangs, sends the answers that wait for it without sizes.
     /// Then starts the next such job, if one is due.
     pub(crate) fn tick(
         &mut self,
@@ -208,7 +211,7 @@ impl StatusCollector {
             .running(id, groups)
             .find(|(_, it)| it.is_leader());
         let summaries = leader.map(|(_, group)| summarize(group, others));
-        let answer = StatusResponse(from, rpc_id, summaries.into_iter().collect());
+        let answer = StatusResponse { to: from, rpc_id, summaries: summaries.into_iter().collect() };
         let working = leader.filter(|(_, it)| !it.is_machine_slow() && !it.is_machine_stuck());
         let Some((kind, group)) =
             working.and_then(|(metadata, group)| Some((reconciler.kind_of(metadata)?, group)))
@@ -241,7 +244,7 @@ impl StatusCollector {
         if of == CATALOG {
             self.sizes
                 .waiting
-                .push(StatusResponse(from, rpc_id, summaries));
+                .push(StatusResponse { to: from, rpc_id, summaries });
             return self.measure(reconciler, groups);
         }
         self.jobs.push(TypedJob::background(move || {
@@ -300,11 +303,11 @@ impl StatusCollector {
         }));
     }
 
-    /// Builds the report from the results of a survey in a job, for the group `of`, or for all groups if that is the catalog.
+    /// Builds the report from the collected status in a job, for the group `of`, or for all groups if that is the catalog.
     /// `is_current` means that the leader of the catalog has confirmed the local copy.
     pub(crate) fn report(
         &mut self,
-        (of, findings, is_current): (GroupId, CollectedStatus, bool),
+        (of, status, is_current): (GroupId, CollectedStatus, bool),
         caller: Sender<PlacementReport>,
         catalog: &CatalogCopy,
     ) {
@@ -313,7 +316,7 @@ impl StatusCollector {
             _ => catalog.view.with_only(of),
         };
         self.jobs.push(TypedJob::background(move || {
-            reply(caller, view.report(findings, is_current));
+            reply(caller, view.report(status, is_current));
             None
         }));
     }
@@ -323,7 +326,8 @@ impl StatusCollector {
 /// Each comes with its description, whether it leads, its state machine, and its status. A failed one has no state machine.
 pub(crate) fn local_replicas(reconciler: &Reconciler, groups: &GroupsView) -> Vec<LocalParts> {
     let describe = |(metadata, it): (&ReplicaMetadata, &RunningGroup)| {
-        let (replica, status) = (Arc::clone(&it.applier.replica), Arc::clone(&it.status));
+        let replica = Arc::clone(&it.applier.replica);
+        let status = Arc::clone(&it.status);
         (
             metadata.info(it.id()),
             it.is_leader(),

@@ -1,7 +1,4 @@
 //! What each host reports to the catalog, and the work of its leader: it copies the members, runs the planner, and ends drains.
-//!
-//! A silent member has not been heard for an election timeout, and a lost one for the time after which its replicas are repaired. A drain
-//! moves the replicas away from a removed member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,6 +35,22 @@ pub(crate) enum CoordinatorDone {
     Planned((Vec<CatalogChange>, Imbalance)),
 }
 
+/// All that a plan depends on. An equal input needs no new plan.
+#[derive(PartialEq)]
+struct PlanInput {
+    catalog_index: u64,
+    health: PlacementHealth,
+    scope: BalanceScope,
+}
+
+/// All that the problems depend on while no group moves.
+#[derive(PartialEq)]
+struct ProblemInput {
+    catalog_index: u64,
+    health: PlacementHealth,
+    is_isolated: bool,
+}
+
 #[derive(Default)]
 pub(crate) struct Coordinator {
     /// `None` until the disk is measured.
@@ -46,18 +59,19 @@ pub(crate) struct Coordinator {
     room_bytes: Option<u64>,
     next_measurement: Tick,
     is_planning: bool,
-    /// The input of the last plan: the index of the catalog, the health of the hosts, and its scope.
-    planned: Option<(u64, PlacementHealth, BalanceScope)>,
+    /// The input of the last plan.
+    planned: Option<PlanInput>,
     /// The ticks since which all plans have found uneven sizes, and uneven loads.
-    uneven_since: [Option<Tick>; 2],
+    sizes_uneven_since: Option<Tick>,
+    loads_uneven_since: Option<Tick>,
     /// The tick from which the planner may balance.
     stable_from: Tick,
     observations: Observations,
     drains: Drains,
     /// The groups that lack replicas, and some of those that the planner cannot repair.
     problems: Vec<Problem>,
-    /// What they follow from while no group moves: the index of the catalog, the health of the hosts, and whether this one is isolated.
-    recorded: Option<(u64, PlacementHealth, bool)>,
+    /// The input from which `problems` was computed.
+    recorded: Option<ProblemInput>,
     /// The members that worked when the problems were recorded. Empty if a changed group has become the first one that lacks a replica.
     working: Vec<HostId>,
     pub(crate) jobs: Jobs<CoordinatorDone>,
@@ -81,7 +95,9 @@ fn health(
             .collect()
     };
     let mut ineligible: BTreeSet<HostId> = hosts.unable_to_lead().collect();
-    ineligible.extend((!groups.is_host_eligible(storage)).then_some(storage.me()));
+    if !groups.is_host_eligible(storage) {
+        ineligible.insert(storage.me());
+    }
     ineligible.retain(|it| member_list.names.contains_key(it));
     PlacementHealth {
         silent: silent_for(ELECTION_TICKS),
@@ -107,7 +123,10 @@ fn new_member_list(
         index: first.applied.0,
     };
     let wanted = groups.wanted();
-    let known = Some(&view.catalog.head.member_list).filter(|it| it.is_before(version))?;
+    let known = &view.catalog.head.member_list;
+    if !known.is_before(version) {
+        return None;
+    }
     let members = groups.member_ids().into_iter();
     let named = members.filter_map(|id| Some((id, first.host_name(id)?)));
     let mut names: SortedMap<HostId, String> = named
@@ -116,8 +135,9 @@ fn new_member_list(
         .collect();
     // The first group can drop the successor of a lost directory, and add it again. Its placed replicas work meanwhile.
     let PlacementHealth { silent, lost, .. } = &view.health;
-    for (id, name) in known.names.iter().filter(|it| !silent.contains(it.0)) {
-        if !names.contains_key(id) && names.iter().any(|it| it.1 == name && lost.contains(it.0)) {
+    for (id, name) in known.names.iter().filter(|(id, _)| !silent.contains(id)) {
+        let has_lost_namesake = names.iter().any(|(other, other_name)| other_name == name && lost.contains(other));
+        if !names.contains_key(id) && has_lost_namesake {
             names.insert(*id, name.clone());
         }
     }
@@ -140,39 +160,25 @@ impl Coordinator {
         groups: &GroupsView,
         storage: &Storage,
     ) -> Vec<ClusterChange> {
-        let (now, settings) = (groups.now(), &groups.settings);
-        // A job measures the free disk space, and its result schedules the next measurement.
+        let now = groups.now();
+        let settings = &groups.settings;
         if now >= self.next_measurement {
+            // The result of the job schedules the next measurement.
             self.next_measurement = Tick::NEVER;
             let snapshots = Arc::clone(&storage.snapshots);
             self.jobs.push(TypedJob::background(move || {
                 Some(CoordinatorDone::Space(snapshots.space()))
             }));
         }
-        self.recorded.take_if(|_| !catalog.is_usable());
-        if now % PLAN_TICKS != 0 || !catalog.is_usable() {
+        if !catalog.is_usable() {
+            self.recorded = None;
             return Vec::new();
         }
-        let view = &mut catalog.view;
-        let mut health = health(&view.catalog.head.member_list, hosts, groups, storage);
-        let members = view.catalog.members().keys();
-        let starts = members
-            .map(|&it| (it, transport.starts.count(it)))
-            .collect();
-        self.observations.note_starts(&starts, &mut health, now);
-        view.health = self
-            .observations
-            .judge(health, &view.catalog, settings.repair_ticks(), now);
-        let features = [
-            Features::VERSIONS,
-            Features::FAILING_KINDS,
-            Features::BALANCE,
-        ];
-        let own = (
-            reconciler,
-            features.map(|it| groups.all_members_have(it, transport)),
-        );
-        self.register(catalog, own, &settings.zone, storage.me());
+        if now % PLAN_TICKS != 0 {
+            return Vec::new();
+        }
+        self.update_health(&mut catalog.view, hosts, transport, groups, storage);
+        self.report_profile(catalog, reconciler, transport, groups, storage.me());
         let view = &catalog.view;
         let leads = groups
             .get(CATALOG)
@@ -184,28 +190,22 @@ impl Coordinator {
         let records = view.catalog.records.len();
         // Many groups are examined seldom. But an operator who sees no problem stops the next host, so bad news cannot wait.
         let has_news = now % ELECTION_TICKS == 0 && !view.working_hosts().eq(&self.working);
-        if has_news && !planted!(PlacedLateNews)
-            || settings.limits.is_time_for(records, ELECTION_TICKS, now)
-        {
+        planted!(PlacedLateNews => let has_news = false);
+        if has_news || settings.limits.is_time_for(records, ELECTION_TICKS, now) {
             self.working = view.working_hosts().copied().collect();
-            let me = storage.me();
-            let is_heard = |id| id == me || hosts.is_alive(id);
-            let voters = groups.first().map(|it| it.members());
-            self.record_placement(
-                view,
-                groups,
-                voters.is_some_and(|it| !it.has_quorum(|id| is_heard(HostId::of_member(id)))),
-            );
+            let is_heard = |id| id == storage.me() || hosts.is_alive(id);
+            let members = groups.first().map(|first| first.members());
+            let is_isolated = members.is_some_and(|it| !it.has_quorum(|id| is_heard(HostId::of_member(id))));
+            self.update_problems(view, groups, is_isolated);
         }
         if !leads {
-            (self.drains, self.uneven_since) = Default::default();
+            self.drains = Drains::default();
+            self.sizes_uneven_since = None;
+            self.loads_uneven_since = None;
             return Vec::new();
         }
         if let Some(member_list) = new_member_list(view, groups, storage) {
-            catalog.propose(
-                Proposer::Planner,
-                vec![CatalogChange::MemberList(member_list)],
-            );
+            catalog.propose(Proposer::Planner, vec![CatalogChange::MemberList(member_list)]);
         }
         // The interval between plans grows with the number of groups.
         if settings.limits.is_time_for(records, PLAN_TICKS, now) {
@@ -214,10 +214,24 @@ impl Coordinator {
         self.drains.tick(catalog, groups)
     }
 
+    /// Judges the hosts by their keepalives, their restarts and their failed replicas, and stores the result in `view`.
+    fn update_health(&mut self, view: &mut ClusterView, hosts: &Liveness, transport: &Transport, groups: &GroupsView, storage: &Storage) {
+        let now = groups.now();
+        let mut health = health(&view.catalog.head.member_list, hosts, groups, storage);
+        let members = view.catalog.members().keys();
+        let starts = members.map(|&host| (host, transport.starts.count(host))).collect();
+        self.observations.note_starts(&starts, &mut health, now);
+        let repair_ticks = groups.settings.repair_ticks();
+        view.health = self.observations.judge(health, &view.catalog, repair_ticks, now);
+    }
+
     /// Notes the replicas that a changed record reports as broken. If no problem is known yet and the group lacks a replica, it makes
     /// `tick` update the problems early.
     pub(crate) fn record_changed(&mut self, id: GroupId, catalog: &CatalogCopy, now: Tick) {
-        if let Some(record) = catalog.record(id).filter(|_| catalog.is_usable()) {
+        if !catalog.is_usable() {
+            return;
+        }
+        if let Some(record) = catalog.record(id) {
             self.observations.record_changed(id, record, now);
             if self.problems.is_empty() && catalog.view.missing(record, &[]) > 0 {
                 self.working.clear();
@@ -225,61 +239,60 @@ impl Coordinator {
         }
     }
 
-    /// Proposes the profile of this host (zone, kinds, free space), if the catalog has another one. The flags say whether all members can
-    /// read its newer fields: versions of kinds, failing kinds, and free room.
-    fn register(
-        &self,
-        catalog: &mut CatalogCopy,
-        (reconciler, [may_report, may_warn, may_weigh]): (&Reconciler, [bool; 3]),
-        zone: &str,
-        me: HostId,
-    ) {
-        let (head, Some(is_nearly_full)) = (&catalog.view.catalog.head, self.is_nearly_full) else {
+    /// Proposes the profile of this host (zone, kinds, free space), if the catalog has another one.
+    fn report_profile(&self, catalog: &mut CatalogCopy, reconciler: &Reconciler, transport: &Transport, groups: &GroupsView, me: HostId) {
+        let Some(is_nearly_full) = self.is_nearly_full else {
             return;
         };
-        let (zone, kinds) = (
-            zone.to_owned(),
-            reconciler.kinds.0.keys().cloned().collect(),
-        );
-        let programs = (may_report || head.has_versions()).then(|| reconciler.programs().clone());
-        let needs_room = may_weigh && is_nearly_full || catalog.catalog().uses_weights();
-        let profile = Profile {
-            zone,
-            kinds,
+        let head = &catalog.view.catalog.head;
+        let mut profile = Profile {
+            zone: groups.settings.zone.clone(),
+            kinds: reconciler.kinds.0.keys().cloned().collect(),
             is_nearly_full,
-            programs: programs.unwrap_or_default(),
-            failing: reconciler.failing_kinds().filter(|_| may_warn).collect(),
-            room_bytes: self.room_bytes.filter(|_| needs_room),
+            ..Profile::default()
         };
+        // Earlier releases refuse the other fields. So each one stays empty until all members know it, or the catalog already has such data.
+        let all_have = |feature| groups.all_members_have(feature, transport);
+        if all_have(Features::VERSIONS) || head.has_versions() {
+            profile.programs = reconciler.programs().clone();
+        }
+        if all_have(Features::FAILING_KINDS) {
+            profile.failing = reconciler.failing_kinds().collect();
+        }
+        if all_have(Features::BALANCE) && is_nearly_full || catalog.catalog().uses_weights() {
+            profile.room_bytes = self.room_bytes;
+        }
         if head.member_list.names.contains_key(&me) && head.profiles.get(&me) != Some(&profile) {
-            catalog.propose(
-                Proposer::Profile,
-                vec![CatalogChange::Register(me, profile)],
-            );
+            catalog.propose(Proposer::Profile, vec![CatalogChange::Register(me, profile)]);
         }
     }
 
     /// Starts the planner in a background job, unless its input is unchanged, or the last plan is still being computed or committed.
     fn start_plan(&mut self, catalog: &CatalogCopy, settings: &Settings, now: Tick) {
-        let (patience, max_moves) = (
-            UNEVEN_PERIODS * settings.limits.meter_ticks,
-            settings.max_moves,
-        );
-        // An imbalance counts only when it has lasted for several periods of the meter.
-        let [sizes, loads] = self
-            .uneven_since
-            .map(|it| it.is_some_and(|since| now - since >= patience));
+        // The hosts report at different times, so an imbalance counts only when it has lasted for several periods of the meter.
+        let least_ticks = UNEVEN_PERIODS * settings.limits.meter_ticks;
+        let has_lasted = |since: Option<Tick>| since.is_some_and(|since| now - since >= least_ticks);
         let scope = BalanceScope {
             is_stable: now >= self.stable_from,
-            lasting: Imbalance { sizes, loads },
+            lasting: Imbalance {
+                sizes: has_lasted(self.sizes_uneven_since),
+                loads: has_lasted(self.loads_uneven_since),
+            },
         };
-        let (view, head) = (&catalog.view, &catalog.view.catalog.head);
-        let input = Some((head.index, view.health.clone(), scope));
+        let view = &catalog.view;
+        let head = &view.catalog.head;
+        let input = Some(PlanInput {
+            catalog_index: head.index,
+            health: view.health.clone(),
+            scope,
+        });
         let is_busy = self.is_planning || catalog.proposers.contains(&Proposer::Planner);
         // A paused planner still ends the moves that have begun.
         let has_work = !head.is_paused || !view.catalog.moving.is_empty();
         if !is_busy && has_work && self.planned != input {
-            (self.is_planning, self.planned) = (true, input);
+            self.is_planning = true;
+            self.planned = input;
+            let max_moves = settings.max_moves;
             let view = view.for_job();
             self.jobs.push(TypedJob::background(move || {
                 Some(CoordinatorDone::Planned(plan(view, max_moves, scope)))
@@ -311,13 +324,12 @@ impl Coordinator {
                         settings.min_free_bytes(it.size_bytes),
                     )
                 });
-                (self.is_nearly_full, self.next_measurement) =
-                    (Some(is_nearly_full), now + SPACE_TICKS);
+                self.is_nearly_full = Some(is_nearly_full);
+                self.next_measurement = now + SPACE_TICKS;
             }
             CoordinatorDone::Planned((changes, Imbalance { sizes, loads })) => {
-                for (since, is_uneven) in self.uneven_since.iter_mut().zip([sizes, loads]) {
-                    *since = is_uneven.then(|| since.unwrap_or(now));
-                }
+                self.sizes_uneven_since = sizes.then(|| self.sizes_uneven_since.unwrap_or(now));
+                self.loads_uneven_since = loads.then(|| self.loads_uneven_since.unwrap_or(now));
                 self.is_planning = false;
                 for change in &changes {
                     if let CatalogChange::Group(.., GroupChange::Retarget(_, reason)) = change {
@@ -332,8 +344,12 @@ impl Coordinator {
 
     /// Updates the problems and the metrics about groups that lack replicas or a majority. A host that hears no majority of the cluster
     /// (`is_isolated`) may be the one that is cut off, so it reports no such problem.
-    fn record_placement(&mut self, view: &ClusterView, groups: &GroupsView, is_isolated: bool) {
-        let input = (view.catalog.head.index, view.health.clone(), is_isolated);
+    fn update_problems(&mut self, view: &ClusterView, groups: &GroupsView, is_isolated: bool) {
+        let input = ProblemInput {
+            catalog_index: view.catalog.head.index,
+            health: view.health.clone(),
+            is_isolated,
+        };
         let input = view.catalog.moving.is_empty().then_some(input);
         if input.is_some() && self.recorded == input {
             return;
@@ -341,35 +357,30 @@ impl Coordinator {
         self.recorded = input;
         // During a move, the local replica can show that the voters which the move has added do not work.
         let own = |id, record: &Record| record.moving.as_ref().and_then(|_| groups.get(id));
-        let stranded = view
-            .catalog
-            .groups()
-            // A restore replaces its unfinished groups.
-            .filter(|it| {
-                view.catalog
-                    .reserved
-                    .get(&it.1.description.name)
-                    .is_none_or(|it| it.is_kept)
-            })
-            .filter(|it| !is_isolated && view.has_lost_majority(it.1, own(it.0, it.1)));
-        let stranded = stranded.map(|(group, it)| Problem::MajorityLost {
+        let without_majority = view.catalog.groups().filter(|&(id, record)| {
+            // A restore replaces its unfinished groups, so they need no operator.
+            let reservation = view.catalog.reserved.get(&record.description.name);
+            let is_replaceable = reservation.is_some_and(|it| !it.is_kept);
+            !is_replaceable && !is_isolated && view.has_lost_majority(record, own(id, record))
+        });
+        let problems = without_majority.map(|(group, it)| Problem::MajorityLost {
             group: group.0,
             name: it.description.name.clone(),
             have_all_failed: it.voters.len() > 1
                 && it.voters.iter().all(|id| it.broken.contains(id)),
         });
-        self.problems = stranded.take(MAX_NAMED).collect();
+        self.problems = problems.take(MAX_NAMED).collect();
         let mut lacking = view.catalog.groups().filter(|&(id, record)| {
             let stuck = view.stuck_in_move(record, own(id, record));
             view.missing(record, stuck.as_slice()) > 0
                 && !view.catalog.is_restore_unfinished(record)
         });
         let names = lacking.by_ref().take(MAX_NAMED);
-        let names = Vec::from_iter(names.map(|it| it.1.description.name.clone()));
+        let names = Vec::from_iter(names.map(|(_, record)| record.description.name.clone()));
         let count = names.len() + lacking.count();
-        self.problems.extend(
-            (count > 0 && !is_isolated).then_some(Problem::ReplicasMissing { count, names }),
-        );
+        if count > 0 && !is_isolated {
+            self.problems.push(Problem::ReplicasMissing { count, names });
+        }
         gauge!("almadia_placed_groups").set(view.catalog.names.len() as f64);
         gauge!("almadia_placed_groups_lacking").set(count as f64);
         gauge!("almadia_moves").set(view.catalog.moving.len() as f64);

@@ -2,9 +2,6 @@
 //!
 //! After a restart, the catalog applies old commands again. They would bring destroyed replicas back, and destroy new ones. So the host
 //! stores the index on which it acts, and does nothing before the copy has reached this index again.
-//!
-//! The catalog is the Raft group that records the hosts of all placed groups (shards). A watcher is a call that waits for a condition of
-//! the catalog, and returns true when it is done.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -51,7 +48,7 @@ pub(super) enum Proposer {
 
 struct Proposal {
     change: CatalogChange,
-    /// Only the last command of a plan has an author.
+    /// Only the last command of a plan has a proposer.
     proposer: Option<Proposer>,
     caller: Option<OrderSender>,
 }
@@ -64,10 +61,10 @@ pub(crate) struct CatalogCopy {
     /// Whether the replica of the catalog runs, and whether it has stopped for good.
     is_running: bool,
     is_lost: bool,
-    /// Whether this copy stays behind that of another host. The checkup finds this out.
+    /// Whether this copy stays behind that of another host. The health check finds this out.
     pub(crate) is_outdated: bool,
     /// The highest index of the catalog on which this host has acted.
-    acted: u64,
+    acted_index: u64,
     event_log: EventLog,
     updates: Arc<Mutex<Updates>>,
     opening: Option<Receiver<Result<Opened, OpenError>>>,
@@ -102,7 +99,7 @@ impl CatalogCopy {
             is_running: false,
             is_lost: false,
             is_outdated: false,
-            acted: acted.unwrap_or(0),
+            acted_index: acted.unwrap_or(0),
             updates: Arc::default(),
             opening: None,
             event_log: storage.event_log.clone(),
@@ -136,7 +133,8 @@ impl CatalogCopy {
 
     /// Returns whether this host may act on its copy: the replica runs, and has again reached the index on which the host has last acted.
     pub(super) fn is_usable(&self) -> bool {
-        self.is_running && (self.view.catalog.head.index >= self.acted || planted!(PlacedReplay))
+        planted!(PlacedReplay => return self.is_running);
+        self.is_running && self.view.catalog.head.index >= self.acted_index
     }
 
     /// Returns whether this host can find the groups that the other hosts find.
@@ -170,7 +168,7 @@ impl CatalogCopy {
 
     /// Lets the host act again from this index on, after a recovery has emptied its damaged copy.
     pub(crate) const fn begin_again(&mut self, index: u64) {
-        self.acted = index;
+        self.acted_index = index;
     }
 
     pub(crate) fn record(&self, id: GroupId) -> Option<&Record> {
@@ -193,8 +191,8 @@ impl CatalogCopy {
     /// Writes the current index of the catalog to the WAL, so that this host never acts on an older catalog after a restart. `written` is
     /// the event that reports when this is durable.
     pub(super) fn store_acted(&mut self, written: Written, storage: &mut Storage) {
-        self.acted = self.view.catalog.head.index;
-        write_acted_index(storage.report(written), self.acted);
+        self.acted_index = self.view.catalog.head.index;
+        write_acted_index(storage.report(written), self.acted_index);
     }
 
     /// Persists the current index of the catalog, if the copy has reached one of these `indexes` and has not stored it yet. Returns the
@@ -204,7 +202,7 @@ impl CatalogCopy {
         mut indexes: impl Iterator<Item = u64>,
         storage: &mut Storage,
     ) -> u64 {
-        if self.is_usable() && indexes.any(|it| it > self.acted && it <= self.catalog().index()) {
+        if self.is_usable() && indexes.any(|it| it > self.acted_index && it <= self.catalog().index()) {
             self.store_acted(Written::Nothing, storage);
         }
         read_acted_index(&storage.log(CATALOG)).unwrap_or(0)
@@ -234,11 +232,14 @@ impl CatalogCopy {
             Some(opened) => {
                 let error = opened.unwrap_or(Err(OpenError::Stopped)).err();
                 self.next_opening = error.as_ref().map_or(Tick::NEVER, |_| now + ELECTION_TICKS);
-                (self.opening, self.error) = (None, error.map(|it| it.to_string()));
+                self.opening = None;
+                self.error = error.map(|it| it.to_string());
             }
             None if now >= self.next_opening => {
-                let (machine, (caller, opening)) = (CatalogMachine::default(), oneshot::channel());
-                (self.updates, self.opening) = (Arc::clone(&machine.updates), Some(opening));
+                let machine = CatalogMachine::default();
+                let (caller, opening) = oneshot::channel();
+                self.updates = Arc::clone(&machine.updates);
+                self.opening = Some(opening);
                 let replica = Arc::new(SharedReplica::new(machine));
                 return Some(OpenRequest {
                     group: CATALOG,
@@ -304,7 +305,7 @@ impl CatalogCopy {
         });
     }
 
-    /// Ends a proposal: its author may decide again, and its caller receives the result.
+    /// Ends a proposal: its proposer may decide again, and its caller receives the result.
     fn conclude(&mut self, proposal: Proposal, result: Result<Option<u64>, PlacementError>) {
         self.count_planned(&proposal.change, -1);
         if let Some(proposer) = proposal.proposer {
@@ -315,9 +316,12 @@ impl CatalogCopy {
         }
     }
 
-    /// Sends commands, unless earlier ones of this author have no results yet.
+    /// Sends commands, unless earlier ones of this proposer have no results yet.
     pub(super) fn propose(&mut self, proposer: Proposer, mut changes: Vec<CatalogChange>) {
-        if let Some(last) = changes.pop().filter(|_| self.proposers.insert(proposer)) {
+        let Some(last) = changes.pop() else {
+            return;
+        };
+        if self.proposers.insert(proposer) {
             changes.into_iter().for_each(|it| self.add(it, None, None));
             self.add(last, Some(proposer), None);
         }
@@ -410,17 +414,19 @@ impl CatalogCopy {
 
     /// Returns a problem if the last attempt to open the replica of the catalog has failed.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        let (group, error) = (CATALOG.0, self.error.clone()?);
         Some(Problem::GroupFailed {
-            group,
-            error,
+            group: CATALOG.0,
+            error: self.error.clone()?,
             group_name: None,
         })
     }
 
     /// Returns the problem about unfinished restores, unless the copy is still catching up.
     pub(crate) fn restore_problem(&self) -> Option<Problem> {
-        self.view.restore_problem().filter(|_| self.is_usable())
+        if !self.is_usable() {
+            return None;
+        }
+        self.view.restore_problem()
     }
 
     /// Returns the size of the records in a snapshot of the catalog, in bytes.
@@ -428,7 +434,7 @@ impl CatalogCopy {
         encode(&self.view.catalog.records).len()
     }
 
-    /// Asserts that no author waits for a command that has ended, and that each group has at most one replica on a host. Also asserts that
+    /// Asserts that no proposer waits for a command that has ended, and that each group has at most one replica on a host. Also asserts that
     /// each voter is a listed replica, and that only a restored group has a reserved name.
     pub(crate) fn check_invariants(&self) {
         let are_sent = self.proposers.len() <= self.proposals.len();
@@ -457,7 +463,7 @@ impl PlacedGroups for CatalogCopy {
     /// is at least their number.
     fn replicas_of(&self, name: &str, members: &Members) -> usize {
         let catalog = &self.view.catalog;
-        let hosts = members.known.iter().filter(|it| it.1.name == name);
+        let hosts = members.known.iter().filter(|(_, member)| member.name == name);
         let stored: isize = hosts.map(|(&id, _)| catalog.loads.of(id).stored).sum();
         let moving = catalog.moving.iter();
         let adoptions = moving.filter(|id| catalog.records[id].is_adopting);

@@ -33,14 +33,23 @@ impl Drains {
     /// Returns the command that takes back the last removal of a member, if too few hosts have remained for some time. The call that
     /// removes the member does this in half of that time, but may have ended with its host.
     fn withdrawal(&mut self, view: &ClusterView, groups: &GroupsView) -> Option<ClusterChange> {
-        let (wanted, roles) = (groups.wanted(), groups.wanted().roles());
+        let wanted = groups.wanted();
+        let roles = wanted.roles();
         let is_current = groups
             .get(FIRST_GROUP)
             .is_some_and(RunningGroup::is_current);
-        let last = roles.draining.iter().max_by_key(|it| it.1);
-        let blocked = last.filter(|_| is_current && lacks_receivers(view, wanted));
-        self.blocked_periods = blocked.map_or(0, |_| self.blocked_periods + 1);
-        let (member, _) = blocked.filter(|_| self.blocked_periods == 2 * NEEDED_PERIODS)?;
+        let last_removal = roles.draining.iter().max_by_key(|&(_, index)| index);
+        let member = match last_removal {
+            Some((member, _)) if is_current && lacks_receivers(view, wanted) => member,
+            Some(_) | None => {
+                self.blocked_periods = 0;
+                return None;
+            }
+        };
+        self.blocked_periods += 1;
+        if self.blocked_periods != 2 * NEEDED_PERIODS {
+            return None;
+        }
         self.blocked_periods = 0;
         tracing::warn!(
             member,

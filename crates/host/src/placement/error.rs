@@ -47,7 +47,7 @@ pub enum PlacementError {
     /// The group with this name does not exist, or was deleted.
     #[error("the group {0:?} does not exist, or was deleted. `Placement::names` lists the groups")]
     NoSuchGroup(String),
-    /// The policy has no replicas, or more than the cluster can hold.
+    /// The policy has no replicas, or more than the cluster can store.
     #[error(
         "{wanted} replicas are not possible: a group needs at least 1, and {usable} hosts can take one. Such a host knows the kind and its version, has free space, and is neither lost nor being removed"
     )]
@@ -97,12 +97,12 @@ pub enum PlacementError {
         "this host has stopped, was removed, or cannot follow the catalog. Check its status, or use another host"
     )]
     Stopped,
-    /// The time limit of the handle has passed.
+    /// The timeout of the handle has passed.
     #[error(
         "the time limit has passed. `status` and `Placement::report` show what the call waits for"
     )]
     TimedOut,
-    /// [`Placement::recover`](crate::Placement::recover) was interrupted for this reason. The group waits until you repeat the call.
+    /// [`Placement::recover`](crate::Placement::recover) was interrupted for this reason. The group waits until you retry the call.
     #[error(transparent)]
     Recovery(RecoveryError),
     /// A [`Watch`](crate::Watch) of a group that is not placed, or a fenced split, cannot read its replica.

@@ -21,7 +21,7 @@ pub(crate) struct PlacementHealth {
     /// The members that store nothing, do not follow the catalog, keep restarting, or are about to stop.
     pub(crate) ineligible: BTreeSet<HostId>,
     pub(crate) partitions: PartialPartitions,
-    /// The unfit members that have been so for an election timeout, and for the time after which they are repaired.
+    /// The ineligible members that have been so for an election timeout, and for the time after which they are repaired.
     pub(super) unhealthy: BTreeSet<HostId>,
     pub(super) given_up: BTreeSet<HostId>,
     /// The groups whose moves have already taken the time after which replicas are repaired.
@@ -51,7 +51,7 @@ struct FailureHistory {
     count: u32,
 }
 
-/// The restarts of a host since it has last run steadily.
+/// The restarts of a host since it has last run for a while without one.
 struct Restarts {
     starts: u32,
     in_row: u32,
@@ -70,7 +70,7 @@ pub(super) struct Observations {
 }
 
 /// Keeps the tick since which each key has been among the `current` ones.
-fn follow<K: Ord + Copy>(since: &mut SortedMap<K, Tick>, current: &BTreeSet<K>, now: Tick) {
+fn track_since<K: Ord + Copy>(since: &mut SortedMap<K, Tick>, current: &BTreeSet<K>, now: Tick) {
     since.retain(|key, _| current.contains(key));
     for &key in current {
         since.entry(key).or_insert(now);
@@ -80,12 +80,11 @@ fn follow<K: Ord + Copy>(since: &mut SortedMap<K, Tick>, current: &BTreeSet<K>, 
 /// Returns the keys that have been there for at least this number of ticks.
 fn lasting<K: Ord + Copy>(since: &SortedMap<K, Tick>, ticks: u64, now: Tick) -> BTreeSet<K> {
     let mut keys = BTreeSet::new();
-    keys.extend(
-        since
-            .iter()
-            .filter(|it| now - it.1 >= ticks)
-            .map(|it| *it.0),
-    );
+    for (&key, &first_tick) in since {
+        if now - first_tick >= ticks {
+            keys.insert(key);
+        }
+    }
     keys
 }
 
@@ -95,13 +94,14 @@ impl Observations {
         for &replica in &record.broken {
             let last = self.failures.entry((id, replica.host())).or_default();
             if last.replica != replica {
-                (last.replica, last.tick) = (replica, now);
+                last.replica = replica;
+                last.tick = now;
                 last.count = (last.count + 1).min(MAX_BACKOFF_DOUBLINGS);
             }
         }
     }
 
-    /// Adds the hosts that keep restarting to the unfit ones, because they are never silent for long. `starts` has a number for each member.
+    /// Adds the hosts that keep restarting to the ineligible ones, because they are never silent for long. `starts` has a number for each member.
     pub(super) fn note_starts(
         &mut self,
         starts: &SortedMap<HostId, u32>,
@@ -118,13 +118,14 @@ impl Observations {
             if starts != last.starts || health.silent.contains(&host) {
                 // A count of 0 means that the host was unknown, so its first reported start is no restart.
                 last.in_row += u32::from(starts != last.starts && last.starts > 0);
-                (last.starts, last.stable_since) = (starts, now);
+                last.starts = starts;
+                last.stable_since = now;
             } else if now - last.stable_since > STABLE_RUN_TICKS {
                 last.in_row = 0;
             }
-            health
-                .ineligible
-                .extend((last.in_row > MAX_RESTARTS).then_some(host));
+            if last.in_row > MAX_RESTARTS {
+                health.ineligible.insert(host);
+            }
         }
     }
 
@@ -137,26 +138,27 @@ impl Observations {
         repair_ticks: u64,
         now: Tick,
     ) -> PlacementHealth {
-        follow(&mut self.ineligible_since, &health.ineligible, now);
-        follow(&mut self.moving_since, &catalog.moving, now);
+        track_since(&mut self.ineligible_since, &health.ineligible, now);
+        track_since(&mut self.moving_since, &catalog.moving, now);
 
         health.unhealthy = lasting(&self.ineligible_since, ELECTION_TICKS, now);
         health.given_up = lasting(&self.ineligible_since, repair_ticks, now);
         health.overdue = lasting(&self.moving_since, repair_ticks, now);
-        self.failures.retain(|&(group, host), it| {
-            let pause = repair_ticks.saturating_mul(1 << it.count);
-            health
-                .suspect
-                .extend((now - it.tick < ELECTION_TICKS).then_some(group));
-            if now - it.tick < pause {
+        self.failures.retain(|&(group, host), failure| {
+            let age = now - failure.tick;
+            let backoff = repair_ticks.saturating_mul(1 << failure.count);
+            if age < ELECTION_TICKS {
+                health.suspect.insert(group);
+            }
+            if age < backoff {
                 health.avoided.insert(host);
-                // A new replica on the same host often helps, for example against a damaged file.
-                health
-                    .barred
-                    .extend((it.count > 1).then_some((group, host)));
+                // A new replica on the same host often helps, for example against a damaged file. So one failure does not bar the host.
+                if failure.count > 1 {
+                    health.barred.insert((group, host));
+                }
             }
             // A failure is remembered for four times its backoff, so that a further one can double it.
-            (now - it.tick) / 4 < pause
+            age / 4 < backoff
         });
         health
     }

@@ -1,6 +1,4 @@
 //! The way from the announcer to a runner of effects.
-//!
-//! A runner is a task that carries out the side effects that state machines request. The engine adds each replica that has changed.
 
 use std::collections::BTreeMap;
 use std::mem;

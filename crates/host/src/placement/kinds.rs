@@ -1,7 +1,4 @@
 //! The kinds of placed groups: the functions with which a host opens, asks and removes their state machines.
-//!
-//! `guarded` turns a panic of the user's code into an error. `inspect` lends the state machine of a replica to a closure, and does not
-//! call it if the replica has ended.
 
 use std::any::{Any, TypeId, type_name};
 use std::sync::Arc;
@@ -27,7 +24,9 @@ type Salvage = dyn Fn(&GroupInfo, &Replaced) -> io::Result<Option<LogId>> + Send
 pub(crate) struct Kind {
     /// The version of the program, or 0 unless the kind is a service.
     version: u32,
-    of: (TypeId, &'static str),
+    /// The type of its state machines.
+    type_id: TypeId,
+    type_name: &'static str,
     pub(super) instance: Arc<dyn Fn(GroupInfo) -> Instance + Send + Sync>,
     pub(crate) remove: Arc<Remove>,
     pub(super) salvage: Arc<Salvage>,
@@ -47,7 +46,7 @@ impl fmt::Debug for Kinds {
     }
 }
 
-/// Encodes a question or an answer.
+/// Encodes a query or an answer.
 ///
 /// # Errors
 ///
@@ -67,13 +66,13 @@ fn limited(bytes: Vec<u8>) -> Result<Bytes, String> {
     }
 }
 
-/// Returns the encoded answer to an encoded question.
+/// Returns the encoded answer to an encoded query.
 ///
 /// # Errors
 ///
-/// If the program does not know the whole question, or cannot encode the answer.
-pub fn answer_of<M: Placeable>(machine: &M, question: &[u8]) -> Result<Bytes, String> {
-    let answer = machine.answer(reading::query(question)?);
+/// If the program does not know the whole query, or cannot encode the answer.
+pub fn answer_of<M: Placeable>(machine: &M, query: &[u8]) -> Result<Bytes, String> {
+    let answer = machine.answer(reading::query(query)?);
     limited(sets::encode_sorted(&answer)?)
 }
 
@@ -96,7 +95,7 @@ impl Kinds {
 
     /// Returns the names and the versions of the services.
     pub(super) fn services(&self) -> impl Iterator<Item = (String, u32)> {
-        let services = self.0.iter().filter(|it| it.1.version > 0);
+        let services = self.0.iter().filter(|(_, kind)| kind.version > 0);
         services.map(|(name, kind)| (name.clone(), kind.version))
     }
 
@@ -116,27 +115,31 @@ impl Kinds {
         let open = Arc::new(open);
         let reopen = Arc::clone(&open);
         // This saves the state of a replica that an unsafe recovery has replaced.
-        let salvage = move |group: &GroupInfo, replica: &Replaced| match M::HAS_DISK {
+        let salvage = move |group: &GroupInfo, replica: &Replaced| {
+            if !M::HAS_DISK {
+                return replica.stored_snapshot();
+            }
             // A state machine that fails to open can still have its data, so the error must not look like damage.
-            true => guarded(|| replica.write_snapshot(reopen(group).map_err(io::Error::other)?)),
-            false => replica.stored_snapshot(),
+            guarded(|| replica.write_snapshot(reopen(group).map_err(io::Error::other)?))
         };
         let instance = move |group: GroupInfo| -> Instance {
-            let (replica, open) = (Arc::new(SharedReplica::<M>::empty()), Arc::clone(&open));
+            let replica = Arc::new(SharedReplica::<M>::empty());
+            let open = Arc::clone(&open);
             let empty = Arc::clone(&replica);
             let create = move || guarded(|| open(&group)).map(|it| empty.fill(it));
             (replica, Box::new(create))
         };
         let kind = Kind {
-            of: (TypeId::of::<M>(), type_name::<M>()),
+            type_id: TypeId::of::<M>(),
+            type_name: type_name::<M>(),
             version: M::SERVICE_VERSION,
             instance: Arc::new(instance),
             salvage: Arc::new(salvage),
             remove: Arc::new(move |group| guarded(|| remove(group))),
-            answer: |machine, question| {
+            answer: |machine, query| {
                 answer_of::<M>(
                     machine.downcast_ref().expect("the kind has opened it"),
-                    question,
+                    query,
                 )
             },
             evaluate,
@@ -148,10 +151,10 @@ impl Kinds {
 
     /// Fails unless the kind with this name is registered, and has state machines of the type `M`.
     pub(crate) fn check<M: Machine>(&self, name: &str) -> Result<(), PlacementError> {
-        match self.0.get(name).map(|it| it.of) {
+        match self.0.get(name) {
             None => Err(PlacementError::UnknownKind(name.to_owned())),
-            Some((id, other)) if id != TypeId::of::<M>() => {
-                Err(PlacementError::OtherType(name.to_owned(), other))
+            Some(kind) if kind.type_id != TypeId::of::<M>() => {
+                Err(PlacementError::OtherType(name.to_owned(), kind.type_name))
             }
             Some(_) => Ok(()),
         }
@@ -164,10 +167,10 @@ impl Kind {
     pub(crate) fn answer(
         &self,
         replica: &dyn AnyReplica,
-        question: &[u8],
+        query: &[u8],
     ) -> Option<Result<Bytes, String>> {
         let mut answer = None;
-        let ask = |it: &dyn Any| (self.answer)(it, question).map_err(io::Error::other);
+        let ask = |it: &dyn Any| (self.answer)(it, query).map_err(io::Error::other);
         replica.inspect(&mut |machine| answer = Some(guarded(|| ask(machine))));
         Some(answer?.map_err(|error| error.to_string()))
     }

@@ -84,7 +84,8 @@ impl Lists {
 
 impl LeadershipEvents {
     pub(crate) fn new() -> (Self, Listener) {
-        let (lists, (sender, signals)) = (Arc::default(), channel(1));
+        let lists = Arc::default();
+        let (sender, signals) = channel(1);
         let listener = Listener {
             lists: Arc::clone(&lists),
             signals: sender,
@@ -114,7 +115,8 @@ impl LeadershipEvents {
 fn leadership(id: GroupId, catalog: &CatalogCopy, groups: &GroupsView) -> Option<LeadershipEvent> {
     let group = groups.get(id).filter(|it| it.is_leader())?;
     let name = match catalog.record(id).map(|it| &it.description.name) {
-        Some(name) => Some(catalog.view.find(name).ok().map(|_| name.clone())?),
+        Some(name) if catalog.view.find(name).is_err() => return None,
+        Some(name) => Some(name.clone()),
         // The program sees neither the catalog, nor a placed group without a record.
         None if group.is_placed() || id == CATALOG && catalog.is_enabled() => return None,
         None => None,

@@ -20,6 +20,7 @@ type ReadableReplica = Option<(Arc<dyn AnyReplica>, Option<u64>)>;
 pub(crate) struct LocalRead {
     pub(crate) group: GroupId,
     pub(crate) must_lead: bool,
+    /// Receives the replica at once. The caller may read it only after `reader` has its answer.
     pub(crate) finder: Sender<Result<ReadableReplica, ReadError>>,
     /// Receives its answer when the replica is recent enough.
     pub(crate) reader: Reader,
@@ -42,10 +43,12 @@ impl LocalRead {
         router: &Router,
         groups: &mut Groups,
     ) {
-        let (id, record) = (self.group, catalog.record(self.group));
+        let id = self.group;
+        let record = catalog.record(id);
         let votes_here = record.is_some_and(|it| it.voters.iter().any(|&it| it.host() == host));
         let serves = |it: &&RunningGroup| {
-            let (own, members) = (it.replica(), it.members());
+            let own = it.replica();
+            let members = it.members();
             // A recovery can have replaced this replica. A new one may need a long transfer before it votes.
             record.is_some_and(|it| it.replicas.contains(&ReplicaId::of(own)))
                 && (votes_here || members.is_voter(own))
@@ -56,11 +59,9 @@ impl LocalRead {
         let found = match key.and_then(|it| groups.touch_target(Some(it))) {
             Some(group) if group.is_broken() && !self.must_lead => Err(ReadError::NO_REPLICA),
             Some(group) => {
-                match planted!(LocalReadUnconfirmed) {
-                    true => reply(self.reader, Ok(Delivery::default())),
-                    // The flag is false, so the leader may rely on its lease instead of asking a majority.
-                    false => group.read(false, self.reader),
-                }
+                // The leader may rely on its lease.
+                let needs_majority = false;
+                planted!(LocalReadUnconfirmed => reply(self.reader, Ok(Delivery::default())), else group.read(needs_majority, self.reader));
                 let term = self.must_lead.then(|| group.term().0);
                 Ok(Some((Arc::clone(&group.applier.replica), term)))
             }

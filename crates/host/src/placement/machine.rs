@@ -104,7 +104,8 @@ pub(crate) struct CatalogMachine {
 impl CatalogMachine {
     /// Moves the changes of the last command or snapshot into `updates`, from which the engine updates its copy.
     fn publish(&mut self) {
-        let (mut updates, catalog) = (self.updates.lock(), &mut self.catalog);
+        let mut updates = self.updates.lock();
+        let catalog = &mut self.catalog;
         updates.head = Some(catalog.head.clone());
         for id in catalog.changed.drain(..) {
             let record = catalog.records.get(&id).cloned();

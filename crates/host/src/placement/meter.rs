@@ -2,8 +2,6 @@
 //!
 //! A group is active from a call, an applied entry or a change of its record, until it is idle and the catalog has its weight. Each new
 //! leader applies an entry. So the current leader corrects each lost or late report, and idle groups cost nothing.
-//!
-//! The weight of a group is its size in bytes and its calls in a second. The planner balances the hosts by these weights.
 
 use std::mem;
 use std::sync::Arc;
@@ -56,7 +54,9 @@ impl Meter {
 
     /// Returns the counters of a group, and marks it as active. Returns `None` if the meter is off, or this host does not lead the group.
     fn activity(&mut self, id: GroupId, groups: &GroupsView) -> Option<&mut MeteredUse> {
-        self.period_start.and_then(|_| leader(id, groups))?;
+        if self.period_start.is_none() || leader(id, groups).is_none() {
+            return None;
+        }
         Some(self.active.get_or_insert_with(id, MeteredUse::default))
     }
 
@@ -69,7 +69,10 @@ impl Meter {
     }
 
     pub(crate) fn count_reads(&mut self, id: GroupId, reads: usize, groups: &GroupsView) {
-        if let Some(activity) = (reads > 0).then(|| self.activity(id, groups)).flatten() {
+        if reads == 0 {
+            return;
+        }
+        if let Some(activity) = self.activity(id, groups) {
             activity.calls += reads;
         }
     }
@@ -86,7 +89,8 @@ impl Meter {
             return;
         }
         if !catalog.is_usable() || !may_report(catalog) {
-            (self.active, self.period_start) = (IdMap::new(), None);
+            self.active = IdMap::new();
+            self.period_start = None;
             return;
         }
         match self.period_start.replace(groups.instant) {
@@ -103,23 +107,25 @@ impl Meter {
         // Ticks that were late can follow each other at once.
         let seconds = seconds.max(groups.settings.tick().as_secs_f64());
         let mut weights = Vec::new();
-        self.active.retain(|&id, it| {
+        self.active.retain(|&id, activity| {
             let Some(record) = leader(id, groups).and_then(|_| catalog.record(id)) else {
                 return false;
             };
-            let (stored, calls) = (record.weight, mem::take(&mut it.calls));
-            let Some(trend) = &mut it.trend else {
-                it.trend = Some(Trend::new(stored));
+            let stored = record.weight;
+            let calls = mem::take(&mut activity.calls);
+            let Some(trend) = &mut activity.trend else {
+                activity.trend = Some(Trend::new(stored));
                 return true;
             };
-            // The trend returns the stored weight unless the new measurements clearly differ from it.
-            let new = trend.add(stored, it.size_bytes, calls as f64 / seconds);
-            weights.extend((new != stored).then_some(GroupWeight {
-                group: id,
-                bytes: new.bytes,
-                calls: new.calls,
-            }));
-            new != stored || !trend.is_idle() || !it.is_measured || it.job.is_some()
+            let new = trend.add(stored, activity.size_bytes, calls as f64 / seconds);
+            if new != stored {
+                weights.push(GroupWeight {
+                    group: id,
+                    bytes: new.bytes,
+                    calls: new.calls,
+                });
+            }
+            new != stored || !trend.is_idle() || !activity.is_measured || activity.job.is_some()
         });
         let changes = weights
             .chunks(MAX_WEIGHTS)
@@ -134,12 +140,16 @@ impl Meter {
         let Some(number) = self.sizes.next_number() else {
             return;
         };
-        let subjects = self.active.iter_mut().filter_map(|(&id, it)| {
+        let subjects = self.active.iter_mut().filter_map(|(&id, activity)| {
             // No job is running, so an unfinished one hangs at some group.
-            ((!it.is_measured || it.job.is_some()) && self.sizes.can_measure(id)).then_some(())?;
+            let is_due = !activity.is_measured || activity.job.is_some();
+            if !is_due || !self.sizes.can_measure(id) {
+                return None;
+            }
             let group = groups.get(id).filter(|it| !it.is_machine_stuck())?;
             let kind = reconciler.kind_of(reconciler.metadata_of(id)?)?;
-            (it.is_measured, it.job) = (true, Some(number));
+            activity.is_measured = true;
+            activity.job = Some(number);
             Some((id, kind, Arc::clone(&group.applier.replica)))
         });
         let subjects = Vec::from_iter(subjects);
@@ -156,8 +166,11 @@ impl Meter {
     /// Stores the sizes that a job has measured, for the groups that still wait for this job.
     pub(crate) fn done(&mut self, Measured { job, sizes }: Measured) {
         self.sizes.finish(job);
-        for (id, it) in self.active.iter_mut().filter(|it| it.1.job == Some(job)) {
-            (it.job, it.size_bytes) = (None, sizes.get(id).copied());
+        for (id, activity) in self.active.iter_mut() {
+            if activity.job == Some(job) {
+                activity.job = None;
+                activity.size_bytes = sizes.get(id).copied();
+            }
         }
     }
 }

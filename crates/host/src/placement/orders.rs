@@ -1,7 +1,4 @@
 //! The calls of users as commands of the catalog. An impossible call ends here, before it has changed anything.
-//!
-//! The target of a group is the set of its voters after the current move. A group is at rest if no move, split or restore is in progress.
-//! A usable host knows the kind, has free space, and is neither lost nor being removed.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::Included;
@@ -25,7 +22,7 @@ const UNUSABLE: &str =
 #[derive(Clone)]
 pub(crate) enum Order {
     Create(Description),
-    /// Creates a group on this host from the backup with this ticket.
+    /// Creates a group on this host from the backup with this token.
     Restore(Description, HostId, BackupToken),
     /// Like `Restore`, for a reserved name. The group leaves this host unless it belongs there, and need not meet its policy.
     RestoreSaved(Description, HostId, BackupToken),
@@ -72,12 +69,13 @@ impl ClusterView {
 
     /// Returns the last name up to `key` that begins with `prefix`. The new group of a split counts when its parent has completed the split.
     pub(crate) fn name_up_to(&self, prefix: &str, key: &str) -> Option<&str> {
-        let (catalog, names) = (&self.catalog, (Included(prefix), Included(key)));
-        let is_born = |id| catalog.get(id).is_some_and(|it| it.parent().is_none());
+        let catalog = &self.catalog;
+        let names = (Included(prefix), Included(key));
+        let is_split_off = |id| catalog.get(id).is_some_and(|it| it.parent().is_none());
         let listed = catalog
             .names
             .range::<str, _>(names)
-            .rfind(|&(_, &id)| is_born(id));
+            .rfind(|&(_, &id)| is_split_off(id));
         let reserved = catalog.reserved.range::<str, _>(names).next_back();
         listed
             .map(|(name, _)| name.as_str())
@@ -86,9 +84,11 @@ impl ClusterView {
 
     /// Like [`find`](Self::find), for a group that takes calls.
     pub(crate) fn find_serving(&self, name: &str) -> Result<(GroupId, &Record), PlacementError> {
-        Some(self.find(name)?)
-            .filter(|(_, it)| !it.is_restoring())
-            .ok_or_else(|| PlacementError::Restoring(name.to_owned()))
+        let (id, record) = self.find(name)?;
+        if record.is_restoring() {
+            return Err(PlacementError::Restoring(name.to_owned()));
+        }
+        Ok((id, record))
     }
 
     /// Returns the command for an order, or `None` if the order has to wait.
@@ -100,46 +100,17 @@ impl ClusterView {
             Order::Restore(description, host, token) => {
                 // This only validates the name and the policy. A restore then chooses among the working hosts.
                 let is_possible = self.first_hosts(&description, Some(host), true)?.is_some();
-                let hosts = self
-                    .restoring_hosts(&description, Some(host))?
-                    .filter(|_| is_possible);
+                let hosts = self.restoring_hosts(&description, Some(host))?;
+                if !is_possible {
+                    return Ok(None);
+                }
                 hosts.map(|it| CatalogChange::Create(description, it, Some(token)))
             }
             Order::RestoreSaved(description, host, token) => self
                 .restoring_hosts(&description, None)?
                 .map(|it| CatalogChange::Restore(description, it, host, token)),
             Order::Decided(change) => Some(change),
-            Order::Adopt(description, id, founders, voters) => {
-                if self.catalog.records.contains_key(&id) {
-                    return Err(PlacementError::Group(id.to_string(), "is placed already"));
-                }
-                if !voters
-                    .iter()
-                    .all(|&it| self.catalog.head.member_list.stays(it))
-                {
-                    let reason = "is changing its members. Try again afterwards";
-                    return Err(PlacementError::Group(description.name, reason));
-                }
-                // All voters have to open the group again before it can move.
-                if let Some(&host) = voters
-                    .iter()
-                    .find(|&&it| self.lacks_kind(it, &description.kind))
-                {
-                    let reason = "votes in the group, so it must register the kind first";
-                    return Err(PlacementError::Member(self.name(host), reason));
-                }
-                self.first_hosts(&description, None, false)?.map(|target| {
-                    CatalogChange::Adopt(
-                        description,
-                        id,
-                        Adoption {
-                            founders,
-                            voters,
-                            target,
-                        },
-                    )
-                })
-            }
+            Order::Adopt(description, id, founders, voters) => self.decide_adoption(description, id, founders, voters)?,
             Order::AmendUnfenced(amendment) if self.records_retirements => {
                 Some(CatalogChange::AmendAndRetire(amendment))
             }
@@ -156,11 +127,10 @@ impl ClusterView {
                     .reserved
                     .get(&name)
                     .is_some_and(|it| it.is_kept);
-                let unfinished = self
-                    .catalog
-                    .named(&name)
-                    .filter(|_| is_kept && matches!(order, GroupOrder::Delete(_)));
-                let (id, record) = unfinished.map_or_else(|| self.find(&name), Ok)?;
+                let (id, record) = match self.catalog.named(&name) {
+                    Some(found) if is_kept && matches!(order, GroupOrder::Delete(_)) => found,
+                    Some(_) | None => self.find(&name)?,
+                };
                 if known.is_some_and(|it| it != id) {
                     return Err(PlacementError::NoSuchGroup(name));
                 }
@@ -172,6 +142,27 @@ impl ClusterView {
                 })
             }
         })
+    }
+
+    /// Returns the command that turns a group on all hosts into a placed one, or `None` if the order has to wait.
+    fn decide_adoption(&self, description: Description, id: GroupId, founders: Vec<ReplicaId>, voters: Vec<HostId>) -> Result<Option<CatalogChange>, PlacementError> {
+        if self.catalog.records.contains_key(&id) {
+            return Err(PlacementError::Group(id.to_string(), "is placed already"));
+        }
+        if !voters.iter().all(|&it| self.catalog.head.member_list.stays(it)) {
+            let reason = "is changing its members. Try again afterwards";
+            return Err(PlacementError::Group(description.name, reason));
+        }
+        // All voters have to open the group again before it can move.
+        if let Some(&host) = voters.iter().find(|&&it| self.lacks_kind(it, &description.kind)) {
+            let reason = "votes in the group, so it must register the kind first";
+            return Err(PlacementError::Member(self.name(host), reason));
+        }
+        let Some(target) = self.first_hosts(&description, None, false)? else {
+            return Ok(None);
+        };
+        let adoption = Adoption { founders, voters, target };
+        Ok(Some(CatalogChange::Adopt(description, id, adoption)))
     }
 
     /// Fails unless a new group can take this name.
@@ -186,15 +177,17 @@ impl ClusterView {
         }
     }
 
-    /// Fails unless the `usable` number of hosts can hold the replicas of a policy, and some host is in its leader zone.
+    /// Fails unless the `usable` number of hosts can store the replicas of a policy, and some host is in its leader zone.
     fn check_policy(&self, policy: &Policy, usable: usize) -> Result<(), PlacementError> {
-        match policy.leader_zone.as_ref().filter(|it| !self.has_zone(it)) {
-            _ if !(1..=usable).contains(&policy.replicas) => Err(PlacementError::Replicas {
+        if !(1..=usable).contains(&policy.replicas) {
+            return Err(PlacementError::Replicas {
                 wanted: policy.replicas,
                 usable,
-            }),
-            Some(zone) => Err(PlacementError::UnknownZone(zone.clone())),
-            None => Ok(()),
+            });
+        }
+        match &policy.leader_zone {
+            Some(zone) if !self.has_zone(zone) => Err(PlacementError::UnknownZone(zone.clone())),
+            Some(_) | None => Ok(()),
         }
     }
 
@@ -281,10 +274,12 @@ impl ClusterView {
                 Some(GroupChange::Policy(policy))
             }
             GroupOrder::Move(from, to) => {
-                Some(self.move_replica(record, from, to)?).filter(|_| !record.is_splitting())
+                let change = self.move_replica(record, from, to)?;
+                (!record.is_splitting()).then_some(change)
             }
             GroupOrder::Lead(to) => {
-                Some(self.move_leader(record, to)?).filter(|_| record.is_at_rest())
+                let change = self.move_leader(record, to)?;
+                record.is_at_rest().then_some(change)
             }
             // The record has changed since the caller has checked its fence, so the caller has to check again.
             GroupOrder::Split {
@@ -295,7 +290,7 @@ impl ClusterView {
                 if commands.iter().any(|it| it.len() > MAX_SPLIT_BYTES) {
                     return Err(PlacementError::TooLarge);
                 }
-                Some(GroupChange::Split(name, commands)).filter(|_| record.is_at_rest())
+                record.is_at_rest().then_some(GroupChange::Split(name, commands))
             }
         })
     }
@@ -310,10 +305,10 @@ impl ClusterView {
         };
         let mut hosts = hosts_of(record.target());
         hosts.swap(0, at);
-        Ok(match self.catalog.head.is_paused {
-            true => GroupChange::Retarget(hosts, MoveReason::Operator),
-            false => GroupChange::Lead(hosts[0]),
-        })
+        if self.catalog.head.is_paused {
+            return Ok(GroupChange::Retarget(hosts, MoveReason::Operator));
+        }
+        Ok(GroupChange::Lead(hosts[0]))
     }
 
     /// Returns the change that moves a replica from the member `from` to the member `to`. If `from` leads, `to` becomes the leader.

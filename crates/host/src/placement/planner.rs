@@ -3,10 +3,6 @@
 //! It repairs, drains, spreads over zones, and relieves nearly full hosts. Then it balances the replicas by size and by number, and the leaders
 //! by load and by number. From the zones on, each step improves its own measure without harming an earlier one: only groups without a size or
 //! a load move for the numbers. So the planner comes to rest. `weights` has the steps that need measurements.
-//!
-//! The target of a group is the set of its voters after the current move, which ends when each of them has confirmed it. A host is well if
-//! it answers, and has no known fault. A cut is a partial partition. An incarnation number distinguishes the successive replicas of a
-//! group on one host.
 
 #[cfg(test)]
 mod tests;
@@ -78,7 +74,7 @@ pub(super) fn plan(
     let mut records = Vec::from_iter(std::mem::take(&mut view.catalog.records));
     records.retain(|(_, it)| !it.is_deleted() && !it.is_splitting());
     let is_paused = view.catalog.head.is_paused;
-    let kinds: BTreeSet<&String> = records.iter().map(|it| &it.1.description.kind).collect();
+    let kinds: BTreeSet<&String> = records.iter().map(|(_, record)| &record.description.kind).collect();
     let candidates = |kind: &String| {
         let hosts = view
             .usable(kind)
@@ -97,13 +93,13 @@ pub(super) fn plan(
         candidates,
     };
     if is_paused {
-        planner.decide(&mut records, |it, id, record| it.end_move(id, record));
+        planner.decide(&mut records, |planner, id, record| planner.end_stuck_move(id, record));
         return (planner.changes, planner.uneven);
     }
     // A move that does not end must not keep other groups from being repaired.
-    let moving = records.iter().filter(|it| it.1.moving.is_some()).cloned();
+    let moving = records.iter().filter(|(_, record)| record.moving.is_some()).cloned();
     let (overdue, recent): (Vec<_>, Vec<_>) =
-        moving.partition(|it| planner.view.health.overdue.contains(&it.0));
+        moving.partition(|(id, _)| planner.view.health.overdue.contains(id));
     for (_, record) in recent {
         planner.count_move(&record, &hosts_of(record.target()));
     }
@@ -113,7 +109,7 @@ pub(super) fn plan(
         planner.count_move(&record, &hosts_of(record.target()));
     }
     // Large replicas come first, so that few moves are enough, and small ones fill the gaps.
-    sort_by_key(&mut records, |it| Reverse(it.1.weight.bytes));
+    sort_by_key(&mut records, |(_, record)| Reverse(record.weight.bytes));
     for reason in [
         MoveReason::Drain,
         MoveReason::Policy,
@@ -135,7 +131,7 @@ pub(super) fn plan(
         Some(CatalogChange::Group(
             *id,
             Some(it.epoch),
-            planner.lead(*id, it)?,
+            planner.change_leader(*id, it)?,
         ))
     });
     changes.extend(leaders.take(max_moves.saturating_mul(LEADERS_PER_MOVE)));
@@ -162,9 +158,8 @@ impl Planner {
 
     /// Plans the moves for one reason. For each other group, completes a move that only waits for an absent voter.
     fn step(&mut self, records: &mut Records, reason: MoveReason) {
-        self.decide(records, |it, id, record| {
-            it.retarget(id, record, reason)
-                .or_else(|| it.complete(id, record))
+        self.decide(records, |planner, id, record| {
+            planner.retarget(id, record, reason).or_else(|| planner.confirm_for_absent(id, record))
         });
     }
 
@@ -227,10 +222,11 @@ impl Planner {
         hosts
     }
 
-    /// Returns whether a move does not end because of a cut at this replica: another host cannot reach a new replica, or none of the
+    /// Returns whether a move does not end because of a partial partition at this replica: another host cannot reach a new replica, or none of the
     /// voters that remain of a shrinking group reaches all others.
     fn is_cut_off(&self, id: GroupId, record: &Record, replica: ReplicaId) -> bool {
-        let (health, target) = (&self.view.health, record.target());
+        let health = &self.view.health;
+        let target = record.target();
         let misses = |from, to: &[ReplicaId]| {
             health
                 .partitions
@@ -238,17 +234,20 @@ impl Planner {
                 > 0
         };
         let cannot_lead = |it: &ReplicaId| record.voters.contains(it) && misses(it.host(), target);
-        health.overdue.contains(&id)
-            && match record.voters.contains(&replica) {
-                true => target.iter().all(cannot_lead) && misses(record.leader, &[replica]),
-                false => misses(replica.host(), &record.replicas),
-            }
+        if !health.overdue.contains(&id) {
+            return false;
+        }
+        if record.voters.contains(&replica) {
+            target.iter().all(cannot_lead) && misses(record.leader, &[replica])
+        } else {
+            misses(replica.host(), &record.replicas)
+        }
     }
 
-    /// Returns why a replica has to leave the target. It needs a repair if it is lost, broken or cut off, or if its host has long been
-    /// unfit. The same holds for a new replica on a nearly full host. Otherwise it is drained if its host is being removed.
+    /// Returns why a replica has to leave the target. It needs a repair if it is lost, broken or cut off, or if its host has long been ineligible. So does a new replica on a nearly full host. Otherwise it is drained if its host is being removed.
     fn fault(&self, id: GroupId, record: &Record, replica: ReplicaId) -> Option<MoveReason> {
-        let (view, host) = (&self.view, replica.host());
+        let view = &self.view;
+        let host = replica.host();
         let lacks_space = !record.voters.contains(&replica)
             && view.profile(host).is_some_and(|it| it.is_nearly_full);
         if view.is_gone(record, replica)
@@ -269,7 +268,8 @@ impl Planner {
         record: &Record,
         reason: MoveReason,
     ) -> Option<GroupChange> {
-        let (target, wanted) = (record.target(), record.description.policy.replicas);
+        let target = record.target();
+        let wanted = record.description.policy.replicas;
         let is_faulty = |&replica: &ReplicaId| self.fault(id, record, replica) == Some(reason);
         let mut hosts = match reason {
             MoveReason::Repair if target.len() < wanted => {
@@ -305,7 +305,7 @@ impl Planner {
     }
 
     /// Ends a move that waits for a replica with a fault, while the planner is paused. The group gets no further replica.
-    fn end_move(&self, id: GroupId, record: &Record) -> Option<GroupChange> {
+    fn end_stuck_move(&self, id: GroupId, record: &Record) -> Option<GroupChange> {
         let is_faulty = |&it: &ReplicaId| self.fault(id, record, it) == Some(MoveReason::Repair);
         let moving = record.moving.as_ref()?;
         let mut awaited = moving
@@ -314,7 +314,7 @@ impl Planner {
             .iter()
             .filter(|it| !moving.confirmed.contains(it));
         awaited.find(|it| is_faulty(it))?;
-        self.complete(id, record).or_else(|| {
+        self.confirm_for_absent(id, record).or_else(|| {
             let mut hosts = self.repaired_hosts(id, record, MoveReason::Repair)?;
             self.choice(id, record)
                 .put_leader_first(&mut hosts, Some(record.leader));
@@ -325,7 +325,8 @@ impl Planner {
 
     /// Returns a voter that has to be repaired, if a majority has confirmed the move and it waits only for such voters.
     fn absent_voter(&self, id: GroupId, record: &Record) -> Option<ReplicaId> {
-        let (target, confirmed) = (record.target(), &record.moving.as_ref()?.confirmed);
+        let target = record.target();
+        let confirmed = &record.moving.as_ref()?.confirmed;
         let awaited = Vec::from_iter(target.iter().copied().filter(|it| !confirmed.contains(it)));
         let is_absent = |&it: &ReplicaId| self.fault(id, record, it) == Some(MoveReason::Repair);
         (2 * awaited.len() < target.len() && awaited.iter().all(is_absent))
@@ -342,11 +343,12 @@ impl Planner {
     }
 
     /// Confirms a move in the place of an absent voter. This is possible only if no replica leaves, because that voter could still need it.
-    fn complete(&self, id: GroupId, record: &Record) -> Option<GroupChange> {
+    fn confirm_for_absent(&self, id: GroupId, record: &Record) -> Option<GroupChange> {
         let epoch = record.moving.as_ref()?.target.epoch;
-        let absent = self
-            .absent_voter(id, record)
-            .filter(|_| self.keeps_replicas(record))?;
+        let absent = self.absent_voter(id, record)?;
+        if !self.keeps_replicas(record) {
+            return None;
+        }
         Some(GroupChange::Confirm(absent, epoch))
     }
 
@@ -366,7 +368,8 @@ impl Planner {
         record: &Record,
         reason: MoveReason,
     ) -> Option<Vec<HostId>> {
-        let (view, target) = (&self.view, record.target());
+        let view = &self.view;
+        let target = record.target();
         // A replica of a suspect group has just failed. If the program is at fault, the others follow, and a move would not help.
         let is_suspect = view.health.suspect.contains(&id);
         if record.moving.is_none() && (is_suspect || !view.has_majority(record)) {
@@ -378,7 +381,8 @@ impl Planner {
         let mut hosts = hosts_of(&sound);
         // A repair does not wait for the emptiest host.
         let cost = |it| {
-            let (is_new, is_busy) = (record.replica_on(it).is_none(), self.is_busy(it));
+            let is_new = record.replica_on(it).is_none();
+            let is_busy = self.is_busy(it);
             let delays_repair = reason == MoveReason::Repair && is_busy;
             (
                 is_new,
@@ -428,9 +432,10 @@ impl Planner {
     }
 
     /// Returns the further hosts to which a replica of a healthy group can move. Only the zones matter more than the room. So a move for
-    /// the zones may go to a host without room for the replica. Hosts with cuts or recent failures never qualify.
+    /// the zones may go to a host without room for the replica. Hosts with partial partitions or recent failures never qualify.
     fn receivers(&self, id: GroupId, record: &Record, reason: MoveReason) -> Vec<HostId> {
-        let (health, voters) = (&self.view.health, hosts_of(&record.voters));
+        let health = &self.view.health;
+        let voters = hosts_of(&record.voters);
         let mut hosts = self.candidates(id, record);
         hosts.retain(|it| {
             let bytes = record.weight.bytes + self.arriving.get(it).unwrap_or(&0);
@@ -445,7 +450,8 @@ impl Planner {
     /// Exchanges one host of a healthy group, for the zones or for the numbers of replicas. Returns the new hosts, or `None` if no
     /// exchange helps. For the numbers, only groups without a measured size move, and the two hosts must differ by at least two replicas.
     fn improve(&self, id: GroupId, record: &Record, reason: MoveReason) -> Option<Vec<HostId>> {
-        let (view, choice) = (&self.view, self.choice(id, record));
+        let view = &self.view;
+        let choice = self.choice(id, record);
         let hosts = hosts_of(&record.voters);
         if !self.is_healthy(id, record) || reason == MoveReason::Balance && record.weight.bytes > 0
         {
@@ -462,24 +468,23 @@ impl Planner {
             others.retain(|&it| it != old);
             let cost = |it| (view.fill_level(it, record.weight.bytes), self.is_busy(it));
             let new = choice.best(&others, &candidates, cost)?;
-            let (before, after) = (
-                choice.zone_penalty(old, &others),
-                choice.zone_penalty(new, &others),
-            );
+            let before = choice.zone_penalty(old, &others);
+            let after = choice.zone_penalty(new, &others);
             let gain = view.replicas(old) - view.replicas(new);
-            let is_better = match is_for_zones {
-                true => after < before,
-                false => after == before && gain > 1,
+            let is_better = if is_for_zones {
+                after < before
+            } else {
+                after == before && gain > 1
             };
             others.push(new);
             is_better.then_some(((gain, Reverse(self.is_busy(old))), others))
         };
-        let best = hosts.iter().filter_map(exchange).max_by_key(|it| it.0);
-        best.map(|it| it.1)
+        let best = hosts.iter().filter_map(exchange).max_by_key(|&(rank, _)| rank);
+        best.map(|(_, hosts)| hosts)
     }
 
     /// Plans a change of the leader, if the group is at rest and another healthy replica is clearly better.
-    fn lead(&mut self, id: GroupId, record: &Record) -> Option<GroupChange> {
+    fn change_leader(&mut self, id: GroupId, record: &Record) -> Option<GroupChange> {
         let mut hosts = hosts_of(record.target());
         self.choice(id, record)
             .put_leader_first(&mut hosts, Some(record.leader));

@@ -1,19 +1,15 @@
 //! The reconciler makes the placed replicas on this host match the catalog. Only it creates and destroys them.
 //!
+//! Each review compares one replica with its record, and takes one step. The life cycle of groups does the blocking work of these steps.
+//!
 //! ```text
-//! marking -> closed -> opening -> running -> closing -> closed -> condemning -> clearing -> forgetting
+//! WritingMetadata -> Closed -> Opening -> Running -> Closing -> Closed
+//!                    Closed -> PersistingRemoval -> RemovalPending -> RemovingData -> RemovingMetadata
 //! ```
 //!
-//! A *mark* in the log names the *incarnation* of a group on this host. It is written first and removed last, so a restart finds all
-//! data, and repeats an interrupted destruction. The next incarnation begins only when the mark is gone.
+//! The metadata of a replica is written to the WAL first and removed last, so a restart finds all data, and finishes an interrupted destruction. The next incarnation begins only when the metadata is gone.
 //!
-//! The life cycle of groups does the opening, the closing and the clearing. `opening` prepares the first states. `running` completes
-//! the moves of running replicas, and `splits` their splits. `children` keeps both halves of a split on this host.
-//! `versions` connects the replicas of services with the versions of their kinds. `replaced` keeps the writes that a recovery has dropped.
-//!
-//! A condemned replica is one whose destruction is decided. `store_acted` persists the index of the catalog with such a decision, so that
-//! a restart cannot undo it. A replica is set aside by saving its state to a file. A hold is what an unsafe recovery has stored about a
-//! replica. An adoption turns a group on all hosts into a placed one.
+//! Before it creates or destroys a replica, the host persists the index of the catalog that demands this. So a restart, in which the catalog applies old commands again, cannot undo the decision.
 
 mod children;
 mod opening;
@@ -30,10 +26,9 @@ use std::{io, mem};
 
 use metrics::gauge;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot::Sender;
 
 use self::children::Refusals;
-use self::opening::PendingOpen;
+use self::opening::{PendingOpen, WaitingBackup};
 use self::versions::Versions;
 use super::catalog::GroupChange;
 use super::copy::CatalogCopy;
@@ -46,7 +41,6 @@ use crate::event_log::LogLine;
 use crate::files::AnyFiles;
 use crate::group::{Groups, GroupsView, LifeCycle, LifeDone, RunningGroup};
 use crate::log::{Batch, GroupId, GroupLog};
-use crate::machine::Backup;
 use crate::membership::{CATALOG, ClusterChange, RESERVED, ReplicaId};
 use crate::small::{IdMap, SortedMap};
 use crate::status::notice::Notice;
@@ -62,12 +56,13 @@ pub(crate) struct ReconcilerContext<'a> {
     pub(crate) storage: &'a mut Storage,
 }
 
+/// The stored identity of a placed replica on this host.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReplicaMetadata {
     pub(crate) replica: ReplicaId,
     pub(crate) name: String,
     pub(crate) kind: String,
-    /// A recovery can lose the record that says this. Other marks have the format of earlier releases.
+    /// A recovery can lose the record that says this. Without this flag, the metadata has the format of earlier releases.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_inert: bool,
 }
@@ -83,9 +78,12 @@ pub(crate) fn write_replica_metadata(batch: &mut Batch, id: GroupId, metadata: &
 impl ReconcilerContext<'_> {
     /// Returns whether a recovery has frozen the local replica, and the copy of the catalog does not have its result yet.
     fn awaits_recovery(&self, id: GroupId, record: &Record) -> bool {
-        let (log, hold) = (self.storage.log(id), self.storage.recovery_freeze(id));
-        planted!(ChosenDestroyed => return record.awaits(hold.filter(|hold| log.term(log.last_index()).is_ok_and(|it| it.0 < hold.term))));
-        record.awaits(hold)
+        let freeze = self.storage.recovery_freeze(id);
+        planted!(ChosenDestroyed => let freeze = freeze.filter(|freeze| {
+            let log = self.storage.log(id);
+            log.term(log.last_index()).is_ok_and(|it| it.0 < freeze.term)
+        }));
+        record.awaits(freeze)
     }
 }
 
@@ -105,10 +103,16 @@ enum ReplicaStage {
     Opening(Box<PendingOpen>),
     Running,
     Closing,
+    /// The destruction is decided, but the index of the catalog with this decision is not durable yet.
     PersistingRemoval,
     RemovalPending,
-    /// The job stores the name of its file here. The flag says whether the replica is condemned, or only closed.
-    SettingAside(Arc<OnceLock<String>>, bool),
+    /// A job saves the writes that a recovery has dropped.
+    SettingAside {
+        /// The job stores the name of its file here.
+        file: Arc<OnceLock<String>>,
+        /// Whether the replica is destroyed afterwards, or only stays closed.
+        is_removal_pending: bool,
+    },
     RemovingData,
     RemovingMetadata,
 }
@@ -122,7 +126,7 @@ struct Incarnation {
     lacks_state: bool,
     /// Whether the writes that a recovery has dropped are safe.
     is_set_aside: bool,
-    /// The tick from which the time limit of a split counts.
+    /// The tick from which the timeout of a split counts.
     frozen_since: Option<Tick>,
     refusals: Option<Refusals>,
     /// The group on this host that was last seen frozen with the first state of this one.
@@ -138,6 +142,12 @@ struct ReplicaFailure {
     retry_at: Tick,
 }
 
+/// A replica has just begun to work after a failure. Another failure before `until` continues the earlier one.
+struct Probation {
+    failed_since: Tick,
+    until: Tick,
+}
+
 #[derive(Default)]
 pub(crate) struct Reconciler {
     pub(crate) kinds: Kinds,
@@ -146,8 +156,8 @@ pub(crate) struct Reconciler {
     opens: SortedMap<String, bool>,
     incarnations: IdMap<GroupId, Box<Incarnation>>,
     failures: SortedMap<GroupId, ReplicaFailure>,
-    /// The replicas that have just begun to work after a failure: the tick of that failure, and the tick from which it is forgotten.
-    on_probation: SortedMap<GroupId, (Tick, Tick)>,
+    /// The replicas that have failed recently, and work again.
+    on_probation: SortedMap<GroupId, Probation>,
     /// The groups that have to be reviewed in this round, and at the next tick.
     pub(crate) due: BTreeSet<GroupId>,
     waiting: BTreeSet<GroupId>,
@@ -155,18 +165,18 @@ pub(crate) struct Reconciler {
     queued: BTreeSet<GroupId>,
     /// The groups that may be frozen for a child, and the tick since which their commands wait for it.
     parents: SortedMap<GroupId, Option<Tick>>,
-    /// The backups from which groups will begin, by their tickets.
-    backups: SortedMap<BackupToken, (Backup, Sender<String>)>,
+    /// The backups from which groups will begin, by their tokens.
+    backups: SortedMap<BackupToken, WaitingBackup>,
     /// The notices about the last replicas that were set aside.
     pub(crate) set_aside: Vec<Notice>,
     /// The commands for the first group.
-    pub(crate) requests: Vec<ClusterChange>,
+    pub(crate) cluster_changes: Vec<ClusterChange>,
     /// The groups that have just ceased to be inert.
     pub(crate) activated: Vec<GroupId>,
 }
 
 impl Reconciler {
-    /// Finds the marks in the log after a start.
+    /// Finds the placed replicas in the WAL after a start.
     pub(crate) fn resume(&mut self, life_cycle: &mut LifeCycle, storage: &Storage) {
         for id in storage.logged_groups() {
             if let Some(metadata) = read_replica_metadata(&storage.log(id)) {
@@ -216,7 +226,7 @@ impl Reconciler {
             Some(
                 ReplicaStage::PersistingRemoval
                     | ReplicaStage::RemovalPending
-                    | ReplicaStage::SettingAside(_, true)
+                    | ReplicaStage::SettingAside { is_removal_pending: true, .. }
                     | ReplicaStage::RemovingData
                     | ReplicaStage::RemovingMetadata
             )
@@ -226,7 +236,7 @@ impl Reconciler {
     /// Returns the groups whose last opening has needed a damaged snapshot.
     pub(crate) fn without_state(&self) -> impl Iterator<Item = GroupId> {
         let all = self.incarnations.iter();
-        all.filter(|it| it.1.lacks_state).map(|it| *it.0)
+        all.filter(|(_, incarnation)| incarnation.lacks_state).map(|(&id, _)| id)
     }
 
     pub(crate) fn metadata_of(&self, id: GroupId) -> Option<&ReplicaMetadata> {
@@ -266,15 +276,14 @@ impl Reconciler {
             _ => of..=of,
         };
         let all = self.incarnations.iter_from(*ids.start());
-        all.take_while(move |it| ids.contains(it.0))
-            .map(|it| (it.0, &**it.1))
+        all.take_while(move |&(id, _)| ids.contains(id)).map(|(id, incarnation)| (id, &**incarnation))
     }
 
     /// Records that a replica does not work. Without an error, it runs and reports its problem itself. The backoff before the next attempt
     /// is as long as the failure has lasted, within limits. A failure during the probation continues the earlier one.
     pub(crate) fn fail(&mut self, id: GroupId, error: Option<String>, now: Tick) {
         if self.incarnations.contains_key(&id) {
-            let earlier = self.on_probation.remove(&id).map_or(now, |it| it.0);
+            let earlier = self.on_probation.remove(&id).map_or(now, |it| it.failed_since);
             let since = self.failures.get(&id).map_or(earlier, |it| it.since);
             let retry_at = now + (now - since).clamp(2, MAX_REOPEN_TICKS);
             let failure = ReplicaFailure {
@@ -290,18 +299,19 @@ impl Reconciler {
     /// Records whether replicas of this kind open on this host. After a success, only the failure of an empty replica counts against the
     /// kind, because any other one can fail because of its own data.
     fn note_opening(&mut self, id: GroupId, has_opened: bool, local: &ReconcilerContext<'_>) {
-        let is_blank = || {
+        let is_empty = || {
             let record = local.catalog.record(id);
             !local.storage.has_entries(id) && record.is_some_and(|it| it.initial_source.is_none())
         };
         let kind = self.incarnations[&id].metadata.kind.clone();
         let opens = self.opens.entry(kind).or_default();
-        *opens = has_opened || *opens && !is_blank();
+        *opens = has_opened || *opens && !is_empty();
     }
 
     /// Returns the kinds of which a new replica would probably not open on this host.
     pub(super) fn failing_kinds(&self) -> impl Iterator<Item = String> {
-        self.opens.iter().filter(|it| !it.1).map(|it| it.0.clone())
+        let failing = self.opens.iter().filter(|&(_, &opens)| !opens);
+        failing.map(|(kind, _)| kind.clone())
     }
 
     fn may_retry(&self, id: GroupId, now: Tick) -> bool {
@@ -311,7 +321,6 @@ impl Reconciler {
     /// Records broken replicas as failed, and schedules the groups that wait for another review. `arriving` are the groups whose
     /// snapshots this host is receiving.
     pub(crate) fn tick(&mut self, groups: &mut Groups, storage: &Storage, arriving: &[GroupId]) {
-        // The parent of a split waits for its child on this host, but only for a limited time.
         self.limit_waiting_parents(groups, storage, arriving);
         if groups.now() % ELECTION_TICKS == 0 {
             for group in groups.awake().filter(|it| it.is_broken()) {
@@ -337,8 +346,9 @@ impl Reconciler {
     pub(crate) fn review(&mut self, local: &mut ReconcilerContext<'_>) {
         if local.catalog.is_usable() {
             for id in mem::take(&mut self.due) {
-                // Both calls must run, and each returns whether the next tick has to review the group again.
-                if self.review_one(id, local) | self.report_blocked(id, local) {
+                let has_next_step = self.review_one(id, local);
+                let is_blocked = self.report_blocked(id, local);
+                if has_next_step || is_blocked {
                     self.waiting.insert(id);
                 }
             }
@@ -349,18 +359,20 @@ impl Reconciler {
     /// whether the next tick has to review the group again.
     fn review_one(&mut self, id: GroupId, local: &mut ReconcilerContext<'_>) -> bool {
         let record = local.catalog.view.catalog.records.get(&id).cloned();
-        let (record, now) = (record.as_deref(), local.groups.now());
+        let record = record.as_deref();
+        let now = local.groups.now();
         let assigned = record.and_then(|it| Some((it.replica_on(local.storage.me())?, it)));
         let Some(Incarnation {
             metadata, stage, ..
         }) = self.incarnations.get(&id).map(Box::as_ref)
         else {
             // Only an adopted group has an id outside the range of the catalog. It can already have data on this host.
-            let adopted = record.filter(|_| !RESERVED.contains(&id));
-            let waits = adopted.and_then(|it| self.take_over(id, it, local));
-            return waits.unwrap_or_else(|| {
-                assigned.is_some_and(|(replica, it)| self.create_replica(id, replica, it, local))
-            });
+            if !RESERVED.contains(&id) {
+                if let Some(waits) = record.and_then(|it| self.take_over(id, it, local)) {
+                    return waits;
+                }
+            }
+            return assigned.is_some_and(|(replica, record)| self.create_replica(id, replica, record, local));
         };
         let own = metadata.replica;
         let wanted = record.filter(|it| it.is_adopting || it.replicas.contains(&own));
@@ -376,16 +388,19 @@ impl Reconciler {
             }
             (ReplicaStage::Opening(_), _) => {
                 self.poll_opening(id, local);
-                if let Some(record) = wanted.filter(|_| local.life_cycle.is_opening(id)) {
-                    self.report_health(id, own, record, local);
-                } else if wanted.is_some() && local.life_cycle.is_queued(id) {
-                    self.queued.insert(id);
-                    return false;
+                if let Some(record) = wanted {
+                    if local.life_cycle.is_opening(id) {
+                        self.report_health(id, own, record, local);
+                    } else if local.life_cycle.is_queued(id) {
+                        self.queued.insert(id);
+                        return false;
+                    }
                 }
             }
             (ReplicaStage::Running, Some(record)) if local.groups.contains(id) => {
-                return self.drive_replica(id, record, local)
-                    | self.report_health(id, own, record, local);
+                let has_work = self.drive_replica(id, record, local);
+                let is_watched = self.report_health(id, own, record, local);
+                return has_work || is_watched;
             }
             (ReplicaStage::Running, _) => {
                 local.life_cycle.close_at_once(id, local.groups);
@@ -401,8 +416,8 @@ impl Reconciler {
                 }
             }
             (ReplicaStage::Closed, None) => self.dispose(id, own, record, local),
-            (ReplicaStage::RemovalPending, _) if self.may_retry(id, now) => self.clear(id, local),
-            (ReplicaStage::RemovalPending | ReplicaStage::SettingAside(..), _) => {}
+            (ReplicaStage::RemovalPending, _) if self.may_retry(id, now) => self.begin_removing_data(id, local),
+            (ReplicaStage::RemovalPending | ReplicaStage::SettingAside { .. }, _) => {}
         }
         true
     }
@@ -428,7 +443,8 @@ impl Reconciler {
             Some((new, record))
                 if record.recovered_from == Some(own) && record.founders == [new] =>
             {
-                if !self.create_replica(id, new, record, local) {
+                let must_wait = self.create_replica(id, new, record, local);
+                if !must_wait {
                     // The flag lets the next opening continue with this replica as the only member.
                     write_to_recover(&mut local.storage.batch, id, true);
                 }
@@ -444,8 +460,8 @@ impl Reconciler {
         }
     }
 
-    /// Begins to remove the data of a replica. Only its kind knows the data of a state machine with its own disk, so the mark waits for it.
-    fn clear(&mut self, id: GroupId, local: &mut ReconcilerContext<'_>) {
+    /// Begins to remove the data of a replica. Only its kind knows the data of a state machine with its own disk, so the metadata stays until that is removed.
+    fn begin_removing_data(&mut self, id: GroupId, local: &mut ReconcilerContext<'_>) {
         if self.begin_setting_aside(id, local).is_some() {
             return;
         }
@@ -456,15 +472,13 @@ impl Reconciler {
             .recovery_freeze(id)
             .is_some_and(|it| it.keeps_data);
         let has_data = read_on_disk(&local.storage.log(id)).is_some();
-        let (group, kind, name) = (
-            metadata.info(id),
-            self.kind_of(metadata),
-            metadata.kind.clone(),
-        );
+        let group = metadata.info(id);
+        let kind = self.kind_of(metadata);
+        let kind_name = metadata.kind.clone();
         let remove = move || match kind {
             _ if keeps_data => Ok(()),
             Some(kind) => (kind.remove)(&group),
-            None if has_data => Err(io::Error::other(PlacementError::UnknownKind(name))),
+            None if has_data => Err(io::Error::other(PlacementError::UnknownKind(kind_name))),
             None => Ok(()),
         };
         local.life_cycle.remove_files(id, Some(Box::new(remove)));
@@ -472,7 +486,7 @@ impl Reconciler {
     }
 
     /// Turns the replica of a group on all hosts into a placed one. Returns `None` if there is none, or else whether to try again. The
-    /// first group records the adoption, the old replica closes, and then its data gets a mark. If the first group has deleted the group
+    /// first group records the adoption, the old replica closes, and then it gets its metadata. If the first group has deleted the group
     /// meanwhile, the catalog is asked to delete it too.
     fn take_over(
         &mut self,
@@ -488,17 +502,18 @@ impl Reconciler {
         }
         if !local.life_cycle.is_adopted(id) {
             // Afterwards, no call can open the group again on a host that has destroyed its replica.
-            self.requests.push(ClusterChange::Adopt(id));
+            self.cluster_changes.push(ClusterChange::Adopt(id));
         } else if local.life_cycle.is_using(id, local.groups) {
             local.life_cycle.close_at_once(id, local.groups);
-        } else {
-            local.life_cycle.listed().contains(&id).then_some(())?;
+        } else if local.life_cycle.listed().contains(&id) {
             self.create_replica(id, local.storage.me().member(), record, local);
+        } else {
+            return None;
         }
         Some(true)
     }
 
-    /// Begins a new replica on this host by writing its mark to the WAL. Returns true if this has to wait because the disk is full: the
+    /// Begins a new replica on this host by writing its metadata to the WAL. Returns true if this has to wait because the disk is full: the
     /// remaining space is reserved for votes.
     fn create_replica(
         &mut self,
@@ -508,14 +523,10 @@ impl Reconciler {
         local: &mut ReconcilerContext<'_>,
     ) -> bool {
         if !local.storage.is_disk_full() {
-            let (name, kind) = (
-                record.description.name.clone(),
-                record.description.kind.clone(),
-            );
             let metadata = ReplicaMetadata {
                 replica,
-                name,
-                kind,
+                name: record.description.name.clone(),
+                kind: record.description.kind.clone(),
                 is_inert: record.description.is_inert(),
             };
             write_replica_metadata(&mut local.storage.batch, id, &metadata);
@@ -554,7 +565,7 @@ impl Reconciler {
     }
 
     /// Takes the result of the job that has removed the data of a replica, or has set it aside. After a removal, deletes the group from
-    /// the WAL, including its mark. After an error, the reconciler retries later.
+    /// the WAL, including its metadata. After an error, the reconciler retries later.
     pub(crate) fn cleared(
         &mut self,
         id: GroupId,
@@ -587,7 +598,7 @@ impl Reconciler {
         let failures = self
             .failures
             .iter()
-            .filter(|it| !life_cycle.has_ended(*it.0));
+            .filter(|&(&id, _)| !life_cycle.has_ended(id));
         failures.filter_map(|(id, it)| {
             Some(Problem::ReplicaFailed {
                 group: id.0,
@@ -597,10 +608,11 @@ impl Reconciler {
         })
     }
 
-    /// Asserts that only marked replicas run, and that no replica loses its data while it runs.
+    /// Asserts that only replicas with metadata run, and that no replica loses its data while it runs.
     pub(crate) fn check_invariants(&self, groups: &GroupsView) {
         for group in groups.all().filter(|it| it.is_placed()) {
-            let (id, replica) = (group.id(), group.replica_id());
+            let id = group.id();
+            let replica = group.replica_id();
             // An adopted group can apply a directive before its host has taken it over.
             if !RESERVED.contains(&id) && !self.incarnations.contains_key(&id) {
                 continue;

@@ -1,8 +1,6 @@
 //! What the catalog stores about one group.
 //!
-//! The id of a replica consists of its host and an incarnation number, which rises with each new replica there and stays below `ROUTE`. An
-//! inert group runs no timers and no effects. A hold is what an unsafe recovery has stored about a replica, and an era is the range of
-//! terms between two recoveries.
+//! The id of a replica consists of its host and an incarnation number, which rises with each new replica there and stays below `ROUTE`.
 
 use almadia::LogId;
 use bytes::Bytes;
@@ -125,7 +123,7 @@ pub(crate) struct Move {
 /// The source of the first state of a group that has not begun yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum InitialSource {
-    /// The only founder has a backup under this ticket.
+    /// The only founder has a backup under this token.
     Backup(BackupToken),
     /// The parent until it has completed the split, and the commands for the parent and for the child.
     Split(Option<GroupId>, [Bytes; 2]),
@@ -167,7 +165,9 @@ impl Record {
 
     /// Replaces all replicas by new ones on these hosts, which become the first voters. Returns `None` without hosts or without free ids.
     pub(super) fn found_on(&mut self, hosts: &[HostId]) -> Option<()> {
-        (self.replicas, self.broken, self.moving) = Default::default();
+        self.replicas = Vec::new();
+        self.broken = Vec::new();
+        self.moving = None;
         self.voters = self.replicas_on(hosts)?;
         self.founders = self.voters.clone();
         Some(())
@@ -196,7 +196,7 @@ impl Record {
         }
     }
 
-    /// Returns whether a child may have continued without its command. That is so if its split is lost, or if it has no seed any more but
+    /// Returns whether a child may have continued without its command. That is so if its split is lost, or if it has no source any more but
     /// was recovered.
     pub(crate) fn has_lost_split(&self) -> bool {
         let initial_source = self.initial_source.as_deref();
@@ -276,9 +276,7 @@ impl Record {
         for &host in hosts {
             if self.replica_on(host).is_none() {
                 let incarnation = self.next_incarnation(host)?;
-                if !planted!(PlacedOldId) {
-                    self.incarnations.insert(host, incarnation);
-                }
+                planted!(PlacedOldId => None, else self.incarnations.insert(host, incarnation));
                 self.replicas.push(host.replica(incarnation));
             }
         }
@@ -303,9 +301,11 @@ impl Record {
     /// would still need the old ones. Returns `None` if the group has no move with this epoch.
     pub(super) fn confirm(&mut self, replica: ReplicaId, epoch: u64) -> Option<()> {
         let moving = self.moving.as_mut().filter(|it| it.target.epoch == epoch)?;
-        let (target, confirmed) = (&moving.target, &mut moving.confirmed);
-        confirmed.push(replica);
-        if target.voters.iter().all(|it| confirmed.contains(it)) || planted!(PlacedFirstConfirms) {
+        moving.confirmed.push(replica);
+        let mut voters = moving.target.voters.iter();
+        let is_complete = voters.all(|voter| moving.confirmed.contains(voter));
+        planted!(PlacedFirstConfirms => let is_complete = true);
+        if is_complete {
             self.voters = self.moving.take()?.target.voters;
             self.is_adopting = false;
             self.drop_spares();
@@ -348,19 +348,20 @@ impl Record {
 
     /// Stores the term of a recovery that the catalog has missed. Returns `None` if the record already has this term or a later one.
     pub(super) fn note_recovery(&mut self, term: u64) -> Option<()> {
-        let (is_short, kept) = (false, None);
-        (term > self.recovery_term()).then(|| {
-            self.recovery = Some(Recovered {
-                term,
-                is_short,
-                kept,
-            })
-        })
+        if term <= self.recovery_term() {
+            return None;
+        }
+        self.recovery = Some(Recovered {
+            term,
+            is_short: false,
+            kept: None,
+        });
+        Some(())
     }
 
-    /// Returns whether the recovery with this hold has not reached this copy of the catalog yet. The replica can already have continued.
-    pub(super) fn awaits(&self, hold: Option<RecoveryFreeze>) -> bool {
-        !self.is_deleted() && hold.is_some_and(|it| it.term > self.recovery_term())
+    /// Returns whether the recovery that has frozen a replica has not reached this copy of the catalog yet. The replica can already have continued.
+    pub(super) fn awaits(&self, freeze: Option<RecoveryFreeze>) -> bool {
+        !self.is_deleted() && freeze.is_some_and(|it| it.term > self.recovery_term())
     }
 
     /// Returns whether the group continues as this recovery has decided, and not as a rival has. Ask before the survivor has its reset.
@@ -370,12 +371,12 @@ impl Record {
 
     /// Returns the entry after which a log that ends with `last` may have writes that a recovery has dropped. `None` if it has none.
     /// `LogId::ZERO` means that any of its entries may be affected.
-    pub(super) fn dropped_after(&self, last: LogId, hold: Option<RecoveryFreeze>) -> Option<LogId> {
-        let has_missed = |it: &Recovered| last.index.0 > 0 && last.term.0 < it.term;
-        let recovery = self
-            .recovery
-            .filter(has_missed)
-            .filter(|_| !self.is_deleted())?;
+    pub(super) fn dropped_after(&self, last: LogId, freeze: Option<RecoveryFreeze>) -> Option<LogId> {
+        let recovery = self.recovery?;
+        let has_missed = last.index.0 > 0 && last.term.0 < recovery.term;
+        if !has_missed || self.is_deleted() {
+            return None;
+        }
         match recovery.kept {
             // Raft 5.4.1: a log that is at least as up to date has all entries that the other one has committed.
             Some(kept) if recovery_term_of(kept.term) == recovery_term_of(last.term.0) => {
@@ -383,7 +384,7 @@ impl Record {
             }
             // The recovery has compared this log with the one that it has chosen.
             None if next_recovery_term(last.term.0) == recovery.term
-                && hold.is_some_and(|it| it.term == recovery.term) =>
+                && freeze.is_some_and(|it| it.term == recovery.term) =>
             {
                 None
             }
@@ -426,9 +427,12 @@ impl Record {
             let last = self.last_incarnation(host);
             self.incarnations.insert(host, last.max(used));
         }
-        (self.voters, self.leader, self.broken) = (vec![survivor], survivor.host(), unreadable);
-        (self.epoch, self.recovered_from, self.is_adopting) =
-            (term.max(self.epoch + 1), None, false);
+        self.voters = vec![survivor];
+        self.leader = survivor.host();
+        self.broken = unreadable;
+        self.epoch = term.max(self.epoch + 1);
+        self.recovered_from = None;
+        self.is_adopting = false;
         // The founder would delete the group, because it no longer has the backup.
         self.initial_source
             .take_if(|it| matches!(**it, InitialSource::Backup(_)));

@@ -1,7 +1,6 @@
 //! The messages between the host of a caller and the replicas of a placed group, as MessagePack.
 //!
-//! A host that calls a group sends `Calls` to its leader, and gets `Results` for writes and an `Answer` for each read request (a
-//! *question*). A `RpcId` is the id of a request. A backup fetches a copy of the state in chunks (*pieces*).
+//! A host that calls a group sends `Calls` to its leader, and gets `Results` for writes and an `Answer` for each read request.
 
 use std::collections::VecDeque;
 
@@ -20,7 +19,7 @@ pub(super) const CHECKS_CHUNKS: u8 = 2;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Relay {
-    /// Commands and questions for the replica with this id. Without any, this asks whether the replica leads.
+    /// Commands and read requests for the replica with this id. Without any, this asks whether the replica leads.
     Calls(ReplicaId, Vec<Bytes>, Vec<(RpcId, ReadRequest)>),
     /// This replica leads.
     Leads(ReplicaId),
@@ -38,10 +37,10 @@ pub(crate) enum Relay {
     Stalled(RpcId, Vec<(GroupId, ReplicaId)>),
     /// A message from the first host for the second one, which a third one passes on.
     Via(HostId, HostId, Bytes),
-    /// This replica holds a question. Unless it sends `Dropped`, it will answer.
+    /// This replica keeps a read request open as a long poll. Unless it sends `Dropped`, it will answer.
     #[serde(rename = "Held")]
     LongPolling(ReplicaId, RpcId),
-    /// The callers of these held questions have given up.
+    /// The callers of these long polls have given up.
     #[serde(rename = "Quit")]
     Cancel(Vec<RpcId>),
     /// Like `Status` for the catalog, but only about this group.
@@ -56,28 +55,28 @@ pub(crate) enum Relay {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum ReadRequest {
     Query(Bytes),
-    /// Asks for a piece of the copy with this id, by its number. Piece 0 takes the copy.
+    /// Asks for a chunk of the copy with this id, by its number. Chunk 0 takes the copy.
     ///
-    /// The answer is empty if the leader no longer has the copy. Otherwise it ends with one byte, which is 1 after the last piece.
+    /// The answer is empty if the leader no longer has the copy. Otherwise it ends with one byte, which is 1 after the last chunk.
     ///
-    /// A question that is sent again can take a second copy, with other bytes. So if that byte is [`CHECKS_CHUNKS`], the upper half of the next
+    /// A request that is sent again can take a second copy, with other bytes. So if that byte is [`CHECKS_CHUNKS`], the upper half of the next
     /// number is the CRC-32 of this answer. Earlier releases end the answer with 0.
     #[serde(rename = "Piece")]
     Chunk(u64, u64),
     /// Like `Query`, but the leader does not rely on its lease.
     Confirmed(Bytes),
-    /// Like `Confirmed`, but the leader holds the question while the answer has this digest.
+    /// Like `Confirmed`, but it stays open as a long poll while the answer has this digest.
     Watch(Bytes, Option<u64>),
     /// Like `Confirmed`, with an empty answer.
     Ready,
-    /// The leader holds this question until it has compared the replicas.
+    /// A long poll that ends when the leader has compared the replicas.
     Verify,
     /// Asks for the [span of the keys](crate::Machine::key_span) with these limits. The answer has 8 bytes, and is little-endian.
     KeySpan((u64, u64)),
 }
 
 impl ReadRequest {
-    /// Returns whether a release without [watches](crate::membership::Features::WATCHES) drops a whole message with this question.
+    /// Returns whether a release without [watches](crate::membership::Features::WATCHES) drops a whole message with this request.
     pub(super) const fn needs_watches(&self) -> bool {
         matches!(
             self,
@@ -102,7 +101,7 @@ impl ReadRequest {
         }
     }
 
-    /// Returns the number of the [piece](Self::Chunk) after the one with this number and this answer.
+    /// Returns the number of the [chunk](Self::Chunk) after the one with this number and this answer.
     /// The lower half counts the chunks. The upper half is the CRC-32 of `answer` if the leader has asked for it, and otherwise 0.
     pub(crate) fn next_chunk(number: u64, answer: &[u8]) -> u64 {
         let checksum = match answer.last() {
@@ -112,7 +111,7 @@ impl ReadRequest {
         u64::from(checksum) << 32 | u64::from(number as u32 + 1)
     }
 
-    /// Returns whether `next` asks for the piece after the one with this number and this answer.
+    /// Returns whether `next` asks for the chunk after the one with this number and this answer.
     /// A number without a checksum is accepted too, because a caller with an earlier release sends none.
     pub(super) fn continues(next: u64, number: u64, answer: &[u8]) -> bool {
         next == Self::next_chunk(number, answer) || next == u64::from(number as u32 + 1)

@@ -1,7 +1,4 @@
 //! The report that shows where the groups live, and what is moving.
-//!
-//! A *record* is the entry of a group in the catalog. Its *target* is the set of voters after its current move. A `ReplicaSummary` is what a
-//! running replica has reported about its group in a survey of the hosts.
 
 use std::fmt;
 
@@ -57,6 +54,7 @@ pub struct HostReport {
     pub is_nearly_full: bool,
     /// Whether the host answers, but its replicas count as missing: it has stored nothing for an election timeout, cannot follow the
     /// catalog, keeps restarting, or has handed over its groups. Its own status names the cause.
+    #[doc(alias = "unhealthy")]
     pub is_sick: bool,
     /// The size of its replicas after the current moves, as the planner sees it. This is coarse, and omits groups below 1 MiB.
     pub size_bytes: u64,
@@ -119,11 +117,11 @@ pub struct MoveReport {
 impl ClusterView {
     /// Builds the report from the catalog and from the answers of the hosts. If two replicas claim to lead, the higher term counts.
     /// `is_current` says whether the leader of the catalog has confirmed this copy.
-    pub(crate) fn report(mut self, findings: CollectedStatus, is_current: bool) -> PlacementReport {
+    pub(crate) fn report(mut self, status: CollectedStatus, is_current: bool) -> PlacementReport {
         let CollectedStatus {
             mut summaries,
             stalled,
-        } = findings;
+        } = status;
         summaries.retain(|it| {
             let record = self.catalog.get(it.group);
             record.is_some_and(|record| record.replicas.contains(&it.replica))
@@ -147,8 +145,7 @@ impl ClusterView {
         let describe = |&host| self.describe_host(host, leading(host));
         let mut hosts: Vec<_> = head.member_list.names.keys().map(describe).collect();
         sort_by(&mut hosts, |first, second| first.name.cmp(&second.name));
-        // A group is calm if its record is at rest and it has a leader. That must be the planned leader, unless the planned one is
-        // unhealthy. While the planner is paused, a partial partition (`partitions`) of the planned leader is an excuse too.
+        // A group is stable if its record is at rest and it has a leader. That must be the planned leader, unless the planned one is ineligible. While the planner is paused, a partial partition of the planned leader is an excuse too.
         let is_stable = |(id, it): (GroupId, &Record)| {
             let is_led = leaders.get(&id).is_some_and(|leader| {
                 leader.replica.host() == it.leader
@@ -157,17 +154,14 @@ impl ClusterView {
             });
             it.is_at_rest() && is_led
         };
-        let (is_paused, is_balancing) = (head.is_paused, head.is_balancing());
+        let is_paused = head.is_paused;
+        let is_balancing = head.is_balancing();
         let is_stable = self.has_profiles() && self.catalog.groups().all(is_stable);
         // Recent failures and partial partitions only postpone moves. The trial run of the planner ignores them, and must find no change.
-        let health = &mut self.health;
-        (
-            health.avoided,
-            health.barred,
-            health.suspect,
-            health.partitions,
-        ) = Default::default();
-        // `is_settled` means that each host either works or is already being replaced.
+        self.health.avoided.clear();
+        self.health.barred.clear();
+        self.health.suspect.clear();
+        self.health.partitions = Default::default();
         let is_at_rest = is_stable
             && (is_paused
                 || self.health.is_settled() && plan(self, 1, BalanceScope::ALL).0.is_empty());
@@ -182,7 +176,7 @@ impl ClusterView {
         }
     }
 
-    /// Builds the report of one member from the catalog. `leaders` is the number of groups that it leads according to the survey.
+    /// Builds the report of one member from the catalog. `leaders` is the number of groups that it leads according to its own answer.
     fn describe_host(&self, host: HostId, leaders: usize) -> HostReport {
         HostReport {
             name: self.name(host),
@@ -217,11 +211,12 @@ impl ClusterView {
     ) -> GroupReport {
         // A learner has the progress that the leader reports, and a current voter is complete. Any other replica counts as 0.
         let percent = |replica: &ReplicaId| {
-            let learner = leader?.learners.iter().find(|it| it.0 == *replica);
+            let learner = leader?.learners.iter().find(|(id, _)| id == replica);
             let as_voter = leader?.voters[0].contains(replica).then_some(100);
-            learner.map(|it| it.1).or(as_voter)
+            learner.map(|&(_, percent)| percent).or(as_voter)
         };
-        let (voters, target) = (&record.voters, record.target());
+        let voters = &record.voters;
+        let target = record.target();
         GroupReport {
             id: id.0,
             name: record.description.name.clone(),
@@ -248,8 +243,8 @@ impl ClusterView {
 
 /// Joins the texts whose flags are true, each after a comma.
 fn remarks<const N: usize>(all: [(bool, &str); N]) -> String {
-    let remarks = all.iter().filter(|it| it.0);
-    remarks.flat_map(|it| [", ", it.1]).collect()
+    let remarks = all.iter().filter(|&&(applies, _)| applies);
+    remarks.flat_map(|&(_, text)| [", ", text]).collect()
 }
 
 impl fmt::Display for PlacementReport {
@@ -287,10 +282,7 @@ impl fmt::Display for PlacementReport {
             let missing = format!("lacks {} of {} replicas", it.missing, it.policy.replicas);
             let moving = it.moving.as_ref().map(|it| {
                 let (from, to, reason, percent) = (&it.from, &it.to, it.reason, it.percent);
-                match from.is_empty() && to.is_empty() {
-                    true => format!("its leader moves to {:?} ({reason})", it.leader),
-                    false => format!("moves from {from:?} to {to:?} ({reason}, {percent} %)"),
-                }
+                if from.is_empty() && to.is_empty() { format!("its leader moves to {:?} ({reason})", it.leader) } else { format!("moves from {from:?} to {to:?} ({reason}, {percent} %)") }
             });
             let state = remarks([
                 (it.leader.is_none(), "no leader"),

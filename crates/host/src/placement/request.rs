@@ -56,7 +56,7 @@ pub(crate) enum PlacementRequest {
     Retire(GroupId, Vec<HostId>, Sender<()>),
     /// Returns whether this is the backup of an inert group.
     IsInert(Backup, Sender<bool>),
-    /// The function gets this host and the ticket of the backup. The first sender receives the reason if the backup cannot be restored.
+    /// The function gets this host and the token of the backup. The first sender receives the reason if the backup cannot be restored.
     Restore(
         Box<dyn FnOnce(HostId, BackupToken) -> Order + Send>,
         Backup,

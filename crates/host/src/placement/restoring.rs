@@ -1,8 +1,6 @@
 //! The decisions of a restore. They follow from the catalog, so any host can continue the restore of another one.
 //!
-//! A restore first reserves the names of its groups in the catalog, and each reservation ends when its group is complete. The *origin* of
-//! a group or a reservation identifies the backup and the group in it. A *profile* is what a host has reported about itself: its zone,
-//! its kinds of state machines, and its free space.
+//! A restore first reserves the names of its groups in the catalog, and each reservation ends when its group is complete.
 
 use std::collections::BTreeSet;
 
@@ -80,13 +78,14 @@ impl ClusterView {
         }
         // The groups of a restore that has ended can have any later writes.
         let continues = self.awaits_any(groups);
-        let occupant = |description: &Description| {
+        let name_use = |description: &Description| {
             let refuse = |reason| Err(PlacementError::Group(description.name.clone(), reason));
-            // `depends_on_founder` means that only the first host of a restored group may have its data yet.
-            match (reserved(description), self.catalog.named(&description.name)) {
+            let existing = self.catalog.named(&description.name);
+            let has_one_copy = existing.is_some_and(|(_, record)| record.depends_on_founder());
+            planted!(RestoreUnfinished => let has_one_copy = false);
+            match (reserved(description), existing) {
                 (Some(_), _) => Ok(NameUse::Own),
-                (None, Some((_, it)))
-                    if it.depends_on_founder() && !planted!(RestoreUnfinished) =>
+                (None, Some(_)) if has_one_copy =>
                 {
                     refuse(
                         "is being restored from the backup of one group. Wait for that, or delete it",
@@ -105,7 +104,7 @@ impl ClusterView {
                 }
             }
         };
-        groups.iter().map(occupant).collect()
+        groups.iter().map(name_use).collect()
     }
 
     /// Returns the number of members that could have a replica of a kind, if all of them worked.
@@ -120,10 +119,8 @@ impl ClusterView {
 
     /// Returns the size of a majority of the replicas that a group can have in this cluster. Fails if too few hosts can take one.
     fn needed_hosts(&self, description: &Description) -> Result<usize, PlacementError> {
-        let (wanted, usable) = (
-            description.policy.replicas,
-            self.suitable(&description.kind).count(),
-        );
+        let wanted = description.policy.replicas;
+        let usable = self.suitable(&description.kind).count();
         let needed = wanted.min(self.members_with(&description.kind)) / 2 + 1;
         let unknown = self
             .catalog
@@ -132,10 +129,10 @@ impl ClusterView {
             .filter(|&&it| self.profile(it).is_none());
         // A member without a profile may still turn out to be suitable.
         let may_suffice = !self.has_profiles() || usable + unknown.count() >= needed;
-        match wanted > 0 && may_suffice {
-            true => Ok(needed),
-            false => Err(PlacementError::Replicas { wanted, usable }),
+        if wanted == 0 || !may_suffice {
+            return Err(PlacementError::Replicas { wanted, usable });
         }
+        Ok(needed)
     }
 
     /// Returns whether a host answers, and has no lasting fault such as a disk that stores nothing.
@@ -176,8 +173,7 @@ impl ClusterView {
             !self.can_store(it.host()) || !record.voters.contains(it) && !self.has_room(it.host())
         };
         let mut awaited = record.voters.iter().chain(record.target());
-        // `is_restored` means that the group has its state and does not move. With enough voters, the reservation would have ended by
-        // then.
+        // A group that has come to rest with enough voters would no longer have its reservation.
         record.is_restored() || !self.has_majority(record) || awaited.any(is_unable)
     }
 
@@ -185,7 +181,7 @@ impl ClusterView {
     fn own_group(&self, description: &Description) -> Option<(GroupId, &Record)> {
         self.catalog
             .named(&description.name)
-            .filter(|it| it.1.description.origin == description.origin)
+            .filter(|(_, record)| record.description.origin == description.origin)
     }
 
     /// Returns the groups from this backup that have lost their majority since they were complete. Fails if one of them is gone, or if a
@@ -196,15 +192,15 @@ impl ClusterView {
         groups: &[Description],
         skipped: &BTreeSet<String>,
     ) -> Result<Vec<String>, PlacementError> {
+        planted!(RestoreUnfinished => return Ok(Vec::new()));
         let mut lost = Vec::new();
-        for description in groups.iter().filter(|_| !planted!(RestoreUnfinished)) {
+        for description in groups {
             match self.own_group(description) {
                 Some((_, it)) if self.catalog.is_restore_unfinished(it) => {
                     return Err(PlacementError::Restoring(description.name.clone()));
                 }
-                Some((_, it)) => {
-                    lost.extend((!self.has_majority(it)).then(|| description.name.clone()))
-                }
+                Some((_, it)) if self.has_majority(it) => {}
+                Some(_) => lost.push(description.name.clone()),
                 None if skipped.contains(&description.name) => {}
                 None => return Err(vanished(description)),
             }
@@ -276,8 +272,7 @@ impl ClusterView {
         let reserved = &self.catalog.reserved;
         let members = self.catalog.members().iter();
         let absent = members
-            .filter(|it| !self.can_store(*it.0) || !self.has_room(*it.0))
-            .map(|it| it.1);
+            .filter(|&(&host, _)| !self.can_store(host) || !self.has_room(host)).map(|(_, name)| name);
         Some(Problem::RestoreUnfinished {
             backup_unix_millis: reserved.values().next()?.unix_millis,
             count: reserved.len(),

@@ -1,7 +1,7 @@
 //! The wait for the hosts after the catalog has dropped replicas at once: by a deletion, or by the recovery of one group. Without it, these
 //! replicas could acknowledge a call that is meant for a new group with their name, or for the recovered group.
 //!
-//! 1. The command that drops the replicas begins a *retirement* in the catalog. Meanwhile, no group takes the name of a deleted one, and a
+//! 1. The command that drops the replicas begins a retirement in the catalog. Meanwhile, no group takes the name of a deleted one, and a
 //!    recovered group serves no call.
 //! 2. The leader of the catalog asks the hosts. A host answers when it has this catalog durably, and runs no dropped replica. It then routes
 //!    no new call to one, and a restart would not open one again. This needs no work of the group's state machine.
@@ -34,11 +34,10 @@ const UNCONFIRMED: &str =
 
 #[derive(Default)]
 pub(crate) struct Retirements {
-    /// The requests of this host, each with the group and the index of the catalog. `ScatterGather` tracks their answers, retries and
-    /// timeouts.
+    /// The requests of this host, each with the group and the index of the catalog.
     calls: ScatterGather<(GroupId, u64), (), (GroupId, RetirementWaiter)>,
-    /// The requests for this host, each with its group and the tick of its arrival.
-    asked: SortedMap<RetireRequest, (GroupId, Tick)>,
+    /// The requests of other hosts that this host has not confirmed yet.
+    asked: SortedMap<RetireRequest, ReceivedRetirement>,
     /// The retirements in the copy of the catalog, by their names.
     pending: BTreeMap<String, PendingRetirement>,
     /// The names whose hosts this host has to ask, if it leads the catalog.
@@ -72,16 +71,24 @@ struct RetireRequest {
     rpc_id: RpcId,
 }
 
+/// The subject of a received [`RetireRequest`].
+struct ReceivedRetirement {
+    group: GroupId,
+    arrived: Tick,
+}
+
 impl Retirements {
     /// Answers the caller when these hosts no longer use the dropped replicas of a group, or have been silent for some time.
     pub(crate) fn begin(
         &mut self,
-        (id, mut hosts, caller): (GroupId, Vec<HostId>, Sender<()>),
+        id: GroupId,
+        hosts: Vec<HostId>,
+        caller: Sender<()>,
         catalog: &CatalogCopy,
         liveness: &Liveness,
         storage: &Storage,
     ) {
-        planted!(DeletionUnawaited => hosts.clear());
+        planted!(DeletionUnawaited => let hosts = Vec::new());
         self.ask(
             id,
             hosts,
@@ -105,12 +112,12 @@ impl Retirements {
         let may_answer =
             |it| liveness.is_alive(it) || liveness.silence(it) <= 2 * SCATTER_GATHER_TICKS;
         hosts.retain(|&it| it == storage.me() || it.non_zero().is_some_and(may_answer));
-        let questions = hosts
+        let requests = hosts
             .into_iter()
             .map(|it| (it, (id, catalog.catalog().index())));
         // The number of this start of the host keeps the request ids apart from those of earlier processes.
         self.calls
-            .begin(storage.metadata.starts, questions, (id, waiter));
+            .begin(storage.metadata.starts, requests, (id, waiter));
     }
 
     /// Returns whether a recovered group must not serve calls yet. Its callers would take it for the only one.
@@ -159,7 +166,8 @@ impl Retirements {
             if let Some((pending, retirement)) = pending.zip(retirement) {
                 // A recovery of the catalog can lose the command that ends the retirement.
                 pending.next_request = now + 2 * RETIREMENT_TICKS;
-                let (id, hosts) = (retirement.group, retirement.hosts.clone());
+                let id = retirement.group;
+                let hosts = retirement.hosts.clone();
                 let waiter = RetirementWaiter::Catalog(name, retirement.began_after);
                 self.ask(id, hosts, waiter, local.catalog, liveness, local.storage);
             }
@@ -167,20 +175,9 @@ impl Retirements {
     }
 
     /// Stores the request of a host to confirm that this host no longer uses such replicas. `advance` answers it.
-    pub(crate) fn asked(
-        &mut self,
-        (from, rpc_id): (HostId, RpcId),
-        (id, index): (GroupId, u64),
-        now: Tick,
-    ) {
-        self.asked.insert(
-            RetireRequest {
-                index,
-                from,
-                rpc_id,
-            },
-            (id, now),
-        );
+    pub(crate) fn asked(&mut self, from: HostId, rpc_id: RpcId, group: GroupId, index: u64, now: Tick) {
+        let request = RetireRequest { index, from, rpc_id };
+        self.asked.insert(request, ReceivedRetirement { group, arrived: now });
     }
 
     /// Records that a host has confirmed the request `rpc_id`. `advance` ends the wait when all hosts have.
@@ -195,7 +192,7 @@ impl Retirements {
         let leads = groups.get(CATALOG).is_some_and(|it| it.is_leader());
         self.calls.tick();
         self.asked
-            .retain(|_, it| now - it.1 <= SCATTER_GATHER_TICKS);
+            .retain(|_, received| now - received.arrived <= SCATTER_GATHER_TICKS);
         for (name, pending) in &mut self.pending {
             if pending.delays_calls && now - pending.since > RETIREMENT_TICKS {
                 pending.delays_calls = false;
@@ -232,32 +229,27 @@ impl Retirements {
                 RetirementWaiter::Catalog(name, after) => local.catalog.end_retirement(name, after),
             }
         }
-        let Some(&RetireRequest { index: first, .. }) = self.asked.keys().next() else {
+        let Some(lowest_index) = self.asked.keys().next().map(|request| request.index) else {
             return;
         };
-        // `persist_index` starts to persist the index of the local catalog, and returns the durable one. No restart acts on an older catalog.
-        let durable = local
-            .catalog
-            .persist_index(self.asked.keys().map(|it| it.index), local.storage);
-        if first <= durable {
-            self.asked.retain(
-                |&RetireRequest {
-                     index,
-                     from,
-                     rpc_id,
-                 },
-                 &mut (id, _)| {
-                    let own = local.catalog.record(id).zip(reconciler.metadata_of(id));
-                    let is_dropped =
-                        own.is_none_or(|(it, own)| !it.replicas.contains(&own.replica));
-                    let is_open = local.groups.contains(id)
-                        || local.life_cycle.is_opening(id)
-                        || local.life_cycle.is_queued(id);
-                    let may_serve = index > durable || is_dropped && is_open;
-                    outbox.extend((!may_serve).then_some((from, id, Relay::Retired(rpc_id))));
-                    may_serve
-                },
-            );
+        // Without the durable index, a restart could act on an older catalog, and open a dropped replica again.
+        let indexes = self.asked.keys().map(|request| request.index);
+        let durable = local.catalog.persist_index(indexes, local.storage);
+        if lowest_index > durable {
+            return;
         }
+        self.asked.retain(|request, received| {
+            let id = received.group;
+            let own = local.catalog.record(id).zip(reconciler.metadata_of(id));
+            let is_dropped = own.is_none_or(|(record, own)| !record.replicas.contains(&own.replica));
+            let is_open = local.groups.contains(id)
+                || local.life_cycle.is_opening(id)
+                || local.life_cycle.is_queued(id);
+            let may_serve = request.index > durable || is_dropped && is_open;
+            if !may_serve {
+                outbox.push_back((request.from, id, Relay::Retired(request.rpc_id)));
+            }
+            may_serve
+        });
     }
 }

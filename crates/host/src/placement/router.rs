@@ -1,8 +1,6 @@
 //! The router passes the calls of this host to the leaders of placed groups. `route` keeps the calls to one group.
 //!
-//! A *placed* group runs on some of the hosts, and the catalog has a *record* with its replicas. The *lane* to a host is the send queue
-//! of its connection. Its *budget* is the flow control: a sender that has used up its allowance waits in line for its *turn*. A leader
-//! *holds* a read request whose answer will take long, such as a watch.
+//! A route sends only as much as the connection to its leader and the budget of flow control allow. The rest waits for the next turn of the route.
 
 mod route;
 
@@ -38,7 +36,7 @@ pub(crate) struct Router {
     /// The number of calls since the start.
     calls: u64,
     finished: FinishedWrites,
-    /// What the lane to each host still takes, during one call of [`send`](Self::send).
+    /// The bytes that the send queue to each host still takes, during one call of [`send`](Self::send).
     lane_bytes: SortedMap<HostId, u64>,
 }
 
@@ -87,7 +85,8 @@ impl Router {
             let is_led = |it: &&Record| catalog.view.is_running(it.leader);
             let record = catalog.record(id).filter(is_led);
             let leader = record.and_then(|it| it.replica_on(it.leader));
-            let first = self.calls * u64::from(!planted!(PlacedNumbers));
+            let first = self.calls;
+            planted!(PlacedNumbers => let first = 0);
             Box::new(Route::new(Writes::new(self.origin, first), leader, now))
         });
         if route.resume(now) {
@@ -115,17 +114,15 @@ impl Router {
     /// Returns the host of the leader and the number of the oldest unfinished write, for flow control. Returns `None` if the writes to
     /// the group fail.
     pub(crate) fn state(&self, id: GroupId, catalog: &CatalogCopy) -> Option<GroupState> {
-        // Without a route, no write is unfinished. `is_lost` means that the catalog has stopped for good on this host.
+        // Without a route, no write is unfinished.
         let (leader, oldest) = match self.routes.get(&id) {
             Some(route) if route.has_failed => return None,
             Some(route) => (
                 route.leader.map_or(HostId::NONE, ReplicaId::host),
                 route.writes.numbers().start,
             ),
-            None => (
-                catalog.record(id).filter(|_| !catalog.is_lost())?.leader,
-                u64::MAX,
-            ),
+            None if catalog.is_lost() => return None,
+            None => (catalog.record(id)?.leader, u64::MAX),
         };
         Some(GroupState {
             leader: leader.non_zero(),
@@ -137,13 +134,13 @@ impl Router {
     pub(crate) fn ask(
         &mut self,
         id: GroupId,
-        question: ReadRequest,
+        request: ReadRequest,
         caller: AnswerSender,
         catalog: &CatalogCopy,
         now: Tick,
     ) {
         let number = ReadNumber(self.calls);
-        self.route(id, catalog, now).ask(number, question, caller);
+        self.route(id, catalog, now).ask(number, request, caller);
     }
 
     /// Returns the message that lets a group drop the results that this host has received.
@@ -160,7 +157,7 @@ impl Router {
         )
     }
 
-    /// Notes that a caller has given up. If the leader holds requests of this route, a later tick cancels those without a caller.
+    /// Notes that a caller has given up. If this route has long polls, a later tick cancels those without a caller.
     pub(crate) fn cancel(&mut self, id: GroupId, now: Tick) {
         if let Some(route) = self.routes.get_mut(&id).filter(|it| it.has_long_polls()) {
             route.has_abandoned_polls = true;
@@ -184,23 +181,23 @@ impl Router {
         transport: &mut Transport,
         outbox: &mut RelayOutbox,
     ) {
-        let (message_bytes, now) = (groups.settings.max_message_bytes(), groups.now());
+        let message_bytes = groups.settings.max_message_bytes();
+        let now = groups.now();
         let me = self.origin.replica_id().host();
         self.lane_bytes.clear();
         while let Some(id) = self.touched.pop_first() {
             let Some(record) = catalog.record(id) else {
-                self.routes
-                    .remove(&id)
-                    .into_iter()
-                    .for_each(|it| it.deleted());
+                if let Some(route) = self.routes.remove(&id) {
+                    route.deleted();
+                }
                 continue;
             };
             if let Some(route) = self.routes.get_mut(&id) {
                 let send = |to: ReplicaId, relay| outbox.push_back((to.host(), id, relay));
-                // Only a known leader on another host limits the messages. Each route gets the room that the earlier ones have left in
-                // the lane.
+                // Only a known leader on another host limits the messages. Each route gets the room that the earlier ones have left in the send queue.
                 let other = route.leader.map(ReplicaId::host).filter(|&it| it != me);
-                let (other, sender) = (other.and_then(HostId::non_zero), Sender::Route(id));
+                let other = other.and_then(HostId::non_zero);
+                let sender = Sender::Route(id);
                 let mut room = SendLimits {
                     message_bytes,
                     lane_bytes: other.map_or(u64::MAX, |it| {
@@ -221,24 +218,26 @@ impl Router {
                         transport.budget(host).wait(sender, Priority::Quorum);
                     }
                 }
-                // Without a leader, the route has queued its held requests again. They need ticks for their timeout.
-                let resumes = !route.is_empty() && route.resume(now);
-                self.active.extend(resumes.then_some(id));
+                // Without a leader, the route has queued its long polls again. They need ticks for their timeout.
+                if !route.is_empty() && route.resume(now) {
+                    self.active.push_back(id);
+                }
             }
         }
     }
 
     /// Passes a message from a replica to the route of its group: news about the leader, results of writes, or answers to reads.
     pub(crate) fn receive(&mut self, id: GroupId, relay: Relay, now: Tick) {
-        let (Some(route), start) = (self.routes.get_mut(&id), self.origin.start) else {
+        let Some(route) = self.routes.get_mut(&id) else {
             return;
         };
+        let start = self.origin.start;
         match relay {
             Relay::Leads(replica) => route.follow(replica, now),
             Relay::Dropped(replica) => drop(route.leader.take_if(|it| *it == replica)),
             // An earlier process of this host has used the same numbers.
             Relay::Results(results) => {
-                let own = results.into_iter().filter(|it| it.0.start == start);
+                let own = results.into_iter().filter(|(rpc_id, _)| rpc_id.start == start);
                 route.finish(
                     own.map(|(rpc_id, result)| (rpc_id.number, result)),
                     &mut self.finished,
@@ -268,15 +267,16 @@ impl Router {
 
     /// Passes the received results to their callers. Doing so for many groups at once wakes the thread of the callers less often.
     /// Each caller also gets the host that was the leader when its result arrived.
-    pub(crate) fn deliver(&mut self) {
+    pub(crate) fn deliver_results(&mut self) {
         answer(std::mem::take(&mut self.finished), Caller::deliver_from);
     }
 
     /// Looks for the leaders again that are on this host, because frames from it or to it may be lost.
     pub(crate) fn suspect(&mut self, host: HostId) {
         for (&id, route) in self.routes.iter_mut() {
-            let doubted = route.leader.take_if(|it| it.host() == host);
-            self.touched.extend(doubted.map(|_| id));
+            if route.leader.take_if(|it| it.host() == host).is_some() {
+                self.touched.insert(id);
+            }
         }
     }
 
@@ -310,18 +310,16 @@ impl Router {
                 route.fail_writes(WriteError::DiskHasFilled);
             }
             // If the local catalog is outdated, the search may ask the wrong replicas forever. So the watches without a leader end.
-            if route.waited(now) > CALL_WAITING_TICKS
-                && catalog.is_outdated
-                && !planted!(WatchWithOldCatalog)
-            {
+            let is_outdated = catalog.is_outdated;
+            planted!(WatchWithOldCatalog => let is_outdated = false);
+            if route.waited(now) > CALL_WAITING_TICKS && is_outdated {
                 route.end_lost_watches();
             }
             route.is_active = !route.is_empty();
             self.touched.extend(route.may_send().then_some(id));
             self.active.extend(route.is_active.then_some(id));
         }
-        // If the catalog has stopped for good on this host, all routes are dropped, which ends their calls. The same pass renews the held
-        // requests, because their routes get no ticks.
+        // If the catalog has stopped for good on this host, all routes are dropped, which ends their calls. The same pass renews the long polls, because their routes get no ticks.
         if catalog.is_lost() || now % ROUTE_IDLE_TICKS == 0 {
             self.routes.retain(|&id, it| {
                 let is_used = it.is_active || it.may_send() || now - it.used < ROUTE_IDLE_TICKS;
@@ -344,7 +342,8 @@ impl Router {
         let waiting =
             routes.filter(move |(_, it)| !it.is_empty() && it.waited(now) > CALL_WAITING_TICKS);
         waiting.filter_map(|(&id, _)| {
-            let (record, view) = (catalog.record(id)?, &catalog.view);
+            let record = catalog.record(id)?;
+            let view = &catalog.view;
             let voters = record.voters.iter();
             let (working, absent): (Vec<ReplicaId>, _) =
                 voters.partition(|&&it| view.works(record, it));
@@ -357,10 +356,9 @@ impl Router {
             // If all voters seem to work, the problem names them all.
             let awaited = if absent.is_empty() { working } else { absent };
             let names = awaited.into_iter().map(|it| view.name(it.host()));
-            let (group, members) = (id.0, names.collect());
             Some(Problem::CallsWait {
-                group,
-                members,
+                group: id.0,
+                members: names.collect(),
                 group_name: None,
             })
         })

@@ -1,11 +1,6 @@
 //! The server answers the calls that reach a placed replica from the router of any host, including its own.
 //!
-//! Only the leader serves them. It keeps nothing that matters: whenever it drops calls, it informs their hosts, which send them again.
-//! It holds `watches` and `verifications` until they have an answer.
-//!
-//! A *question* is a read request, and a `RpcId` is its id. The *guests* of a replica are the hosts that have called it. Its *mark* is
-//! the stored identity of the local replica: its id, and the name and the kind of its group. `group.queries` counts the running jobs for
-//! queries. The group stays awake for them, and notices a state machine that hangs in one.
+//! Only the leader serves them. It keeps nothing that matters: whenever it drops calls, it informs their hosts, which send them again. Watches and verifications stay open as long polls until they have an answer.
 
 mod verifications;
 mod watches;
@@ -23,7 +18,7 @@ use tokio::sync::oneshot::{self, Receiver};
 
 use self::verifications::Verifications;
 pub(crate) use self::verifications::decode_verification;
-use self::watches::{Asked, Changes, WatchedQuery, Watches};
+use self::watches::{ChangedAnswer,ClientRpc, Changes, WatchedQuery, Watches};
 use super::kinds::Kind;
 use super::reconciler::Reconciler;
 use super::relay::{CHECKS_CHUNKS, ReadRequest, Relay, RelayOutbox, RpcId};
@@ -42,11 +37,20 @@ use crate::tuning::{CLIENT_IDLE_TICKS, ELECTION_TICKS};
 /// A larger result does not fit into a frame, and counts as lost.
 const MAX_RESULT_BYTES: usize = 3 * MAX_WRITE_BYTES;
 
-/// Questions of a host that wait for a read.
+/// The sender and the receiver of a [`Relay::Calls`].
+#[derive(Clone, Copy)]
+pub(crate) struct CallAddress {
+    pub(crate) from: HostId,
+    pub(crate) group: GroupId,
+    /// The replica that the sender takes for the leader.
+    pub(crate) replica: ReplicaId,
+}
+
+/// Read requests of one host that wait until the group grants their linearizable read.
 struct WaitingQueries {
     read: Receiver<Result<Delivery, ReadError>>,
     from: HostId,
-    questions: Vec<(RpcId, ReadRequest)>,
+    requests: Vec<(RpcId, ReadRequest)>,
     kind: Arc<Kind>,
 }
 
@@ -54,8 +58,8 @@ impl WaitingQueries {
     /// Returns whether no request asks for a chunk of a backup. Only then does the job count as a query, which makes the leader hand over
     /// if it hangs. The first chunk of a large state can take long on each replica.
     fn has_only_queries(&self) -> bool {
-        let mut questions = self.questions.iter();
-        questions.all(|it| !matches!(it.1, ReadRequest::Chunk(..)))
+        let mut requests = self.requests.iter();
+        requests.all(|(_, request)| !matches!(request, ReadRequest::Chunk(..)))
     }
 }
 
@@ -63,34 +67,55 @@ impl WaitingQueries {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct CopyId(u64);
 
-/// A copy of the state that a backup fetches piece by piece.
+/// A copy of the state that a backup fetches chunk by chunk.
 #[derive(Default)]
 struct BackupCopy {
     reader: Option<Box<dyn Read + Send>>,
-    /// The last piece and its number, because the question can be repeated.
-    last: Option<(u64, Bytes)>,
-}
+    /// The last chunk, because its request can be retried.
+    last: Option<SentChunk>,
+    }
 
-/// The callers of one replica.
+    struct SentChunk {
+        number: u64,
+        bytes: Bytes,
+    }
+
+    #[derive(Clone, Default)]
+    struct BackupSlot {
+        copy: Arc<Mutex<BackupCopy>>,
+        last_used: Tick,
+    }
+
+/// The hosts that call one replica, and their open requests.
 #[derive(Default)]
 struct ReplicaClients {
     replica: ReplicaId,
     /// The term in which the hosts take this replica for the leader.
     term: Option<Term>,
-    /// The hosts that have called, and the copies, each with the tick of its last use.
+    /// The hosts that have called, each with the tick of its last use.
     hosts: LiteMap<HostId, Tick>,
-    copies: SortedMap<CopyId, (Arc<Mutex<BackupCopy>>, Tick)>,
+    copies: SortedMap<CopyId, BackupSlot>,
     waiting: Vec<WaitingQueries>,
     watches: Option<Box<Watches>>,
 }
 
-/// A result of a job, and whether it is the last one of a job with queries.
-pub(crate) struct Answered(GroupId, ServerJobResult, bool);
+/// A result of a job.
+pub(crate) struct Answered {
+    group: GroupId,
+    result: ServerJobResult,
+    /// Whether this is the last result of a job that `RunningGroup::queries` counts.
+    ends_query_job: bool,
+}
 
 enum ServerJobResult {
     Reply(HostId, Relay),
     /// A replica that has led in this term has found the answer that the watcher has.
-    Unchanged((ReplicaId, Term), Asked, WatchedQuery),
+    Unchanged {
+        replica: ReplicaId,
+        term: Term,
+        client: ClientRpc,
+        watched: WatchedQuery,
+    },
     Reviewed(Changes),
 }
 
@@ -111,18 +136,21 @@ impl BackupCopy {
         size: u64,
     ) -> io::Result<Bytes> {
         match &self.last {
-            Some((last, chunk)) if *last == number => return Ok(chunk.clone()),
-            Some((last, chunk)) if ReadRequest::continues(number, *last, chunk) => {}
+            Some(last) if last.number == number => return Ok(last.bytes.clone()),
+            Some(last) if ReadRequest::continues(number, last.number, &last.bytes) => {}
             None if number == 0 => self.reader = Some(take_copy()?),
             Some(_) | None => return Ok(Bytes::new()),
         }
-        let (Some(mut reader), mut chunk) = (self.reader.take(), Vec::new()) else {
+        let Some(mut reader) = self.reader.take() else {
             return Ok(Bytes::new());
         };
+        let mut chunk = Vec::new();
         let is_last = (reader.by_ref().take(size).read_to_end(&mut chunk)? as u64) < size;
         chunk.push(if is_last { 1 } else { CHECKS_CHUNKS });
         self.reader = (!is_last).then_some(reader);
-        Ok(self.last.insert((number, chunk.into())).1.clone())
+        let bytes = Bytes::from(chunk);
+        self.last = Some(SentChunk { number, bytes: bytes.clone() });
+        Ok(bytes)
     }
 }
 
@@ -133,7 +161,9 @@ fn reply_of(replica: ReplicaId, rpc_id: RpcId, answer: Option<Result<Bytes, Stri
 
 /// Removes the requests of transactions from `commands`, and returns them. Returns `None` if there are none.
 fn take_transactions(commands: &mut Vec<Bytes>) -> Option<Vec<Bytes>> {
-    commands.iter().find(|it| is_transaction_request(it))?;
+    if !commands.iter().any(|it| is_transaction_request(it)) {
+        return None;
+    }
     let (requests, others) = commands
         .drain(..)
         .partition(|it| is_transaction_request(it));
@@ -156,7 +186,11 @@ pub(crate) fn send_results(
     outbox: &mut RelayOutbox,
 ) {
     let runs = writes.chunk_by(|first, second| first.id.origin == second.id.origin);
-    for run in runs.filter(|it| it[0].id.origin.is_route() && leading_term(id, groups).is_some()) {
+    for run in runs {
+        let origin = run[0].id.origin;
+        if !origin.is_route() || leading_term(id, groups).is_none() {
+            continue;
+        }
         let results = run.iter().map(|Applied { id, result }| {
             let result = result.clone().filter(|it| it.len() <= MAX_RESULT_BYTES);
             let rpc_id = RpcId {
@@ -165,9 +199,9 @@ pub(crate) fn send_results(
             };
             (rpc_id, result)
         });
-        let to = run[0].id.origin.replica_id().host();
+        let to = origin.replica_id().host();
         let max_bytes = groups.settings.max_message_bytes();
-        for part in in_parts(results, max_bytes, |it| it.1.as_ref().map_or(0, Bytes::len)) {
+        for part in in_parts(results, max_bytes, |(_, result)| result.as_ref().map_or(0, Bytes::len)) {
             outbox.push_back((to, id, Relay::Results(part)));
         }
     }
@@ -175,113 +209,100 @@ pub(crate) fn send_results(
 
 impl Server {
     /// Remembers a host that has called the local replica of a group, so that `make_clients_retry` informs it.
-    fn note_client(
-        &mut self,
-        (from, id, replica): (HostId, GroupId, ReplicaId),
-        groups: &GroupsView,
-    ) {
-        let clients = self.clients.get_or_insert_with(id, || ReplicaClients {
-            term: leading_term(id, groups),
+    fn note_client(&mut self, address: CallAddress, groups: &GroupsView) {
+        let clients = self.clients.get_or_insert_with(address.group, || ReplicaClients {
+            term: leading_term(address.group, groups),
             ..ReplicaClients::default()
         });
-        clients.replica = replica;
-        grow_map(&mut clients.hosts, from).insert(from, groups.now());
+        clients.replica = address.replica;
+        grow_map(&mut clients.hosts, address.from).insert(address.from, groups.now());
     }
 
-    /// Drops the calls of the host `from` to a leader that must not serve yet. When it may, `make_clients_retry` makes that host send them again.
+    /// Drops the calls of a host to a leader that must not serve yet. When it may, `make_clients_retry` makes that host send them again.
     /// Returns false if the replica does not lead, so that `serve` has to refuse the calls.
-    pub(crate) fn delay(
-        &mut self,
-        (from, id, replica): (HostId, GroupId, ReplicaId),
-        reconciler: &Reconciler,
-        groups: &GroupsView,
-    ) -> bool {
-        let is_own = reconciler
-            .metadata_of(id)
-            .is_some_and(|it| it.replica == replica);
-        let leads = is_own && leading_term(id, groups).is_some();
+    pub(crate) fn delay(&mut self, address: CallAddress, reconciler: &Reconciler, groups: &GroupsView) -> bool {
+        let metadata = reconciler.metadata_of(address.group);
+        let is_own = metadata.is_some_and(|it| it.replica == address.replica);
+        let leads = is_own && leading_term(address.group, groups).is_some();
         if leads {
-            self.note_client((from, id, replica), groups);
+            self.note_client(address, groups);
         }
         leads
     }
 
-    /// Serves [`Relay::Calls`] of the host `from` for a replica of a group. Returns the requests of transactions, if it leads.
-    /// A message without calls only asks for the leader. A replica that does not lead answers any other message with `Dropped`. The
-    /// leader proposes the commands, and starts one linearizable read for the questions, which `answer` continues.
+    /// Serves a [`Relay::Calls`]. Returns the requests of transactions among the commands, if the replica leads.
+    ///
+    /// A message without calls only asks for the leader. A replica that does not lead answers any other message with `Dropped`. The leader proposes the commands, and starts one linearizable read for all `requests`, which `answer` continues.
     pub(crate) fn serve(
         &mut self,
-        (from, id, replica): (HostId, GroupId, ReplicaId),
-        (mut commands, mut questions): (Vec<Bytes>, Vec<(RpcId, ReadRequest)>),
+        address: CallAddress,
+        mut commands: Vec<Bytes>,
+        mut requests: Vec<(RpcId, ReadRequest)>,
         reconciler: &Reconciler,
         groups: &mut Groups,
         outbox: &mut RelayOutbox,
     ) -> Option<Vec<Bytes>> {
-        let metadata = reconciler
-            .metadata_of(id)
-            .filter(|it| it.replica == replica);
-        let term = metadata.and_then(|_| leading_term(id, groups));
+        let CallAddress { from, group: id, replica } = address;
+        let metadata = reconciler.metadata_of(id).filter(|it| it.replica == replica);
+        let leads = metadata.is_some() && leading_term(id, groups).is_some();
         if metadata.is_some() {
-            self.note_client((from, id, replica), groups);
+            self.note_client(address, groups);
         }
-        if commands.is_empty() && questions.is_empty() {
-            outbox.extend(term.map(|_| (from, id, Relay::Leads(replica))));
+        if commands.is_empty() && requests.is_empty() {
+            if leads {
+                outbox.push_back((from, id, Relay::Leads(replica)));
+            }
             return None;
         }
-        if term.is_none() {
+        if !leads {
             // The group may still wait to be woken for its first election. A caller makes that more urgent.
             groups.prioritize_wake(id);
             outbox.push_back((from, id, Relay::Dropped(replica)));
             return None;
         }
-        let (clients, now) = (self.clients.get_mut(&id)?, groups.now());
-        let mut held = |rpc_id| outbox.push_back((from, id, Relay::LongPolling(replica, rpc_id)));
-        // A watch that is already held is only renewed, and confirmed again.
-        if let Some(watches) = &mut clients.watches {
-            let mut renew = |rpc_id| watches.renew((from, rpc_id), now).then(|| held(rpc_id));
-            questions.retain(|it| renew(it.0).is_none());
+        let clients = self.clients.get_mut(&id)?;
+        clients.renew_watches(address, &mut requests, groups.now(), outbox);
+        // Renewals alone must not wake a sleeping group.
+        if commands.is_empty() && requests.is_empty() {
+            return None;
         }
-        (commands.len() + questions.len() > 0).then_some(())?;
-        // This schedules the group, so that the engine collects its output. A sleeping group is queued for waking.
         let group = groups.touch_target(Some(groups.get(id)?.key()))?;
-        for (rpc_id, _) in questions
-            .iter()
-            .filter(|it| matches!(it.1, ReadRequest::Verify))
-        {
-            self.verifications.begin((from, *rpc_id), group);
-            held(*rpc_id);
-        }
-        questions.retain(|it| !matches!(it.1, ReadRequest::Verify));
-        let requests = take_transactions(&mut commands);
+        requests.retain(|&(rpc_id, ref request)| {
+            let is_verification = matches!(request, ReadRequest::Verify);
+            if is_verification {
+                self.verifications.begin(ClientRpc { host: from, rpc_id }, group);
+                outbox.push_back((from, id, Relay::LongPolling(replica, rpc_id)));
+            }
+            !is_verification
+        });
+        let transactions = take_transactions(&mut commands);
         if !commands.is_empty() {
             group.forward(commands);
         }
-        if !questions.is_empty() {
-            let ((reader, read), kind) = (oneshot::channel(), reconciler.kind_of(metadata?)?);
-            let needs_majority = questions.iter().any(|it| it.1.needs_majority());
+        if !requests.is_empty() {
+            let (reader, read) = oneshot::channel();
+            let kind = reconciler.kind_of(metadata?)?;
+            let needs_majority = requests.iter().any(|(_, request)| request.needs_majority());
             // The engine needs granted reads at once, so the group must not deliver them through another thread.
             group.serves_remote_reads = true;
             group.read(needs_majority, reader);
-            clients.waiting.push(WaitingQueries {
-                read,
-                from,
-                questions,
-                kind,
-            });
+            clients.waiting.push(WaitingQueries { read, from, requests, kind });
         }
-        requests
+        transactions
     }
 
-    /// Drops the held questions whose callers have given up.
-    pub(crate) fn cancel(&mut self, (from, id): (HostId, GroupId), rpc_ids: &[RpcId]) {
-        let mut watches = self.clients.get_mut(&id).and_then(|it| it.watches.as_mut());
+    /// Drops the long polls whose callers on `host` have given up.
+    pub(crate) fn cancel(&mut self, host: HostId, id: GroupId, rpc_ids: &[RpcId]) {
         for &rpc_id in rpc_ids {
-            watches.iter_mut().for_each(|it| it.release((from, rpc_id)));
-            self.verifications.release(id, (from, rpc_id));
+            let client = ClientRpc { host, rpc_id };
+            if let Some(watches) = self.watches(id) {
+                watches.release(client);
+            }
+            self.verifications.release(id, client);
         }
     }
 
-    /// Starts to check the held watches of a group, because it has applied commands that may change their answers.
+    /// Starts to check the open watches of a group, because it has applied commands that may change their answers.
     pub(crate) fn applied(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) {
         if let Some(watches) = self.watches(id) {
             watches.note_change();
@@ -296,50 +317,55 @@ impl Server {
     /// Lets a job look for the watches whose answers have changed, if that is due.
     /// It is due if the state has changed and no such job is running. The result only shows whether a job was started.
     fn review(&mut self, id: GroupId, reconciler: &Reconciler, groups: &mut Groups) -> Option<()> {
-        let (kind, group) = (
-            reconciler.kind_of(reconciler.metadata_of(id)?)?,
-            groups.get_mut(id)?,
-        );
+        let kind = reconciler.kind_of(reconciler.metadata_of(id)?)?;
+        let group = groups.get_mut(id)?;
         let watches = self.watches(id)?.begin_review()?;
         let replica = Arc::clone(&group.applier.replica);
         group.queries += 1;
         self.jobs
             .push(TypedJob::new(Queue::Apply(id.0), move |worker| {
                 let changes = watches::review(watches, &kind, &*replica);
-                (worker.report)(Answered(id, ServerJobResult::Reviewed(changes), true));
+                (worker.report)(Answered {
+                    group: id,
+                    result: ServerJobResult::Reviewed(changes),
+                    ends_query_job: true,
+                });
             }));
         Some(())
     }
 
     /// Processes the result of a job. These results and those of the commands arrive in the order in which they have seen the state.
-    /// It sends an answer, holds a watch whose answer is unchanged, or answers the watches that have changed and starts the next check.
+    /// It sends an answer, keeps a watch open whose answer is unchanged, or answers the watches that have changed and starts the next check.
     pub(crate) fn done(
         &mut self,
-        Answered(id, finding, is_last): Answered,
+        answered: Answered,
         reconciler: &Reconciler,
         groups: &mut Groups,
         outbox: &mut RelayOutbox,
     ) -> Option<()> {
-        if let Some(group) = is_last.then(|| groups.get_mut(id)).flatten() {
-            // This decrements `queries`, and counts as progress of the state machine.
-            group.note_query_job_ended();
+        let id = answered.group;
+        if answered.ends_query_job {
+            if let Some(group) = groups.get_mut(id) {
+                group.note_query_job_ended();
+            }
         }
-        match finding {
+        match answered.result {
             ServerJobResult::Reply(to, relay) => outbox.push_back((to, id, relay)),
-            ServerJobResult::Unchanged((replica, term), asked, watched) => {
-                let clients = self.clients.get_mut(&id);
-                // If the replica or its term has changed since the job began, `make_clients_retry` has already made the host retry.
-                let clients =
-                    clients.filter(|it| (it.replica, it.term) == (replica, Some(term)))?;
+            ServerJobResult::Unchanged { replica, term, client, watched } => {
+                let clients = self.clients.get_mut(&id)?;
+                // If the replica or its term has changed since the job began, `make_clients_retry` has already informed the host.
+                if clients.replica != replica || clients.term != Some(term) {
+                    return None;
+                }
                 let watches = clients.watches.get_or_insert_default();
-                watches.begin_long_poll(asked, watched, groups.now());
-                outbox.push_back((asked.0, id, Relay::LongPolling(replica, asked.1)));
+                watches.begin_long_poll(client, watched, groups.now());
+                outbox.push_back((client.host, id, Relay::LongPolling(replica, client.rpc_id)));
             }
             ServerJobResult::Reviewed(changes) => {
                 self.watches(id)?.end_review(&changes);
                 let own = self.clients.get(&id)?.replica;
-                for ((to, rpc_id), answer) in changes {
-                    outbox.push_back((to, id, reply_of(own, rpc_id, answer)));
+                for ChangedAnswer { client, answer } in changes {
+                    outbox.push_back((client.host, id, reply_of(own, client.rpc_id, answer)));
                 }
                 self.review(id, reconciler, groups);
             }
@@ -376,30 +402,36 @@ impl Server {
         if let Some(clients) = self.clients.get_mut(&id) {
             clients.term = leading_term(id, groups);
             clients.waiting.clear();
-            clients.watches.iter_mut().for_each(|it| it.release_all());
+            if let Some(watches) = &mut clients.watches {
+                watches.release_all();
+            }
             self.verifications.release_all(id);
-            clients.copies.retain(|_, _| clients.term.is_some());
+            let leads = clients.term.is_some();
+            if !leads {
+                clients.copies.clear();
+            }
             for &host in clients.hosts.keys() {
                 outbox.push_back((host, id, Relay::Dropped(clients.replica)));
-                let leads = (host, id, Relay::Leads(clients.replica));
-                outbox.extend(clients.term.map(|_| leads));
+                if leads {
+                    outbox.push_back((host, id, Relay::Leads(clients.replica)));
+                }
             }
         }
     }
 
-    /// Starts a job that answers the questions of each granted read. Drops the questions of a failed read, which their host then retries.
+    /// Starts a job that answers the requests of each granted read. Drops the requests of a failed read, which their host then retries.
     fn answer(&mut self, id: GroupId, groups: &mut Groups) {
         let Some((group, clients)) = groups.get(id).zip(self.clients.get_mut(&id)) else {
             return;
         };
         // The new group of an unfinished split answers nothing.
         // Its parent may still abort the split, and its state would then be outdated.
-        let is_unborn = group.is_tentative_child();
+        let is_tentative_child = group.is_tentative_child();
         let mut queries = 0;
         for mut waiting in mem::take(&mut clients.waiting) {
             match waiting.read.try_recv() {
                 Err(TryRecvError::Empty) => clients.waiting.push(waiting),
-                Ok(Ok(_)) if !is_unborn => {
+                Ok(Ok(_)) if !is_tentative_child => {
                     queries += u32::from(waiting.has_only_queries());
                     self.jobs.push(clients.answer_job(waiting, group, groups))
                 }
@@ -416,7 +448,8 @@ impl Server {
         // This frees the memory of a burst. It keeps room for one message from each of the groups that can wake at once (`turns`).
         outbox.shrink_to(groups.settings.limits.turns);
         self.verifications.tick(groups, outbox);
-        let (now, limits) = (groups.now(), &groups.settings.limits);
+        let now = groups.now();
+        let limits = &groups.settings.limits;
         // The cleanup runs once in an election timeout, and less often with very many groups.
         if limits.is_time_for(self.clients.len(), ELECTION_TICKS, now) {
             self.clients.retain(|&id, clients| {
@@ -428,7 +461,7 @@ impl Server {
                 });
                 clients
                     .copies
-                    .retain(|_, (_, used)| now - *used < CLIENT_IDLE_TICKS);
+                    .retain(|_, slot| now - slot.last_used < CLIENT_IDLE_TICKS);
                 !clients.hosts.is_empty()
             });
         }
@@ -436,58 +469,64 @@ impl Server {
 }
 
 impl ReplicaClients {
-    /// Returns the job that answers these requests on the apply thread of the group, after their read was granted. A watch whose answer
-    /// is unchanged is reported as such, so that the server holds it.
-    fn answer_job(
-        &mut self,
-        waiting: WaitingQueries,
-        group: &RunningGroup,
-        groups: &GroupsView,
-    ) -> TypedJob<Answered> {
-        // Each requested backup copy gets a slot before the job begins, and its expiry is postponed.
-        for (_, question) in &waiting.questions {
-            if let ReadRequest::Chunk(copy, _) = question {
-                self.copies.entry(CopyId(*copy)).or_default().1 = groups.now();
+    /// Removes the watches that are already open from `requests`, because they only renew them. Confirms each one again.
+    fn renew_watches(&mut self, address: CallAddress, requests: &mut Vec<(RpcId, ReadRequest)>, now: Tick, outbox: &mut RelayOutbox) {
+        let Some(watches) = &mut self.watches else {
+            return;
+        };
+        let host = address.from;
+        requests.retain(|&(rpc_id, _)| {
+            let is_open = watches.renew(ClientRpc { host, rpc_id }, now);
+            if is_open {
+                outbox.push_back((host, address.group, Relay::LongPolling(address.replica, rpc_id)));
+            }
+            !is_open
+        });
+    }
+
+    /// Returns the job that answers these requests on the apply thread of the group, after their read was granted. A watch whose answer is unchanged is reported as such, so that the server keeps it open.
+    fn answer_job(&mut self, waiting: WaitingQueries, group: &RunningGroup, groups: &GroupsView) -> TypedJob<Answered> {
+        // The job cannot change `copies`, so each requested backup gets its slot now.
+        for (_, request) in &waiting.requests {
+            if let ReadRequest::Chunk(copy, _) = request {
+                self.copies.entry(CopyId(*copy)).or_default().last_used = groups.now();
             }
         }
-        let (id, replica) = (group.id(), Arc::clone(&group.applier.replica));
-        let (copies, own) = (self.copies.clone(), self.replica);
-        let (size, term) = (groups.settings.max_message_bytes(), group.term());
+        let id = group.id();
+        let term = group.term();
+        let own = self.replica;
+        let replica = Arc::clone(&group.applier.replica);
+        let copies = self.copies.clone();
+        let chunk_bytes = groups.settings.max_message_bytes();
         // The state machine is dropped in the same queue, and so only afterwards.
         TypedJob::new(Queue::Apply(id.0), move |worker| {
-            // Only a job that was counted in `group.queries` flags its last result, which ends the count.
-            let last = waiting
-                .has_only_queries()
-                .then_some(waiting.questions.len());
-            for (number, (rpc_id, question)) in (1..).zip(waiting.questions) {
-                let answer = match &question {
-                    ReadRequest::Query(it)
-                    | ReadRequest::Confirmed(it)
-                    | ReadRequest::Watch(it, _) => waiting.kind.answer(&*replica, it),
+            let is_query_job = waiting.has_only_queries();
+            let count = waiting.requests.len();
+            for (position, (rpc_id, request)) in (1..).zip(waiting.requests) {
+                let answer = match &request {
+                    ReadRequest::Query(query)
+                    | ReadRequest::Confirmed(query)
+                    | ReadRequest::Watch(query, _) => waiting.kind.answer(&*replica, query),
                     &ReadRequest::Chunk(copy, number) => {
-                        let chunk =
-                            copies[&CopyId(copy)]
-                                .0
-                                .lock()
-                                .chunk(|| replica.backup(), number, size);
-                        Some(chunk.map_err(|it| it.to_string()))
+                        let mut copy = copies[&CopyId(copy)].copy.lock();
+                        let chunk = copy.chunk(|| replica.backup(), number, chunk_bytes);
+                        Some(chunk.map_err(|error| error.to_string()))
                     }
                     &ReadRequest::KeySpan(limits) => {
                         let span = waiting.kind.key_span(&*replica, limits);
-                        span.map(|it| Ok(Bytes::copy_from_slice(&it.to_le_bytes())))
+                        span.map(|millis| Ok(Bytes::copy_from_slice(&millis.to_le_bytes())))
                     }
                     ReadRequest::Ready | ReadRequest::Verify => Some(Ok(Bytes::new())),
                 };
-                let finding = match question {
-                    ReadRequest::Watch(it, Some(seen)) if watches::is_unchanged(&answer, seen) => {
-                        ServerJobResult::Unchanged(
-                            (own, term),
-                            (waiting.from, rpc_id),
-                            WatchedQuery {
-                                question: it,
-                                digest: seen,
-                            },
-                        )
+                let host = waiting.from;
+                let result = match request {
+                    ReadRequest::Watch(query, Some(digest)) if watches::is_unchanged(&answer, digest) => {
+                        ServerJobResult::Unchanged {
+                            replica: own,
+                            term,
+                            client: ClientRpc { host, rpc_id },
+                            watched: WatchedQuery { query, digest },
+                        }
                     }
                     ReadRequest::Query(_)
                     | ReadRequest::Chunk(..)
@@ -495,11 +534,13 @@ impl ReplicaClients {
                     | ReadRequest::Watch(..)
                     | ReadRequest::Ready
                     | ReadRequest::KeySpan(_)
-                    | ReadRequest::Verify => {
-                        ServerJobResult::Reply(waiting.from, reply_of(own, rpc_id, answer))
-                    }
+                    | ReadRequest::Verify => ServerJobResult::Reply(host, reply_of(own, rpc_id, answer)),
                 };
-                (worker.report)(Answered(id, finding, Some(number) == last));
+                (worker.report)(Answered {
+                    group: id,
+                    result,
+                    ends_query_job: is_query_job && position == count,
+                });
             }
         })
     }

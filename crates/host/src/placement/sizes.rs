@@ -1,9 +1,7 @@
-//! The sizes of the states, for surveys and for the meter. They come from the code of the user, which can hang.
+//! The sizes of the states, for status requests and for the meter. They come from the code of the user, which can hang.
 //!
-//! One job at a time measures all leaders of this host, for all surveys that wait. If it stays at one group, these surveys get no sizes.
+//! One job at a time measures all leaders of this host, for all requests that wait. If it stays at one group, these requests get no sizes.
 //! Later jobs omit this group until that job has ended. So a group that hangs occupies one thread, however many reports are requested.
-//!
-//! A *survey* is a request of a host for a description of the local leaders. `T` is its answer, which only lacks the sizes.
 
 use std::mem;
 use std::sync::Arc;
@@ -35,10 +33,12 @@ struct Measurement<T> {
     waiters: Vec<T>,
     /// The group that the job is measuring.
     current: Arc<AtomicU64>,
-    /// The value at the last tick, and the tick since which it has stayed.
-    seen: (GroupId, Tick),
+    /// The value of `current` at the last tick, and the tick since which it has stayed.
+    seen: GroupId,
+    seen_since: Tick,
 }
 
+/// `T` is a response that only lacks the sizes.
 pub(super) struct Sizes<T> {
     pub(super) waiting: Vec<T>,
     running: Option<Measurement<T>>,
@@ -68,7 +68,7 @@ impl<T> Sizes<T> {
         self.hanging.len() < MAX_HANGING_CALLS && self.hanging.values().all(|&it| it != id)
     }
 
-    /// Returns the job for the waiting surveys, if it can begin.
+    /// Returns the job for the waiting requests, if it can begin.
     /// It measures those `subjects` that `can_measure` allows, and `wrap` converts its result into the type of the owner's jobs.
     pub(super) fn start<R>(
         &mut self,
@@ -79,15 +79,19 @@ impl<T> Sizes<T> {
     where
         R: 'static,
     {
-        (self.running.is_none() && !self.waiting.is_empty()).then_some(())?;
-        let subjects = Vec::from_iter(subjects.filter(|it| self.can_measure(it.0)));
+        if self.running.is_some() || self.waiting.is_empty() {
+            return None;
+        }
+        let subjects = Vec::from_iter(subjects.filter(|&(id, ..)| self.can_measure(id)));
         self.count += 1;
-        let (number, current) = (MeasurementNumber(self.count), Arc::<AtomicU64>::default());
+        let number = MeasurementNumber(self.count);
+        let current = Arc::<AtomicU64>::default();
         self.running = Some(Measurement {
             number,
             waiters: mem::take(&mut self.waiting),
             current: Arc::clone(&current),
-            seen: (GroupId::NONE, now),
+            seen: GroupId::NONE,
+            seen_since: now,
         });
         Some(TypedJob::background(move || {
             let sizes = subjects.into_iter().filter_map(|(id, kind, replica)| {
@@ -101,14 +105,14 @@ impl<T> Sizes<T> {
         }))
     }
 
-    /// Records the end of a job. Returns the surveys that still wait for it, which are none if it was abandoned.
+    /// Records the end of a job. Returns the requests that still wait for it, which are none if it was abandoned.
     pub(super) fn finish(&mut self, number: MeasurementNumber) -> Vec<T> {
         self.hanging.remove(&number);
         let running = self.running.take_if(|it| it.number == number);
         running.map_or_else(Vec::new, |it| it.waiters)
     }
 
-    /// Abandons a job that has stayed at one group for more than `MEASURE_TICKS`. Returns the surveys that have to be answered without
+    /// Abandons a job that has stayed at one group for more than `MEASURE_TICKS`. Returns the requests that have to be answered without
     /// sizes. If too many jobs hang already, this one keeps its place, so that no further one begins.
     pub(super) fn tick(&mut self, now: Tick) -> Vec<T> {
         let has_room = self.hanging.len() < MAX_HANGING_CALLS;
@@ -116,10 +120,11 @@ impl<T> Sizes<T> {
             return Vec::new();
         };
         let current = GroupId(running.current.load(Ordering::Relaxed));
-        if current != running.seen.0 {
-            running.seen = (current, now);
+        if current != running.seen {
+            running.seen = current;
+            running.seen_since = now;
         }
-        if now - running.seen.1 <= MEASURE_TICKS {
+        if now - running.seen_since <= MEASURE_TICKS {
             return Vec::new();
         }
         let mut waiters = mem::take(&mut running.waiters);

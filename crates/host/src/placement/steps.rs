@@ -1,7 +1,4 @@
-//! The lines of the journal for the steps of moves, splits, restores and recoveries. Each host derives them from the catalog.
-//!
-//! The *journal* is the host's log of events for operators. A *record* is the entry of a group in the catalog, and its *target* is the
-//! set of voters after its current move.
+//! The lines of the event log for the steps of moves, splits, restores and recoveries. Each host derives them from the catalog.
 
 use std::fmt;
 
@@ -84,16 +81,15 @@ pub(super) fn log_change(
         ),
         Some(_) | None => {}
     }
-    // `child` is the new group of a running split. If it has changed, the old split has ended, or a new one begins, or both.
-    for (text, child) in [
-        ("a split has ended", old.child),
-        ("a split begins", new.child),
-    ] {
-        if let Some(child) = child.filter(|_| old.child != new.child) {
-            log(LogLine::info(text), &format_args!("into group {child}"));
+    // If the child has changed, the old split has ended, or a new one begins, or both.
+    if old.child != new.child {
+        if let Some(child) = old.child {
+            log(LogLine::info("a split has ended"), &format_args!("into group {child}"));
+        }
+        if let Some(child) = new.child {
+            log(LogLine::info("a split begins"), &format_args!("into group {child}"));
         }
     }
-    // The seed names the backup or the parent from which a new group still has to get its state.
     if old.initial_source.is_some() && new.initial_source.is_none() {
         log(
             LogLine::info("the group has its first state"),

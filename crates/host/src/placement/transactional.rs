@@ -175,13 +175,13 @@ pub(crate) fn evaluate<M: Transactional + 'static>(
     has_all_latches: bool,
 ) -> io::Result<Option<Evaluation>> {
     let named = Keys::take_from(&mut request);
-    // `reading::query` and `reading::reply` decode MessagePack values of the user.
     let request = reading::query(request).map_err(io::Error::other)?;
     if !has_all_latches && named != Some(M::keys(&request)) {
         return Ok(None);
     }
     let machine: &M = machine.downcast_ref().expect("the kind has opened it");
-    let ((command, value), mut response) = (machine.evaluate(request)?, vec![SUCCESS]);
+    let (command, value) = machine.evaluate(request)?;
+    let mut response = vec![SUCCESS];
     format::encode(&value, &mut response).map_err(io::Error::other)?;
     if reading::reply::<M::Response>(&response[1..]).map_err(io::Error::other)? != value {
         return Err(io::Error::other(

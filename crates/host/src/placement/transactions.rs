@@ -12,9 +12,7 @@
 //!
 //! An evaluation needs no read index. Its entry is applied only in the same period, which proves that no other leader has written.
 //!
-//! A *period* is one term of a leader, and also ends with each step of a split. The *fence* of an entry names its period, and the
-//! replicas refuse the entry in any other one. A *latch* is a lock on a key in the leader's memory. `group.queries` counts the running
-//! jobs that read the state machine, so that the group notices if one hangs.
+//! A period ends with the term of the leader, and with each step of a split. The fence of an entry names its period, and the replicas refuse the entry in any other one.
 
 mod latches;
 
@@ -133,10 +131,8 @@ impl Transactions {
         // This only drops an outdated table, so that the requests get one of the current period.
         self.table(id, groups);
         let group = groups.get(id).filter(|it| !it.is_disk_full())?;
-        let (period, kind) = (
-            leading_period(group)?,
-            reconciler.kind_of(reconciler.metadata_of(id)?)?,
-        );
+        let period = leading_period(group)?;
+        let kind = reconciler.kind_of(reconciler.metadata_of(id)?)?;
         let table = self.tables.entry(id).or_insert_with(|| Table {
             period,
             evaluate: kind.evaluate,
@@ -197,34 +193,31 @@ impl Transactions {
         groups: &mut Groups,
         outbox: &mut RelayOutbox,
     ) -> Option<()> {
-        // This decrements `queries`, and schedules the group, so that the engine collects the new entries.
+        // The group is scheduled, so that the engine collects the new entries.
         groups.touch(done.group)?.note_query_job_ended();
         let table = self
             .table(done.group, groups)
             .filter(|it| it.period == done.period)?;
         let expired = table.job.take()?.expired;
-        let (group, mut unlogged, mut again) =
-            (groups.get_mut(done.group)?, Vec::new(), Vec::new());
+        let group = groups.get_mut(done.group)?;
+        let mut again = Vec::new();
+        // Only the fault `RefusalUnlogged` fills this list, and uses `outbox`.
+        let mut unlogged = Vec::new();
         for (id, attempt) in done.attempts {
             // `tick` has already logged a failure for this request.
             if Some(id) == expired {
                 continue;
             }
             let transaction = table.open.get_mut(&id).expect("it has no entry yet");
-            // `planted!` marks deliberate faults for tests, and is false in normal builds. `unlogged` and `outbox` serve only one of
-            // them.
             match attempt {
-                EvaluationOutcome::Done(it)
-                    if it.command.is_none() && planted!(RefusalUnlogged) =>
-                {
-                    table.remove(id);
-                    unlogged.push(Applied {
-                        id,
-                        result: Some(applied_result(&it.response)),
+                EvaluationOutcome::Done(evaluation) => {
+                    planted!(RefusalUnlogged => if evaluation.command.is_none() {
+                        table.remove(id);
+                        let result = Some(applied_result(&evaluation.response));
+                        unlogged.push(Applied { id, result });
+                        continue;
                     });
-                }
-                EvaluationOutcome::Done(it) => {
-                    table.log(id, &it, group);
+                    table.log(id, &evaluation, group);
                     planted!(LatchReleasedEarly => table.latches.release(id));
                 }
                 EvaluationOutcome::NeedsAllLatches => {
@@ -239,10 +232,9 @@ impl Transactions {
                 EvaluationOutcome::Skipped => again.push(id),
             }
         }
-        again
-            .into_iter()
-            .rev()
-            .for_each(|it| table.latches.granted.push_front(it));
+        for id in again.into_iter().rev() {
+            table.latches.granted.push_front(id);
+        }
         planted!(RefusalUnlogged => send_results(done.group, &unlogged, groups, outbox));
         self.advance(done.group, groups)
     }
@@ -257,10 +249,10 @@ impl Table {
         // Each request names the oldest one for which its host still waits. `drop_abandoned` drops those before it.
         let oldest = self.oldest.entry(request.id.origin).or_default();
         *oldest = request.oldest.max(*oldest);
-        if let (Entry::Vacant(new), true) = (
-            self.open.entry(request.id),
-            self.request_bytes < MAX_FORWARDED_BYTES,
-        ) {
+        if self.request_bytes >= MAX_FORWARDED_BYTES {
+            return Some(());
+        }
+        if let Entry::Vacant(new) = self.open.entry(request.id) {
             // `WRITE_BYTES` is a flat charge for each request, which also limits the number of empty ones.
             self.request_bytes += WRITE_BYTES + request.content().len();
             self.latches.request(request.id, keys);
@@ -275,10 +267,8 @@ impl Table {
 
     /// Proposes the entry with the command and the response of a transaction. It keeps its latches until the entry is applied.
     fn log(&mut self, id: RequestId, evaluation: &Evaluation, group: &mut RunningGroup) {
-        let (transaction, Evaluation { command, response }) = (
-            self.open.get_mut(&id).expect("it has no entry yet"),
-            evaluation,
-        );
+        let transaction = self.open.get_mut(&id).expect("it has no entry yet");
+        let Evaluation { command, response } = evaluation;
         let entry = transaction
             .request
             .to_entry(self.period, response, command.as_deref());
@@ -339,7 +329,9 @@ impl Table {
     fn next_job(&mut self, group: &RunningGroup) -> Option<TypedJob<Evaluated>> {
         self.drop_abandoned();
         // Commands can be much larger than their requests, by which the callers are admitted.
-        (self.job.is_none() && self.entry_bytes < MAX_WRITE_BYTES).then_some(())?;
+        if self.job.is_some() || self.entry_bytes >= MAX_WRITE_BYTES {
+            return None;
+        }
         let granted = self
             .latches
             .granted
@@ -351,7 +343,9 @@ impl Table {
                 .take_while(|it| it.after <= group.applied)
                 .map(|it| it.request.clone()),
         );
-        due.first()?;
+        if due.is_empty() {
+            return None;
+        }
         self.latches.granted.drain(..due.len());
         let begun = Arc::new(AtomicUsize::new(0));
         self.job = Some(RunningEvaluation {
@@ -367,9 +361,11 @@ impl Table {
             applied: group.applied,
             has_all_latches: self.latches.is_exclusive(),
         };
-        let (group, period) = (group.id(), self.period);
+        let group = group.id();
+        let period = self.period;
         Some(TypedJob::new(Queue::Apply(group.0), move |worker| {
-            let (end, mut bytes) = ((worker.now)() + EVALUATION_TIME, 0);
+            let end = (worker.now)() + EVALUATION_TIME;
+            let mut bytes = 0;
             // The job stops at its limit of time or bytes. The remaining requests stay `Skipped`, and are queued again.
             let mut attempts =
                 Vec::from_iter(due.iter().map(|it| (it.id, EvaluationOutcome::Skipped)));
@@ -411,8 +407,7 @@ impl Evaluator {
         let Some(evaluate) = self.evaluate else {
             return EvaluationOutcome::Done(Evaluation::failure(UNREGISTERED));
         };
-        // `inspect_in` calls the closure only if the state is readable and in this period. Otherwise the request waits for the next
-        // entry.
+        // If the state is unreadable or in another period, the closure is not called, and the request waits for the next entry.
         let mut attempt = EvaluationOutcome::Unreadable(self.applied.next());
         self.applier
             .replica

@@ -1,8 +1,4 @@
 //! What one host knows when it makes a decision: its copy of the catalog, and the condition of the other hosts.
-//!
-//! The catalog has a *record* for each placed group, and a *profile* for each host: its zone, its kinds of state machines, and its space.
-//! The *target* of a record is the set of voters after its current move. A *sick* host answers, but has had a fault for an election
-//! timeout.
 
 use std::collections::BTreeSet;
 
@@ -160,8 +156,8 @@ impl ClusterView {
         name.unwrap_or_else(|| format!("former host {host}"))
     }
 
-    /// Returns whether all healthy members, and at least one member, have reported their zones and their kinds.
-    /// Right after `enable`, a short stall of its disk can make the only host unhealthy.
+    /// Returns whether all eligible members, and at least one member, have reported their zones and their kinds.
+    /// Right after `enable`, a short stall of its disk can make the only host ineligible.
     pub(crate) fn has_profiles(&self) -> bool {
         let head = &self.catalog.head;
         let is_known = |&host: &HostId| !self.is_eligible(host) || self.profile(host).is_some();
@@ -186,7 +182,8 @@ impl ClusterView {
     /// Returns the number of working voters that a group lacks for its policy. The catalog does not know yet that the `stalled` ones fail.
     pub(crate) fn missing(&self, record: &Record, stalled: &[ReplicaId]) -> usize {
         let works = |&&it: &&ReplicaId| self.works(record, it) && !stalled.contains(&it);
-        let (wanted, voters) = (record.description.policy.replicas, record.voters.len());
+        let wanted = record.description.policy.replicas;
+        let voters = record.voters.len();
         // Surplus voters raise the majority. The group still has to bear as many failures as its policy promises.
         let needed = wanted.max(voters / 2 + 1 + wanted.saturating_sub(1) / 2);
         needed.saturating_sub(record.voters.iter().filter(works).count())
@@ -214,7 +211,8 @@ impl ClusterView {
         counts: impl Fn(ReplicaId) -> bool,
     ) -> Option<ReplicaId> {
         let group = record.moving.as_ref().and(group)?;
-        let (own, members) = (group.replica(), group.members());
+        let own = group.replica();
+        let members = group.members();
         let is_waiting = group.leader().is_none() && members.is_voter(own);
         (is_waiting && !members.has_quorum(|it| counts(ReplicaId::of(it))))
             .then_some(ReplicaId::of(own))
@@ -261,15 +259,12 @@ impl ClusterView {
                         .usable(&record.description.kind)
                         .any(|it| self.is_running(it) && self.name(it) == name)
             };
-            // `situation` returns its condition, and only records for tests that the case has occurred.
-            match target.iter().any(is_here) {
-                true => is_short(),
-                false if awaits_replica() => is_short(),
-                false => situation(
-                    "a drain needs its last receiver",
-                    target.iter().any(is_leaving) && can_receive() && is_short(),
-                ),
+            if target.iter().any(is_here) || awaits_replica() {
+                return is_short();
             }
+            let is_last_receiver = target.iter().any(is_leaving) && can_receive() && is_short();
+            situation("a drain needs its last receiver", is_last_receiver);
+            is_last_receiver
         })
     }
 
@@ -284,12 +279,12 @@ impl ClusterView {
         let head = &self.catalog.head;
         let is_able = move |it: &Profile| !it.is_nearly_full && self.has_kind(it, kind);
         let able = head.profiles.iter().filter(move |(_, it)| is_able(it));
-        able.map(|it| *it.0)
+        able.map(|(&host, _)| host)
             .filter(|&it| head.member_list.stays(it))
     }
 }
 
-/// The answers to a survey.
+/// The merged answers of the hosts to a status request.
 #[derive(Default)]
 pub(crate) struct CollectedStatus {
     pub(super) summaries: Vec<ReplicaSummary>,

@@ -1,8 +1,6 @@
 //! The size and the load of a group, and the room on a host, as the catalog stores them.
 //!
 //! These values are coarse. They change only when the measurements clearly differ, so noise causes neither commands nor moves.
-//!
-//! The leader measures its group once in each *period*. The *load* is the number of writes and reads per second.
 
 use serde::{Deserialize, Serialize};
 
@@ -80,7 +78,7 @@ impl Mean {
     }
 }
 
-/// The recent measurements of a group on its leader.
+/// The recent measurements of a group on its leader, which takes one in each period of the meter.
 pub(super) struct Trend {
     size: Mean,
     load: Mean,
@@ -131,7 +129,8 @@ impl Trend {
 
     /// Adds a measured size. Returns the size for the catalog, which stays `stored` unless the mean clearly differs.
     fn add_size(&mut self, stored: u64, size: u64) -> u64 {
-        let (size, mean) = (size.min(MAX_SIZE_BYTES) as f64, self.size.value);
+        let size = size.min(MAX_SIZE_BYTES) as f64;
+        let mean = self.size.value;
         // Compactions let the size of a busy group swing. A larger step is no noise, but for example a split.
         if self.is_idle() || size.max(mean) > 1.75 * size.min(mean) {
             self.size = Mean::default();

@@ -48,9 +48,9 @@ impl Catalog {
             // The first group can continue with a lower index.
             Arc::make_mut(&mut self.head.member_list).version = super::MemberListVersion::default();
             for id in unaffected {
-                self.realign(id);
-                // A repeated restore must not delete this group, even if its name is reserved again.
-                self.keep_restored(id);
+                self.renew_target(id);
+                // A retried restore must not delete this group, even if its name is reserved again.
+                self.protect_from_restores(id);
             }
         }
         for group in amendment.groups {
@@ -83,9 +83,10 @@ impl Catalog {
     }
 
     /// Gives a group its target again, with an epoch that overrides each lost one.
-    fn realign(&mut self, id: GroupId) -> Option<()> {
+    fn renew_target(&mut self, id: GroupId) -> Option<()> {
         let mut record = Record::clone(self.get(id)?);
-        let (leader, hosts) = (record.leader, hosts_of(record.target()));
+        let leader = record.leader;
+        let hosts = hosts_of(record.target());
         let reason = record
             .moving
             .as_ref()
@@ -116,15 +117,17 @@ impl Catalog {
             }
         };
         // The parent has no copy left, so the split cannot end. The child continues alone, with all data.
-        if let Some(parent) = record.parent().filter(|_| group.has_lost_parent) {
+        let lost_parent = if group.has_lost_parent { record.parent() } else { None };
+        if let Some(parent) = lost_parent {
             let mut alone = Record::clone(self.get(parent)?);
-            (alone.child, alone.epoch) = (None, alone.epoch + 1);
+            alone.child = None;
+            alone.epoch += 1;
             self.set(parent, Some(Arc::new(alone)));
             record.initial_source = Some(Box::new(InitialSource::LostSplit));
         }
         record.continue_as(group)?;
         self.set(id, Some(Arc::new(record)));
-        self.keep_restored(id);
+        self.protect_from_restores(id);
         Some(())
     }
 }

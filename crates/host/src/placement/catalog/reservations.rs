@@ -75,8 +75,8 @@ impl Catalog {
         let needed = self
             .reserved
             .iter()
-            .filter(|it| it.1.purpose != ReservationPurpose::Copy);
-        needed.map(|it| it.0.clone()).collect()
+            .filter(|(_, reservation)| reservation.purpose != ReservationPurpose::Copy);
+        needed.map(|(name, _)| name.clone()).collect()
     }
 
     /// Sets or ends the reservation of a name. Lists the name and its group as changed, so that the copy of the engine follows.
@@ -96,7 +96,9 @@ impl Catalog {
     /// Reserves all of these names, or none.
     pub(super) fn reserve(&mut self, names: Vec<(String, Reservation)>) -> Option<()> {
         let is_free = |name| !self.names.contains_key(name) && !self.reserved.contains_key(name);
-        names.iter().all(|it| is_free(&it.0)).then_some(())?;
+        if !names.iter().all(|(name, _)| is_free(name)) {
+            return None;
+        }
         for (name, reservation) in names {
             self.set_reservation(name, Some(reservation));
         }
@@ -119,38 +121,39 @@ impl Catalog {
     ) -> Option<()> {
         let record = self.get(id)?;
         let (name, old) = self.reserved.get_key_value(&record.description.name)?;
-        let new = Some(change(*old, record)).filter(|it| *it != Some(*old))?;
+        let new = change(*old, record);
+        if new == Some(*old) {
+            return None;
+        }
         self.set_reservation(name.clone(), new);
         Some(())
     }
 
     /// Stores how many voters need the data of a newly created group before its restore counts as complete. That is a majority of the
     /// replicas in the policy, but at most the voters of the current target.
-    pub(super) fn begin_restored(&mut self, id: GroupId) {
-        self.change_reservation(id, |it, record| {
-            let least_voters = record
-                .target()
-                .len()
-                .min(record.description.policy.replicas / 2 + 1);
+    pub(super) fn set_least_voters(&mut self, id: GroupId) {
+        self.change_reservation(id, |reservation, record| {
+            planted!(RestoreUnfinished => return None);
+            let majority = record.description.policy.replicas / 2 + 1;
             Some(Reservation {
-                least_voters,
+                least_voters: record.target().len().min(majority),
                 is_kept: false,
-                ..it
+                ..reservation
             })
-            .filter(|_| !planted!(RestoreUnfinished))
         });
     }
 
     /// Ends the reservation of a group that has its data on enough voters.
-    pub(super) fn finish_restored(&mut self, id: GroupId) {
-        self.change_reservation(id, |it, record| {
-            (!record.is_restored() || record.voters.len() < it.least_voters).then_some(it)
+    pub(super) fn end_reservation_if_restored(&mut self, id: GroupId) {
+        self.change_reservation(id, |reservation, record| {
+            let is_complete = record.is_restored() && record.voters.len() >= reservation.least_voters;
+            if is_complete { None } else { Some(reservation) }
         });
     }
 
     /// Marks the reservation of a recovered group as kept, so that no restore deletes the group. If the recovery has lost the record, the
     /// origin of the group is unknown, and the reservation ends.
-    pub(super) fn keep_restored(&mut self, id: GroupId) {
+    pub(super) fn protect_from_restores(&mut self, id: GroupId) {
         self.change_reservation(id, |it, record| {
             (record.description.origin == Some(it.origin)).then_some(Reservation {
                 least_voters: 1,
@@ -164,8 +167,10 @@ impl Catalog {
     pub(super) fn abandon(&mut self) -> u64 {
         let all = self.reserved.clone();
         for (name, reservation) in &all {
-            if let Some(&id) = self.names.get(name).filter(|_| !reservation.is_kept) {
-                self.set(id, None);
+            if !reservation.is_kept {
+                if let Some(&id) = self.names.get(name) {
+                    self.set(id, None);
+                }
             }
             self.set_reservation(name.clone(), None);
         }

@@ -74,10 +74,8 @@ impl Catalog {
     /// Deletes a group, and keeps its name. Returns `None` if the deletion is refused.
     pub(super) fn delete_and_retire(&mut self, id: GroupId, epoch: u64) -> Option<u64> {
         let record = self.get(id)?;
-        let (name, hosts) = (
-            record.description.name.clone(),
-            self.hosts_to_retire(record),
-        );
+        let name = record.description.name.clone();
+        let hosts = self.hosts_to_retire(record);
         let delete = CatalogChange::Group(id, Some(epoch), GroupChange::Delete);
         let result = self.apply(delete)?;
         planted!(NameFreedEarly => return Some(result));

@@ -16,13 +16,13 @@ use crate::tuning::{LEADERS_PER_MOVE, LOAD_MARGIN, SIZE_MARGIN};
 
 /// Returns whether a replica of `bytes` should move between two hosts that store `from` and `to` bytes. They must differ by the margin,
 /// and by a third more than the replica.
-fn evens_sizes([from, to]: [i64; 2], bytes: i64) -> bool {
+fn evens_sizes(from: i64, to: i64, bytes: i64) -> bool {
     from - to > (bytes + bytes / 3).max(from / SIZE_MARGIN)
 }
 
 /// Returns whether a leader with `calls` should move between two hosts that serve `from` and `to` calls in a second. Loads vary more than
 /// sizes. So the receiver has to stay below the giver's present load by the margin, and by half of the moved load.
-fn evens_loads([from, to]: [i64; 2], calls: i64) -> bool {
+fn evens_loads(from: i64, to: i64, calls: i64) -> bool {
     from - (to + calls) > (calls / 2).max(from / LOAD_MARGIN)
 }
 
@@ -34,16 +34,19 @@ impl Planner {
         record: &Record,
         reason: MoveReason,
     ) -> Vec<(HostId, Vec<HostId>)> {
-        let (view, choice, bytes) = (&self.view, self.choice(id, record), record.weight.bytes);
+        let view = &self.view;
+        let choice = self.choice(id, record);
+        let bytes = record.weight.bytes;
         let hosts = hosts_of(&record.voters);
         let receivers = self.receivers(id, record, reason);
         let exchange = |&old: &HostId| {
             let mut others = hosts.clone();
             others.retain(|&it| it != old);
             let new = choice.best(&others, &receivers, |it| view.fill_level(it, bytes))?;
-            let is_due = match reason == MoveReason::Space {
-                true => view.needs_space(old),
-                false => evens_sizes([old, new].map(|it| view.bytes(it)), bytes as i64),
+            let is_due = if reason == MoveReason::Space {
+                view.needs_space(old)
+            } else {
+                evens_sizes(view.bytes(old), view.bytes(new), bytes as i64)
             };
             // Otherwise the step for the zones would bring the replica back.
             let fits = choice.zone_penalty(new, &others) <= choice.zone_penalty(old, &others);
@@ -57,32 +60,37 @@ impl Planner {
     /// new hosts of the group, or `None` if it does not move.
     pub(super) fn make_space(&self, id: GroupId, record: &Record) -> Option<Vec<HostId>> {
         let may_give = |host| self.view.needs_space(host) && !self.moves.contains_key(&host);
-        (hosts_of(&record.voters).into_iter().any(may_give) && self.is_healthy(id, record))
-            .then_some(())?;
+        if !hosts_of(&record.voters).into_iter().any(may_give) || !self.is_healthy(id, record) {
+            return None;
+        }
         let mut exchanges = self.exchanges(id, record, MoveReason::Space).into_iter();
-        exchanges.find(|it| may_give(it.0)).map(|it| it.1)
+        let (_, hosts) = exchanges.find(|&(giver, _)| may_give(giver))?;
+        Some(hosts)
     }
 
     /// Returns the hosts of a group after a move that evens out the stored bytes. Until the imbalance has lasted, it only notes the
     /// imbalance, and returns `None`.
     pub(super) fn even_sizes(&mut self, id: GroupId, record: &Record) -> Option<Vec<HostId>> {
-        (record.weight.bytes > 0 && self.is_healthy(id, record)).then_some(())?;
+        if record.weight.bytes == 0 || !self.is_healthy(id, record) {
+            return None;
+        }
         let exchanges = self.exchanges(id, record, MoveReason::Size).into_iter();
-        let (_, hosts) = exchanges.max_by_key(|it| self.view.bytes(it.0))?;
+        let (_, hosts) = exchanges.max_by_key(|&(giver, _)| self.view.bytes(giver))?;
         self.uneven.sizes = true;
         self.scope.lasting.sizes.then_some(hosts)
     }
 
     /// Moves the leaders of busy groups, and begins with the busiest one. Until the imbalance has lasted, it only notes the imbalance.
     pub(super) fn even_loads(&mut self, records: &mut Records) {
-        sort_by_key(records, |it| (Reverse(it.1.weight.calls), it.0));
+        sort_by_key(records, |(id, record)| (Reverse(record.weight.calls), *id));
         let mut allowed = self.max_moves.saturating_mul(LEADERS_PER_MOVE);
         self.decide(records, |planner, id, record| {
             let leader = planner.less_busy_leader(id, record)?;
             planner.uneven.loads = true;
-            allowed = allowed
-                .checked_sub(1)
-                .filter(|_| planner.scope.lasting.loads)?;
+            if allowed == 0 || !planner.scope.lasting.loads {
+                return None;
+            }
+            allowed -= 1;
             let mut hosts = hosts_of(&record.voters);
             // The first host becomes the leader.
             sort_by_key(&mut hosts, |&it| it != leader);
@@ -94,8 +102,12 @@ impl Planner {
 
     /// Returns the voter that should lead a busy group instead, if this clearly evens out the calls of the two hosts.
     fn less_busy_leader(&self, id: GroupId, record: &Record) -> Option<HostId> {
-        let (view, choice, calls) = (&self.view, self.choice(id, record), record.weight.calls);
-        (calls > 0 && self.is_healthy(id, record)).then_some(())?;
+        let view = &self.view;
+        let choice = self.choice(id, record);
+        let calls = record.weight.calls;
+        if calls == 0 || !self.is_healthy(id, record) {
+            return None;
+        }
         let hosts = hosts_of(&record.voters);
         let cost = |&&it: &&HostId| {
             (
@@ -105,7 +117,6 @@ impl Planner {
             )
         };
         let best = *hosts.iter().min_by_key(cost)?;
-        let totals = [record.leader, best].map(|it| view.calls(it));
-        evens_loads(totals, calls.into()).then_some(best)
+        evens_loads(view.calls(record.leader), view.calls(best), calls.into()).then_some(best)
     }
 }

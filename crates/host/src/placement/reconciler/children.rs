@@ -7,9 +7,6 @@
 //! So a host that has missed a split waits for all later groups that it should have had from their beginning. Unlike a child, such
 //! a group cannot be copied from the parent. If the other hosts get lost meanwhile, the parent sets its whole state aside, and continues.
 //! It does the same if its child is deleted while no other replica of the parent runs.
-//!
-//! `release_child` allows the command of the split, and `awaits_child` is true while that command waits. A group `begins_on` a host if its
-//! replica there starts with the first state of the group. A hold is what an unsafe recovery has stored about a replica.
 
 use super::{Reconciler, ReconcilerContext, ReplicaStage};
 use crate::clock::Tick;
@@ -30,7 +27,7 @@ pub(super) struct Refusals {
 }
 
 /// Returns the term of a recovery whose end this replica has not applied yet.
-fn interruption(group: &RunningGroup, storage: &Storage) -> Option<u64> {
+fn unfinished_recovery(group: &RunningGroup, storage: &Storage) -> Option<u64> {
     let applied = group.term_at(group.applied);
     let recovery = storage.recovery_freeze(group.id()).map(|it| it.term);
     recovery.filter(|&it| it > applied.map_or(0, |it| it.0))
@@ -38,13 +35,13 @@ fn interruption(group: &RunningGroup, storage: &Storage) -> Option<u64> {
 
 /// Returns whether other hosts probably have the data of a group: it has a leader, and no recovery is in progress.
 fn has_other_copies(group: &RunningGroup, storage: &Storage) -> bool {
-    group.leader().is_some() && interruption(group, storage).is_none()
+    group.leader().is_some() && unfinished_recovery(group, storage).is_none()
 }
 
 /// Returns whether this replica may be the last copy: a recovery is in progress, or it has no leader. The second case counts only two
 /// election timeouts after the opening, because a restarted replica needs time to hear its leader.
 fn is_alone(group: &RunningGroup, storage: &Storage) -> bool {
-    interruption(group, storage).is_some()
+    unfinished_recovery(group, storage).is_some()
         || !has_other_copies(group, storage) && group.age() > 2 * ELECTION_TICKS
 }
 
@@ -63,7 +60,8 @@ impl Reconciler {
     fn lacks_descendant(
         &self,
         parent: GroupId,
-        [known, last_child]: [GroupId; 2],
+        known: GroupId,
+        last_child: GroupId,
         catalog: &CatalogCopy,
         storage: &Storage,
     ) -> bool {
@@ -95,28 +93,27 @@ impl Reconciler {
             // The catalog may not have reached this host yet.
             None => {
                 !local.catalog.view.catalog.has_issued(child)
-                    && interruption(group, local.storage)
+                    && unfinished_recovery(group, local.storage)
                         .is_none_or(|it| it > record.recovery_term())
             }
         };
-        let (storage, is_due) = (&*local.storage, group.awaits_child());
+        let storage = &*local.storage;
+        let is_command_waiting = group.awaits_child();
         // After a disaster, an operator deletes a child of which no copy is left.
         let is_deleted = !is_wanted && local.catalog.record(child).is_none();
         let has_copies = has_other_copies(group, storage);
         let is_alone = is_alone(group, storage);
-        let lacks_descendant = || self.lacks_descendant(id, [child; 2], local.catalog, storage);
-        if storage.has_entries(child)
-            || !is_wanted && (!is_deleted || is_due && has_copies) && !lacks_descendant()
-        {
+        let lacks_descendant = || self.lacks_descendant(id, child, child, local.catalog, storage);
+        let is_kept_elsewhere = !is_deleted || is_command_waiting && has_copies;
+        let may_be_last_copy = || is_alone || !has_copies && lacks_descendant();
+        // A recovery can commit a freeze of the split that the child has never seen. The command of the split rules this out.
+        let is_state_final = || is_command_waiting || storage.recovery_freeze(id).is_none();
+        if storage.has_entries(child) || !is_wanted && is_kept_elsewhere && !lacks_descendant() {
             local.groups.release_child(id, child);
-        } else if !is_wanted && is_due && (is_alone || !has_copies && lacks_descendant()) {
+        } else if !is_wanted && is_command_waiting && may_be_last_copy() {
             group.applier.set_state_aside_first();
             local.groups.release_child(id, child);
-        } else if is_wanted
-            && (is_due || storage.recovery_freeze(id).is_none())
-            && may_copy(group, storage)
-        {
-            // A recovery can commit a freeze that the child has never seen. The command of the split rules this out.
+        } else if is_wanted && is_state_final() && may_copy(group, storage) {
             self.offer_state(child, id, local);
         }
     }
@@ -128,8 +125,8 @@ impl Reconciler {
         };
         incarnation.parent = Some(parent);
         let running = local.groups.get(child);
-        let is_blank = running.is_some_and(|it| it.last_entry().index.0 == 0);
-        if is_blank && matches!(incarnation.stage, ReplicaStage::Running) {
+        let is_empty = running.is_some_and(|it| it.last_entry().index.0 == 0);
+        if is_empty && matches!(incarnation.stage, ReplicaStage::Running) {
             local.life_cycle.close_at_once(child, local.groups);
             incarnation.stage = ReplicaStage::Closing;
             self.due.insert(child);
@@ -144,7 +141,8 @@ impl Reconciler {
         storage: &Storage,
         arriving: &[GroupId],
     ) {
-        let (now, failures) = (groups.now(), &self.failures);
+        let now = groups.now();
+        let failures = &self.failures;
         self.parents.retain(|&id, since| {
             let Some((group, child)) = groups.get(id).and_then(|it| Some((it, it.child()?))) else {
                 return false;
@@ -169,7 +167,8 @@ impl Reconciler {
         groups: &GroupsView,
         storage: &Storage,
     ) -> bool {
-        let (id, now) = (snapshot.group, groups.now());
+        let id = snapshot.group;
+        let now = groups.now();
         let Some(group) = groups.get(id) else {
             return false;
         };
@@ -185,23 +184,23 @@ impl Reconciler {
         let waits = snapshot.last_child > known
             && (storage.has_entries(id) || catalog.record(id).is_some_and(begins_here))
             && (!catalog.view.catalog.has_issued(snapshot.last_child)
-                || self.lacks_descendant(id, [known, snapshot.last_child], catalog, storage));
+                || self.lacks_descendant(id, known, snapshot.last_child, catalog, storage));
         let is_child_arriving = snapshot.arriving.iter().any(|&it| it > known);
         let Some(incarnation) = self.incarnations.get_mut(&id) else {
             return true;
         };
         // The time does not count while the snapshot of a later group is arriving.
-        let waited = incarnation
-            .refusals
-            .map_or(0, |it| match is_child_arriving {
-                true => it.waited,
-                // Without a sender for this snapshot, there may have been none for the child.
-                false => it.waited + (now - it.last_tick).min(ELECTION_TICKS),
-            });
+        let waited = match incarnation.refusals {
+            None => 0,
+            Some(refusals) if is_child_arriving => refusals.waited,
+            // Without a sender for this snapshot, there may have been none for the child.
+            Some(refusals) => refusals.waited + (now - refusals.last_tick).min(ELECTION_TICKS),
+        };
         incarnation.refusals = waits.then_some(Refusals {
             last_tick: now,
             waited,
         });
-        !waits || waited > SPLIT_TICKS || planted!(PlacedEarlySnapshot)
+        planted!(PlacedEarlySnapshot => return true);
+        !waits || waited > SPLIT_TICKS
     }
 }

@@ -1,6 +1,4 @@
 //! How a placed replica is opened, and from where a new one gets its first state.
-//!
-//! The founders are the first voters of a group. Its seed names the source of their first state: a backup, or the parent of a split.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -25,6 +23,23 @@ use crate::placement::record::{BackupToken, InitialSource, Record};
 use crate::situations::situation;
 use crate::tuning::HANGING_TICKS;
 
+/// A backup whose group the catalog has not created yet.
+pub(super) struct WaitingBackup {
+    backup: Backup,
+    /// Receives the reason if the backup cannot be restored.
+    restorer: Sender<String>,
+}
+
+/// How a founding replica without entries begins.
+enum FounderStart {
+    /// It reads its state from a frozen parent or from a backup.
+    Copy(Backup),
+    /// It starts empty, and gets any state from its leader.
+    Empty,
+    /// It must not start now.
+    Wait,
+}
+
 pub(super) struct PendingOpen {
     result: Receiver<Result<Opened, OpenError>>,
     /// The group whose state is being copied.
@@ -47,22 +62,24 @@ fn cause(error: &OpenError) -> String {
 }
 
 impl Reconciler {
-    /// Keeps a backup for the group that the catalog creates with this ticket. `restorer` receives the reason if it cannot be restored.
+    /// Keeps a backup for the group that the catalog creates with this token. `restorer` receives the reason if it cannot be restored.
     pub(crate) fn keep_backup(
         &mut self,
         token: BackupToken,
         backup: Backup,
         restorer: Sender<String>,
     ) {
-        self.backups.retain(|_, it| !it.1.is_closed());
-        self.backups.insert(token, (backup, restorer));
+        self.backups.retain(|_, waiting| !waiting.restorer.is_closed());
+        self.backups.insert(token, WaitingBackup { backup, restorer });
     }
 
     /// Begins to open a replica, unless it has to wait for its first state.
     pub(super) fn open(&mut self, id: GroupId, record: &Record, local: &mut ReconcilerContext<'_>) {
         let incarnation = &self.incarnations[&id];
-        let (metadata, has_leftovers) = (&incarnation.metadata, incarnation.has_leftovers);
-        let (group, own) = (metadata.info(id), metadata.replica);
+        let metadata = &incarnation.metadata;
+        let has_leftovers = incarnation.has_leftovers;
+        let group = metadata.info(id);
+        let own = metadata.replica;
         let Some(kind) = self.kind_of(metadata) else {
             let error = PlacementError::UnknownKind(metadata.kind.clone());
             return self.fail(id, Some(error.to_string()), local.groups.now());
@@ -74,9 +91,15 @@ impl Reconciler {
             restorer: None,
         });
         let is_founder = record.founders.contains(&own) && !local.storage.has_entries(id);
-        let first_state = is_founder.then(|| self.first_state(id, record, &mut attempt, local));
-        let Some(copy) = first_state.unwrap_or(Some(None)) else {
-            return;
+        let start = if is_founder {
+            self.founder_start(id, record, &mut attempt, local)
+        } else {
+            FounderStart::Empty
+        };
+        let copy = match start {
+            FounderStart::Copy(state) => Some(state),
+            FounderStart::Empty => None,
+            FounderStart::Wait => return,
         };
         let (replica, open) = (kind.instance)(group.clone());
         // The last attempt may have found data of the state machine that belongs to no replica. It is then removed before the opening.
@@ -84,9 +107,10 @@ impl Reconciler {
             replica: 0,
             ..group
         };
-        let create: Create = match has_leftovers {
-            true => Box::new(move || (kind.remove)(&leftovers).and_then(|()| open())),
-            false => open,
+        let create: Create = if has_leftovers {
+            Box::new(move || (kind.remove)(&leftovers).and_then(|()| open()))
+        } else {
+            open
         };
         let beginning = StateSource::Placed(Box::new(PlacedSource {
             replica: own,
@@ -109,17 +133,19 @@ impl Reconciler {
         local.life_cycle.open(request, local.groups, local.storage);
     }
 
-    /// Chooses the first state of a founding replica that has no entries. `Some(Some(_))` reads it from a frozen parent or a backup. With
-    /// `Some(None)`, the replica starts empty, and gets any state from its leader. With `None`, it must not start now.
-    fn first_state(
+    /// Chooses the first state of a founding replica that has no entries. Proposes to delete a group that can never get it.
+    fn founder_start(
         &mut self,
         id: GroupId,
         record: &Record,
         attempt: &mut PendingOpen,
         local: &mut ReconcilerContext<'_>,
-    ) -> Option<Option<Backup>> {
-        let offered = self.incarnations[&id].parent;
-        let offered = offered.filter(|_| record.begins_on(local.storage.me()));
+    ) -> FounderStart {
+    let offered = if record.begins_on(local.storage.me()) {
+        self.incarnations[&id].parent
+    } else {
+        None
+    };
         let parent = record.parent().or(offered);
         let parent = parent.and_then(|it| local.groups.get(it));
         let split = parent.and_then(|it| it.split().filter(|it| it.child == id));
@@ -127,35 +153,40 @@ impl Reconciler {
         if let Some(parent) =
             parent.filter(|it| stage == Some(SplitStage::Frozen) && may_copy(it, local.storage))
         {
-            let (parent, replica) = (parent.id(), Arc::clone(&parent.applier.replica));
+            let replica = Arc::clone(&parent.applier.replica);
+            let parent = parent.id();
             attempt.parent = Some(parent);
             // The state machine of the parent must stay until the copy has ended. `poll_opening` releases it.
             local.groups.pin(parent);
-            return Some(Some(Box::new(move || {
+            return FounderStart::Copy(Box::new(move || {
                 let (_, content) = replica
                     .local_copy()
                     .map_err(|it| OpenError::State(it.into()))?;
                 Ok(content as Box<dyn Read>)
-            })));
+                }));
         }
         match record.initial_source.as_deref() {
             Some(InitialSource::Backup(token)) => {
-                let Some((backup, restorer)) = self.backups.remove(token) else {
+                let Some(WaitingBackup { backup, restorer }) = self.backups.remove(token) else {
                     // The backup has failed, or this host has restarted.
                     local.catalog.propose_for(id, GroupChange::Delete);
-                    return None;
+                    return FounderStart::Wait;
                 };
                 attempt.restorer = Some(restorer);
-                Some(Some(backup))
+                FounderStart::Copy(backup)
             }
             // If the group has a first state, a majority has it. So no replica without it can be elected.
-            None | Some(InitialSource::Split(None, _)) => Some(None),
+            None | Some(InitialSource::Split(None, _)) => FounderStart::Empty,
             Some(InitialSource::Split(Some(_), _)) => {
                 // A parent that must not be copied waits for this replica, with a command that is committed already.
                 let is_awaited =
                     stage == Some(SplitStage::Frozen) && parent.is_some_and(|it| it.awaits_child());
                 situation("a frozen parent waits for its child", is_awaited);
-                (stage == Some(SplitStage::Done) || is_awaited).then_some(None)
+                if stage == Some(SplitStage::Done) || is_awaited {
+                    FounderStart::Empty
+                } else {
+                    FounderStart::Wait
+                }
             }
             Some(InitialSource::LostSplit) => {
                 // This child has only the data that it once copied. If its parent has ended the split after all, the child is deleted.
@@ -165,8 +196,8 @@ impl Reconciler {
                     local.groups.all().filter_map(|it| it.split()).any(is_over);
                 if has_parent_continued && record.recovery_term() == 0 {
                     local.catalog.propose_for(id, GroupChange::Delete);
-                }
-                None
+                    }
+                    FounderStart::Wait
             }
         }
     }
@@ -177,8 +208,7 @@ impl Reconciler {
         let Some(incarnation) = self.incarnations.get_mut(&id) else {
             return;
         };
-        let (stage, has_leftovers) = (&mut incarnation.stage, &mut incarnation.has_leftovers);
-        let ReplicaStage::Opening(attempt) = stage else {
+        let ReplicaStage::Opening(attempt) = &mut incarnation.stage else {
             return;
         };
         let error = match attempt.result.try_recv() {
@@ -191,10 +221,12 @@ impl Reconciler {
             }
             opened => opened.unwrap_or(Err(OpenError::Stopped)).err(),
         };
-        let (parent, restorer) = (attempt.parent, attempt.restorer.take());
-        *stage = error
-            .as_ref()
-            .map_or(ReplicaStage::Running, |_| ReplicaStage::Closed);
+        let parent = attempt.parent;
+        let restorer = attempt.restorer.take();
+        incarnation.stage = match error {
+            None => ReplicaStage::Running,
+            Some(_) => ReplicaStage::Closed,
+        };
         incarnation.lacks_state =
             matches!(&error, Some(OpenError::State(it)) if it.is_lost_state());
         // The data names this cluster and this group. It is from a lost directory, or from an interrupted copy.
@@ -202,14 +234,21 @@ impl Reconciler {
             error,
             Some(OpenError::State(ReplicaError::OtherDirectory(_)))
         );
-        *has_leftovers = is_other && !local.storage.has_entries(id);
-        if error.is_none() {
-            self.note_opening(id, true, local);
-        } else if let Some(error) = error.filter(|_| !*has_leftovers) {
-            self.note_opening(id, false, local);
-            restorer.into_iter().for_each(|it| reply(it, cause(&error)));
-            self.fail(id, Some(cause(&error)), local.groups.now());
+        let has_leftovers = is_other && !local.storage.has_entries(id);
+        incarnation.has_leftovers = has_leftovers;
+        match error {
+            None => self.note_opening(id, true, local),
+            Some(_) if has_leftovers => {}
+            Some(error) => {
+                self.note_opening(id, false, local);
+                if let Some(restorer) = restorer {
+                    reply(restorer, cause(&error));
+                }
+                self.fail(id, Some(cause(&error)), local.groups.now());
+            }
         }
-        parent.into_iter().for_each(|it| local.groups.unpin(it));
+        if let Some(parent) = parent {
+            local.groups.unpin(parent);
+        }
     }
 }

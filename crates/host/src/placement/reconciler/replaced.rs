@@ -24,7 +24,9 @@ impl Reconciler {
         local: &mut ReconcilerContext<'_>,
     ) -> Option<()> {
         planted!(ReplacedDestroyed => return None);
-        self.may_retry(id, local.groups.now()).then_some(())?;
+        if !self.may_retry(id, local.groups.now()) {
+            return None;
+        }
         let metadata = &self
             .incarnations
             .get(&id)
@@ -46,22 +48,21 @@ impl Reconciler {
             snapshots: Arc::clone(&local.storage.snapshots),
             log,
         };
-        let (group, kind, name) = (
-            metadata.info(id),
-            self.kind_of(metadata),
-            metadata.kind.clone(),
-        );
+        let group = metadata.info(id);
+        let kind = self.kind_of(metadata);
+        let kind_name = metadata.kind.clone();
         let file = Arc::new(OnceLock::new());
-        self.enter(
-            id,
-            ReplicaStage::SettingAside(Arc::clone(&file), self.is_leaving(id)),
-        );
+        let stage = ReplicaStage::SettingAside {
+            file: Arc::clone(&file),
+            is_removal_pending: self.is_leaving(id),
+        };
+        self.enter(id, stage);
         let work = move || {
-            // The closure provides the state. If the state machine has its own disk, only its kind can read that.
+            // If the state machine has its own disk, only its kind can read that.
             let written = replica.set_aside(|| match kind {
                 Some(kind) => (kind.salvage)(&group, &replica),
                 None if read_on_disk(&replica.log).is_none() => replica.stored_snapshot(),
-                None => Err(io::Error::other(PlacementError::UnknownKind(name))),
+                None => Err(io::Error::other(PlacementError::UnknownKind(kind_name))),
             })?;
             if let Some(written) = written {
                 file.get_or_init(|| written);
@@ -83,22 +84,26 @@ impl Reconciler {
         now: Tick,
     ) -> Option<()> {
         let incarnation = self.incarnations.get_mut(&id)?;
-        let ReplicaStage::SettingAside(file, is_condemned) = &incarnation.stage else {
+        let ReplicaStage::SettingAside { file, is_removal_pending } = &incarnation.stage else {
             return None;
         };
         if let Some(file) = file.get().cloned() {
-            let (group, name) = (id.0, incarnation.metadata.name.clone());
-            let notice = Notice::WritesSetAside { group, name, file };
+            let notice = Notice::WritesSetAside {
+                group: id.0,
+                name: incarnation.metadata.name.clone(),
+                file,
+            };
             tracing::warn!("{notice}");
             self.set_aside.insert(0, notice);
             self.set_aside.truncate(MAX_GROUP_PROBLEMS);
         }
-        let stage = if *is_condemned {
+        let stage = if *is_removal_pending {
             ReplicaStage::RemovalPending
         } else {
             ReplicaStage::Closed
         };
-        (incarnation.stage, incarnation.is_set_aside) = (stage, result.is_ok());
+        incarnation.stage = stage;
+        incarnation.is_set_aside = result.is_ok();
         self.due.insert(id);
         if let Err(error) = result {
             let error = format!(

@@ -1,6 +1,6 @@
 //! What a running replica does for the moves of its group, and what it reports about its health.
 
-use super::{Reconciler, ReconcilerContext, ReplicaStage};
+use super::{Probation,Reconciler, ReconcilerContext, ReplicaStage};
 use crate::group::{GroupsView, LifeCycle, RunningGroup};
 use crate::log::GroupId;
 use crate::membership::{RESERVED, ReplicaId, recovery_term_of};
@@ -25,22 +25,21 @@ impl Reconciler {
         local: &mut ReconcilerContext<'_>,
     ) -> bool {
         self.pass_version(id, local.groups);
-        // A group is inert while it must run no timers and no effects, for example during its restore.
         if !local.catalog.catalog().is_inert(record) && local.groups.activate(id) {
             self.activated.push(id);
         }
         let Some(group) = local.groups.get_mut(id) else {
             return true;
         };
-        // The era is the term of the last unsafe recovery. For an adopted group, the catalog may lack it. A replica that has missed
-        // the end of this recovery would then wait for it forever.
-        let era = recovery_term_of(group.term().0);
-        let is_unrecorded = !RESERVED.contains(&id) && era > record.recovery_term();
+        // For an adopted group, the catalog may lack the last recovery. A replica that has missed the end of this recovery would then wait for it forever.
+        let recovery_term = recovery_term_of(group.term().0);
+        let is_unrecorded = !RESERVED.contains(&id) && recovery_term > record.recovery_term();
         if is_unrecorded && group.is_current() {
-            local.catalog.propose_for(id, GroupChange::Recovered(era));
+            local.catalog.propose_for(id, GroupChange::Recovered(recovery_term));
         }
 
-        let (own, moving) = (group.replica_id(), record.moving.as_deref());
+        let own = group.replica_id();
+        let moving = record.moving.as_deref();
         let is_frozen = group.is_frozen();
         let unconfirmed =
             moving.filter(|it| it.target.voters.contains(&own) && !it.confirmed.contains(&own));
@@ -50,7 +49,7 @@ impl Reconciler {
                 .propose_for(id, GroupChange::Confirm(own, reached.target.epoch));
         }
         let leader = record.replica_on(record.leader).unwrap_or(ReplicaId::NONE);
-        // A leader with a new goal needs ticks, so it is queued to be woken.
+        // A leader with a new goal needs ticks to reach it.
         if group.set_goal(moving.map(|it| &it.target), leader) {
             local.groups.queue_to_wake(id);
         }
@@ -70,20 +69,20 @@ impl Reconciler {
         record: &Record,
         local: &mut ReconcilerContext<'_>,
     ) -> bool {
-        let (group, now) = (local.groups.get(id), local.groups.now());
-        // `handed` is the last entry that the state machine has received.
+        let group = local.groups.get(id);
+        let now = local.groups.now();
         let works =
             group.is_some_and(|it| !it.is_broken() && it.is_current() && it.applied >= it.handed);
         // A replica that fails soon after each opening would otherwise never be replaced.
-        let ended = works.then(|| self.failures.remove(&id)).flatten();
+        let ended = if works { self.failures.remove(&id) } else { None };
         if let Some(failure) = ended.filter(|it| it.error.is_some()) {
-            self.on_probation
-                .insert(id, (failure.since, now + STABLE_RUN_TICKS));
+            let probation = Probation {
+                failed_since: failure.since,
+                until: now + STABLE_RUN_TICKS,
+            };
+            self.on_probation.insert(id, probation);
         }
-        let is_on_probation = self
-            .on_probation
-            .get(&id)
-            .is_some_and(|&(_, until)| now < until);
+        let is_on_probation = self.on_probation.get(&id).is_some_and(|it| now < it.until);
         if !is_on_probation {
             self.on_probation.remove(&id);
         }
@@ -117,28 +116,27 @@ impl Reconciler {
             let replica = it.replica_on(local.storage.me());
             replica.filter(|new| *new != old.metadata.replica && !it.broken.contains(new))
         });
-        // A closed replica waits for a recovery.
-        let (new, now) = (
-            new.filter(|_| !matches!(old.stage, ReplicaStage::Closed)),
-            local.groups.now(),
-        );
-        old.blocks_since = new.map(|_| old.blocks_since.unwrap_or(now));
+        // A closed replica does not hang: it waits for a recovery.
+        let is_closed = matches!(old.stage, ReplicaStage::Closed);
+        let new = if is_closed { None } else { new };
+        let Some(new) = new else {
+            old.blocks_since = None;
+            return false;
+        };
+        let now = local.groups.now();
+        let since = *old.blocks_since.get_or_insert(now);
         let hangs = || local.life_cycle.hanging_ends(now).any(|it| it == id);
-        if let Some((new, _)) = new
-            .zip(old.blocks_since)
-            .filter(|&(_, since)| now - since > stall_timeout_ticks(local) || hangs())
-        {
-            local
-                .catalog
-                .propose_for(id, GroupChange::Broken(new, true));
+        if now - since > stall_timeout_ticks(local) || hangs() {
+            local.catalog.propose_for(id, GroupChange::Broken(new, true));
         }
-        new.is_some()
+        true
     }
 
     /// Returns the message that names the replica of a group if it has failed, or makes no progress. For the catalog, it names all such ones.
     pub(crate) fn stalled(
         &self,
-        (of, rpc_id): (GroupId, RpcId),
+        of: GroupId,
+        rpc_id: RpcId,
         catalog: &CatalogCopy,
         groups: &GroupsView,
         life_cycle: &LifeCycle,
@@ -153,7 +151,7 @@ impl Reconciler {
                     || life_cycle.stalled_ticks(id, groups.now()) > HANGING_TICKS
             }
         };
-        let all = self.incarnations_of(of).filter(|it| is_stalled(*it.0));
+        let all = self.incarnations_of(of).filter(|&(&id, _)| is_stalled(id));
         let all = Vec::from_iter(all.map(|(&id, it)| (id, it.metadata.replica)));
         (!all.is_empty()).then_some(Relay::Stalled(rpc_id, all))
     }

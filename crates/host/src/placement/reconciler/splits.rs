@@ -10,9 +10,6 @@
 //! catalog. Only the log of the parent decides between step 2 and an abort. Until then, the child serves no call.
 //!
 //! The command of the parent usually drops data. `children` decides when a host may apply it.
-//!
-//! `thaw` lets a frozen group propose its command, and `direct` proposes a freeze or an abort. The seed in the record of the child
-//! contains both commands, and names the parent until that has completed the split.
 
 use super::{Reconciler, ReconcilerContext, ReplicaStage};
 use crate::group::GroupsView;
@@ -49,11 +46,10 @@ fn begin_group(
                 group.direct(&Directive::Abort(id));
             }
         }
-        // Without a reserved name, only the seed keeps callers from writing to a single copy.
-        (Some(InitialSource::Backup(_)), _)
-            if !record.is_durable()
-                && !local.catalog.catalog().is_restore_unfinished(record)
-                && !planted!(RestoreServesEarly) => {}
+        // Without a reserved name, only the source in the record keeps callers from writing to a single copy.
+        (Some(InitialSource::Backup(_)), _) if !record.is_durable() && !local.catalog.catalog().is_restore_unfinished(record) => {
+            planted!(RestoreServesEarly => local.catalog.propose_for(id, GroupChange::Began));
+        }
         (Some(InitialSource::Backup(_)), _)
         | (
             Some(InitialSource::Split(None, _) | InitialSource::LostSplit),
@@ -71,8 +67,11 @@ fn first_directive(
     local: &mut ReconcilerContext<'_>,
 ) -> Option<Directive> {
     // A service first asks its other replicas about their programs, to learn whether their states can be copied.
-    local.groups.request_versions(id).then_some(())?;
-    let (group, new) = (local.groups.touch(id)?, local.catalog.record(child));
+    if !local.groups.request_versions(id) {
+        return None;
+    }
+    let group = local.groups.touch(id)?;
+    let new = local.catalog.record(child);
     // A recovered parent may have lost an earlier freeze, of which other hosts have a copy.
     let mut is_possible = new.map(|it| hosts_of(&it.founders)) == Some(hosts_of(&record.voters));
     let initial_source = new.and_then(|it| it.initial_source.as_deref());
@@ -87,10 +86,11 @@ fn first_directive(
         }
         is_possible &= has_version;
     }
-    Some(match is_possible && group.can_be_copied() {
-        true => Directive::Freeze(child),
-        false => Directive::Abort(child),
-    })
+    if is_possible && group.can_be_copied() {
+        Some(Directive::Freeze(child))
+    } else {
+        Some(Directive::Abort(child))
+    }
 }
 
 impl Reconciler {
@@ -104,16 +104,19 @@ impl Reconciler {
         let Some(group) = local.groups.get(id) else {
             return;
         };
-        let (is_leader, split, is_frozen) = (group.is_leader(), group.split(), group.is_frozen());
+        let is_leader = group.is_leader();
+        let split = group.split();
+        let is_frozen = group.is_frozen();
         self.copy_for_child(id, record, local);
         if is_leader {
             begin_group(id, record, split, local);
             self.split_group(id, record, split, local);
         }
-        let incarnation = self.incarnations.get_mut(&id);
         // The timeout of a split runs only while this replica is its frozen leader.
-        if let Some(incarnation) = incarnation.filter(|_| !is_frozen || !is_leader) {
-            incarnation.frozen_since = None;
+        if !is_frozen || !is_leader {
+            if let Some(incarnation) = self.incarnations.get_mut(&id) {
+                incarnation.frozen_since = None;
+            }
         }
     }
 
@@ -139,9 +142,10 @@ impl Reconciler {
             }
             _ => None,
         };
-        if let Some((directive, group)) =
-            directive.and_then(|it| Some((it, local.groups.touch(id)?)))
-        {
+        let Some(directive) = directive else {
+            return;
+        };
+        if let Some(group) = local.groups.touch(id) {
             group.direct(&directive);
         }
     }
@@ -154,25 +158,29 @@ impl Reconciler {
         split: Split,
         local: &mut ReconcilerContext<'_>,
     ) -> bool {
-        let (child, now) = (split.child, local.groups.now());
-        let (replica, record) = (local.groups.get(child), local.catalog.record(child));
-        let committed = replica.map(|it| it.committed().0);
-        let has_begun =
-            committed > Some(split.index) || planted!(PlacedEarlyThaw) && committed.is_some();
-        let initial_source = record.and_then(|it| it.initial_source.as_deref());
-        if let Some(InitialSource::Split(_, [command, _])) = initial_source.filter(|_| has_begun) {
-            if let Some(group) = local.groups.touch(id) {
-                group.complete_split(child, command);
+        let child = split.child;
+        let now = local.groups.now();
+        let committed = local.groups.get(child).map(|it| it.committed().0);
+        let has_begun = committed > Some(split.index);
+        planted!(PlacedEarlyThaw => let has_begun = committed.is_some());
+        let source = local.catalog.record(child).and_then(|it| it.initial_source.as_deref());
+        if has_begun {
+            if let Some(InitialSource::Split(_, [command, _])) = source {
+                if let Some(group) = local.groups.touch(id) {
+                    group.complete_split(child, command);
+                }
+                return false;
             }
-            return false;
         }
         let stage = self.incarnations.get(&child).map(|it| &it.stage);
         let is_copying = matches!(stage, Some(ReplicaStage::Opening(_)))
             && !self.failures.contains_key(&child)
             && local.life_cycle.stalled_ticks(child, now) <= LOADING_TICKS;
-        self.incarnations.get_mut(&id).is_some_and(|it| {
-            it.frozen_since.take_if(|_| is_copying);
-            now - *it.frozen_since.get_or_insert(now) > SPLIT_TICKS
+        self.incarnations.get_mut(&id).is_some_and(|parent| {
+            if is_copying {
+                parent.frozen_since = None;
+            }
+            now - *parent.frozen_since.get_or_insert(now) > SPLIT_TICKS
         })
     }
 

@@ -4,12 +4,13 @@
 //! replicas have read their data, it reports that it is ready. The catalog raises the version when all hosts are ready. So all of them
 //! have run the new program at one moment, even if a report of a stopped host was outdated.
 //!
-//! A host also reports the version that it holds, because it may lack a kind. No other host then gets ready for a higher one.
+//! A host also reports the version that it pins, because it may lack a kind. No other host then gets ready for a higher one.
 
 use super::{Reconciler, ReplicaStage};
 use crate::group::{Groups, GroupsView};
 use crate::log::GroupId;
-use crate::placement::catalog::{PIN_KEY, Program};
+use crate::membership::HostId;
+use crate::placement::catalog::{Head,PIN_KEY, Program};
 use crate::placement::copy::CatalogCopy;
 use crate::service::KindVersion;
 use crate::small::SortedMap;
@@ -34,13 +35,32 @@ pub(super) struct Versions {
 impl Versions {
     /// Puts the version at which this host pins its services into its profile. `u32::MAX` means that it pins none.
     fn set_pin(&mut self, version: u32) {
-        match version {
-            u32::MAX => self.programs.remove(PIN_KEY),
-            _ => self
-                .programs
-                .insert(PIN_KEY.to_owned(), Program { version, ready: 1 }),
-        };
+        if version == u32::MAX {
+            self.programs.remove(PIN_KEY);
+        } else {
+            let pin = Program { version, ready: 1 };
+            self.programs.insert(PIN_KEY.to_owned(), pin);
+        }
     }
+}
+
+/// Returns the hosts that keep a kind at its `current` version: those with an older program, or else those that pin the version, or else those that are not ready.
+fn hosts_delaying_upgrade(head: &Head, kind: &str, current: u32) -> Vec<HostId> {
+    let not_above_current = |version_of: fn(Program) -> u32| {
+        let programs = head.programs_of(kind);
+        let behind = programs.filter(|&(_, program)| program.map_or(0, version_of) <= current);
+        Vec::from_iter(behind.map(|(host, _)| host))
+    };
+    let with_old_program = not_above_current(|program| program.version);
+    if !with_old_program.is_empty() {
+        return with_old_program;
+    }
+    let pins = head.pins().filter(|&(_, version)| version <= current);
+    let pinning = Vec::from_iter(pins.map(|(host, _)| host));
+    if !pinning.is_empty() {
+        return pinning;
+    }
+    not_above_current(|program| program.ready)
 }
 
 impl Reconciler {
@@ -51,18 +71,15 @@ impl Reconciler {
             have_read: true,
             version: 1,
         };
-        for (&id, incarnation) in self
-            .incarnations
-            .iter()
-            .filter(|it| it.1.metadata.kind == kind)
-        {
-            let running = groups
-                .get(id)
-                .filter(|_| matches!(incarnation.stage, ReplicaStage::Running));
-            all.have_read &= running.map_or_else(
-                || self.is_leaving(id) || !storage.has_entries(id),
-                |it| it.has_read(),
-            );
+        for (&id, incarnation) in self.incarnations.iter() {
+            if incarnation.metadata.kind != kind {
+                continue;
+            }
+            let is_running = matches!(incarnation.stage, ReplicaStage::Running);
+            all.have_read &= match groups.get(id) {
+                Some(group) if is_running => group.has_read(),
+                Some(_) | None => self.is_leaving(id) || !storage.has_entries(id),
+            };
             all.version = all.version.max(read_version(&storage.log(id)).unwrap_or(1));
         }
         all
@@ -70,74 +87,55 @@ impl Reconciler {
 
     /// Computes for each kind of services the version that its replicas may use, and the version for which this host reports that it is
     /// ready. If the first one changes, the replicas of the kind are reviewed.
-    pub(crate) fn review_versions(
-        &mut self,
-        catalog: &mut CatalogCopy,
-        groups: &GroupsView,
-        storage: &Storage,
-    ) {
-        if groups.now() % PLAN_TICKS != 0 || !catalog.is_usable() {
+    pub(crate) fn review_versions(&mut self, catalog: &mut CatalogCopy, groups: &GroupsView, storage: &Storage) {
+        let now = groups.now();
+        if now % PLAN_TICKS != 0 || !catalog.is_usable() {
             return;
         }
-        let (head, settings) = (&catalog.view.catalog.head, &groups.settings);
+        let head = &catalog.view.catalog.head;
         // A scan visits all local replicas, so its interval grows with their number.
-        let may_scan =
-            settings
-                .limits
-                .is_time_for(self.incarnations.len(), PLAN_TICKS, groups.now());
+        let limits = &groups.settings.limits;
+        let may_scan = limits.is_time_for(self.incarnations.len(), PLAN_TICKS, now);
         self.versions.set_pin(groups.held_version);
-        let held = head
-            .pins()
-            .map(|it| it.1)
-            .fold(groups.held_version, u32::min);
+        let pins = head.pins().map(|(_, version)| version);
+        let lowest_pin = pins.fold(groups.held_version, u32::min);
         for (name, own) in Vec::from_iter(self.kinds.services()) {
-            let stored = head.version_of(&name);
-            if own > stored && may_scan {
+            let current = head.version_of(&name);
+            if own > current && may_scan {
                 let replicas = self.replicas_of(&name, groups, storage);
                 self.versions.replicas.insert(name.clone(), replicas);
             }
-            let replicas = self
-                .versions
-                .replicas
-                .get(&name)
-                .copied()
-                .unwrap_or_default();
-            let others = head.programs_of(&name).filter(|it| it.0 != storage.me());
-            let others = Vec::from_iter(others.filter_map(|it| Some(it.1?.version)));
-            let possible = others.iter().copied().fold(own.min(held), u32::min);
+            let replicas = self.versions.replicas.get(&name);
+            let replicas = replicas.copied().unwrap_or_default();
+            let others = head.programs_of(&name).filter(|&(host, _)| host != storage.me());
+            let others = Vec::from_iter(others.filter_map(|(_, program)| Some(program?.version)));
+            let possible = others.iter().copied().fold(own.min(lowest_pin), u32::min);
+            // Earlier releases have no versions of kinds, and a recovery can lose them. The replicas then show the version.
+            let allowed = if current > 1 { current } else { replicas.version.max(1) };
             let kind = KindVersion {
-                // Earlier releases have no versions of kinds, and a recovery can lose them.
-                allowed: if stored > 1 {
-                    stored
-                } else {
-                    replicas.version.max(1)
-                },
-                may_rise_soon: possible > stored,
+                allowed,
+                may_rise_soon: possible > current,
                 newest: others.into_iter().max().unwrap_or(own),
             };
             if self.versions.kinds.insert(name.clone(), kind) != Some(kind) {
-                catalog.versions.insert(name.clone(), kind.allowed);
-                let of_kind = self
-                    .incarnations
-                    .iter()
-                    .filter(|it| it.1.metadata.kind == name);
-                self.due.extend(of_kind.map(|it| *it.0));
+                catalog.versions.insert(name.clone(), allowed);
+                for (&id, incarnation) in self.incarnations.iter() {
+                    if incarnation.metadata.kind == name {
+                        self.due.insert(id);
+                    }
+                }
             }
-            let has_read = replicas.have_read || planted!(ServiceUnreadLog);
-            // A member that has not reported yet may hold the version.
-            let have_reported = head.programs_of(&name).all(|it| it.1.is_some());
-            let ready = if has_read && have_reported && possible > stored {
-                possible
-            } else {
-                1
-            };
-            self.versions.programs.extend((own > 1).then_some((
-                name,
-                Program {
-                    version: own,
-                    ready,
-                },
-            )));
+            let has_read = replicas.have_read;
+            planted!(ServiceUnreadLog => let has_read = true);
+            // A member that has not reported yet may pin the version.
+            let have_reported = head.programs_of(&name).all(|(_, program)| program.is_some());
+            let is_ready = has_read && have_reported && possible > current;
+            // Version 1 needs no entry, which keeps the profile readable for earlier releases.
+            if own > 1 {
+                let ready = if is_ready { possible } else { 1 };
+                let program = Program { version: own, ready };
+                self.versions.programs.insert(name, program);
+            }
         }
     }
 
@@ -156,33 +154,23 @@ impl Reconciler {
         }
     }
 
-    /// Returns a notice for each kind whose version is below the program of this host, with the members for which the upgrade waits. These
-    /// are the members with an older program, or else those that hold the version, or else those that are not ready.
+    /// Returns a notice for each kind whose version is below the program of this host, with the members for which the upgrade waits.
     pub(crate) fn notices(&self, catalog: &CatalogCopy) -> impl Iterator<Item = Notice> {
         let head = &catalog.view.catalog.head;
-        self.versions
-            .programs
-            .iter()
-            .filter_map(move |(name, own)| {
-                let current = head
-                    .version_of(name)
-                    .max(self.versions.kinds.get(name)?.allowed);
-                let lagging = |level: fn(Program) -> u32| {
-                    let hosts = head
-                        .programs_of(name)
-                        .filter(|it| it.1.map_or(0, level) <= current);
-                    Some(Vec::from_iter(hosts.map(|it| catalog.view.name(it.0))))
-                        .filter(|it| !it.is_empty())
-                };
-                let holders = head.pins().filter(|it| it.1 <= current);
-                let holders = Vec::from_iter(holders.map(|it| catalog.view.name(it.0)));
-                let members = (own.version > current).then(|| {
-                    lagging(|it| it.version)
-                        .or(Some(holders).filter(|it| !it.is_empty()))
-                        .or_else(|| lagging(|it| it.ready))
-                })??;
-                let of_kind = Some(name.clone());
-                Some(Notice::VersionWaits { of_kind, members })
+        self.versions.programs.iter().filter_map(move |(name, own)| {
+            let allowed = self.versions.kinds.get(name)?.allowed;
+            let current = head.version_of(name).max(allowed);
+            if own.version <= current {
+                return None;
+            }
+            let awaited = hosts_delaying_upgrade(head, name, current);
+            if awaited.is_empty() {
+                return None;
+            }
+            Some(Notice::VersionWaits {
+                of_kind: Some(name.clone()),
+                members: awaited.into_iter().map(|host| catalog.view.name(host)).collect(),
             })
+        })
     }
 }

@@ -3,10 +3,7 @@
 //! They wait outside of any replica, so they outlast moves. When the leader is in doubt, the route asks all replicas, and then sends
 //! everything again to the one that leads.
 //!
-//! The leader *holds* a question whose answer will take long, such as that of a watch. Then the route needs no ticks. It renews such
-//! questions rarely, so that the leader can drop those of a host that has stopped.
-//!
-//! A *question* is a read request. `Writes` numbers the unfinished writes, tracks which of them were sent, and keeps their retry timeout.
+//! A read request whose answer will take long, such as a watch, becomes a long poll on the leader. Then the route needs no ticks. It renews its long polls rarely, so that the leader can drop those of a host that has stopped.
 
 use std::collections::BTreeMap;
 
@@ -36,11 +33,37 @@ pub(super) struct ReadNumber(pub(super) u64);
 /// The limits for the messages of a route, in bytes.
 pub(super) struct SendLimits {
     pub(super) message_bytes: u64,
-    /// What the lane to the leader still takes.
+    /// The bytes that the send queue to the leader still takes.
     pub(super) lane_bytes: u64,
-    /// The part of the budget for the commands, and their size. Questions need no budget.
+    /// The part of the budget for the commands, and their size. Read requests need no budget.
     pub(super) allowance: u64,
     pub(super) spent: u64,
+}
+
+struct PendingRead {
+    request: ReadRequest,
+    caller: AnswerSender,
+}
+
+/// The oldest unfinished write or read of a route.
+#[derive(Clone, Copy)]
+struct OldestCall {
+    number: Option<u64>,
+    /// The tick since which it has been the oldest.
+    since: Tick,
+}
+
+impl OldestCall {
+    const fn none(now: Tick) -> Self {
+        Self { number: None, since: now }
+    }
+
+    /// Restarts the waiting time if another call has become the oldest, or if none is left.
+    fn update(&mut self, number: Option<u64>, now: Tick) {
+        if number.is_none() || self.number != number {
+            *self = Self { number, since: now };
+        }
+    }
 }
 
 pub(super) struct Route {
@@ -48,24 +71,25 @@ pub(super) struct Route {
     pub(super) leader: Option<ReplicaId>,
     /// The earliest tick for the next search for the leader, and the backoff between searches. An answer resets the backoff.
     next_search: Tick,
-    pause: u64,
+    search_backoff: u64,
     pub(super) writes: Writes<(Bytes, Caller)>,
 
     /// Whether any write has left this route.
     has_sent: bool,
     /// Whether the last writes have ended with an error.
     pub(super) has_failed: bool,
-    questions: BTreeMap<ReadNumber, (ReadRequest, AnswerSender)>,
+    reads: BTreeMap<ReadNumber, PendingRead>,
     /// The requests from this number on have not been sent to the current leader.
-    unasked: ReadNumber,
-    /// The questions that the leader holds, and the tick since which it has had the oldest one.
-    long_polls: BTreeMap<ReadNumber, (ReadRequest, AnswerSender)>,
+    first_unsent_read: ReadNumber,
+    /// The reads that the leader keeps open, and the tick since which it has had the oldest one.
+    long_polls: BTreeMap<ReadNumber, PendingRead>,
     polled_since: Tick,
-    /// Whether a caller may have given up a held question, and the numbers of such questions that the leader still has.
+    /// Whether a caller may have given up a long poll, and the numbers of such polls that the leader still has.
     pub(super) has_abandoned_polls: bool,
     cancelled: Vec<ReadNumber>,
-    /// The numbers of the oldest write and of the oldest question, and the ticks since which they have been the oldest.
-    fronts: [(Option<u64>, Tick); 2],
+    /// These two decide how long the route has waited.
+    oldest_write: OldestCall,
+    oldest_read: OldestCall,
     /// The tick from which the leader has had time for the calls.
     sent_at: Tick,
     /// Whether the route gets ticks, and the tick at which it has last looked for callers that have given up.
@@ -84,18 +108,19 @@ impl Route {
         Self {
             leader,
             next_search: now,
-            pause: 0,
+            search_backoff: 0,
             writes,
 
             has_sent: false,
             has_failed: false,
-            questions: BTreeMap::new(),
-            unasked: ReadNumber(0),
+            reads: BTreeMap::new(),
+            first_unsent_read: ReadNumber(0),
             long_polls: BTreeMap::new(),
             polled_since: now,
             has_abandoned_polls: false,
             cancelled: Vec::new(),
-            fronts: [(None, now); 2],
+            oldest_write: OldestCall::none(now),
+            oldest_read: OldestCall::none(now),
             sent_at: now,
             is_active: false,
             swept_at: now,
@@ -107,9 +132,15 @@ impl Route {
     /// Returns true if it was inactive, so that the router has to schedule it for ticks.
     pub(super) fn resume(&mut self, now: Tick) -> bool {
         if self.is_empty() {
-            self.fronts = [(None, now); 2];
+            self.restart_waiting_time(now);
         }
         !std::mem::replace(&mut self.is_active, true)
+    }
+
+    /// Forgets how long the earlier calls have waited.
+    fn restart_waiting_time(&mut self, now: Tick) {
+        self.oldest_write = OldestCall::none(now);
+        self.oldest_read = OldestCall::none(now);
     }
 
     /// Postpones the timeout, because the leader may first serve the groups of the other active `routes`. Retries would only delay it.
@@ -118,20 +149,20 @@ impl Route {
     }
 
     /// Queues a read request for the next `send`.
-    pub(super) fn ask(&mut self, number: ReadNumber, question: ReadRequest, caller: AnswerSender) {
-        self.questions.insert(number, (question, caller));
+    pub(super) fn ask(&mut self, number: ReadNumber, request: ReadRequest, caller: AnswerSender) {
+        self.reads.insert(number, PendingRead { request, caller });
     }
 
-    /// Returns whether no call is unfinished, apart from the requests that the leader holds.
+    /// Returns whether no call is unfinished, apart from the long polls.
     pub(super) fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.questions.is_empty()
+        self.writes.is_empty() && self.reads.is_empty()
     }
 
     pub(super) fn waiting_reads(&self) -> usize {
-        self.questions.len()
+        self.reads.len()
     }
 
-    /// Returns whether `send` can have work: unfinished calls, held requests that may need a new leader, or cancellations.
+    /// Returns whether `send` can have work: unfinished calls, long polls that may need a new leader, or cancellations.
     pub(super) fn may_send(&self) -> bool {
         !self.is_empty() || self.has_long_polls() || !self.cancelled.is_empty()
     }
@@ -149,30 +180,26 @@ impl Route {
         if !self.has_long_polls() {
             self.polled_since = now;
         }
-        match self
-            .questions
-            .remove(&number)
-            .filter(|(_, caller)| !caller.is_closed())
-        {
-            Some(question) => drop(self.long_polls.insert(number, question)),
-            None => self.cancelled.push(number),
+        match self.reads.remove(&number) {
+            Some(read) if !read.caller.is_closed() => drop(self.long_polls.insert(number, read)),
+            Some(_) | None => self.cancelled.push(number),
         }
-        self.pause = 0;
+        self.search_backoff = 0;
     }
 
-    /// Moves the held requests back among the ordinary ones, and marks all read requests as unsent.
+    /// Moves the long polls back among the ordinary reads, and marks all read requests as unsent.
     /// An idle route restarts its waiting time.
     fn requeue_long_polls(&mut self, now: Tick) {
         if self.has_long_polls() {
             if self.is_empty() {
-                self.fronts = [(None, now); 2];
+                self.restart_waiting_time(now);
             }
-            self.questions.append(&mut self.long_polls);
-            self.unasked = ReadNumber(0);
+            self.reads.append(&mut self.long_polls);
+            self.first_unsent_read = ReadNumber(0);
         }
     }
 
-    /// Queues the held requests again if their renewal is due, and returns whether it was.
+    /// Queues the long polls again if their renewal is due, and returns whether it was.
     pub(super) fn renew(&mut self, now: Tick) -> bool {
         let is_due = self.has_long_polls() && now - self.polled_since >= RENEWAL_TICKS;
         if is_due {
@@ -183,7 +210,7 @@ impl Route {
 
     /// Returns the number of ticks for which the oldest call has waited.
     pub(super) fn waited(&self, now: Tick) -> u64 {
-        now - self.fronts[0].1.min(self.fronts[1].1)
+        now - self.oldest_write.since.min(self.oldest_read.since)
     }
 
     /// Makes a replica the receiver of the calls. If it is a new one, all unfinished calls are sent again.
@@ -192,8 +219,9 @@ impl Route {
             self.requeue_long_polls(now);
             self.writes.rewind();
             // If this leader fails too, the next search waits at most for the current backoff.
-            self.next_search = self.next_search.min(now + self.pause);
-            (self.unasked, self.sent_at) = (ReadNumber(0), self.sent_at.max(now));
+            self.next_search = self.next_search.min(now + self.search_backoff);
+            self.first_unsent_read = ReadNumber(0);
+            self.sent_at = self.sent_at.max(now);
         }
     }
 
@@ -210,19 +238,20 @@ impl Route {
         results: impl Iterator<Item = (u64, Option<Bytes>)>,
         finished: &mut FinishedWrites,
     ) {
-        (self.pause, self.has_failed) = (0, false);
+        self.search_backoff = 0;
+        self.has_failed = false;
         let leader = self.leader.map_or(HostId::NONE, ReplicaId::host);
         let taken =
             results.filter_map(|(number, result)| Some(((self.take(number)?, leader), result)));
         finished.extend(taken);
     }
 
-    /// Passes an answer to the caller of a held or waiting read request, and resets the backoff of the search. Ignores duplicates.
+    /// Passes an answer to the caller of a long poll or another read request, and resets the backoff of the search. Ignores duplicates.
     pub(super) fn answer(&mut self, number: ReadNumber, answer: Result<Bytes, String>) {
-        let long_polls = self.long_polls.remove(&number);
-        if let Some((_, caller)) = long_polls.or_else(|| self.questions.remove(&number)) {
-            self.pause = 0;
-            reply(caller, Some(answer));
+        let long_poll = self.long_polls.remove(&number);
+        if let Some(read) = long_poll.or_else(|| self.reads.remove(&number)) {
+            self.search_backoff = 0;
+            reply(read.caller, Some(answer));
         }
     }
 
@@ -238,69 +267,62 @@ impl Route {
     /// Unlike other callers, a watcher cannot use a timeout, because it expects silence.
     pub(super) fn end_lost_watches(&mut self) {
         if self.leader.is_none() {
-            self.questions
-                .retain(|_, it| !matches!(it.0, ReadRequest::Watch(..)));
+            self.reads
+                .retain(|_, read| !matches!(read.request, ReadRequest::Watch(..)));
         }
     }
 
     /// Ends all calls, because the group no longer exists. The error of the writes shows whether any write has left this host.
     pub(super) fn deleted(mut self) {
-        self.fail_writes(match self.has_sent {
-            true => WriteError::GroupDeleted,
-            false => WriteError::NoSuchGroup,
+        self.fail_writes(if self.has_sent {
+            WriteError::GroupDeleted
+        } else {
+            WriteError::NoSuchGroup
         });
-        let questions = self
-            .questions
-            .into_values()
-            .chain(self.long_polls.into_values());
-        questions.for_each(|(_, caller)| reply(caller, None));
+        for read in self.reads.into_values().chain(self.long_polls.into_values()) {
+            reply(read.caller, None);
+        }
     }
 
     /// Drops the calls whose callers have given up. Forgets a leader that does not answer in time, so that `send` searches again. With
     /// `is_reliable`, the connection reports its losses, so writes get a longer timeout.
     pub(super) fn tick(&mut self, now: Tick, is_reliable: bool) {
         if std::mem::take(&mut self.has_abandoned_polls) {
-            self.long_polls.retain(|&number, (_, caller)| {
-                let is_closed = caller.is_closed();
+            self.long_polls.retain(|&number, read| {
+                let is_closed = read.caller.is_closed();
                 self.cancelled.extend(is_closed.then_some(number));
                 !is_closed
             });
         }
         if now - self.swept_at >= ELECTION_TICKS {
             self.swept_at = now;
-            self.questions.retain(|_, (_, caller)| !caller.is_closed());
+            self.reads.retain(|_, read| !read.caller.is_closed());
             for number in self.writes.numbers() {
                 let write = self.writes.get(number);
                 if write.is_some_and(|(_, caller)| caller.result.is_closed()) {
                     self.take(number);
                     // The next write inherits the waiting time.
                     // Otherwise, callers with short timeouts would keep the long timer from firing.
-                    if is_reliable && self.fronts[0].0 == Some(number) {
-                        self.fronts[0].0 = self.writes.numbers().next();
+                    if is_reliable && self.oldest_write.number == Some(number) {
+                        self.oldest_write.number = self.writes.numbers().next();
                     }
                 }
             }
         }
-        // The waiting time of the writes, and that of the reads, restarts whenever another call becomes the oldest.
-        let oldest_question = self.questions.keys().next().map(|number| number.0);
-        let fronts = [self.writes.numbers().next(), oldest_question];
-        for (known, front) in self.fronts.iter_mut().zip(fronts) {
-            if front.is_none() || known.0 != front {
-                *known = (front, now);
-            }
-        }
-        let oldest = self
-            .writes
-            .get(self.writes.numbers().start)
-            .filter(|_| is_reliable);
-        let delay = oldest.map_or(0, |(command, _)| reliable_delay_ticks(command.len()));
+        self.oldest_write.update(self.writes.numbers().next(), now);
+        self.oldest_read.update(self.reads.keys().next().map(|number| number.0), now);
+        let delay = match self.writes.get(self.writes.numbers().start) {
+            Some((command, _)) if is_reliable => reliable_delay_ticks(command.len()),
+            Some(_) | None => 0,
+        };
         let waited = self
             .waited(now)
             .min(now.saturating_since(self.sent_at))
             .saturating_sub(delay);
         // Each expiry also doubles the timeout, up to `MAX_ROUTE_TIMEOUT_TICKS`.
-        self.leader
-            .take_if(|_| self.writes.is_overdue(waited, MAX_ROUTE_TIMEOUT_TICKS));
+        if self.leader.is_some() && self.writes.is_overdue(waited, MAX_ROUTE_TIMEOUT_TICKS) {
+            self.leader = None;
+        }
     }
 
     /// Passes the messages that are due to `send`, each with the replica that receives it.
@@ -332,9 +354,9 @@ impl Route {
                 send(leader, calls);
             }
         } else if now >= self.next_search {
-            self.pause = (2 * self.pause).clamp(1, MAX_SEARCH_PAUSE);
+            self.search_backoff = (2 * self.search_backoff).clamp(1, MAX_SEARCH_PAUSE);
             // `sent_at` is in the future if many other routes are active. The next search then waits longer too.
-            self.next_search = now + self.pause + self.sent_at.saturating_since(now) / 4;
+            self.next_search = now + self.search_backoff + self.sent_at.saturating_since(now) / 4;
             for &replica in replicas {
                 send(replica, Relay::Calls(replica, Vec::new(), Vec::new()));
             }
@@ -353,37 +375,39 @@ impl Route {
     /// fits.
     fn next_calls(&mut self, leader: ReplicaId, room: &mut SendLimits) -> Option<Relay> {
         let max_bytes = room.message_bytes.min(room.lane_bytes);
-        let (mut commands, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let (oldest, mut chunk) = (self.writes.numbers().start, BytesMut::new());
+        let mut commands = Vec::new();
+        let mut reads: Vec<(RpcId, ReadRequest)> = Vec::new();
+        let mut bytes = 0;
+        let mut buffer = BytesMut::new();
+        let oldest = self.writes.numbers().start;
         // Each command carries `oldest`, so that the replicas can drop the earlier results. A guard makes it a fenced write or a
         // transaction. Returning false leaves the write unsent.
         self.writes.send(|id, (command, caller)| {
             let has_room = bytes < max_bytes && room.spent < room.allowance;
             if has_room {
                 let guard = caller.guard.as_deref();
-                commands.push(LogCommand::write_in(guard, &mut chunk, id, oldest, command));
+                commands.push(LogCommand::write_in(guard, &mut buffer, id, oldest, command));
                 bytes += command.len() as u64;
                 room.spent += commands.last().map_or(0, Bytes::len) as u64;
             }
             has_room
         });
-        for (&number, (question, _)) in self.questions.range(self.unasked..) {
-            let first = questions
-                .first()
-                .map(|it: &(_, ReadRequest)| it.1.needs_watches());
-            let needs_watches = first.or((!commands.is_empty()).then_some(false));
+        for (&number, PendingRead { request, .. }) in self.reads.range(self.first_unsent_read..) {
             // An earlier release drops a whole message with a request that it does not know. So such requests get messages of their own.
-            let fits = needs_watches.is_none_or(|it| it == question.needs_watches());
+            let fits = match reads.first() {
+                Some((_, first)) => first.needs_watches() == request.needs_watches(),
+                None => commands.is_empty() || !request.needs_watches(),
+            };
             if bytes >= max_bytes || !fits {
                 break;
             }
-            bytes += question.size_bytes();
-            questions.push((self.rpc_id(number), question.clone()));
-            self.unasked = ReadNumber(number.0 + 1);
+            bytes += request.size_bytes();
+            reads.push((self.rpc_id(number), request.clone()));
+            self.first_unsent_read = ReadNumber(number.0 + 1);
         }
         self.has_sent |= !commands.is_empty();
         room.lane_bytes = room.lane_bytes.saturating_sub(bytes);
-        (commands.len() + questions.len() > 0).then_some(Relay::Calls(leader, commands, questions))
+        (commands.len() + reads.len() > 0).then_some(Relay::Calls(leader, commands, reads))
     }
 }
 
@@ -394,7 +418,7 @@ mod tests {
 
     #[test]
     fn a_leader_gets_more_time_behind_many_groups_but_not_forever() {
-        let patience = |routes| {
+        let timeout = |routes| {
             let mut route = Route::new(
                 Writes::new(
                     Origin {
@@ -415,7 +439,7 @@ mod tests {
             })
         };
         assert_eq!(
-            [10, 6400, 1_000_000].map(patience),
+            [10, 6400, 1_000_000].map(timeout),
             [50, 150, 450].map(Some)
         );
     }

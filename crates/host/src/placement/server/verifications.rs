@@ -1,12 +1,11 @@
 //! The calls of `verify` that the leaders on this host carry out for any host.
 //!
-//! A verification compares the states of all replicas of a group. It is kept under `Asked`, the calling host with the id of its request.
+//! A verification compares the states of all replicas of a group. This can take long, so its request is a long poll.
 
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver};
 
-use super::watches::Asked;
-use crate::cluster::scatter_gather::RpcId;
+use super::watches::ClientRpc;
 use crate::error::WriteError;
 use crate::group::{GroupsView, RunningGroup};
 use crate::log::GroupId;
@@ -19,7 +18,7 @@ use crate::status::Verification;
 type RunningVerification = Receiver<Result<Verification, WriteError>>;
 
 #[derive(Default)]
-pub(super) struct Verifications(SortedMap<(GroupId, Asked), RunningVerification>);
+pub(super) struct Verifications(SortedMap<(GroupId, ClientRpc), RunningVerification>);
 
 /// Encodes a result as MessagePack. The checksums and the failures follow as a value of their own, which earlier releases ignore.
 fn encode_verification(it: &Verification) -> Vec<u8> {
@@ -42,35 +41,36 @@ pub(crate) fn decode_verification(answer: &[u8]) -> Option<Verification> {
 }
 
 impl Verifications {
-    /// Begins a comparison, unless the question is a repetition.
-    pub(super) fn begin(&mut self, asked: Asked, group: &mut RunningGroup) {
-        self.0.entry((group.id(), asked)).or_insert_with(|| {
+    /// Begins a comparison, unless the request is a duplicate.
+    pub(super) fn begin(&mut self, client: ClientRpc, group: &mut RunningGroup) {
+        self.0.entry((group.id(), client)).or_insert_with(|| {
             let (caller, verified) = oneshot::channel();
-            // `true` means that all members know the command, as each release with placement does.
-            group.verify(true, caller);
+            // Each release with placement knows the command.
+            let all_know_command = true;
+            group.verify(all_know_command, caller);
             verified
         });
     }
 
     /// Forgets a verification whose caller has given up. Its result is then not sent.
-    pub(super) fn release(&mut self, id: GroupId, asked: Asked) {
-        self.0.remove(&(id, asked));
+    pub(super) fn release(&mut self, id: GroupId, client: ClientRpc) {
+        self.0.remove(&(id, client));
     }
 
     pub(super) fn release_all(&mut self, id: GroupId) {
-        self.0.retain(|it, _| it.0 != id);
+        self.0.retain(|&(group, _), _| group != id);
     }
 
     /// Returns whether a host waits for a verification of this group.
     pub(super) fn has_host(&self, id: GroupId, host: HostId) -> bool {
-        let next = self.0.iter_from(&(id, (host, RpcId::default()))).next();
-        next.is_some_and(|((group, asked), _)| (*group, asked.0) == (id, host))
+        let next = self.0.iter_from(&(id, ClientRpc::first_of(host))).next();
+        next.is_some_and(|(&(group, client), _)| group == id && client.host == host)
     }
 
     /// Sends the results of the comparisons that have ended.
     /// If the replica has dropped one or is paused, `Dropped` makes the calling host retry.
     pub(super) fn tick(&mut self, groups: &GroupsView, outbox: &mut RelayOutbox) {
-        self.0.retain(|&(id, (host, rpc_id)), verified| {
+        self.0.retain(|&(id, ClientRpc { host, rpc_id }), verified| {
             let Some(group) = groups.get(id) else {
                 return false;
             };
@@ -85,9 +85,10 @@ impl Verifications {
                     // The result lists only the other replicas. The leader comes first in `same`, or in `unknown` if its own checksum has
                     // failed.
                     let own = group.name(group.replica());
-                    let names = match own.iter().any(|own| it.failures.contains_key(own)) {
-                        true => &mut it.unknown,
-                        false => &mut it.same,
+                    let names = if own.iter().any(|own| it.failures.contains_key(own)) {
+                        &mut it.unknown
+                    } else {
+                        &mut it.same
                     };
                     names.splice(..0, own);
                     Relay::Answer(rpc_id, Ok(encode_verification(&it).into()))

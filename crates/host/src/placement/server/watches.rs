@@ -1,9 +1,7 @@
-//! The watches that the leader of a placed group holds until their answers change.
+//! The watches that the leader of a placed group keeps open until their answers change.
 //!
-//! After each batch of commands, a job *reviews* them. A watcher asks again only when it wants the next answer, so nothing piles up for
+//! After each batch of commands, a job runs their queries again. A watcher asks again only when it wants the next answer, so nothing piles up for
 //! a slow one.
-
-use std::mem;
 
 use bytes::Bytes;
 
@@ -16,23 +14,50 @@ use crate::service::digest_of;
 use crate::small::{SortedMap, sort_by};
 use crate::tuning::RENEWAL_TICKS;
 
-/// A host, and its ticket for a question.
-pub(super) type Asked = (HostId, RpcId);
+/// Identifies a request among those of all calling hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClientRpc {
+    pub(super) host: HostId,
+    pub(super) rpc_id: RpcId,
+}
 
-/// A question, and the digest of the answer that its watcher has.
+impl ClientRpc {
+    /// Returns the lowest value for a host, from which a search finds its requests.
+    pub(super) fn first_of(host: HostId) -> Self {
+        Self { host, rpc_id: RpcId::default() }
+    }
+}
+
+/// A query, and the digest of the answer that its watcher has.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct WatchedQuery {
-    pub(super) question: Bytes,
+    pub(super) query: Bytes,
     pub(super) digest: u64,
 }
 
-/// The new answers. `None` if the replica has ended.
-pub(super) type Changes = Vec<(Asked, Option<Result<Bytes, String>>)>;
+struct OpenWatch {
+    watched: WatchedQuery,
+    renewed: Tick,
+}
+
+/// A copy of an open watch, for the job that reviews it.
+#[derive(Debug, PartialEq)]
+pub(super) struct WatchToReview {
+    client: ClientRpc,
+    watched: WatchedQuery,
+}
+
+pub(super) struct ChangedAnswer {
+    pub(super) client: ClientRpc,
+    /// `None` if the replica has ended.
+    pub(super) answer: Option<Result<Bytes, String>>,
+}
+
+pub(super) type Changes = Vec<ChangedAnswer>;
 
 #[derive(Default)]
 pub(super) struct Watches {
-    /// Each watch, with the tick of its last renewal.
-    long_polls: SortedMap<Asked, (WatchedQuery, Tick)>,
+    long_polls: SortedMap<ClientRpc, OpenWatch>,
     is_reviewing: bool,
     /// Whether the state has changed since the last review was ordered.
     is_outdated: bool,
@@ -43,58 +68,60 @@ pub(super) fn is_unchanged(answer: &Option<Result<Bytes, String>>, seen: u64) ->
     matches!(answer, Some(Ok(answer)) if digest_of(answer) == seen)
 }
 
-/// Returns the answers that have changed. Equal questions are answered once.
-pub(super) fn review(
-    mut watches: Vec<(Asked, WatchedQuery)>,
-    kind: &Kind,
-    replica: &dyn AnyReplica,
-) -> Changes {
-    sort_by(&mut watches, |first, second| {
-        first.1.question.cmp(&second.1.question)
-    });
+/// Returns the answers that have changed. Equal queries are answered once.
+pub(super) fn review(mut watches: Vec<WatchToReview>, kind: &Kind, replica: &dyn AnyReplica) -> Changes {
+    sort_by(&mut watches, |first, second| first.watched.query.cmp(&second.watched.query));
     let mut changes = Changes::new();
-    for equal in watches.chunk_by(|first, second| first.1.question == second.1.question) {
-        let answer = kind.answer(replica, &equal[0].1.question);
-        let digest = answer.iter().flatten().map(|it| digest_of(it)).next();
-        let changed = equal.iter().filter(|it| Some(it.1.digest) != digest);
-        changes.extend(changed.map(|it| (it.0, answer.clone())));
+    for equal in watches.chunk_by(|first, second| first.watched.query == second.watched.query) {
+        let answer = kind.answer(replica, &equal[0].watched.query);
+        // An error has no digest, so it ends all these watches.
+        let digest = match &answer {
+            Some(Ok(answer)) => Some(digest_of(answer)),
+            Some(Err(_)) | None => None,
+        };
+        for watch in equal {
+            if Some(watch.watched.digest) != digest {
+                changes.push(ChangedAnswer { client: watch.client, answer: answer.clone() });
+            }
+        }
     }
     changes
 }
 
 impl Watches {
     /// Keeps a watch until its answer changes, its caller gives up, or its host stops renewing it.
-    pub(super) fn begin_long_poll(&mut self, asked: Asked, watched: WatchedQuery, now: Tick) {
-        self.long_polls.insert(asked, (watched, now));
+    pub(super) fn begin_long_poll(&mut self, client: ClientRpc, watched: WatchedQuery, now: Tick) {
+        self.long_polls.insert(client, OpenWatch { watched, renewed: now });
     }
 
-    /// Keeps a watch from expiring. Returns false if it is not held.
-    pub(super) fn renew(&mut self, asked: Asked, now: Tick) -> bool {
-        self.long_polls
-            .get_mut(&asked)
-            .map(|it| it.1 = now)
-            .is_some()
+    /// Keeps a watch from expiring. Returns false if it is not open.
+    pub(super) fn renew(&mut self, client: ClientRpc, now: Tick) -> bool {
+        let Some(watch) = self.long_polls.get_mut(&client) else {
+            return false;
+        };
+        watch.renewed = now;
+        true
     }
 
-    pub(super) fn release(&mut self, asked: Asked) {
-        self.long_polls.remove(&asked);
+    pub(super) fn release(&mut self, client: ClientRpc) {
+        self.long_polls.remove(&client);
     }
 
     pub(super) fn release_all(&mut self) {
         self.long_polls.clear();
     }
 
-    /// Returns whether any held watch belongs to this host.
+    /// Returns whether any open watch belongs to this host.
     pub(super) fn has_host(&self, host: HostId) -> bool {
-        let next = self.long_polls.iter_from(&(host, RpcId::default())).next();
-        next.is_some_and(|it| it.0.0 == host)
+        let next = self.long_polls.iter_from(&ClientRpc::first_of(host)).next();
+        next.is_some_and(|(client, _)| client.host == host)
     }
 
     /// Drops the watches that were not renewed for two periods, because their hosts have stopped.
     /// Returns whether no watch remains and no review is running.
     pub(super) fn expire(&mut self, now: Tick) -> bool {
         self.long_polls
-            .retain(|_, it| now - it.1 < 2 * RENEWAL_TICKS);
+            .retain(|_, watch| now - watch.renewed < 2 * RENEWAL_TICKS);
         self.long_polls.is_empty() && !self.is_reviewing
     }
 
@@ -104,20 +131,29 @@ impl Watches {
     }
 
     /// Returns the watches for a review, if one is due and none is running.
-    pub(super) fn begin_review(&mut self) -> Option<Vec<(Asked, WatchedQuery)>> {
-        (!self.is_reviewing && mem::take(&mut self.is_outdated)).then_some(())?;
-        self.is_reviewing = !self.long_polls.is_empty();
-        let all = self
-            .long_polls
-            .iter()
-            .map(|(&asked, it)| (asked, it.0.clone()));
-        self.is_reviewing.then(|| all.collect())
+    pub(super) fn begin_review(&mut self) -> Option<Vec<WatchToReview>> {
+        // A change during a review stays noted, because the running job may have read the state before it.
+        if self.is_reviewing || !self.is_outdated {
+            return None;
+        }
+        self.is_outdated = false;
+        if self.long_polls.is_empty() {
+            return None;
+        }
+        self.is_reviewing = true;
+        let watches = self.long_polls.iter().map(|(&client, watch)| WatchToReview {
+            client,
+            watched: watch.watched.clone(),
+        });
+        Some(watches.collect())
     }
 
     /// Ends a review, and drops the watches that have got new answers.
     pub(super) fn end_review(&mut self, changes: &Changes) {
         self.is_reviewing = false;
-        changes.iter().for_each(|it| self.release(it.0));
+        for change in changes {
+            self.release(change.client);
+        }
     }
 }
 
@@ -129,11 +165,11 @@ mod tests {
         start: 1,
         number: 1,
     };
-    const ASKED: [Asked; 2] = [(HostId(1), RPC_ID), (HostId(2), RPC_ID)];
+    const CLIENTS: [ClientRpc; 2] = [ClientRpc { host: HostId(1), rpc_id: RPC_ID }, ClientRpc { host: HostId(2), rpc_id: RPC_ID }];
 
     #[test]
     fn a_change_during_a_review_causes_another_one() {
-        let (mut watches, [early, late]) = (Watches::default(), ASKED);
+        let (mut watches, [early, late]) = (Watches::default(), CLIENTS);
         watches.begin_long_poll(early, WatchedQuery::default(), Tick::START);
         assert_eq!(watches.begin_review(), None);
         watches.note_change();
@@ -141,15 +177,15 @@ mod tests {
         watches.begin_long_poll(late, WatchedQuery::default(), Tick::START);
         watches.note_change();
         assert_eq!(watches.begin_review(), None);
-        watches.end_review(&vec![(early, None)]);
-        assert_eq!(watches.begin_review().unwrap()[0].0, late);
+        watches.end_review(&vec![ChangedAnswer { client: early, answer: None }]);
+        assert_eq!(watches.begin_review().unwrap()[0].client, late);
     }
 
     #[test]
     fn only_a_renewed_watch_stays() {
-        let (mut watches, [renewed, other]) = (Watches::default(), ASKED);
-        for asked in [renewed, other] {
-            watches.begin_long_poll(asked, WatchedQuery::default(), Tick::START);
+        let (mut watches, [renewed, other]) = (Watches::default(), CLIENTS);
+        for client in [renewed, other] {
+            watches.begin_long_poll(client, WatchedQuery::default(), Tick::START);
         }
         assert!(watches.renew(renewed, Tick::after_start(RENEWAL_TICKS)));
         assert!(!watches.expire(Tick::after_start(2 * RENEWAL_TICKS)));

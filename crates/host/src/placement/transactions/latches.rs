@@ -1,9 +1,7 @@
 //! The order of the transactions in one group.
 //!
 //! An owner joins the queues of all its keys in one step, so it waits only for earlier owners, and no cycle can form. An owner of the whole
-//! group waits for all earlier ones, and holds back all later ones.
-//!
-//! A *latch* is a lock on the hash of a key, and its *owner* is a transaction. `Keys` without hashes stands for the whole group.
+//! group waits for all earlier ones, and blocks all later ones.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,6 +14,7 @@ struct Claim {
     missing: usize,
 }
 
+/// `O` identifies an owner, which is a transaction.
 pub(super) struct Latches<O> {
     claims: BTreeMap<O, Claim>,
     /// The keys that are latched, each with the owners that wait for it.
@@ -48,7 +47,7 @@ impl<O: Copy + Ord> Latches<O> {
         self.admit();
     }
 
-    /// Moves the held back owners into the queues of their keys, in order, until an owner of the whole group blocks the way.
+    /// Moves the blocked owners into the queues of their keys, in order, until an owner of the whole group blocks the way.
     fn admit(&mut self) {
         while let Some((owner, keys)) = self.blocked.pop_front() {
             if self.is_exclusive || keys.hashes.is_none() && !self.claims.is_empty() {
