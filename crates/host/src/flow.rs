@@ -16,7 +16,7 @@
 //! | `budget` | which group may send entries or commands to a peer |
 //! | `disk` | how much may wait for the own disk, when it hangs, and which disks are clearly slower than others |
 //! | `apply_lag` | whether a state machine is too far behind to lead |
-//! | `unapplied` | whether a repeated write is still in the log, and when a write is repeated |
+//! | `unapplied` | whether a retried write is still in the log, and when a write is retried |
 //! | `bottlenecks` | which resources the status names |
 //!
 //! These modules know neither Raft nodes nor connections. `host_engine/flow.rs`, `group/groups/budgets.rs` and `transport/receipts.rs`
@@ -30,7 +30,7 @@ mod disk;
 mod unapplied;
 mod window;
 
-pub(crate) use self::admission::{AdmissionControl, Deadline, GroupState, QueuedWrite, WriteSink};
+pub(crate) use self::admission::{AdmissionControl, GroupState, WriteSink, Deadline, QueuedWrite};
 pub(crate) use self::apply_lag::ApplyLag;
 pub(crate) use self::bottlenecks::{Bottlenecks, Resource};
 pub(crate) use self::budget::{Budget, Priority, Sender};

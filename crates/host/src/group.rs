@@ -9,15 +9,14 @@
 //! * `compaction` decides which groups save their state, and which writes wait for room in the log.
 //! * `scrubber` reads the stored files in the background, and has damaged ones replaced.
 //!
-//! The way of a message: `Groups::step` passes it to the Raft node, and marks the group as *touched*. In the next round,
-//! `Groups::work` adds the new entries to the batch of the log, sends the answers, and starts a job for the committed entries.
+//! The way of a message: `Groups::step` passes it to the Raft node, and marks the group as touched. In the next round, `Groups::run_ready_loop` adds the new entries to the batch of the log, sends the answers, and starts a job for the committed entries.
 
 mod compaction;
 mod groups;
-mod idle_clock;
 mod life_cycle;
 mod observer;
 mod opener;
+mod idle_clock;
 mod peers;
 pub(crate) mod pipeline;
 mod proposals;

@@ -1,7 +1,6 @@
 //! When the writes of the callers on this host are sent.
 //!
-//! Two windows limit the writes without a result. That of a *flow* is for one group, whose state machine can be slow. That of a *pool*
-//! is for all groups with the same leading host, which share its links, its disk and its threads. The pool has a higher target, so it
+//! Two windows limit the writes without a result. That of a flow is for one group, whose state machine can be slow. That of a pool is for all groups with the same leading host, which share its links, its disk and its threads. The pool has a higher target, so it
 //! only closes if many flows are already at their minimum. Its flows then take turns.
 //!
 //! **Invariant:** the writes of a group are sent in the order of their arrival. A write that is shed was never sent.
@@ -19,7 +18,7 @@ const FEW_FLOWS: usize = 4;
 /// An idle flow or pool keeps its window for this number of election timeouts.
 const IDLE_TIMEOUTS: u32 = 10;
 
-/// How long a caller waits.
+/// How long the caller of a write waits for its result.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Deadline {
     /// The timeout in milliseconds, or 0 if the host knows none.
@@ -53,7 +52,7 @@ pub(crate) struct GroupState {
     pub(crate) oldest: u64,
 }
 
-/// The groups, by their keys.
+/// The groups that take admitted writes, by their keys.
 pub(crate) trait WriteSink<K, W> {
     /// Returns whether a group needs no turn while it has no write in flight.
     fn goes_first(&self, key: K) -> bool;
@@ -63,7 +62,7 @@ pub(crate) trait WriteSink<K, W> {
     fn send(&mut self, key: K, write: W) -> u64;
 }
 
-/// The part that flows and pools have in common.
+/// A window for the bytes of unfinished writes, with the measurements that adapt it.
 struct InFlightLimit {
     window: Window,
     in_flight: u64,
@@ -90,7 +89,8 @@ impl InFlightLimit {
     /// Adapts the window to the latency of a finished batch. The latency estimate rises at once, but falls only slowly.
     fn observe(&mut self, sample: LatencySample, target: Duration, now: Instant) {
         self.window.adjust(sample, target);
-        (self.latency, self.progressed) = (sample.took.max(self.latency - self.latency / 16), now);
+        self.latency = sample.took.max(self.latency - self.latency / 16);
+        self.progressed = now;
     }
 
     /// Returns the time that a further write needs, with a margin. Old measurements must not shed all writes.
@@ -115,6 +115,7 @@ struct SentBatch {
     timeout: Option<Duration>,
 }
 
+/// The writes of this host to one group.
 struct Flow<W> {
     limit: InFlightLimit,
     leader: Option<HostId>,
@@ -137,6 +138,7 @@ struct Flow<W> {
     is_queued: bool,
 }
 
+/// The window that all flows to one leading host share.
 struct LeaderPool<K> {
     limit: InFlightLimit,
     /// The number of flows with bytes in this pool.
@@ -158,7 +160,8 @@ impl<K> LeaderPool<K> {
 
     /// Records a batch that has its results. If no queue can have delayed the batch, its latency replaces `fastest` even if it is higher.
     fn observe(&mut self, batch: &SentBatch, target: Duration, now: Instant) {
-        let (bytes, took) = (batch.bytes, now.saturating_duration_since(batch.sent));
+        let bytes = batch.bytes;
+        let took = now.saturating_duration_since(batch.sent);
         if took < self.fastest || batch.in_pool == bytes || self.limit.window.is_smallest() {
             self.fastest = took;
         }
@@ -250,24 +253,18 @@ impl<W: QueuedWrite> Flow<W> {
 
     /// Updates the bytes of this flow that count against the window of its pool. Overdue bytes and stalled flows do not count.
     fn update<K>(&mut self, pool: &mut LeaderPool<K>) {
-        self.set_pooled(
-            if self.is_stalled {
-                0
-            } else {
-                self.limit.in_flight - self.overdue
-            },
-            pool,
-        );
+        let bytes = if self.is_stalled { 0 } else { self.limit.in_flight - self.overdue };
+        self.set_pooled(bytes, pool);
     }
 
     /// Moves this flow to the pool of its leader.
     fn follow<K>(&mut self, leader: Option<HostId>, pools: &mut Pools<K>) {
         if leader != self.leader {
-            pools
-                .get_mut(&self.leader)
-                .into_iter()
-                .for_each(|it| self.set_pooled(0, it));
-            (self.leader, self.is_queued) = (leader, false);
+            if let Some(old_pool) = pools.get_mut(&self.leader) {
+                self.set_pooled(0, old_pool);
+            }
+            self.leader = leader;
+            self.is_queued = false;
         }
     }
 
@@ -288,7 +285,8 @@ impl<W: QueuedWrite> Flow<W> {
         sink: &mut impl WriteSink<K, W>,
         now: Instant,
     ) {
-        let (mut bytes, timeout) = (write.cost_bytes(), write.deadline().timeout());
+        let mut bytes = write.cost_bytes();
+        let timeout = write.deadline().timeout();
         let end = sink.send(key, write);
         self.limit.in_flight += bytes;
         self.update(pool);
@@ -300,7 +298,8 @@ impl<W: QueuedWrite> Flow<W> {
             }
             Some(_) => {}
         }
-        let (in_flow, in_pool) = (self.limit.in_flight, pool.limit.in_flight);
+        let in_flow = self.limit.in_flight;
+        let in_pool = pool.limit.in_flight;
         grow_queue(&mut self.batches).push_back(SentBatch {
             end,
             sent: now,
@@ -320,11 +319,9 @@ impl<W: QueuedWrite> Flow<W> {
         now: Instant,
     ) {
         while let Some(batch) = self.batches.front().filter(|it| it.end <= oldest) {
-            let (bytes, took, target) = (
-                batch.bytes,
-                now.saturating_duration_since(batch.sent),
-                rules.target(batch.timeout, pool),
-            );
+            let bytes = batch.bytes;
+            let took = now.saturating_duration_since(batch.sent);
+            let target = rules.target(batch.timeout, pool);
             self.limit.in_flight -= bytes;
             self.overdue = self.overdue.saturating_sub(bytes);
             // A batch without results is a sample only if it was late. It says nothing about the pool.
@@ -351,14 +348,14 @@ impl<W: QueuedWrite> Flow<W> {
 
     /// Takes the writes in flight out of the pool, if none has ended for a long time.
     fn check_progress<K>(&mut self, pool: &LeaderPool<K>, target: Duration, now: Instant) {
-        if let Some(oldest) = self
-            .batches
-            .front()
-            .filter(|_| now > self.limit.progressed + 3 * target)
-        {
+        let Some(oldest) = self.batches.front() else {
+            return;
+        };
+        if now > self.limit.progressed + 3 * target {
             self.is_stalled |= pool.has_overtaken(oldest, target);
             // The next `update` removes these bytes from the pool.
-            (self.overdue, self.limit.progressed) = (self.limit.in_flight, now);
+            self.overdue = self.limit.in_flight;
+            self.limit.progressed = now;
         }
     }
 
@@ -401,10 +398,9 @@ impl<W: QueuedWrite> Flow<W> {
             .front()
             .and_then(|(arrival, write)| self.refusal(*arrival, write, pool, rules, now))
         {
-            self.waiting
-                .pop_front()
-                .into_iter()
-                .for_each(|(_, it)| self.refuse(it, error));
+            if let Some((_, write)) = self.waiting.pop_front() {
+                self.refuse(write, error);
+            }
         }
     }
 
@@ -447,11 +443,10 @@ impl<W: QueuedWrite> Flow<W> {
         (rules, now): (&AdmissionRules, Instant),
     ) {
         self.shed(pool, rules, now);
-        while let Some((_, write)) = self
-            .may_send(pool)
-            .then(|| self.waiting.pop_front())
-            .flatten()
-        {
+        while self.may_send(pool) {
+            let Some((_, write)) = self.waiting.pop_front() else {
+                break;
+            };
             self.send((key, write), pool, sink, now);
             self.shed(pool, rules, now);
         }
@@ -494,7 +489,8 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
     /// Sends a new write if the windows have room, and otherwise queues it. If its caller prefers an error to waiting, and the queue is
     /// older than the target latency, the write fails with `Busy`.
     pub(crate) fn add(&mut self, key: K, write: W, sink: &mut impl WriteSink<K, W>, now: Instant) {
-        let (rules, deadline) = (&self.rules, write.deadline());
+        let rules = &self.rules;
+        let deadline = write.deadline();
         let flow = self
             .flows
             .entry(key)
@@ -530,10 +526,8 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
     /// Frees their bytes and adapts the windows. Then sends the waiting writes of this group, and of the others in its pool.
     pub(crate) fn finished(&mut self, key: K, sink: &mut impl WriteSink<K, W>, now: Instant) {
         if let Some((flow, state)) = self.flows.get_mut(&key).zip(sink.state(key)) {
-            let (leader, pool) = (
-                flow.leader,
-                self.rules.pool(&mut self.pools, flow.leader, now),
-            );
+            let leader = flow.leader;
+            let pool = self.rules.pool(&mut self.pools, flow.leader, now);
             flow.finish((state.oldest, true), pool, &self.rules, now);
             flow.drain(key, pool, sink, (&self.rules, now));
             Self::give_turns((leader, pool), &mut self.flows, sink, (&self.rules, now));
@@ -547,12 +541,10 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         sink: &mut impl WriteSink<K, W>,
         (rules, now): (&AdmissionRules, Instant),
     ) {
-        while let Some(key) = pool
-            .limit
-            .is_open()
-            .then(|| pool.queue.pop_front())
-            .flatten()
-        {
+        while pool.limit.is_open() {
+            let Some(key) = pool.queue.pop_front() else {
+                break;
+            };
             if let Some(flow) = flows
                 .get_mut(&key)
                 .filter(|it| it.is_queued && it.leader == leader)
@@ -575,7 +567,8 @@ impl<K: Copy + Ord, W: QueuedWrite> AdmissionControl<K, W> {
         now: Instant,
     ) -> Vec<HostId> {
         self.rules.base_latency = base_latency;
-        let (rules, mut busy) = (&self.rules, Vec::new());
+        let rules = &self.rules;
+        let mut busy = Vec::new();
         let is_recent =
             |limit: &InFlightLimit| now < limit.progressed + IDLE_TIMEOUTS * rules.election_timeout;
         self.flows.retain(|&key, flow| {

@@ -1,4 +1,4 @@
-//! The committed entries that a state machine has yet to apply. The callers of a new leader would wait for all of them.
+//! The apply lag: the committed entries that a state machine has yet to apply. The callers of a new leader would wait for all of them.
 
 use almadia::LogIndex;
 
@@ -43,12 +43,14 @@ impl ApplyLag {
         self.period_ticks += 1;
         if u64::from(self.period_ticks) == ELECTION_TICKS {
             self.last_count = self.count(applied).try_into().unwrap_or(u32::MAX);
-            (self.period_start, self.period_ticks) = (applied, 0);
+            self.period_start = applied;
+            self.period_ticks = 0;
         }
         self.awaited_ticks = self.awaited_ticks.saturating_add(1);
         if applied >= self.awaited {
             self.was_late = self.awaited_ticks >= LATE_TICKS && handed > applied;
-            (self.awaited, self.awaited_ticks) = (handed, 0);
+            self.awaited = handed;
+            self.awaited_ticks = 0;
         }
     }
 
@@ -57,7 +59,7 @@ impl ApplyLag {
         committed.0 > applied.0 + USUAL_ENTRIES + self.count(applied).max(self.last_count.into())
     }
 
-    /// Returns whether the leader has to be reminded of a long backlog in this tick.
+    /// Returns whether the leader has to be reminded of a long apply lag in this tick.
     pub(crate) fn is_due(&self) -> bool {
         u64::from(self.period_ticks) % DECLINE_TICKS == 0
     }

@@ -1,6 +1,6 @@
 //! The budget for the entries and the commands that all groups send to one peer.
 //!
-//! The sender puts *marks* between its frames, and the peer answers each one with a *receipt*. The window limits the bytes without a
+//! The sender puts ack requests between its frames, and the peer answers each one with a receipt. The window limits the bytes without a
 //! receipt, wherever they wait. Receipts come from the connection and not from Raft. So a rejection, a lost leadership or a stalled
 //! replica holds no budget.
 //!
@@ -57,13 +57,13 @@ impl Priority {
 #[derive(Default)]
 struct SenderQueue {
     senders: VecDeque<Sender>,
-    /// The cost of the bytes that this line is ahead of the others.
+    /// The cost of the bytes that this queue is ahead of the others.
     debt: u64,
 }
 
 struct SentAckRequest {
     sent: Instant,
-    /// The bytes since the previous mark. A *probe* has none, and measures the round trip of an empty link.
+    /// The bytes since the previous ack request. A probe has none, and measures the round trip of an empty link.
     bytes: u64,
     in_flight: u64,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Budget {
     window: Window,
     ack_requests: VecDeque<SentAckRequest>,
     in_flight: u64,
-    /// The part of `in_flight` that was sent after the last mark.
+    /// The part of `in_flight` that was sent after the last ack request.
     bytes_since_request: u64,
     /// The size of the entries that are being read for this peer.
     reserved: u64,
@@ -127,11 +127,14 @@ impl Budget {
     /// Forgets the bytes on the last connection. The path of the new one can be slower.
     pub(crate) fn reconnect(&mut self) {
         self.ack_requests.clear();
-        // The bytes after the last mark still count, unless no receipts can be expected.
-        self.bytes_since_request *= u64::from(self.is_limited);
+        // The bytes after the last ack request still count, unless no receipts can be expected.
+        if !self.is_limited {
+            self.bytes_since_request = 0;
+        }
         self.window = Window::new(4 * self.unit_bytes, self.unit_bytes);
-        (self.in_flight, self.next_probe, self.is_draining) =
-            (self.bytes_since_request, None, false);
+        self.in_flight = self.bytes_since_request;
+        self.next_probe = None;
+        self.is_draining = false;
     }
 
     const fn has_room(&self) -> bool {
@@ -171,7 +174,8 @@ impl Budget {
 
     /// Keeps room for entries until they are read from the disk.
     pub(crate) fn reserve(&mut self, bytes: u64) {
-        (self.reserved, self.reservation_ticks) = (self.reserved + bytes, RESERVATION_TICKS);
+        self.reserved = self.reserved + bytes;
+        self.reservation_ticks = RESERVATION_TICKS;
         self.charge_turn(bytes);
     }
 
@@ -194,7 +198,9 @@ impl Budget {
     /// Chooses the next waiting sender by weighted fair queueing: the priority with the least debt goes first. Returns `None` if the
     /// window is full or no sender waits.
     pub(crate) fn begin_turn(&mut self) -> Option<Sender> {
-        self.has_room().then_some(())?;
+        if !self.has_room() {
+            return None;
+        }
         let occupied = Priority::ALL
             .into_iter()
             .zip(&self.queues)
@@ -214,7 +220,7 @@ impl Budget {
         self.turn = None;
     }
 
-    /// Returns whether to send an empty mark before the next frame, and records it as sent. Its receipt measures the round trip without a
+    /// Returns whether to send an empty ack request before the next frame, and records it as sent. Its receipt measures the round trip without a
     /// queue.
     pub(crate) fn takes_probe(&mut self, now: Instant) -> bool {
         let is_due = self.ack_requests.is_empty() && self.next_probe <= Some(now);
@@ -230,7 +236,7 @@ impl Budget {
         is_due
     }
 
-    /// Returns whether to request a receipt after the last frame, and records that mark as sent. One is due after each eighth of the
+    /// Returns whether to request a receipt after the last frame, and records that request as sent. One is due after each eighth of the
     /// window.
     pub(crate) fn takes_ack_request(&mut self, now: Instant) -> bool {
         let is_due = self.bytes_since_request >= self.window.bytes / 8;
@@ -244,7 +250,7 @@ impl Budget {
         is_due
     }
 
-    /// Frees the bytes of the oldest mark when its receipt arrives, and adapts the window to the latency. `has_waited` means that the
+    /// Frees the bytes of the oldest ack request when its receipt arrives, and adapts the window to the latency. `has_waited` means that the
     /// peer has delayed the receipt for its disk, so the latency says nothing about the link.
     pub(crate) fn receive(&mut self, has_waited: bool, now: Instant) {
         let Some(SentAckRequest {
@@ -256,7 +262,8 @@ impl Budget {
             return;
         };
         let took = now.saturating_duration_since(sent);
-        (self.in_flight, self.working_ticks) = (self.in_flight - bytes, WORKING_TICKS);
+        self.in_flight = self.in_flight - bytes;
+        self.working_ticks = WORKING_TICKS;
         if has_waited {
             self.peer_disk_ticks = WORKING_TICKS;
         } else if bytes == 0 {
@@ -291,7 +298,7 @@ impl Budget {
         self.is_draining &= !self.ack_requests.is_empty();
     }
 
-    /// Returns the time for which the oldest mark has waited, if it is a probe.
+    /// Returns the time for which the oldest ack request has waited, if it is a probe.
     pub(crate) fn probe_time(&self, now: Instant) -> Option<Duration> {
         self.ack_requests
             .front()
@@ -346,10 +353,10 @@ impl Budget {
     }
 
     pub(crate) fn check_invariants(&self) {
-        let marked: u64 = self.ack_requests.iter().map(|it| it.bytes).sum();
+        let requested: u64 = self.ack_requests.iter().map(|it| it.bytes).sum();
         assert_eq!(
             self.in_flight,
-            marked + self.bytes_since_request,
+            requested + self.bytes_since_request,
             "a part of a budget never returns"
         );
         assert_eq!(

@@ -1,6 +1,6 @@
 //! The speed of the own disk, and of the disks of the other hosts.
 //!
-//! The *sync time* of a disk is the least time of its last small writes. Neither a queue nor a single delay raises it. So it separates
+//! The sync time of a disk is the least time of its last small writes. Neither a queue nor a single delay raises it. So it separates
 //! a slow disk from a busy one.
 
 use std::time::Duration;
@@ -53,11 +53,12 @@ impl DiskPace {
     pub(crate) fn written(&mut self, bytes: u64, took: Duration) {
         // The batches of a slow disk grow. Up to a limit, the time that their size cannot explain counts too.
         let unexplained = took.saturating_sub(Duration::from_secs_f64(bytes as f64 / SLOWEST_RATE));
-        let time = match bytes <= SMALL_BYTES || took < self.sync_time() {
-            true => Some(took),
-            false => {
-                Some(unexplained).filter(|&it| bytes <= 4 * SMALL_BYTES && it > self.sync_time())
-            }
+        let time = if bytes <= SMALL_BYTES || took < self.sync_time() {
+            Some(took)
+        } else if bytes <= 4 * SMALL_BYTES && unexplained > self.sync_time() {
+            Some(unexplained)
+        } else {
+            None
         };
         if let Some(time) = time {
             self.last_times.rotate_right(1);

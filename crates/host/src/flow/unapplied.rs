@@ -12,7 +12,7 @@ use crate::tuning::ELECTION_TICKS;
 /// The bytes that the slowest expected link carries in a tick.
 const SLOWEST_RATE: u64 = 8 << 10;
 
-/// Returns the additional ticks before a write of this size is repeated, if its connection and its leader report each loss.
+/// Returns the additional ticks before a write of this size is retried, if its connection and its leader report each loss.
 pub(crate) const fn reliable_delay_ticks(bytes: usize) -> u64 {
     8 * ELECTION_TICKS + bytes as u64 / SLOWEST_RATE
 }

@@ -34,17 +34,19 @@ impl Window {
     /// Moves the window towards the measured rate times `target`. A sample within the target can only grow it, and a late one can only
     /// shrink it.
     pub(super) fn adjust(&mut self, sample: LatencySample, target: Duration) {
-        let (now, in_flight) = (self.bytes as f64, sample.in_flight.max(1) as f64);
+        let current = self.bytes as f64;
+        let in_flight = sample.in_flight.max(1) as f64;
         // The constant part lets the windows of several hosts converge to equal shares of one bottleneck.
         let goal = in_flight * target.div_duration_f64(sample.took).min(MAX_GROWTH)
             + (self.min_bytes / 8) as f64;
         // A sample has more weight if it is a larger part of the bytes that were in flight.
         let share = 2.0 * sample.bytes as f64 / in_flight;
-        let change = match sample.took <= target {
-            true => (goal - now).max(0.0) * share.min(1.0),
+        let change = if sample.took <= target {
+            (goal - current).max(0.0) * share.min(1.0)
+        } else {
             // A single delay must not close the window.
-            false => (goal - now).min(0.0) * share.min(0.5),
+            (goal - current).min(0.0) * share.min(0.5)
         };
-        self.bytes = ((now + change) as u64).max(self.min_bytes);
+        self.bytes = ((current + change) as u64).max(self.min_bytes);
     }
 }

@@ -5,7 +5,7 @@
 //! slow or broken. The log then moves its entries into kept files, so that the other groups continue. The kept entries still count
 //! against the room of the stuck group itself. The log waits for a large snapshot that makes progress, until other groups need the room.
 //!
-//! A leader also *retains* the entries after a snapshot while another replica catches up. These are kept too, but do not count against
+//! A leader also retains the entries after a snapshot while another replica catches up. These are kept too, but do not count against
 //! its room.
 //!
 //! `saves` runs the jobs that save states, and `room` decides which writes the log accepts. `large` adapts both to large states. For
@@ -33,8 +33,8 @@ use self::saves::Saves;
 use self::trials::Trials;
 use super::groups::{GroupOutput, Groups, GroupsView};
 use crate::clock::Tick;
-use crate::event_log::LogLine;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::event_log::LogLine;
 use crate::log::{GroupId, NeededEntries};
 use crate::machine::{SaveReason, SaveReport, TrialEncoding};
 use crate::membership::{ReplicaKey, Split};
@@ -85,7 +85,7 @@ pub(crate) struct Compaction {
     demands: SortedMap<GroupId, Demand>,
     /// The groups that retain entries for other replicas.
     retaining: BTreeSet<GroupId>,
-    /// Whether the log may use kept files. With them, a host cannot go back to the first release.
+    /// Whether the log may use kept files. With them, a host cannot be downgraded to the first release.
     pub(crate) may_keep: bool,
     saves: Saves,
     room: RoomWaiters,
@@ -119,13 +119,16 @@ impl Compaction {
 
     /// Returns the groups whose entries the log has to move into kept files. `can_wait` is false if other groups need the room.
     pub(crate) fn stuck(&self, now: Tick, can_wait: bool) -> BTreeSet<GroupId> {
+        if !self.may_keep {
+            return BTreeSet::new();
+        }
         let is_awaited = |id| can_wait && self.is_worth_waiting(id, now);
         let stuck = self.demands.iter().filter(|(_, it)| it.is_stuck(now));
         let moved = stuck.map(|(id, _)| id).filter(|&&id| !is_awaited(id));
         let all = moved
             .chain(&self.retaining)
             .chain(self.histories.keeping.keys());
-        all.copied().filter(|_| self.may_keep).collect()
+        all.copied().collect()
     }
 
     /// Acts on the output of a group: requests a snapshot that a peer needs, queues a leader that is out of log space, and starts
@@ -139,7 +142,10 @@ impl Compaction {
     ) {
         let has_news =
             output.wants_snapshot || output.is_out_of_room || !output.snapshots.is_empty();
-        let Some(group) = has_news.then(|| groups.get_mut(id)).flatten() else {
+        if !has_news {
+            return;
+        }
+        let Some(group) = groups.get_mut(id) else {
             return;
         };
         if output.wants_snapshot {
@@ -219,7 +225,7 @@ impl Compaction {
         self.tick_large(groups, storage, transport);
         self.tick_histories(groups);
         self.tick_trials(groups);
-        // With `throttles_cleaning`, a log with kept files is cleaned less often, which slows down the writers.
+        // Cleaning a log with kept files less often slows down the writers.
         storage.throttles_cleaning = !self.retaining.is_empty()
             && self.tick_retentions(groups, storage.max_bytes(), transport)
             || self.is_over_limit();
@@ -264,7 +270,9 @@ impl Compaction {
         max_bytes: u64,
         transport: &Transport,
     ) -> bool {
-        let (mut has_progress, mut is_costly, now) = (false, false, groups.now());
+        let mut has_progress = false;
+        let mut is_costly = false;
+        let now = groups.now();
         // The waiting transfers come last.
         for transfer in transport.transfers().filter(|it| it.is_sending) {
             if let Some(group) = groups.get_mut(GroupId(transfer.group)) {
@@ -282,9 +290,12 @@ impl Compaction {
             if group.pace_retentions(kept_bytes, max_bytes, &self.settings) {
                 groups.touch(id);
             }
-            // The time for compaction begins when a retention ends. One that ends at once must not put it off: its transfer is repeated.
-            if let Some(demand) = self.demands.get_mut(&id).filter(|_| is_retaining) {
-                (demand.since, demand.retained_bytes) = (now, kept_bytes);
+            // The time for compaction begins when a retention ends. One that ends at once must not put it off: its transfer is retried.
+            if is_retaining {
+                if let Some(demand) = self.demands.get_mut(&id) {
+                    demand.since = now;
+                    demand.retained_bytes = kept_bytes;
+                }
             }
             is_retaining
         });
@@ -301,14 +312,14 @@ impl Compaction {
         groups: &mut Groups,
         storage: &mut Storage,
     ) {
-        let (earlier, now) = (mem::take(&mut self.demands), groups.now());
+        let earlier = mem::take(&mut self.demands);
+        let now = groups.now();
         // Votes and changes of the members never wait for room, and each restart of the host begins the waiting time again.
         // So a log above 1.75 times its limit does not wait for a group that does not run.
         let is_overfull = self.may_keep && storage.used_bytes() / 7 > storage.max_bytes() / 4;
         let mut goals = SortedMap::new();
         let all = kept.iter().map(|it| (it, it.bytes));
-        for (&NeededEntries { group, last, .. }, kept_bytes) in
-            all.chain(blocking.iter().map(|it| (it, 0)))
+        for (&NeededEntries { group, last, .. }, kept_bytes) in all.chain(blocking.iter().map(|it| (it, 0)))
         {
             let demand = self.demands.entry(group).or_insert_with(|| {
                 let start = storage.log(group).begins_after().index;
@@ -339,13 +350,7 @@ impl Compaction {
     }
 
     /// Makes a group remove its entries up to `goal`, as far as they are applied.
-    fn compact_to(
-        &mut self,
-        id: GroupId,
-        goal: LogIndex,
-        groups: &mut Groups,
-        storage: &mut Storage,
-    ) {
+    fn compact_to(&mut self, id: GroupId, goal: LogIndex, groups: &mut Groups, storage: &mut Storage) {
         let now = groups.now();
         let Some(group) = groups.get_mut(id).filter(|it| !it.is_retaining()) else {
             return;
@@ -376,12 +381,16 @@ impl Compaction {
             CompactionDone::Save(key, SaveReport::Saved(saved)) => {
                 self.saved(key, &saved, groups, storage)
             }
-            CompactionDone::ReplacedSnapshotsRemoved(id, has_held) => {
-                self.saves.blocked.retain(|&it| it != id || !has_held);
+            CompactionDone::ReplacedSnapshotsRemoved(id, has_blocked_saves) => {
+                if has_blocked_saves {
+                    self.saves.blocked.remove(&id);
+                }
                 groups.unpin(id);
             }
             CompactionDone::Tried(results, queue, took) => {
-                self.trials.thread_since.take_if(|_| queue == Queue::Save);
+                if queue == Queue::Save {
+                    self.trials.thread_since = None;
+                }
                 self.tried(results, took, groups, storage)
             }
             CompactionDone::Space(space) => self.large.measured(space, groups.now()),
@@ -419,7 +428,7 @@ impl Compaction {
         storage.note_entries_removed(!self.saves.has_waiting());
         let Some(ReplacedSnapshots {
             before,
-            blocks_saves: holds,
+            blocks_saves,
         }) = replaced
         else {
             return;
@@ -430,7 +439,7 @@ impl Compaction {
                 group.raft.snapshot_sent(to, SnapshotStatus::Failed);
             }
         }
-        if is_placed || holds {
+        if is_placed || blocks_saves {
             // A late job would remove the files of the next incarnation.
             groups.pin(id);
         }
@@ -438,7 +447,7 @@ impl Compaction {
         // After an error, the next snapshot removes these files.
         self.jobs.push(TypedJob::background(move || {
             drop(snapshots.remove_replaced(id, before));
-            (is_placed || holds).then_some(CompactionDone::ReplacedSnapshotsRemoved(id, holds))
+            (is_placed || blocks_saves).then_some(CompactionDone::ReplacedSnapshotsRemoved(id, blocks_saves))
         }));
     }
 

@@ -1,27 +1,26 @@
 //! The groups that run on this host.
 //!
-//! An event *touches* the groups that it concerns. A round of the engine collects the output only of these.
+//! An event touches the groups that it concerns, and a round of the engine runs the Ready loop only for these. So idle groups cost nothing. The steps for one group:
 //!
-//! * `view` is what other parts can read.
-//! * `messages` passes frames to a group, and collects its output. `applying` exchanges tasks and results with its state machine.
-//! * `scheduler` knows which groups need ticks, and `ticks` passes these on. `sleep` wakes groups after failures, and `waking` limits
-//!   how many wake at once.
-//! * `fetching` reads entries from the disk for the Raft nodes. `budgets` limits the entries that these send.
-//! * `consistency` stamps the time, fires timers, and compares the replicas.
-//! * `status` publishes the status of a group.
+//! 1. [`Groups::step`] passes a message to its Raft node, or [`Groups::tick`] a tick. `scheduler` knows which groups need ticks. `sleep` wakes groups after failures, and `waking` limits how many wake at once.
+//! 2. [`Groups::run_ready_loop`] adds its new entries to the batch of the log, and sends its messages within the `budgets` of the links. `fetching` reads older entries from the disk.
+//! 3. `applying` passes the committed entries to the state machine in a job, and [`Groups::done`] takes the results.
+//! 4. `consistency` compares these results with those of the other replicas, and `status` publishes the new status.
+//!
+//! Other parts read the groups through a [`GroupsView`].
 
 mod applying;
 mod budgets;
 mod consistency;
 mod fetching;
 mod messages;
-mod scheduler;
 mod sleep;
 mod status;
 mod ticks;
+mod scheduler;
+mod waking;
 mod usage;
 mod view;
-mod waking;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
@@ -82,7 +81,8 @@ pub(crate) struct Groups {
     latest_time: u64,
     ahead: Vec<Problem>,
     /// The last group that has had requests or entries, and the tick from which it counts as the only such group.
-    busy: (GroupId, Tick),
+    last_busy: GroupId,
+    only_busy_from: Tick,
     postponed: PostponedTasks,
     fetching: Fetching,
     budgets: Budgets,
@@ -127,7 +127,8 @@ impl Groups {
             has_services: false,
             latest_time: 0,
             ahead: Vec::new(),
-            busy: (FIRST_GROUP, Tick::START),
+            last_busy: FIRST_GROUP,
+            only_busy_from: Tick::START,
             view: GroupsView {
                 held_version: held_version(&settings, storage),
                 settings,
@@ -170,18 +171,21 @@ impl Groups {
 
     /// Returns the group that has recently been busy, unless others have been so too.
     pub(crate) fn only_busy(&self) -> Option<&RunningGroup> {
-        self.get(self.busy.0)
-            .filter(|_| self.view.now >= self.busy.1)
+        if self.view.now < self.only_busy_from {
+            return None;
+        }
+        self.get(self.last_busy)
     }
 
     /// Records activity of a group. After a change of the active group, `only_busy` returns none for a short time.
     fn note_busy(&mut self, id: GroupId) {
-        if self.busy.0 != id {
-            self.busy = (id, self.view.now + RECENT_TICKS);
+        if self.last_busy != id {
+            self.last_busy = id;
+            self.only_busy_from = self.view.now + RECENT_TICKS;
         }
     }
 
-    /// Returns a group, and marks it so that the next round collects its output.
+    /// Returns a group, and records that the next round collects its output.
     pub(crate) fn touch(&mut self, id: GroupId) -> Option<&mut RunningGroup> {
         let group = current(&mut self.view.running, id, self.view.now)?;
         self.touched.insert(id);
@@ -193,16 +197,16 @@ impl Groups {
         self.touch(key.group).filter(|it| it.key() == key)
     }
 
-    /// Returns the group of a caller. If it sleeps, its output is collected in its turn.
+    /// Returns the group of a caller. If it sleeps, it is queued to wake, and its output is collected then.
     pub(crate) fn touch_target(&mut self, target: CallTarget) -> Option<&mut RunningGroup> {
         // `None` means the first group. A key matches only the run of the group for which it was issued.
         let id = target.map_or(FIRST_GROUP, |it| it.group);
         let group = current(&mut self.view.running, id, self.view.now)
             .filter(|it| target.is_none_or(|key| it.key() == key))?;
         match group.activity {
-            // A resting group only skips ticks. The others sleep, and the timetable wakes only a limited number of them at a time.
+            // An idle group only skips ticks. The others sleep, and the scheduler wakes only a limited number of them at a time.
             Activity::Awake | Activity::Idle => drop(self.touched.insert(id)),
-            // After the restart of a host, nearly all groups doze.
+            // After the restart of a host, nearly all groups are `AsleepUntilCheck`.
             Activity::AsleepUntilCheck | Activity::Asleep | Activity::QueuedToWake(_) => {
                 self.scheduler.queue_to_wake(group, WakeReason::Callers)
             }
@@ -210,8 +214,7 @@ impl Groups {
         Some(group)
     }
 
-    /// Returns whether to collect the output of a touched group at once, and then removes its mark. A group with a steady flow of writes
-    /// has little to batch, and is in the cache of the processor now.
+    /// Returns whether to collect the output of a touched group at once, and then no longer counts it as touched. A group that coalesces its ticks has little to batch, and is in the cache of the processor now.
     pub(crate) fn take_if_coalescing(&mut self, id: GroupId) -> bool {
         self.get(id).is_some_and(RunningGroup::coalesces_ticks) && self.touched.remove(&id)
     }
@@ -229,11 +232,12 @@ impl Groups {
         summary: &mut StateSummary,
         storage: &mut Storage,
     ) {
-        let (key, id) = (group.key(), group.id());
+        let key = group.key();
+        let id = group.id();
         group.begin_at(self.view.now);
         self.has_services |= group.is_service;
         if self.view.now == Tick::START {
-            // The group can stamp a command before the first tick.
+            // The group can need a timestamp before the first tick.
             let first = self
                 .view
                 .running
@@ -250,26 +254,23 @@ impl Groups {
             .for_each(|it| it.held_version = self.view.held_version);
         group.raft.set_wanted(&self.view.wanted);
         self.prepare_recovery(&mut group, summary.last_applied, storage);
-        // Only a placed replica has this: the directives that its state machine has applied, such as a split.
         if let Some(directed) = summary.directed.take() {
             group.raft.set_directed(directed);
         }
         if self.view.is_leaving {
             group.raft.leave();
         }
-        // This records whether the members of the group permit it to sleep.
-        self.scheduler.check_members(&group);
+        self.scheduler.update_unsettled(&group);
         match id {
             FIRST_GROUP => self.scheduler.wake(&mut group),
             _ => self.scheduler.queue_to_wake(&mut group, WakeReason::Host),
         }
         self.note_disk(&mut group, storage);
         self.view.running.insert(id, group);
-        // This passes the version and the timers of a service to its consistency checks, and can pause the replica.
-        self.take_findings(key, summary, storage);
+        self.update_checks(key, summary, storage);
         match id {
             FIRST_GROUP => self.touched.insert(id),
-            // Its output waits for its turn.
+            // Its output waits until it is woken.
             _ => self.touched.remove(&id),
         };
     }
@@ -281,22 +282,18 @@ impl Groups {
         applied: LogId,
         storage: &mut Storage,
     ) {
-        // A hold is the decision of the last unsafe recovery: its term, and the log that it has chosen. `era` is the term of the last
-        // recovery that the Raft node knows.
-        let (id, hold) = (
-            group.id(),
-            storage.recovery_freeze(group.id()).unwrap_or_default(),
-        );
-        if group.is_leader() && group.raft.recovery_term() < hold.term {
+        let id = group.id();
+        let freeze = storage.recovery_freeze(group.id()).unwrap_or_default();
+        if group.is_leader() && group.raft.recovery_term() < freeze.term {
             self.fail(
                 id,
                 &"a recovery has begun while the group was opened. Open it again",
             );
-        } else if applied.term.0 < hold.term && hold.chosen.is_some_and(|it| it.lacks(applied)) {
+        } else if applied.term.0 < freeze.term && freeze.chosen.is_some_and(|it| it.lacks(applied)) {
             self.fail(id, &OTHER_HISTORY);
         }
         // A node with a lower term steps down, and waits for that recovery.
-        group.raft.freeze_for_recovery(Term(hold.term));
+        group.raft.freeze_for_recovery(Term(freeze.term));
         // The log records once that the state machine has its own disk, with its position and its members.
         let is_unknown = || read_on_disk(&storage.log(id)).is_none() && !storage.is_disk_full();
         if group.applier.replica.has_disk() && is_unknown() {
@@ -305,18 +302,18 @@ impl Groups {
         }
     }
 
-    /// Passes the entries of a recovery to a held group.
+    /// Passes the entries of a recovery to a group that it has frozen.
     pub(crate) fn append_recovered(&mut self, id: GroupId, entries: AppendEntries) {
         if let Some(appended) = self.touch(id).map(|it| it.raft.append_recovered(entries)) {
             self.check(id, appended);
         }
     }
 
-    /// Takes a group out of the running ones and out of the timetable, and invalidates the cached metrics of the leaders.
+    /// Takes a group out of the running ones and out of the scheduler, and invalidates the cached metrics of the leaders.
     pub(super) fn remove(&mut self, id: GroupId) -> Option<Box<RunningGroup>> {
         let group = self.view.running.remove(&id)?;
         self.scheduler.forget(&group);
-        self.forget_leaders(id);
+        self.invalidate_leader_metrics(id);
         Some(group)
     }
 
@@ -340,7 +337,9 @@ impl Groups {
         if let Some(position) = self.pins.iter().position(|&it| it == id) {
             self.pins.swap_remove(position);
         }
-        self.unpinned.extend((!self.contains(id)).then_some(id));
+        if !self.contains(id) {
+            self.unpinned.push(id);
+        }
     }
 
     pub(super) fn is_pinned(&self, id: GroupId) -> bool {
@@ -384,12 +383,20 @@ impl Groups {
     }
 
     /// Counts commands that a group has stored. When the catalog has used up its room, its disk is full like that of all others.
-    fn charge(&mut self, id: GroupId, bytes: u64) {
-        if let Some(room) = self.catalog_room.filter(|_| id == CATALOG) {
-            self.catalog_room = room.checked_sub(bytes).filter(|&it| it > 0);
-            if let Some(catalog) = self.view.running.get_mut(&id).filter(|_| bytes >= room) {
-                catalog.set_disk_full(true);
-            }
+    fn charge_catalog_reserve(&mut self, id: GroupId, bytes: u64) {
+        if id != CATALOG {
+            return;
+        }
+        let Some(room) = self.catalog_room else {
+            return;
+        };
+        if bytes < room {
+            self.catalog_room = Some(room - bytes);
+            return;
+        }
+        self.catalog_room = None;
+        if let Some(catalog) = self.view.running.get_mut(&id) {
+            catalog.set_disk_full(true);
         }
     }
 
@@ -419,7 +426,7 @@ impl Groups {
     }
 }
 
-/// Returns a group whose clock has counted the ticks for which it has rested.
+/// Returns a group whose clock has counted the ticks that it has skipped.
 fn current(
     running: &mut IdMap<GroupId, Box<RunningGroup>>,
     id: GroupId,

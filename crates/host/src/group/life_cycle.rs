@@ -8,11 +8,9 @@
 //!
 //! `attempts` opens groups, and `removal` removes their data. Releasing waits for the jobs of the state machine, and then drops it.
 //!
-//! Calls and results only mark their group as *due*. [`LifeCycle::settle`] then takes the next step with each such group.
+//! Calls and results only mark their group as due. [`LifeCycle::settle`] then takes the next step with each such group.
 //!
-//! The *first group* holds the metadata of the cluster, including the list of the groups on all hosts. The *catalog* is the group that
-//! assigns *placed* groups (shards) to some of the hosts. A group is *pinned* while a job outside its own queue uses its state machine or
-//! its files. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
+//! A group is pinned while a job outside its own queue uses its state machine or its files.
 
 mod attempts;
 mod removal;
@@ -36,8 +34,8 @@ use super::opener::OpenResult;
 use super::running::RunningGroup;
 use crate::clock::Tick;
 use crate::error::OUTDATED;
-use crate::event_log::LogLine;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::machine::{AnyReplica, Applier, GroupListChanges, StateSummary, Waiter};
 use crate::membership::{CATALOG, FIRST_GROUP, RESERVED, ReplicaKey};
@@ -83,13 +81,18 @@ struct Ended {
     hangs_from: Tick,
 }
 
+/// The callers that wait until a group is closed, and the tick of the first call.
+struct CloseRequest {
+    since: Tick,
+    callers: Vec<Waiter>,
+}
+
 pub(crate) struct LifeCycle {
     settings: Arc<Settings>,
     published: Arc<Published>,
     first_replica: Arc<dyn AnyReplica>,
     attempts: Attempts,
-    /// The groups that have to be closed: the tick of the request, and the callers.
-    closing: SortedMap<GroupId, (Tick, Vec<Waiter>)>,
+    closing: SortedMap<GroupId, CloseRequest>,
     ended: SortedMap<GroupId, Ended>,
     removals: Removals,
     /// The existing groups that were created before this replica has joined.
@@ -117,14 +120,13 @@ impl LifeCycle {
         storage: &Storage,
     ) -> Self {
         let logged = storage.logged_groups().into_iter();
-        let stored = logged.filter(|&it| it > FIRST_GROUP && !planted!(GroupsUnlisted));
-        // A recovery can hold the catalog on a host that does not know of placement yet. A user must not open it as a group.
-        let is_only_held = |id: GroupId| {
-            id == CATALOG
-                && !storage.has_entries(id)
-                && read_recovery_freeze(&storage.log(id)).is_some()
+        let stored = logged.filter(|&id| id > FIRST_GROUP);
+        // A recovery can freeze the catalog on a host that does not know of placement yet. A user must not open it as a group.
+        let is_only_frozen = |id: GroupId| {
+            id == CATALOG && !storage.has_entries(id) && read_recovery_freeze(&storage.log(id)).is_some()
         };
-        let stored = stored.filter(|&it| !is_only_held(it));
+        let stored = Vec::from_iter(stored.filter(|&id| !is_only_frozen(id)));
+        planted!(GroupsUnlisted => let stored = Vec::new());
         published.groups.lock().extend(stored);
         Self {
             settings,
@@ -252,14 +254,15 @@ impl LifeCycle {
     /// reserved id needs no record, because it shows the owner by itself.
     pub(crate) fn set_placed(&mut self, id: GroupId, is_placed: bool) {
         self.listed().remove(&id);
-        match is_placed && !RESERVED.contains(&id) {
-            true => self.placed.insert(id),
-            false => self.placed.remove(&id),
+        if is_placed && !RESERVED.contains(&id) {
+            self.placed.insert(id)
+        } else {
+            self.placed.remove(&id)
         };
     }
 
-    /// Updates this host's lists of groups after the first group, which holds the metadata of the cluster, has applied changes. Created
-    /// groups are listed, and deleted ones get their data removed. *Adopted* groups belong to the catalog from now on. *Forgotten* ones
+    /// Updates this host's lists of groups after the first group has applied changes. Created
+    /// groups are listed, and deleted ones get their data removed. Adopted groups belong to the catalog from now on. Forgotten ones
     /// are only unlisted, because a recovery has found no data of them.
     pub(crate) fn learn(&mut self, news: GroupListChanges) {
         for id in news.forgotten {
@@ -270,7 +273,9 @@ impl LifeCycle {
             // A recovery takes back an adoption that the catalog has lost.
             self.adopted.remove(&id);
             self.list(id);
-            self.earlier.extend(is_earlier.then_some(id));
+            if is_earlier {
+                self.earlier.insert(id);
+            }
         }
         for id in news.deleted {
             self.learn_deleted(id);
@@ -348,9 +353,10 @@ impl LifeCycle {
     /// the state machine is dropped.
     pub(crate) fn close(&mut self, id: GroupId, caller: Waiter, groups: &mut Groups) {
         self.cancel_openings(id);
-        match self.attempts.has_job(id) || groups.contains(id) || self.has_ended(id) {
-            true => self.begin_closing(id, caller, groups),
-            false => self.attempts.answer_closer(id, caller),
+        if self.attempts.has_job(id) || groups.contains(id) || self.has_ended(id) {
+            self.begin_closing(id, caller, groups)
+        } else {
+            self.attempts.answer_closer(id, caller)
         }
     }
 
@@ -371,8 +377,8 @@ impl LifeCycle {
 
     /// Registers a caller that waits until a group is closed, and makes a running replica hand its leadership over.
     fn begin_closing(&mut self, id: GroupId, caller: Waiter, groups: &mut Groups) {
-        let (_, callers) = self.closing.entry(id).or_insert((groups.now(), Vec::new()));
-        callers.push(caller);
+        let new = CloseRequest { since: groups.now(), callers: Vec::new() };
+        self.closing.entry(id).or_insert(new).callers.push(caller);
         if let Some(group) = groups.touch(id) {
             group.raft.leave();
         }
@@ -389,7 +395,7 @@ impl LifeCycle {
             if self.removals.contains(id) {
                 // The user may now remove the data of the state machine.
                 self.listed().remove(&id);
-                // This removes the group from the log. When that is durable, the engine calls `remove_files` for its snapshots.
+                // When the removal from the log is durable, the engine calls `remove_files` for its snapshots.
                 storage.report(Written::Removal(id)).remove(id);
             }
             self.open_deferred(id, groups, storage);
@@ -401,7 +407,7 @@ impl LifeCycle {
     fn continue_closing(&mut self, id: GroupId, groups: &mut Groups) -> bool {
         let has_waited = match self.closing.get(&id) {
             _ if self.removals.contains(id) => true,
-            Some((since, _)) => groups.now() - since > HAND_OVER_TICKS,
+            Some(request) => groups.now() - request.since > HAND_OVER_TICKS,
             None => return true,
         };
         if !has_waited && groups.get(id).is_some_and(|it| !it.raft.is_led_elsewhere()) {
@@ -409,7 +415,7 @@ impl LifeCycle {
         }
         self.end(id, State::Closed, groups);
         let Some(ended) = self.ended.get_mut(&id) else {
-            for caller in self.closing.remove(&id).into_iter().flat_map(|it| it.1) {
+            for caller in self.closing.remove(&id).into_iter().flat_map(|request| request.callers) {
                 self.attempts.answer_closer(id, caller);
             }
             return true;
@@ -465,8 +471,8 @@ impl LifeCycle {
 
     /// Returns the groups that no longer run, but whose state machines or removals hang.
     pub(crate) fn hanging_ends(&self, now: Tick) -> impl Iterator<Item = GroupId> {
-        let ended = self.ended.iter().filter(move |it| now >= it.1.hangs_from);
-        ended.map(|it| *it.0).chain(self.removals.hanging(now))
+        let ended = self.ended.iter().filter(move |(_, ended)| now >= ended.hangs_from);
+        ended.map(|(&id, _)| id).chain(self.removals.hanging(now))
     }
 
     /// Returns the groups that have stopped with an error, and those whose opening, state machine or removal hangs.

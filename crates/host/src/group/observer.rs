@@ -1,11 +1,11 @@
-//! The events of a Raft node, as lines of the journal.
+//! The events of a Raft node, as lines of the event log.
 
 use almadia::{Event, NodeId, Observer};
 
 use crate::event_log::{EventLog, LogLine};
 use crate::log::GroupId;
 
-/// The journal of one group.
+/// The event log of one group.
 #[derive(Debug)]
 pub(super) struct GroupEventLog {
     pub(super) id: GroupId,

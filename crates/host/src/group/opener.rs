@@ -12,13 +12,13 @@ use super::raft::Group;
 use super::running::RunningGroup;
 use crate::clock::Tick;
 use crate::error::OpenError;
-use crate::machine::{AnyReplica, Applier, Callers, Opening, Origin, StateSource, StateSummary};
+use crate::machine::{AnyReplica, Applier, StateSource, Callers, Opening, Origin, StateSummary};
 use crate::membership::{Directed, FIRST_GROUP, Features, ReplicaKey};
 use crate::service::{Checks, KindVersion};
 use crate::settings::Settings;
 use crate::status::published::GroupStatus;
 use crate::storage::read_recovery_freeze;
-use crate::tuning::{ELECTION_TICKS, TERMS_WITHOUT_WRITES};
+use crate::tuning::{TERMS_WITHOUT_WRITES, ELECTION_TICKS};
 
 pub(crate) type OpenResult = Result<(Box<RunningGroup>, StateSummary), OpenError>;
 
@@ -33,29 +33,31 @@ pub(crate) struct Opener {
 impl Opener {
     /// Restores the state machine and builds the Raft node of a group. Returns the group with a summary of its state. This can block.
     pub(crate) fn open(self, settings: &Settings, status: GroupStatus) -> OpenResult {
-        let (key, replica, mut opening) = (self.key, self.replica, self.opening);
+        let key = self.key;
+        let replica = self.replica;
+        let mut opening = self.opening;
         let placed = opening.beginning.placed();
-        // This is `Some` exactly for a replica of a placed group (a shard). It is true if the catalog wants this host as the leader.
+        // `Some` exactly for a placed replica, and true if the catalog wants this host as the leader.
         let campaigns = placed.map(|it| it.campaigns);
-        // An inert group is a restored copy that runs no timers and no effects.
         let is_inert = placed.is_some_and(|it| it.is_inert);
         if let Some(placed) = placed {
-            (opening.origin.replica, opening.voters) = (placed.replica.0, placed.founders.clone());
+            opening.origin.replica = placed.replica.0;
+            opening.voters = placed.founders.clone();
         }
         // A derived group begins with a state that no log entry contains. A replica with an empty log lacks it, and must not campaign.
         let is_derived = matches!(opening.beginning, StateSource::Derived(_));
         let is_catalog = matches!(opening.beginning, StateSource::Catalog);
         let is_to_lead =
             campaigns.unwrap_or_else(|| is_to_lead(&opening) && !has_only_elections(&opening));
-        let (origin, divergence) = (opening.origin, opening.divergence);
-        let (snapshots, hold) = (
-            Arc::clone(&opening.snapshots),
-            read_recovery_freeze(&opening.log),
-        );
+        let origin = opening.origin;
+        let divergence = opening.divergence;
+        let snapshots = Arc::clone(&opening.snapshots);
+        let freeze = read_recovery_freeze(&opening.log);
 
         let (storage, mut summary) = replica.open(opening)?;
         let config = config(settings, origin, summary.last_applied, self.seed)?;
-        let (me, members) = (config.id(), Arc::clone(&summary.members));
+        let me = config.id();
+        let members = Arc::clone(&summary.members);
         let event_log = Arc::new(GroupEventLog {
             id: key.group,
             event_log: settings.event_log.clone(),
@@ -69,7 +71,7 @@ impl Opener {
             Some(event_log),
         )?;
         if key.group != FIRST_GROUP && !settings.has_leases {
-            // A lease counts the ticks of all hosts of the group, so the clock must not rest.
+            // A lease counts the ticks of all hosts of the group, so the clock must not slow down.
             raft = raft.resting_when_idle();
         }
         if is_derived {
@@ -82,11 +84,10 @@ impl Opener {
         }
         // So a host that restarts knows its replicas and its routes without a leader.
         raft.stores_commits = is_catalog;
-        // A leader then does not append the retry of a write that is still unapplied in its log.
-        raft.omits_copies = settings.features.has(Features::FLOW);
+        raft.omits_unapplied_retries = settings.features.has(Features::FLOW);
         // If the log records a recovery from the loss of a quorum, the replica enters its term and waits for it. The term 0 has no
         // effect.
-        raft.freeze_for_recovery(Term(hold.map_or(0, |it| it.term)));
+        raft.freeze_for_recovery(Term(freeze.map_or(0, |it| it.term)));
         if is_to_lead && !lacks_state {
             raft.campaign();
         }
@@ -97,7 +98,8 @@ impl Opener {
         // Only a service has rules. `Checks` compares the replicas, and also keeps the version and the timer of a service.
         let rules = summary.rules.take().map(|it| *it);
         group.is_service = rules.is_some();
-        let (own, applied) = ((me, key.start), summary.last_applied.index.0);
+        let own = (me, key.start);
+        let applied = summary.last_applied.index.0;
         group.checks = Checks::new(own, rules, (settings, divergence), applied).map(Box::new);
         if let Some(checks) = &mut group.checks {
             checks.opened_with = group.raft.node().last_log().index.0;

@@ -19,12 +19,13 @@ pub(crate) struct Peers {
     /// The tick at which the last message from each member arrived. For a member that has sent nothing yet, the tick at which the
     /// leader began to wait for it.
     heard: LiteMap<NodeId, Tick>,
+    /// The replicas that ask to become members, each with the tick of its last request.
     candidates: LazyBox<SortedMap<HostId, (Member, Tick)>>,
     /// The commit index at each of the last ticks, with the oldest tick first.
     commits: VecDeque<LogIndex>,
     /// Whether the leader has slept for longer than these ticks. Its commit index has not changed meanwhile.
     has_slept: bool,
-    /// The tick at which each member has last reported a long backlog.
+    /// The tick at which each member has last reported a long apply lag.
     apply_lag_reports: LazyBox<SortedMap<NodeId, Tick>>,
 }
 
@@ -46,7 +47,7 @@ impl Peers {
         self.apply_lag_reports.insert(peer, now);
     }
 
-    /// Returns whether a member has recently reported a long backlog. A report expires unless the member repeats it.
+    /// Returns whether a member has recently reported a long apply lag. A report expires unless the member repeats it.
     pub(super) fn has_apply_lag(&self, peer: NodeId, now: Tick) -> bool {
         self.apply_lag_reports
             .get(&peer)
@@ -115,7 +116,7 @@ impl Peers {
         self.candidates
             .reduce(|all| all.retain(|_, (_, asked)| now - *asked <= CANDIDATE_TICKS));
         let recent = self.candidates.iter();
-        recent.map(|(&id, it)| (id, it.0.clone())).collect()
+        recent.map(|(&id, (member, _))| (id, member.clone())).collect()
     }
 }
 

@@ -3,8 +3,6 @@
 //! Decides which output has to wait for writes to the disk. A message that confirms data waits until this data is durable. A
 //! snapshot from the leader is restored only after it is durable. This code accesses neither the Raft node nor the disk. The
 //! group passes the output of the node to this code, and reports when writes are durable.
-//!
-//! `planted!` switches on a deliberate fault for tests. In all other builds, it is false and runs no code.
 
 use std::collections::VecDeque;
 
@@ -62,7 +60,8 @@ impl Pipeline {
     /// Creates an empty queue. A state machine on a disk can be ahead of the commit index in `stored`. The node then starts with a higher
     /// `commit_index`, which has to be stored before the log is compacted.
     pub(crate) fn new(stored: HardState, commit_index: LogIndex) -> Self {
-        let is_behind = stored.commit_index < commit_index && !planted!(PlacedCommitRaised);
+        let is_behind = stored.commit_index < commit_index;
+        planted!(PlacedCommitRaised => let is_behind = false);
         Self {
             unwritten: VecDeque::new(),
             deferred: is_behind.then_some(HardState {
@@ -114,9 +113,10 @@ impl Pipeline {
         let deferred = self.deferred.take();
         planted!(OldVote => ready.hard_state = deferred.or(ready.hard_state));
         let hard_state = ready.hard_state.take().or(deferred);
-        match ready.must_sync {
-            true => ready.hard_state = hard_state,
-            false => self.deferred = hard_state,
+        if ready.must_sync {
+            ready.hard_state = hard_state
+        } else {
+            self.deferred = hard_state
         }
     }
 
@@ -144,7 +144,9 @@ impl Pipeline {
     ///
     /// `number` is the number of the last `Ready` whose writes are durable.
     pub(crate) fn written(&mut self, number: u64, work: &mut Work) -> Option<Box<Ready>> {
-        if self.unwritten.front()?.ready.number > number && !planted!(LaterWrite) {
+        let is_durable = self.unwritten.front()?.ready.number <= number;
+        planted!(LaterWrite => let is_durable = true);
+        if !is_durable {
             return None;
         }
         let mut done = self.unwritten.pop_front()?;

@@ -4,15 +4,14 @@
 //! leadership, compaction and sleep. The state machine is not part of this code, because another thread applies the entries: see
 //! `machine/replica.rs`.
 //!
-//! An idle node *rests*, with only some of the ticks, or *sleeps*, with none. A *recovery* replaces the voters after the loss of a
-//! quorum. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
+//! An idle node gets only some of the ticks, and a sleeping node gets none.
 
 mod compaction;
+mod partitions;
 mod fetching;
 mod flow;
 mod leadership;
 mod membership;
-mod partitions;
 mod placed;
 mod recovery;
 mod requests;
@@ -31,15 +30,15 @@ use self::placed::PlacedState;
 use self::requests::{Forwarded, Timestamping};
 use self::sleep::PeerContact;
 use self::stalls::Stall;
-use super::idle_clock::IdleClock;
 use super::observer::GroupEventLog;
+use super::idle_clock::IdleClock;
 use super::peers::Peers;
 use super::pipeline::{Pipeline, Work};
 use super::reads::Reads;
 use super::writes::Writes;
 use crate::clock::Tick;
-use crate::event_log::LogLine;
 use crate::flow::Unapplied;
+use crate::event_log::LogLine;
 use crate::log::{Batch, Directory, Files};
 use crate::machine::{Applied, Origin, is_write, reset_in};
 use crate::membership::{Liveness, Member, Members, Roles};
@@ -68,7 +67,7 @@ pub struct Group<F: Files = Directory> {
     pub(super) is_disk_working: bool,
     /// Whether this follower learns of each lost command.
     pub(super) has_reliable_leader: bool,
-    /// While the state machine has a long backlog: the number of ticks without a leader.
+    /// While the state machine has a long apply lag: the number of ticks without a leader.
     pub(super) apply_lag_ticks: Option<u8>,
     /// Whether the last campaign could not begin, possibly because entries had to be read first.
     awaits_scan: bool,
@@ -117,7 +116,7 @@ pub struct Group<F: Files = Directory> {
     peers: Peers,
     /// Until this tick, the leader sends each new commit index immediately, because callers on other hosts may wait for it.
     /// Afterwards, it sends the commit index only with entries or heartbeats, which saves half of all messages.
-    requested_until: Tick,
+    broadcasts_commits_until: Tick,
     /// The last entry in the latest snapshot that [`compact`](Self::compact) has used to shorten the log. If `compact` later
     /// receives an older snapshot, it ignores that snapshot. The group stores this entry itself, because the storage returns a
     /// new snapshot only after the snapshot is durable. [`compact_durable`](Self::compact_durable) treats its position like a
@@ -134,7 +133,7 @@ pub struct Group<F: Files = Directory> {
     /// Whether a leader has sent an entry that contradicts a committed one.
     pub(super) has_other_history: bool,
     /// Whether a leader omits the writes in `unapplied`.
-    pub(super) omits_copies: bool,
+    pub(super) omits_unapplied_retries: bool,
     /// Whether the followers with full disks get no entries now, and can sleep without them.
     pub(super) spares_full_disks: bool,
     timestamping: Timestamping,
@@ -182,7 +181,8 @@ impl<F: Files> Group<F> {
     ) -> Result<Self, StartError> {
         let id = storage.id();
         let saved = storage.last_snapshot().ok().flatten();
-        let (stored, members_term) = (storage.hard_state(), config.applied().term);
+        let stored = storage.hard_state();
+        let members_term = config.applied().term;
         let mut node = match event_log.clone() {
             Some(observer) => RawNode::with_observer(config, storage, observer)?,
             None => RawNode::new(config, storage)?,
@@ -216,7 +216,7 @@ impl<F: Files> Group<F> {
             slept_at: Tick::START,
             is_briefly_awake: false,
             peers: Peers::default(),
-            requested_until: Tick::START,
+            broadcasts_commits_until: Tick::START,
             pipeline,
             saved: saved.map_or(LogId::ZERO, |it| it.last_included),
             work: None,
@@ -232,7 +232,7 @@ impl<F: Files> Group<F> {
             is_disk_working: false,
             has_reliable_leader: false,
             apply_lag_ticks: None,
-            omits_copies: false,
+            omits_unapplied_retries: false,
             unapplied: Unapplied::Empty,
             spares_full_disks: false,
             event_log,
@@ -298,11 +298,11 @@ impl<F: Files> Group<F> {
 
     /// Records that a caller on another host waits for a new commit index. For some time, the leader sends each new commit index
     /// immediately.
-    fn requested(&mut self) {
-        if self.now >= self.requested_until {
+    fn broadcast_commits(&mut self) {
+        if self.now >= self.broadcasts_commits_until {
             self.node.set_skip_commit_broadcast(false);
         }
-        self.requested_until = self.now + REQUESTED_TICKS;
+        self.broadcasts_commits_until = self.now + REQUESTED_TICKS;
     }
 
     /// Records whether the disk of this host is full.
@@ -342,14 +342,12 @@ impl<F: Files> Group<F> {
         if self.awaits_disk() || !self.is_due(hosts) {
             return Ok(false);
         }
-        if self.now >= self.requested_until && !self.node.config().skip_commit_broadcast() {
+        if self.now >= self.broadcasts_commits_until && !self.node.config().skip_commit_broadcast() {
             self.node.set_skip_commit_broadcast(true);
         }
         // While this node leads, the entries in its own log are not lost.
         match self.node.role() {
             RoleKind::Leader => {
-                // These calls update which peers can lead, and continue a membership change. They hand the leadership over if a peer
-                // reaches more replicas, if this replica is unhealthy or stopping, or if its disk is slow.
                 self.note_ineligible_hosts(hosts);
                 self.avoid_partial_partitions(hosts);
                 self.change_members();
@@ -364,13 +362,12 @@ impl<F: Files> Group<F> {
                 self.peers.forget();
             }
         }
-        // An unhealthy leader that commits nothing steps down here.
-        self.watch_stall(hosts);
-        match self.abstains() {
-            true => self.tick_without_campaign()?,
-            false => self.tick_with_campaign(ticks)?,
+        self.step_down_if_stalled(hosts);
+        if self.abstains() {
+            self.tick_without_campaign()?
+        } else {
+            self.tick_with_campaign(ticks)?
         }
-        // A follower that hears no leader plans to ask for a heartbeat, because the leader may sleep.
         self.note_silence();
         Ok(true)
     }
@@ -388,7 +385,8 @@ impl<F: Files> Group<F> {
         if !self.slows_when_idle {
             return true;
         }
-        let (is_busy, is_due) = (self.is_busy(), self.idle_clock.is_due(self.now));
+        let is_busy = self.is_busy();
+        let is_due = self.idle_clock.is_due(self.now);
         // The clock of the leader limits how fast the members change.
         if is_busy || is_due && self.node.role() == RoleKind::Leader && !self.is_complete() {
             self.wake();
@@ -412,24 +410,23 @@ impl<F: Files> Group<F> {
 
     /// Returns the number of ticks until [`tick`](Self::tick) has work, if the group is idle and nothing else happens.
     pub(crate) fn tick_pause(&self, hosts: &Liveness) -> Option<u64> {
-        let is_idle = self.slows_when_idle
-            && self.is_idle()
-            && !self.is_busy()
-            && !self.has_lost_leader(hosts);
+        let is_idle =
+            self.slows_when_idle && self.is_idle() && !self.is_busy() && !self.has_lost_leader(hosts);
         is_idle.then(|| self.idle_clock.until_due(self.now))
     }
 
     /// Returns whether the Raft node can miss a few ticks. It cannot if it uses leases, knows no leader, has to hand over, or is a new
     /// leader that still observes its peers.
     pub(super) fn can_skip_ticks(&self) -> bool {
-        let is_established = match self.node.role() == RoleKind::Leader {
-            true => self.peers.are_known(),
-            false => self.node.leader().is_some(),
+        let is_established = if self.node.role() == RoleKind::Leader {
+            self.peers.are_known()
+        } else {
+            self.node.leader().is_some()
         };
         is_established && !self.has_to_yield() && !self.node.config().lease_reads()
     }
 
-    /// Advances the clock by ticks that the Raft node does not get, for example during a [rest](Self::tick_pause).
+    /// Advances the clock by ticks that the Raft node does not get, for example while it is [idle](Self::tick_pause).
     pub(crate) fn skip(&mut self, ticks: u64) {
         self.now += ticks;
         self.end_lease();
@@ -449,7 +446,6 @@ impl<F: Files> Group<F> {
         if self.is_from_before_recovery(&message) || self.awaits_disk() {
             return Ok(());
         }
-        // This ends a sleep, unless the message only answers the last heartbeat before it.
         self.note_contact(&message);
         self.peers.heard(message.from, self.now);
         if self.has_first_state && is_empty_candidate(&message) {
@@ -480,7 +476,7 @@ impl<F: Files> Group<F> {
             return self.halted();
         }
         if matches!(message.body, Body::ReadIndex(_)) {
-            self.requested();
+            self.broadcast_commits();
         }
         let leader = self.node.leader();
         let refused = self.node.step(message).err();
@@ -513,19 +509,18 @@ impl<F: Files> Group<F> {
         self.ready_loop(batch, &mut { u64::MAX })
     }
 
+    /// The Ready loop: proposes the waiting writes and reads, and processes each `Ready` of the Raft node until it has no further one.
+    ///
     /// Like [`work`](Self::work), but appends or forwards users' writes only while `room` is above zero. Subtracts their bytes from `room`.
-    pub(super) fn ready_loop(&mut self, batch: &mut Batch, room: &mut u64) -> Result<Work, Halted> {
+    pub(super) fn ready_loop(
+        &mut self,
+        batch: &mut Batch,
+        room: &mut u64,
+    ) -> Result<Work, Halted> {
         let mut work = self.work.take().map(|it| *it).unwrap_or_default();
         loop {
             self.send_writes(&mut work, room);
-            let (node, has_no_lease) = (&mut self.node, self.now < self.leases_from);
-            self.reads.request(|number, needs_majority| {
-                let context = number.to_le_bytes().to_vec();
-                match needs_majority || has_no_lease && !planted!(SleepLease) {
-                    true => node.read_index(context).is_ok(),
-                    false => node.lease_read(context).is_ok(),
-                }
-            });
+            self.request_read_index();
             let Some(mut ready) = self.node.ready()? else {
                 break;
             };
@@ -535,23 +530,39 @@ impl<F: Files> Group<F> {
                     self.reads.answered(u64::from_le_bytes(number), index);
                 }
             }
-            // This remembers the writes in the new entries, so that their retries are not appended again.
             self.note_unapplied(&ready);
             let number = ready.number;
             if self.apply_changes(&ready)? {
                 // The Raft node sees only a command in a reset. Without this commit index, it would ask the lost members for votes after a restart.
-                (ready.must_sync, self.unstored_reset) = (true, Some(number));
+                ready.must_sync = true;
+                self.unstored_reset = Some(number);
             }
             ready.must_sync |= self.stores_commits && ready.hard_state.is_some();
             let out = (self.node.storage().id(), &mut *batch);
             let has_to_wait = self.pipeline.begin(ready, self.now, out, &mut work);
-            match has_to_wait {
-                true => work.written = Some(number),
-                false => self.finish(number, &mut work)?,
+            if has_to_wait {
+                work.written = Some(number);
+            } else {
+                self.finish(number, &mut work)?;
             }
         }
         work.reads = self.reads.take_ready(self.applied);
         Ok(work)
+    }
+
+    /// Passes one request for all new reads to the Raft node.
+    fn request_read_index(&mut self) {
+        let may_use_lease = self.now >= self.leases_from;
+        planted!(SleepLease => let may_use_lease = true);
+        let node = &mut self.node;
+        self.reads.request(|number, needs_majority| {
+            let context = number.to_le_bytes().to_vec();
+            if may_use_lease && !needs_majority {
+                node.lease_read(context).is_ok()
+            } else {
+                node.read_index(context).is_ok()
+            }
+        });
     }
 
     /// Records that changes of the log are durable. `number` is the value of [`Work::written`] that was returned together with
@@ -608,7 +619,7 @@ impl<F: Files> Group<F> {
                     return Err(halted);
                 }
                 // If this leader fails before the others know the change, they may need members that are gone.
-                self.requested();
+                self.broadcast_commits();
             }
         }
         Ok(has_reset)

@@ -4,8 +4,6 @@
 //! machine has applied the entry at this index.
 //!
 //! This code accesses neither the Raft node nor the callers.
-//!
-//! `planted!` switches on a deliberate fault for tests. In all other builds, it is false and runs no code.
 
 use std::collections::BTreeMap;
 
@@ -89,10 +87,8 @@ impl Reads {
     /// next request contains its reads again.
     pub(crate) fn answered(&mut self, request: u64, index: Option<LogIndex>) {
         let mut reads = self.requested.remove(&request).unwrap_or_default();
+        planted!(EarlyRead => let index = index.map(|_| LogIndex(0)));
         match index {
-            Some(_) if planted!(EarlyRead) => {
-                self.waiting.entry(LogIndex(0)).or_default().extend(reads)
-            }
             Some(index) => self.waiting.entry(index).or_default().append(&mut reads),
             None => {
                 // It is no longer known which of the reads need a majority.

@@ -1,15 +1,13 @@
 //! One group that runs on this host: its Raft node, its callers, and the condition of its state machine.
 //!
-//! A *paused* replica applies nothing, because it needs an upgrade or has diverged. A diverged one is also *sealed*: its state must not
-//! reach a file or another host. To *save* means to make the state durable, so that the log can be compacted or a snapshot sent.
-//! `planted!` switches on a deliberate fault for tests, and is false in all other builds.
+//! A paused replica applies nothing, because it needs an upgrade or has diverged. A diverged one is also sealed: its state must not reach a file or another host. A save makes the state durable, so that the log can be compacted or a snapshot sent.
 
 mod activity;
-mod coalescing;
 mod facts;
 mod orders;
 mod retention;
 mod services;
+mod coalescing;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -38,8 +36,8 @@ use crate::status::State;
 use crate::status::problem::{Operation, Problem};
 use crate::status::published::GroupStatus;
 use crate::tuning::{
-    APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
-    RECOVERY_FREEZE_TICKS, REFUSAL_TICKS,
+    APPLY_RETRY_TICKS, ELECTION_TICKS, HANGING_TICKS, RECOVERY_FREEZE_TICKS, LOADING_TICKS, MAX_SAVE_FAILURES,
+    REFUSAL_TICKS,
 };
 
 pub(crate) use self::activity::{Activity, TickPause, WakeReason};
@@ -55,6 +53,68 @@ pub(crate) struct MachineFailure {
     retry_at: Tick,
 }
 
+/// A save that has failed, with the strongest purpose of all attempts.
+struct SaveFailure {
+    failure: MachineFailure,
+    purpose: SaveReason,
+}
+
+/// An error of reading the log, or a snapshot to send.
+struct ReadFailure {
+    error: String,
+    at: Tick,
+}
+
+/// The period in which a follower has had no room for the entries of its leader.
+struct RefusalPeriod {
+    first: Tick,
+    last: Tick,
+}
+
+/// A caller of a linearizable read.
+struct WaitingReader {
+    reader: Reader,
+    since: Tick,
+}
+
+/// A caller that waits until the member with the name `to` is the leader.
+struct LeaderTransfer {
+    to: String,
+    caller: Waiter,
+    since: Tick,
+}
+
+/// A write that the group cannot accept yet, because too many earlier ones are unfinished.
+struct DeferredWrite {
+    command: Bytes,
+    caller: Caller,
+}
+
+/// The indexes between which a replica has begun to differ from a majority.
+#[derive(Clone, Copy)]
+pub(crate) struct DivergedRange {
+    pub(super) first: u64,
+    pub(super) last: u64,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct LeaderInTerm {
+    pub(super) term: Term,
+    pub(super) leader: Option<NodeId>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct RoleInTerm {
+    pub(super) term: Term,
+    pub(super) is_leader: bool,
+}
+
+/// The numbers of the callers that wait for a group.
+pub(super) struct CallerCounts {
+    pub(super) writes: usize,
+    pub(super) reads: usize,
+}
+
 /// Each tick reads the fields before `raft`, of thousands of groups. So they are small, and next to each other.
 #[repr(C)]
 pub(crate) struct RunningGroup {
@@ -62,7 +122,7 @@ pub(crate) struct RunningGroup {
     ticked: Tick,
     /// The last tick of the engine that the group has not had.
     last_skipped: Tick,
-    /// The next tick of the engine that the group gets while it is [steady].
+    /// The next tick of the engine that the group gets while it is [coalescing] its ticks.
     coalesces_until: Tick,
     /// The last entry in the log when the group has last had a tick, or has fallen asleep.
     ticked_with: LogIndex,
@@ -79,7 +139,7 @@ pub(crate) struct RunningGroup {
     pub(crate) is_checking: bool,
     pub(crate) is_service: bool,
     is_inert: bool,
-    /// Whether the next timer of a service can be due. Until then, the timetable has it.
+    /// Whether the next timer of a service can be due. Until then, the scheduler has it.
     pub(super) has_near_timer: bool,
     /// The last entry that the state machine has received, and the last one that it has applied.
     pub(crate) handed: LogIndex,
@@ -94,18 +154,15 @@ pub(crate) struct RunningGroup {
     /// The tick since which the host has not let this replica lead.
     host_ineligible_since: Option<NonZeroU64>,
     apply_failure: Option<Box<MachineFailure>>,
-    save_failure: Option<Box<(MachineFailure, SaveReason)>>,
-    /// The last error of reading the log or of a snapshot to send, and its tick.
-    read_failure: Option<Box<(String, Tick)>>,
-    /// The first and the last tick at which this follower has had no room for the entries of its leader.
-    refusals: Option<Box<(Tick, Tick)>>,
+    save_failure: Option<Box<SaveFailure>>,
+    read_failure: Option<Box<ReadFailure>>,
+    refusals: Option<Box<RefusalPeriod>>,
     pause: Option<Box<Pause>>,
     /// The tick since which the disk is full.
     full_since: Option<Tick>,
-    /// The callers of the reads by their numbers, and the tick at which each began to wait.
-    readers: LazyBox<BTreeMap<u64, (Reader, Tick)>>,
-    /// The name of the member that has to become the leader, the caller, and the tick at which it began to wait.
-    transfers: LazyBox<Vec<(String, Waiter, Tick)>>,
+    /// By the numbers of their reads.
+    readers: LazyBox<BTreeMap<u64, WaitingReader>>,
+    transfers: LazyBox<Vec<LeaderTransfer>>,
     /// The number of unfinished jobs that answer the queries of other hosts.
     pub(crate) queries: u32,
     /// Whether the last snapshot file is missing or damaged, and must not be sent.
@@ -115,27 +172,25 @@ pub(crate) struct RunningGroup {
     /// Whether a service has applied commands since its last encoding, and whether that encoding has failed.
     pub(super) is_untried: bool,
     pub(super) is_unsavable: bool,
-    /// The indexes between which this replica has begun to differ from a majority.
-    pub(crate) diverged: Option<Box<(u64, u64)>>,
+    pub(crate) diverged: Option<Box<DivergedRange>>,
     verifying: LazyBox<Vec<Verifying>>,
     encoding: Option<Box<services::Encoding>>,
     pub(crate) status: Arc<Mutex<GroupStatus>>,
     /// The term and the leader in the status.
-    pub(super) shown: Cell<(Term, Option<NodeId>)>,
-    /// The term, and whether this replica has led, when its output was last collected.
-    pub(super) collected_as: (Term, bool),
+    pub(super) shown: Cell<LeaderInTerm>,
+    /// The role after the last Ready loop.
+    pub(super) collected_as: RoleInTerm,
     pub(super) raft: Group<AnyFiles>,
     pub(crate) applier: Arc<Applier>,
     /// The voters with which the group was created.
     founders: Box<[NodeId]>,
-    /// Writes that the group cannot accept yet, because too many earlier ones are unfinished.
-    waiting: LazyBox<VecDeque<(Bytes, Caller)>>,
+    waiting: LazyBox<VecDeque<DeferredWrite>>,
     retentions: LazyBox<SortedMap<NodeId, Retention>>,
     pub(crate) checks: Option<Box<Checks>>,
     leader_command: Option<Box<LeaderCommand>>,
     /// The tick from which large results can be released again.
     next_release: u64,
-    /// The time under which the timetable has the group. The timer may have been postponed since.
+    /// The time under which the scheduler has the group. The timer may have been postponed since.
     pub(super) planned_timer: Option<NonZeroU64>,
 }
 
@@ -176,7 +231,7 @@ impl RunningGroup {
             is_unsavable: false,
             checks: None,
             shown: Cell::default(),
-            collected_as: Default::default(),
+            collected_as: RoleInTerm::default(),
             ticked: Tick::START,
             last_skipped: Tick::START,
             coalesces_until: Tick::START,
@@ -220,24 +275,23 @@ impl RunningGroup {
     /// Returns the new group of an unfinished split, while this group is frozen as its parent.
     pub(crate) fn child(&self) -> Option<GroupId> {
         let frozen = self.raft.frozen();
-        frozen.map(|it| it.child).filter(|&it| it != self.id())
+        frozen.map(|split| split.child).filter(|&child| child != self.id())
     }
 
     /// Returns whether the state machine waits for the permission to drop the data of [`child`](Self::child). Its job can be ahead of
     /// its reports, and wait at a later split. That does not count, because the engine cannot end such a wait yet.
     pub(crate) fn awaits_child(&self) -> bool {
-        self.child().is_some_and(|it| self.applier.awaits_child(it))
+        self.child().is_some_and(|child| self.applier.awaits_child(child))
     }
 
     /// Returns whether this is the new group of a split that its parent may still give up.
     pub(crate) fn is_tentative_child(&self) -> bool {
-        self.split().is_some_and(|it| it.is_frozen_for(self.id()))
+        self.split().is_some_and(|split| split.is_frozen_for(self.id()))
     }
 
     /// Returns whether the status has the current term and leader.
     pub(crate) fn shows_leader(&self) -> bool {
-        let node = self.raft.node();
-        self.shown.get() == (node.current_term(), node.leader())
+        self.shown.get() == LeaderInTerm { term: self.term(), leader: self.leader() }
     }
 
     /// Returns the last entry in the snapshot to which the log refers.
@@ -248,7 +302,7 @@ impl RunningGroup {
 
     /// Returns the leader, if it is another replica.
     pub(crate) fn other_leader(&self) -> Option<NodeId> {
-        self.leader().filter(|_| !self.is_leader())
+        if self.is_leader() { None } else { self.leader() }
     }
 
     /// Returns whether no read waits, and only the entries of the next write wait for their commit. The engine then has little to do
@@ -264,13 +318,13 @@ impl RunningGroup {
         self.other_leader().is_some() && self.readers.is_empty() && !self.raft.has_writes()
     }
 
-    /// Returns the numbers of the callers that wait for writes and for reads.
-    pub(super) fn waiting_callers(&self) -> (usize, usize) {
-        let writes = match self.raft.has_writes() {
-            true => self.applier.callers.count(),
-            false => 0,
+    pub(super) fn waiting_callers(&self) -> CallerCounts {
+        let writes = if self.raft.has_writes() {
+            self.applier.callers.count()
+        } else {
+            0
         };
-        (writes + self.waiting.len(), self.readers.len())
+        CallerCounts { writes: writes + self.waiting.len(), reads: self.readers.len() }
     }
 
     /// Proposes the write of a caller, or refuses it if the replica is paused or its disk is full. A removed replica drops the caller.
@@ -287,7 +341,7 @@ impl RunningGroup {
         match self.raft.write_in(caller.guard.as_deref(), &command) {
             Some(number) => self.applier.callers.add(number, caller),
             // One unfinished write can block the numbers of many later ones that are finished.
-            None => self.waiting.push_back((command, caller)),
+            None => self.waiting.push_back(DeferredWrite { command, caller }),
         }
     }
 
@@ -299,56 +353,59 @@ impl RunningGroup {
         if self.is_paused() {
             return reply(reader, Err(ReadError::PAUSED));
         }
-        let number = match needs_majority {
-            true => self.raft.read_confirmed(),
-            false => self.raft.read(),
+        let number = if needs_majority {
+            self.raft.read_confirmed()
+        } else {
+            self.raft.read()
         };
-        self.readers
-            .insert(number, (reader, self.raft.current_tick()));
+        let since = self.raft.current_tick();
+        self.readers.insert(number, WaitingReader { reader, since });
     }
 
     /// Lets the callers of these read numbers proceed, because the state machine has reached their read index.
     pub(super) fn answer_reads(&mut self, reads: &[u64]) {
         let mut taken = Vec::with_capacity(reads.len());
-        for (reader, _) in reads.iter().filter_map(|read| self.readers.remove(read)) {
+        for WaitingReader { reader, .. } in reads.iter().filter_map(|read| self.readers.remove(read)) {
             self.served = self.raft.current_tick();
-            match self.serves_remote_reads {
-                true => reply(reader, Ok(Delivery::default())),
-                false => taken.push((reader, None)),
+            if self.serves_remote_reads {
+                reply(reader, Ok(Delivery::default()))
+            } else {
+                taken.push((reader, None))
             }
         }
         // `answer` lets the first woken caller send the other results, which saves switches between threads.
-        answer(taken, |reader, it| reply(reader, Ok(it)));
+        answer(taken, |reader, delivery| reply(reader, Ok(delivery)));
     }
 
     /// Begins to transfer leadership to the member with this name.
     pub(crate) fn transfer(&mut self, to: String, caller: Waiter) {
         if !self.raft.is_removed() {
-            self.transfers.push((to, caller, self.raft.current_tick()));
+            let since = self.raft.current_tick();
+            self.transfers.push(LeaderTransfer { to, caller, since });
             // The first attempt assumes no partial partition. `supervise` retries with the known ones.
             self.continue_transfers(&PartialPartitions::default());
         }
     }
 
     /// Requests all unfinished transfers of leadership again, because the leader may have changed or given up. Answers the callers whose
-    /// transfer has succeeded or has become impossible. `cuts` lists the partial partitions. No transfer is requested to a replica that
+    /// transfer has succeeded or has become impossible. No transfer is requested to a replica that
     /// this host cannot reach.
-    fn continue_transfers(&mut self, cuts: &PartialPartitions) {
-        for (name, caller, since) in self.transfers.take() {
+    fn continue_transfers(&mut self, partitions: &PartialPartitions) {
+        for LeaderTransfer { to, caller, since } in self.transfers.take() {
             let voters: BTreeMap<String, u64> = self.raft.voters().collect();
-            match voters.get(&name).copied().and_then(NodeId::new) {
+            match voters.get(&to).copied().and_then(NodeId::new) {
                 None => reply(caller, Err(WriteError::NoSuchMember)),
-                Some(replica) if self.shows_leader() && self.shown.get().1 == Some(replica) => {
+                Some(replica) if self.shows_leader() && self.leader() == Some(replica) => {
                     reply(caller, Ok(()))
                 }
                 Some(_) if caller.is_closed() => {}
                 Some(replica) => {
-                    // Across a cut, this host would never learn of its success, and the new leader would hand over again and again.
+                    // Across a partial partition, this host would never learn of its success, and the new leader would hand over again and again.
                     let own = self.raft.host_of(self.raft.node().id());
-                    if cuts.misses(own, [self.raft.host_of(replica)]) == 0 {
+                    if partitions.misses(own, [self.raft.host_of(replica)]) == 0 {
                         self.raft.transfer_leader(replica);
                     }
-                    self.transfers.push((name, caller, since));
+                    self.transfers.push(LeaderTransfer { to, caller, since });
                 }
             }
         }
@@ -367,7 +424,7 @@ impl RunningGroup {
 
     /// Passes the writes that the group could not accept to `write` again. Each is proposed, refused, or queued once more.
     fn retry_waiting(&mut self) {
-        for (command, caller) in self.waiting.take() {
+        for DeferredWrite { command, caller } in self.waiting.take() {
             self.write(command, caller);
         }
     }
@@ -379,7 +436,8 @@ impl RunningGroup {
         self.waiting.clear();
         self.readers.clear();
         self.transfers.clear();
-        (self.leader_command, self.verifying) = Default::default();
+        self.leader_command = None;
+        self.verifying = LazyBox::default();
     }
 
     /// Stops the group on this host, and ends all calls. Returns the applier, which still has the state machine.
@@ -399,8 +457,9 @@ impl RunningGroup {
     /// Records that the state machine has applied all entries up to `index`. This clears an earlier failure, and retries the writes that
     /// have waited for earlier ones to finish.
     pub(crate) fn applied(&mut self, index: LogIndex) {
-        (self.applied, self.progressed, self.apply_failure) =
-            (index, self.raft.current_tick(), None);
+        self.applied = index;
+        self.progressed = self.raft.current_tick();
+        self.apply_failure = None;
         self.served = self.progressed;
         self.retry_waiting();
     }
@@ -420,16 +479,21 @@ impl RunningGroup {
 
     /// Returns true once when the retry of a failed task of the state machine is due. The caller must then start its job.
     pub(super) fn takes_retry(&mut self) -> bool {
-        let failure = self.apply_failure.as_mut();
-        let due = failure.filter(|it| self.raft.current_tick() >= it.retry_at);
-        due.map(|failure| failure.retry_at = Tick::NEVER).is_some()
+        let Some(failure) = &mut self.apply_failure else {
+            return false;
+        };
+        let is_due = self.raft.current_tick() >= failure.retry_at;
+        if is_due {
+            failure.retry_at = Tick::NEVER;
+        }
+        is_due
     }
 
     /// Clears the last failure to save, if this save makes up for it. Only a snapshot file does so when a file was needed.
     /// `SaveReason::Log` means that the save only had to shorten the log.
     pub(super) fn save_succeeded(&mut self, is_file: bool) {
         self.save_failure
-            .take_if(|it| is_file || it.1 == SaveReason::Log);
+            .take_if(|failed| is_file || failed.purpose == SaveReason::Log);
         self.has_bad_snapshot &= !is_file;
     }
 
@@ -442,7 +506,8 @@ impl RunningGroup {
     /// snapshot file wins over that for a shorter log.
     pub(super) fn save_failed(&mut self, purpose: SaveReason, operation: Operation, error: String) {
         let last = self.save_failure.as_deref();
-        let (count, earlier) = last.map_or((0, purpose), |(it, earlier)| (it.count, *earlier));
+        let count = last.map_or(0, |last| last.failure.count);
+        let purpose = last.map_or(purpose, |last| purpose.max(last.purpose));
         // The first attempts follow at once, because the log grows meanwhile.
         let retry_at = self.raft.current_tick() + ((1 << count.min(9)) / 8);
         let failure = MachineFailure {
@@ -451,51 +516,39 @@ impl RunningGroup {
             count: count + 1,
             retry_at,
         };
-        self.save_failure = Some(Box::new((failure, purpose.max(earlier))));
+        self.save_failure = Some(Box::new(SaveFailure { failure, purpose }));
     }
 
     /// Returns whether the state may be saved now. After a failure, there is a pause.
     pub(super) fn may_save(&self) -> bool {
-        let failure = self.save_failure.as_deref();
-        !self.is_sealed() && failure.is_none_or(|(it, _)| self.raft.current_tick() >= it.retry_at)
+        let last = self.save_failure.as_deref();
+        !self.is_sealed() && last.is_none_or(|last| self.raft.current_tick() >= last.failure.retry_at)
     }
 
     /// Returns the purpose for which an earlier attempt has left the state unsaved. A missing or damaged snapshot counts as the need for
     /// a file (`SaveReason::Host`), which outranks the need for a shorter log.
     pub(crate) fn unsaved(&self) -> Option<SaveReason> {
-        let failed = self.save_failure.as_deref().map(|(_, purpose)| *purpose);
+        let failed = self.save_failure.as_deref().map(|failed| failed.purpose);
         failed.max(self.has_bad_snapshot.then_some(SaveReason::Host))
     }
 
     /// Runs at each tick of the group. Ends the calls that cannot succeed, and tracks the progress of the state machine. Marks the
     /// replica as unable to lead if it cannot apply, read or save, or if `may_lead` is false because of its host.
-    pub(super) fn supervise(&mut self, may_lead: bool, cuts: &PartialPartitions) {
+    pub(super) fn supervise(&mut self, may_lead: bool, partitions: &PartialPartitions) {
         let now = self.raft.current_tick();
         if self.readers.is_empty() && !self.raft.has_writes() || self.is_machine_stuck() {
             self.served = now;
         }
         self.drop_abandoned_calls();
-        let full_for = |ticks| self.full_since.is_some_and(|since| now - since >= ticks);
-        if full_for(ELECTION_TICKS) {
+        let is_long_full = self.full_since.is_some_and(|since| now - since >= ELECTION_TICKS);
+        if is_long_full {
             // The remaining writes may have to wait for a long time.
             self.applier.callers.fail(WriteError::DiskHasFilled);
         }
         // A follower with a full disk stores no new entries, so its reads may never reach their index.
-        let lacks_entries = full_for(ELECTION_TICKS) && self.other_leader().is_some();
-        let is_over = |(reader, since): &(Reader, Tick)| {
-            reader.is_closed() || lacks_entries && now - since >= 2 * ELECTION_TICKS
-        };
-        if !self.readers.is_empty() && self.readers.values().any(is_over) {
-            let readers = self.readers.take().into_iter();
-            let (over, others) = readers.partition(|(_, it)| is_over(it));
-            *self.readers = others;
-            over.into_values()
-                .for_each(|(reader, _)| reply(reader, Err(ReadError::DISK_FULL)));
-            self.raft
-                .retain_reads(|read| self.readers.contains_key(&read));
-        }
+        self.end_hopeless_reads(is_long_full && self.other_leader().is_some());
         if !self.transfers.is_empty() {
-            self.continue_transfers(cuts);
+            self.continue_transfers(partitions);
         }
         if self.raft.is_asleep() && self.committed() > self.handed {
             // The Raft node needs ticks to read the committed entries again.
@@ -505,38 +558,59 @@ impl RunningGroup {
         if self.queries == 0 && (self.applied >= self.handed || self.awaits_child()) {
             self.progressed = now;
         } else if self.steps != self.applier.steps.get() {
-            (self.steps, self.progressed) = (self.applier.steps.get(), now);
+            self.steps = self.applier.steps.get();
+            self.progressed = now;
         }
         self.read_failure
-            .take_if(|it| now - it.1 > 2 * ELECTION_TICKS);
-        self.refusals.take_if(|it| now - it.1 > REFUSAL_TICKS);
-        let is_ineligible =
-            self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
-        self.raft.set_ineligible(is_ineligible || !may_lead);
-        let since = self
-            .host_ineligible_since
-            .or(NonZeroU64::new(now.since_start()));
-        self.host_ineligible_since = since.filter(|_| !may_lead);
+            .take_if(|failure| now - failure.at > 2 * ELECTION_TICKS);
+        self.refusals.take_if(|period| now - period.last > REFUSAL_TICKS);
+        let is_unhealthy = self.is_machine_stuck() || self.read_failure.is_some() || self.cannot_save();
+        self.raft.set_ineligible(is_unhealthy || !may_lead);
+        if may_lead {
+            self.host_ineligible_since = None;
+        } else if self.host_ineligible_since.is_none() {
+            self.host_ineligible_since = NonZeroU64::new(now.since_start());
+        }
         if self.is_machine_stuck() {
             // The Raft node treats these entries as applied, so that an unapplied membership change does not prevent its election.
             self.raft.follow_without_machine(self.handed);
         }
     }
 
+    /// Drops the reads whose callers have given up. If the replica `lacks_entries`, this also fails those that have waited for two election timeouts.
+    fn end_hopeless_reads(&mut self, lacks_entries: bool) {
+        let now = self.raft.current_tick();
+        let is_hopeless = |read: &WaitingReader| {
+            read.reader.is_closed() || lacks_entries && now - read.since >= 2 * ELECTION_TICKS
+        };
+        if self.readers.is_empty() || !self.readers.values().any(is_hopeless) {
+            return;
+        }
+        let readers = self.readers.take().into_iter();
+        let (hopeless, others) = readers.partition(|(_, read)| is_hopeless(read));
+        *self.readers = others;
+        for read in hopeless.into_values() {
+            reply(read.reader, Err(ReadError::DISK_FULL));
+        }
+        self.raft.retain_reads(|number| self.readers.contains_key(&number));
+    }
+
     /// Returns whether clearly more committed entries wait than the state machine has applied in the last election timeout.
     pub(super) fn has_long_apply_lag(&self) -> bool {
-        self.apply_lag.is_long(self.applied, self.committed()) && !planted!(BacklogIgnored)
+        planted!(BacklogIgnored => return false);
+        self.apply_lag.is_long(self.applied, self.committed())
     }
 
     /// Returns whether `MAX_SAVE_FAILURES` saves have failed in a row. The replica then counts as unhealthy.
     pub(crate) fn cannot_save(&self) -> bool {
-        let failure = self.save_failure.as_deref();
-        failure.is_some_and(|(it, _)| it.count >= MAX_SAVE_FAILURES)
+        let last = self.save_failure.as_deref();
+        last.is_some_and(|last| last.failure.count >= MAX_SAVE_FAILURES)
     }
 
     /// Records an error of reading the log or a snapshot. The replica counts as unhealthy until `supervise` lets the record expire.
     pub(super) fn read_failed(&mut self, error: String) {
-        self.read_failure = Some(Box::new((error, self.raft.current_tick())));
+        let at = self.raft.current_tick();
+        self.read_failure = Some(Box::new(ReadFailure { error, at }));
     }
 
     /// Returns whether the state machine applies nothing, because it has failed, is paused, or hangs.
@@ -559,14 +633,15 @@ impl RunningGroup {
     /// Records that this follower has had no room for entries or for a snapshot of its leader.
     pub(super) fn note_refusal(&mut self) {
         let now = self.raft.current_tick();
-        self.refusals.get_or_insert_with(|| Box::new((now, now))).1 = now;
+        let new = || Box::new(RefusalPeriod { first: now, last: now });
+        self.refusals.get_or_insert_with(new).last = now;
     }
 
     /// Returns the ticks between the first and the last refusal since this follower has last had room for entries, or 0.
     fn refused_ticks(&self) -> u64 {
         self.refusals
             .as_deref()
-            .map_or(0, |&(first, last)| last - first)
+            .map_or(0, |period| period.last - period.first)
     }
 
     /// Returns whether this replica stores and applies what its leader sends.
@@ -590,17 +665,17 @@ impl RunningGroup {
         let has_failed =
             self.is_sealed() || self.apply_failure.is_some() || self.read_failure.is_some();
         // Such a learner gets no vote, so its move would never end. A full log refuses nothing while the group is idle.
-        let (node, now) = (self.raft.node(), self.raft.current_tick());
-        let is_barred = self.id() != CATALOG
+        let node = self.raft.node();
+        let now = self.raft.current_tick();
+        let is_host_ineligible = self.id() != CATALOG
             && self
                 .host_ineligible_since
-                .is_some_and(|it| now.since_start() - it.get() > LOADING_TICKS);
+                .is_some_and(|since| now.since_start() - since.get() > LOADING_TICKS);
         let stays_learner =
-            (self.cannot_save() || is_barred) && !node.membership().is_voter(node.id());
-        // This only records for the simulator that the case was reached.
+            (self.cannot_save() || is_host_ineligible) && !node.membership().is_voter(node.id());
         situation(
             "a learner stays barred from leading",
-            stays_learner && is_barred,
+            stays_learner && is_host_ineligible,
         );
         has_failed
             || hangs
@@ -619,7 +694,7 @@ impl RunningGroup {
     fn awaited_members(&self) -> Vec<String> {
         let node = self.raft.node();
         let is_awaited = |&id: &NodeId| match (node.progress(id), node.why_no_leader()) {
-            (Some(it), _) => it.match_index() < node.last_log().index || !it.recently_active(),
+            (Some(progress), _) => progress.match_index() < node.last_log().index || !progress.recently_active(),
             (None, Some(NoLeader::AsksForPreVotes(votes) | NoLeader::AsksForVotes(votes))) => {
                 !votes.granted.contains(&id)
             }
@@ -631,25 +706,26 @@ impl RunningGroup {
 
     /// Returns the problems of this replica for the status: failures, divergence, and operations that have waited for too long.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let (group, now) = (self.id().0, self.raft.current_tick());
+        let group = self.id().0;
+        let now = self.raft.current_tick();
         let mut problems = self.problems_of_checks();
-        let save_failure = self.save_failure.as_deref().map(|it| &it.0);
+        let save_failure = self.save_failure.as_deref().map(|failed| &failed.failure);
         let failures = [self.apply_failure.as_deref(), save_failure];
-        problems.extend(failures.into_iter().flatten().map(|it| Problem::Machine {
+        problems.extend(failures.into_iter().flatten().map(|failure| Problem::Machine {
             group,
-            operation: it.operation,
-            error: it.error.clone(),
+            operation: failure.operation,
+            error: failure.error.clone(),
             group_name: None,
         }));
-        if let Some((error, _)) = self.read_failure.as_deref().cloned() {
-            problems.push(Problem::Log { error });
+        if let Some(failure) = &self.read_failure {
+            problems.push(Problem::Log { error: failure.error.clone() });
         }
         let is_long = |since: Tick| now - since > 2 * ELECTION_TICKS;
         let slow = self
             .transfers
             .iter()
-            .filter(|(_, _, since)| is_long(*since));
-        for to in slow.map(|(name, ..)| name.clone()) {
+            .filter(|transfer| is_long(transfer.since));
+        for to in slow.map(|transfer| transfer.to.clone()) {
             problems.push(Problem::LeadershipWaits {
                 group,
                 to,
@@ -670,8 +746,8 @@ impl RunningGroup {
         }
         // Otherwise the calls wait for this host.
         let is_ready = !self.is_queued && self.applied >= self.handed;
-        let members = (is_long(self.served) && is_ready).then(|| self.awaited_members());
-        if let Some(members) = members.filter(|it| !it.is_empty()) {
+        let members = if is_long(self.served) && is_ready { self.awaited_members() } else { Vec::new() };
+        if !members.is_empty() {
             problems.push(Problem::CallsWait {
                 group,
                 members,

@@ -10,9 +10,6 @@
 //! | `end`, `groups` | the job itself, from memory |
 //!
 //! Until then, the file is a [`Problem`].
-//!
-//! A *kept file* has entries that were moved out of an old log file. `planted!` switches on a deliberate fault for tests, and is false in
-//! all other builds.
 
 mod walk;
 
@@ -45,9 +42,15 @@ struct Damage {
     error: String,
     /// The last pass that has found it.
     pass: u64,
-    /// The replica that was running when a snapshot was found, and whether it was asked for a new one.
-    replica: Option<(ReplicaKey, bool)>,
-}
+    /// The replica that was running when a snapshot was found.
+        replica: Option<SnapshotOwner>,
+    }
+
+    struct SnapshotOwner {
+        key: ReplicaKey,
+        /// Whether the replica was asked for a new snapshot.
+        is_asked: bool,
+    }
 
 pub(crate) struct Scrubber {
     /// The rate, and the least work of a job.
@@ -69,7 +72,8 @@ pub(crate) struct Scrubber {
 impl Scrubber {
     /// Creates the scrubber, and schedules its first pass. A rate of 0 turns it off.
     pub(crate) fn new(settings: &Settings, storage: &Storage, group_file: Arc<GroupFile>) -> Self {
-        let (rate, step_bytes) = (settings.scrub_bytes_per_second, settings.limits.scrub_bytes);
+        let rate = settings.scrub_bytes_per_second;
+        let step_bytes = settings.limits.scrub_bytes;
         let mut scrubber = Self {
             bytes_per_tick: rate as f64 * settings.tick().as_secs_f64(),
             step_bytes,
@@ -98,7 +102,8 @@ impl Scrubber {
     fn begin_pass(&mut self, not_before: Tick) {
         let shortest = self.ticks_for(SCRUB_PASS_STEPS * self.step_bytes);
         self.next = not_before.max(self.pass_began.saturating_add(shortest));
-        (self.pass, self.pass_began) = (self.pass + 1, self.next);
+        self.pass = self.pass + 1;
+        self.pass_began = self.next;
     }
 
     /// Regularly retries the replacement of damaged files, and starts the next job when its pause has ended.
@@ -123,7 +128,8 @@ impl Scrubber {
         let Scrubbed(walk, report) = done;
         counter!("almadia_scrub_bytes").increment(report.read_bytes);
         self.next = self.next.saturating_add(self.ticks_for(report.cost_bytes));
-        (self.walk, self.failure) = (Some(walk), None);
+        self.walk = Some(walk);
+        self.failure = None;
         for (subject, error) in report.damaged {
             if is_needed(subject, groups, storage) {
                 self.note(subject, error, groups);
@@ -148,7 +154,7 @@ impl Scrubber {
     /// Records a damaged file, or that the current pass has found it again.
     fn note(&mut self, subject: StoredFile, error: String, groups: &mut Groups) {
         let replica = match subject {
-            StoredFile::Snapshot(id, _) => groups.get(id).map(|it| (it.key(), false)),
+            StoredFile::Snapshot(id, _) => groups.get(id).map(|group| SnapshotOwner { key: group.key(), is_asked: false }),
             StoredFile::End | StoredFile::Groups | StoredFile::Log(_) => None,
         };
         let damage = self.damaged.entry(subject).or_insert_with(|| {
@@ -173,13 +179,16 @@ impl Scrubber {
                     return true;
                 };
                 // Another run of the replica has read the file, or does not need it yet.
-                let own = damage.replica.as_mut().filter(|it| it.0 == group.key());
-                let Some((_, is_asked)) = own else {
+                let own = damage.replica.as_mut().filter(|owner| owner.key == group.key());
+                let Some(SnapshotOwner { is_asked, .. }) = own else {
                     return false;
                 };
-                if !*is_asked && can_replace(group, last) && !planted!(DamagedSnapshotStays) {
+                let asks = !*is_asked && can_replace(group, last);
+                planted!(DamagedSnapshotStays => let asks = false);
+                if asks {
                     // This flag makes the group save a new snapshot at its next tick. It is cleared when the file is written.
-                    (*is_asked, group.has_bad_snapshot) = (true, true);
+                    *is_asked = true;
+                    group.has_bad_snapshot = true;
                     groups.wake(id);
                     return true;
                 }
@@ -214,7 +223,8 @@ impl Scrubber {
 /// lacks values during an upgrade would make this replica differ from the others, which still have these values.
 fn can_replace(group: &RunningGroup, last: LogId) -> bool {
     let lacks_values = group.loss_summary().is_some_and(|it| it.is_incomplete());
-    group.applied >= last.index && (!lacks_values || planted!(DamagedHistoryReplaced))
+    planted!(DamagedHistoryReplaced => let lacks_values = false);
+    group.applied >= last.index && !lacks_values
 }
 
 /// Returns whether the host still uses a file, so that its damage matters.

@@ -8,10 +8,10 @@ use crate::machine::EncodingMonitor;
 use crate::tuning::HANGING_TICKS;
 
 pub(super) struct Watchdog {
-    pub(super) inspection: Arc<EncodingMonitor>,
+    pub(super) monitor: Arc<EncodingMonitor>,
     /// The number of the steps of the encoding, and the tick at which it was read.
     steps: u64,
-    looked: Tick,
+    checked_at: Tick,
     /// The last tick with progress.
     pub(super) progressed: Tick,
     /// The number of ticks in which the encoding has made steps.
@@ -19,22 +19,20 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    pub(super) const fn new(inspection: Arc<EncodingMonitor>, now: Tick) -> Self {
+    pub(super) const fn new(monitor: Arc<EncodingMonitor>, now: Tick) -> Self {
         Self {
-            inspection,
+            monitor,
             steps: 0,
-            looked: now,
+            checked_at: now,
             progressed: now,
             encoding_ticks: 0,
         }
     }
 
     /// Records whether the encoding has made steps since the last call. Call this regularly while the job runs.
-    pub(super) fn look(&mut self, now: Tick) {
-        let (steps, last) = (
-            self.inspection.steps.get(),
-            mem::replace(&mut self.looked, now),
-        );
+    pub(super) fn check_progress(&mut self, now: Tick) {
+        let steps = self.monitor.steps.get();
+        let last = mem::replace(&mut self.checked_at, now);
         if mem::replace(&mut self.steps, steps) != steps {
             self.progressed = now;
             self.encoding_ticks += now - last;

@@ -2,9 +2,6 @@
 //!
 //! Gives each write its number, and decides when it is sent again. A group applies each number only once. This code accesses neither
 //! the Raft node nor the callers.
-//!
-//! The *patience* is the retry timeout in ticks. `is_write` distinguishes the writes of users from other requests, such as membership
-//! changes. `planted!` switches on a deliberate fault for tests, and runs no code in other builds.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -33,6 +30,7 @@ pub(crate) struct Writes<T = Bytes> {
     /// The tick at which the oldest write began to wait. The waiting time begins again when the write is sent again, or when
     /// another write becomes the oldest.
     since: Tick,
+    /// In ticks.
     retry_timeout: u64,
 }
 
@@ -83,15 +81,16 @@ impl<T> Writes<T> {
     /// Records that a write has a result. Returns the write if it belongs to this host and had no result before. If it was the oldest
     /// one, the retry timeout begins again at `now` for the next.
     pub(crate) fn finish(&mut self, id: RequestId, now: Tick) -> Option<T> {
-        let position = id
-            .number
-            .checked_sub(self.oldest)
-            .filter(|_| id.origin == self.origin)?;
+        if id.origin != self.origin {
+            return None;
+        }
+        let position = id.number.checked_sub(self.oldest)?;
         let command = self.commands.get_mut(position as usize)?.take();
         while self.commands.front().is_some_and(Option::is_none) {
             self.commands.pop_front();
-            (self.oldest, self.since, self.retry_timeout) =
-                (self.oldest + 1, now, FIRST_RETRY_TIMEOUT_TICKS);
+            self.oldest = self.oldest + 1;
+            self.since = now;
+            self.retry_timeout = FIRST_RETRY_TIMEOUT_TICKS;
         }
         self.next = self.next.max(self.oldest);
         command
@@ -145,11 +144,11 @@ impl Writes {
         encode: impl FnOnce(RequestId, u64) -> Bytes,
         now: Tick,
     ) -> Option<u64> {
-        let Range {
-            start: mut oldest,
-            end,
-        } = Some(self.numbers()).filter(|it| it.end - it.start < MAX_UNFINISHED)?;
-        planted!(OldestWrite => oldest = end);
+        let Range { start: oldest, end } = self.numbers();
+        if end - oldest >= MAX_UNFINISHED {
+            return None;
+        }
+        planted!(OldestWrite => let oldest = end);
         self.push(encode(self.id(end), oldest), now);
         Some(end)
     }
@@ -161,7 +160,9 @@ impl Writes {
     /// Sends all unfinished writes again, because there is a new leader. The waiting time for an answer begins again.
     pub(super) const fn begin_again(&mut self, now: Tick) {
         self.rewind();
-        (self.overtaken, self.since, self.retry_timeout) = (0, now, FIRST_RETRY_TIMEOUT_TICKS);
+        self.overtaken = 0;
+        self.since = now;
+        self.retry_timeout = FIRST_RETRY_TIMEOUT_TICKS;
     }
 
     /// Drops all writes, because no caller waits for them any more.
@@ -193,10 +194,7 @@ impl Writes {
             .filter(|it| is_reliable && is_write(it))
             .map_or(0, |it| reliable_delay_ticks(it.len()));
         if !self.is_empty()
-            && self.is_overdue(
-                (now - self.since).saturating_sub(delay),
-                MAX_RETRY_TIMEOUT_TICKS,
-            )
+            && self.is_overdue((now - self.since).saturating_sub(delay), MAX_RETRY_TIMEOUT_TICKS)
         {
             self.since = now;
             self.rewind();
@@ -204,7 +202,7 @@ impl Writes {
     }
 
     /// Passes the waiting requests that are no writes to `send`, so that they do not wait for writes that have no room.
-    /// [`send`](Self::send) may repeat them later, which has no effect.
+    /// [`send`](Self::send) may send them again later, which has no effect.
     pub(super) fn overtake(&mut self, mut send: impl FnMut(&Bytes) -> bool) {
         self.overtaken = self.overtaken.max(self.next);
         while self.overtaken < self.numbers().end

@@ -33,7 +33,7 @@ impl Compaction {
         self.histories.bytes > self.settings.max_log_bytes.saturating_mul(KEPT_LOGS)
     }
 
-    /// Returns the circumstances that can permit a snapshot to replace the entries of a group before its upgrade has ended.
+    /// Returns the reasons that can permit a snapshot to replace the entries of a group before its upgrade has ended.
     pub(super) fn replacement_reasons(&self, group: &RunningGroup) -> ReplacementReasons {
         let is_undone = group
             .service()
@@ -64,7 +64,8 @@ impl Compaction {
         let Some(leader) = groups.get(id).filter(|it| is_keeping && it.is_leader()) else {
             return 0;
         };
-        let (node, start) = (leader.raft.node(), leader.raft.log_start());
+        let node = leader.raft.node();
+        let start = leader.raft.log_start();
         let last = node.last_log().index.0;
         kept_bytes / last.saturating_sub(start).max(1) * (last - node.commit_index().0)
     }
@@ -72,7 +73,8 @@ impl Compaction {
     /// Finds the groups with old entries that no snapshot may replace yet, and sums their sizes. Such a group still saves its state
     /// whenever these entries have grown by an eighth of the log limit, so that it can restart quickly.
     pub(super) fn review_histories(&mut self, groups: &GroupsView) {
-        let (earlier, mut bytes) = (mem::take(&mut self.histories.keeping), 0);
+        let earlier = mem::take(&mut self.histories.keeping);
+        let mut bytes = 0;
         let demands = self.demands.iter().map(|(&id, it)| (id, it.kept_bytes));
         for (id, kept_bytes) in Vec::from_iter(demands) {
             let Some(group) = groups.get(id).filter(|it| self.keeps_entries(it)) else {
@@ -128,7 +130,8 @@ impl Compaction {
 
     /// Returns the notices for the status: the fields that services have ignored or dropped, and the size of the kept entries, if any.
     pub(crate) fn notices(&self) -> impl Iterator<Item = Notice> {
-        let (groups, bytes) = (self.histories.keeping.len(), self.histories.bytes);
+        let groups = self.histories.keeping.len();
+        let bytes = self.histories.bytes;
         let keeps = (bytes > 0).then_some(Notice::KeepsEntries { groups, bytes });
         self.histories.notices.values().cloned().chain(keeps)
     }
@@ -156,21 +159,24 @@ impl Histories {
     /// Logs and stores a notice about a lost field, once for each field. The flag in `field` is true if a newer program has written it.
     fn note(&mut self, id: GroupId, field: (String, bool), path: String) {
         if self.notices.len() < MAX_GROUP_PROBLEMS && !self.notices.contains_key(&field) {
-            let notice = match field.1 {
-                true => Notice::Ignores {
+            let (_, is_from_newer_program) = field;
+            let notice = if is_from_newer_program {
+                Notice::Ignores {
                     group: id.0,
                     group_name: None,
                     path,
-                },
-                false => Notice::Drops {
+                }
+            } else {
+                Notice::Drops {
                     group: id.0,
                     group_name: None,
                     path,
-                },
+                }
             };
-            match field.1 {
-                true => tracing::info!("{notice}"),
-                false => tracing::warn!("{notice}"),
+            if is_from_newer_program {
+                tracing::info!("{notice}")
+            } else {
+                tracing::warn!("{notice}")
             }
             self.notices.insert(field, notice);
         }

@@ -21,8 +21,8 @@ use crate::snapshots::DiskSpace;
 use crate::storage::Storage;
 use crate::transport::{Frame, Transport};
 use crate::tuning::{
-    LARGE_TRIAL_FACTOR, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS, SAVING_TICKS,
-    SPACE_TICKS, THROTTLE_TICKS,
+    THROTTLE_TICKS, LARGE_TRIAL_FACTOR, LOG_GROWTH, MAX_SAVE_WAIT_TICKS, SAVE_RANK_TICKS,
+    SAVING_TICKS, SPACE_TICKS,
 };
 
 #[derive(Clone, Copy, Default)]
@@ -73,10 +73,11 @@ pub(super) struct LargeStates {
 impl LargeStates {
     /// Returns the number of bytes that a leader may still append in this tick.
     pub(super) fn allowance_left(&self, id: GroupId, storage: &Storage) -> u64 {
+        planted!(WritersUnbraked => return u64::MAX);
         let of_group = self.group_allowances.get(&id).copied();
         match of_group.into_iter().chain(self.allowance).min() {
             // The catalog is never throttled, because its commands delete and move the other groups.
-            Some(allowance) if !storage.is_catalog(id) && !planted!(WritersUnbraked) => {
+            Some(allowance) if !storage.is_catalog(id) => {
                 allowance.saturating_sub(storage.appended_bytes() - self.appended_bytes)
             }
             Some(_) | None => u64::MAX,
@@ -90,7 +91,8 @@ impl LargeStates {
 
     /// Records the disk space that the job of `wanted_limit` has measured, and plans the next measurement.
     pub(super) fn measured(&mut self, space: Option<DiskSpace>, now: Tick) {
-        (self.space, self.next_measurement) = (space, now + SPACE_TICKS);
+        self.space = space;
+        self.next_measurement = now + SPACE_TICKS;
     }
 }
 
@@ -107,8 +109,8 @@ fn allowance_of_majority(members: &Membership, saving: &SortedMap<HostId, PeerSa
 
 impl Compaction {
     pub(super) fn is_large(&self, id: GroupId) -> bool {
-        let size = self.large.has_large.then(|| self.large.sizes.get(&id));
-        (size.flatten()).is_some_and(|it| it.bytes > self.settings.limits.large_state_bytes)
+        let limit = self.settings.limits.large_state_bytes;
+        self.large.has_large && self.large.sizes.get(&id).is_some_and(|size| size.bytes > limit)
     }
 
     /// Records the size of a snapshot. `ticks` are those of its start and its end. Without them, the size is only a lower bound.
@@ -127,7 +129,8 @@ impl Compaction {
         };
         self.large.total_bytes = self.large.total_bytes - size.bytes + bytes;
         self.large.has_large |= bytes > self.settings.limits.large_state_bytes;
-        (size.bytes, size.appended_bytes) = (bytes, storage.appended_bytes());
+        size.bytes = bytes;
+        size.appended_bytes = storage.appended_bytes();
         if let Some((start, end)) = ticks {
             size.ticks = end - start;
             // A trial is a save that only tests whether the state can be encoded. Its pause grows with the duration of this save.
@@ -155,8 +158,9 @@ impl Compaction {
         let all = || sizes.values().map(|it| it.bytes);
         self.large.total_bytes = all().sum();
         self.large.has_large = all().any(|it| it > self.settings.limits.large_state_bytes);
-        // This also retries the trial saves that `try_large` has postponed.
-        let untried = Vec::from_iter(sizes.iter().filter(|it| it.1.is_untried).map(|it| *it.0));
+        // These are the trial saves that `try_large` has postponed.
+        let untried = sizes.iter().filter(|(_, size)| size.is_untried);
+        let untried = Vec::from_iter(untried.map(|(&id, _)| id));
         for group in untried.into_iter().filter_map(|id| groups.get(id)) {
             self.try_large(group, groups.now());
         }
@@ -165,7 +169,8 @@ impl Compaction {
     /// Requests a save that makes room in the log. A large one waits for its turn.
     pub(super) fn request_staggered_save(&mut self, group: &RunningGroup, now: Tick) {
         let id = group.id();
-        if !self.is_large(id) || self.saves.is_under_way(id) || planted!(SavesAtOnce) {
+        planted!(SavesAtOnce => return self.request_save(group, SaveReason::Log));
+        if !self.is_large(id) || self.saves.is_under_way(id) {
             return self.request_save(group, SaveReason::Log);
         }
         self.large.waiting.entry(id).or_insert(PostponedSave {
@@ -221,7 +226,8 @@ impl Compaction {
     /// Returns the size to which the log limit should grow for the current snapshots, or 0 for no growth. Also measures the free space
     /// regularly. The log can reach twice its limit, so it takes at most half of the space that the next snapshots leave.
     fn wanted_limit(&mut self, now: Tick, storage: &Storage) -> u64 {
-        let (large, settings) = (&mut self.large, &self.settings);
+        let large = &mut self.large;
+        let settings = &self.settings;
         let wanted = large.total_bytes.saturating_mul(LOG_GROWTH);
         if !settings.may_log_grow || wanted <= settings.max_log_bytes {
             return 0;
@@ -233,20 +239,12 @@ impl Compaction {
                 Some(CompactionDone::Space(snapshots.space()))
             }));
         }
-        large.space.map_or(
-            0,
-            |DiskSpace {
-                 free_bytes: free,
-                 size_bytes: size,
-             }| {
-                let needed = (settings.min_free_bytes(size)).saturating_add(2 * large.total_bytes);
-                wanted.min(
-                    free.saturating_add(storage.size_bytes())
-                        .saturating_sub(needed)
-                        / 4,
-                )
-            },
-        )
+        let Some(DiskSpace { free_bytes, size_bytes }) = large.space else {
+            return 0;
+        };
+        let needed = settings.min_free_bytes(size_bytes).saturating_add(2 * large.total_bytes);
+        let available = free_bytes.saturating_add(storage.size_bytes()).saturating_sub(needed);
+        wanted.min(available / 4)
     }
 
     /// Starts the postponed saves of large states. The replicas of a group save one after another, in the order of their ids. A save
@@ -257,19 +255,25 @@ impl Compaction {
             || storage.size_bytes() > (storage.max_bytes() / 4).saturating_mul(5);
         let mut due = Vec::new();
         self.large.waiting.retain(|&id, wait| {
-            let Some(group) = groups.get(id).filter(|_| !self.saves.is_under_way(id)) else {
+            let Some(group) = groups.get(id) else {
                 return false;
             };
+            if self.saves.is_under_way(id) {
+                return false;
+            }
             if self.large.others.contains_key(&id) {
                 wait.free_from = now;
             }
             // All replicas fill their logs at the same moment.
-            let (node, members) = (group.raft.node(), group.raft.node().membership().members());
+            let node = group.raft.node();
+            let members = group.raft.node().membership().members();
             let rank = members.into_iter().filter(|&it| it < node.id()).count() as u64;
             let is_due = is_urgent
                 || now - wait.free_from > rank * SAVE_RANK_TICKS && !self.trials.uses_thread(now)
                 || now - wait.since > MAX_SAVE_WAIT_TICKS;
-            due.extend(is_due.then_some(group));
+            if is_due {
+                due.push(group);
+            }
             !is_due
         });
         due.into_iter()
@@ -279,7 +283,8 @@ impl Compaction {
     /// Throttles the writers while the log is above its limit, by dividing its free room among the ticks that a save may still take. Also
     /// computes the rate that a majority accepts, for each group in which other hosts are saving.
     fn throttle_writers(&mut self, groups: &GroupsView, storage: &Storage) {
-        let (large, now) = (&mut self.large, groups.now());
+        let large = &mut self.large;
+        let now = groups.now();
         let used = storage.appended_bytes() - large.appended_bytes;
         large.appended_bytes = storage.appended_bytes();
         large.throttled_ticks += u64::from(large.allowance.is_some_and(|it| used >= it));
@@ -293,10 +298,13 @@ impl Compaction {
         let next = || large.sizes.values().map(|it| it.ticks).max();
         let remaining = self.saves.lasting(now).map(expected).min();
         let remaining = remaining.or_else(|| (is_filling && large.has_large).then(next)?);
-        large.allowance = remaining.filter(|_| is_filling).map(|remaining| {
+        large.allowance = match remaining {
             // The longer a save has already kept the writers waiting, the longer it can still take.
-            2 * storage.room() / (THROTTLE_TICKS + remaining + 3 * large.throttled_ticks) + 1
-        });
+            Some(remaining) if is_filling => {
+                Some(2 * storage.room() / (THROTTLE_TICKS + remaining + 3 * large.throttled_ticks) + 1)
+            }
+            Some(_) | None => None,
+        };
         if large.allowance.is_none() {
             large.throttled_ticks = 0;
         }

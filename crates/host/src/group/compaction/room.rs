@@ -16,6 +16,13 @@ use crate::situations::situation;
 use crate::storage::Storage;
 use crate::tuning::{ELECTION_TICKS, GROUP_BYTES};
 
+/// A period in which writes have to wait for room in the log.
+#[derive(Clone, Copy)]
+struct Shortage {
+    since: Tick,
+    last_wait: Tick,
+}
+
 #[derive(Default)]
 pub(super) struct RoomWaiters {
     /// The groups whose writes wait for room in the log, in the order in which they get it.
@@ -23,9 +30,8 @@ pub(super) struct RoomWaiters {
     /// The groups that may append one write without room. Each failed attempt to save a state allows one, because a command can
     /// remove the cause of the failure, for example by deleting data.
     pub(super) probes: BTreeSet<GroupId>,
-    /// The ticks at which writes began to wait for room, and at which they last had to.
-    waits: Option<(Tick, Tick)>,
-    /// Whether no leader may append writes, because a backup chooses its cut.
+    shortage: Option<Shortage>,
+    /// Whether no leader may append writes, because a backup chooses its consistent cut.
     is_paused: bool,
 }
 
@@ -37,28 +43,28 @@ impl RoomWaiters {
         if group.is_leader() && group.raft.has_writes() && !mem::replace(&mut group.is_queued, true)
         {
             // The first group goes first, unless it is busy itself.
-            match group.id() == FIRST_GROUP && group.committed() == group.last_entry().index {
-                true => self.queued.push_front(group.id()),
-                false => self.queued.push_back(group.id()),
+            if group.id() == FIRST_GROUP && group.committed() == group.last_entry().index {
+                self.queued.push_front(group.id())
+            } else {
+                self.queued.push_back(group.id())
             }
         }
     }
 
     /// Begins or extends the period in which writes lack room, which `is_lacking` measures.
     fn note_wait(&mut self, now: Tick) {
-        self.waits = Some((self.waits.map_or(now, |(first, _)| first), now));
+        let since = self.shortage.map_or(now, |shortage| shortage.since);
+        self.shortage = Some(Shortage { since, last_wait: now });
     }
 
     /// Returns whether writes have been waiting for room for more than an election timeout.
     pub(super) fn is_lacking(&self, now: Tick) -> bool {
-        self.waits
-            .is_some_and(|(first, _)| now - first > ELECTION_TICKS)
+        self.shortage.is_some_and(|shortage| now - shortage.since > ELECTION_TICKS)
     }
 
     /// Ends the period of shortage if no write has had to wait recently, and forgets the groups that no longer wait.
     pub(super) fn tick(&mut self, groups: &mut Groups) {
-        self.waits
-            .take_if(|(_, last)| groups.now() - *last > ELECTION_TICKS / 2);
+        self.shortage.take_if(|shortage| groups.now() - shortage.last_wait > ELECTION_TICKS / 2);
         self.probes.retain(|&id| groups.contains(id));
         self.queued.retain(|&id| {
             groups.get_mut(id).is_some_and(|group| {
@@ -135,30 +141,32 @@ impl Compaction {
         storage: &mut Storage,
     ) -> bool {
         let bytes = write_bytes(message);
-        let Some(group) = (bytes > 0).then(|| groups.get(id)).flatten() else {
+        if bytes == 0 {
+            return true;
+        }
+        let Some(group) = groups.get(id) else {
             return true;
         };
         // A group that has only uncommitted entries needs further ones to commit them. Its leader limits their size.
-        let room = match group.committed().0 > group.raft.log_start() {
-            true => self.room_of(id, groups, storage),
-            false => storage.room_of(id),
+        let room = if group.committed().0 > group.raft.log_start() {
+            self.room_of(id, groups, storage)
+        } else {
+            storage.room_of(id)
         };
         // A follower that keeps refusing entries counts as making no progress. On a full disk, a part of the reserve must remain for
         // votes and cleaning. Accepted bytes are counted at once, because they reach the batch only at the end of the round.
         if room == 0 {
             self.room.note_wait(groups.now());
-            groups
-                .touch(id)
-                .into_iter()
-                .for_each(RunningGroup::note_refusal);
+            if let Some(group) = groups.touch(id) {
+                group.note_refusal();
+            }
         } else if storage.exhausts_reserve(id, bytes) {
             return false;
         } else {
             storage.accept(bytes);
-            groups
-                .get_mut(id)
-                .into_iter()
-                .for_each(RunningGroup::note_acceptance);
+            if let Some(group) = groups.get_mut(id) {
+                group.note_acceptance();
+            }
         }
         room > 0
     }
@@ -169,7 +177,9 @@ impl Compaction {
         groups: &mut Groups,
         storage: &Storage,
     ) -> Option<GroupId> {
-        self.room.queued.front().filter(|_| !self.room.is_paused)?;
+        if self.room.queued.is_empty() || self.room.is_paused {
+            return None;
+        }
         let has_room = |&id| self.paced_room_of(id, groups, storage) > 0;
         // The catalog has extra room and ignores the window of the disk, because its commands delete and move the other groups.
         let is_catalog_next =
@@ -178,10 +188,13 @@ impl Compaction {
             // The disk is busy, but the log is not full.
             return None;
         }
-        let position = (storage.room() > 0 || is_catalog_next())
-            .then(|| self.room.queued.iter().position(has_room));
+        let position = if storage.room() > 0 || is_catalog_next() {
+            self.room.queued.iter().position(has_room)
+        } else {
+            None
+        };
         let queued = &mut self.room.queued;
-        let Some(id) = position.flatten().and_then(|at| queued.remove(at)) else {
+        let Some(id) = position.and_then(|at| queued.remove(at)) else {
             self.room.note_wait(groups.now());
             return None;
         };

@@ -15,11 +15,11 @@ use metrics::{counter, histogram};
 use super::{Compaction, CompactionDone};
 use crate::clock::Tick;
 use crate::error::replica::ReplicaError;
-use crate::event_log::LogLine;
 use crate::group::groups::Groups;
 use crate::group::running::RunningGroup;
 use crate::group::watchdog::Watchdog;
 use crate::jobs::{Queue, TypedJob};
+use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::machine::{
     Applier, EncodingFlaw, EncodingMonitor, SaveReason, Saved, Saving, SnapshotPacer, pause_after,
@@ -67,9 +67,9 @@ impl Saves {
         let in_memory = self
             .running
             .iter()
-            .filter(|it| !it.1.applier.replica.has_disk());
+            .filter(|(_, save)| !save.applier.replica.has_disk());
         in_memory
-            .map(|(&id, it)| (id, it.watchdog.inspection.written_bytes()))
+            .map(|(&id, it)| (id, it.watchdog.monitor.written_bytes()))
             .collect()
     }
 
@@ -84,8 +84,8 @@ impl Saves {
         let working = self
             .running
             .iter()
-            .filter(move |it| !it.1.watchdog.is_hanging(now));
-        working.map(|it| *it.0)
+            .filter(move |(_, save)| !save.watchdog.is_hanging(now));
+        working.map(|(&id, _)| id)
     }
 
     /// Returns the groups whose saves have run for more than a tick and do not hang, each with the elapsed ticks.
@@ -93,15 +93,15 @@ impl Saves {
         let all = self
             .working(now)
             .map(move |id| (id, now - self.running[&id].since));
-        all.filter(|it| it.1 > 1)
+        all.filter(|&(_, ticks)| ticks > 1)
     }
 
     pub(super) fn hanging(&self, now: Tick) -> impl Iterator<Item = GroupId> {
         let hanging = self
             .running
             .iter()
-            .filter(move |it| it.1.watchdog.is_hanging(now));
-        hanging.map(|it| *it.0)
+            .filter(move |(_, save)| save.watchdog.is_hanging(now));
+        hanging.map(|(&id, _)| id)
     }
 
     /// Removes and returns the next group that may begin to save. A further save begins only beside saves that have run for
@@ -115,7 +115,7 @@ impl Saves {
         let may_begin = running.len() < MAX_HANGING_SAVES
             && running.len() - self.hanging(now).count() < MAX_SAVES
             && running.values().all(|it| now - it.since >= STUCK_TICKS);
-        may_begin.then(|| self.order.remove(position))?
+        if may_begin { self.order.remove(position) } else { None }
     }
 
     pub(super) fn check_invariants(&self, groups: &Groups) {
@@ -153,29 +153,26 @@ impl Compaction {
     /// Updates for each running save whether it must pause for the writes of the log, and checks its progress.
     pub(super) fn tick_saves(&mut self, now: Tick, storage: &Storage) {
         for (&id, save) in &self.saves.running {
-            // The job reads this flag through the shared `inspection`.
+            // The job reads this flag through the shared `monitor`.
             let yields = self.yields(id, storage);
             save.watchdog
-                .inspection
+                .monitor
                 .yields
                 .store(yields, Ordering::Relaxed);
         }
         for save in self.saves.running.values_mut() {
-            save.watchdog.look(now);
+            save.watchdog.check_progress(now);
         }
     }
 
     /// Returns the queue for a job that clones a service: the dedicated thread if it is free, and otherwise any background thread.
     pub(super) fn queue_for_copy(&self) -> Queue {
-        match self.trials.thread_since.is_some()
-            || self
-                .saves
-                .running
-                .values()
-                .any(|it| it.queue == Queue::Save)
-        {
-            true => Queue::Background,
-            false => Queue::Save,
+        let is_thread_busy = self.trials.thread_since.is_some()
+            || self.saves.running.values().any(|save| save.queue == Queue::Save);
+        if is_thread_busy {
+            Queue::Background
+        } else {
+            Queue::Save
         }
     }
 
@@ -195,13 +192,12 @@ impl Compaction {
         let Some(save) = self.saves.running.get(&id) else {
             return self.large.is_waiting(id);
         };
-        match self.is_large(id) {
-            true => !save.watchdog.is_hanging(now),
-            false => {
-                // The size is not known yet. An fsync, or an encoding over several ticks, shows that the state is large.
+        if self.is_large(id) {
+            !save.watchdog.is_hanging(now)
+        } else {
+            // The size is not known yet. An fsync, or an encoding over several ticks, shows that the state is large.
                 (save.syncs > 0 || save.watchdog.encoding_ticks > 1)
                     && now - save.watchdog.progressed < STUCK_TICKS
-            }
         }
     }
 
@@ -214,7 +210,8 @@ impl Compaction {
     /// A running or queued request with the same or a stronger purpose absorbs it. `Host` is stronger than `Log`, because it needs a
     /// file.
     pub(crate) fn request_save(&mut self, group: &RunningGroup, purpose: SaveReason) {
-        let (id, saves) = (group.id(), &mut self.saves);
+        let id = group.id();
+        let saves = &mut self.saves;
         let is_running = saves
             .running
             .get(&id)
@@ -233,12 +230,11 @@ impl Compaction {
         let now = groups.now();
         while let Some(id) = self.saves.next(now) {
             if let Some((purpose, group)) = self.saves.wanted.remove(&id).zip(groups.get_mut(id)) {
-                // `leave` has the circumstances that permit a snapshot to replace the entries during an upgrade.
-                let (applier, leave) =
-                    (Arc::clone(&group.applier), self.replacement_reasons(group));
-                // The job reports its progress through the inspection. A state above this size is streamed instead of being encoded in
+                let applier = Arc::clone(&group.applier);
+                let reasons = self.replacement_reasons(group);
+                // The job reports its progress through the monitor. A state above this size is streamed instead of being encoded in
                 // memory.
-                let inspection = EncodingMonitor::streaming(self.settings.limits.large_state_bytes);
+                let monitor = EncodingMonitor::streaming(self.settings.limits.large_state_bytes);
                 // The save also tests the encoding, so the state needs no separate trial.
                 group.is_untried = false;
                 let queue = match group.service() {
@@ -250,7 +246,7 @@ impl Compaction {
                     purpose,
                     queue,
                     since: now,
-                    watchdog: Watchdog::new(Arc::clone(&inspection), now),
+                    watchdog: Watchdog::new(Arc::clone(&monitor), now),
                     syncs: 0,
                     began: groups.instant,
                     work: Duration::ZERO,
@@ -258,7 +254,7 @@ impl Compaction {
                 self.saves.running.insert(id, save);
                 groups.pin(id);
                 self.jobs.push(TypedJob::new(queue, move |worker| {
-                    let report = applier.save(purpose, leave, inspection);
+                    let report = applier.save(purpose, reasons, monitor);
                     (worker.report)(CompactionDone::Save(applier.key, report));
                 }));
             }
@@ -277,10 +273,12 @@ impl Compaction {
         let Some(save) = self.saves.running.get_mut(&key.group) else {
             return;
         };
-        (save.watchdog.progressed, save.work) = (now, save.work + took);
-        let (tick, mut queue) = (self.settings.tick(), save.queue);
+        save.watchdog.progressed = now;
+        save.work = save.work + took;
+        let tick = self.settings.tick();
+        let mut queue = save.queue;
         // The file gets an fsync after each `step_bytes`. The pause after it is proportional to the work since the previous one.
-        let syncs = save.watchdog.inspection.written_bytes() / self.settings.limits.step_bytes;
+        let syncs = save.watchdog.monitor.written_bytes() / self.settings.limits.step_bytes;
         if mem::replace(&mut save.syncs, syncs) < syncs {
             let pause = pause_after(mem::take(&mut save.work), tick);
             if yields {
@@ -289,13 +287,41 @@ impl Compaction {
         }
         let applier = Arc::clone(&save.applier);
         self.jobs.push(TypedJob::new(queue, move |worker| {
-            let (now, pause) = (worker.now, worker.pause);
+            let now = worker.now;
+            let pause = worker.pause;
             if let Queue::After(time) = queue {
                 pause(time);
             }
             let report = applier.write(saving, &SnapshotPacer { tick, now, pause });
             (worker.report)(CompactionDone::Save(key, report));
         }));
+    }
+
+    /// Forgets a finished job, and records the size and the flaws of the state. `saved` is `None` after a failure. Returns the purpose of the save, and whether the state cannot be encoded.
+    fn end_save(
+        &mut self,
+        key: ReplicaKey,
+        saved: Option<&Saved>,
+        groups: &mut Groups,
+        storage: &Storage,
+    ) -> (SaveReason, bool) {
+        let id = key.group;
+        let save = self.saves.running.remove(&id);
+        report(save.as_ref(), saved, groups);
+        if let Some(save) = &save {
+            if saved.is_some() && !save.applier.replica.has_disk() {
+                let ticks = Some((save.since, groups.now()));
+                self.note_size(id, save.watchdog.monitor.written_bytes(), ticks, storage);
+            }
+        }
+        let purpose = save.as_ref().map_or(SaveReason::Log, |save| save.purpose);
+        let flaw = save.and_then(|save| save.watchdog.monitor.flaw());
+        let is_unsavable = matches!(flaw, Some(EncodingFlaw::Unsavable));
+        if saved.is_some() {
+            self.trials.note(key, flaw, groups);
+        }
+        groups.unpin(id);
+        (purpose, is_unsavable)
     }
 
     /// Processes the end of a save. After a success, it removes the entries that the saved state replaces. After an error, it plans a
@@ -308,25 +334,7 @@ impl Compaction {
         storage: &mut Storage,
     ) {
         let id = key.group;
-        let save = self.saves.running.remove(&id);
-        report(save.as_ref(), saved.as_ref().ok(), groups);
-        if let Some(save) = save
-            .as_ref()
-            .filter(|it| saved.is_ok() && !it.applier.replica.has_disk())
-        {
-            let ticks = Some((save.since, groups.now()));
-            self.note_size(id, save.watchdog.inspection.written_bytes(), ticks, storage);
-        }
-
-        let (purpose, flaw) = save.map_or((SaveReason::Log, None), |it| {
-            (it.purpose, it.watchdog.inspection.flaw())
-        });
-        let is_unsavable = matches!(flaw, Some(EncodingFlaw::Unsavable));
-        if saved.is_ok() {
-            // This reports a state that its encoding has changed, or ends that report.
-            self.trials.note(key, flaw, groups);
-        }
-        groups.unpin(id);
+        let (purpose, is_unsavable) = self.end_save(key, saved.as_ref().ok(), groups, storage);
 
         let Some(group) = groups.get_mut(id).filter(|it| it.key() == key) else {
             return;
@@ -349,10 +357,11 @@ impl Compaction {
             }
             Ok(Saved::OnDisk(position)) => {
                 let is_placed = group.raft.is_placed();
-                let before = match is_placed {
+                let before = if is_placed {
                     // The data also replaces a snapshot with the same position.
-                    true => LogId::new(0, position.last_included.index.0 + 1),
-                    false => position.last_included,
+                    LogId::new(0, position.last_included.index.0 + 1)
+                } else {
+                    position.last_included
                 };
                 (
                     group.raft.compact_durable(batch, position),
@@ -375,7 +384,9 @@ impl Compaction {
         self.room.probes.remove(&id);
         group.save_succeeded(matches!(saved, Ok(Saved::File(_))));
         if groups.check(id, compacted) == Some(true) {
-            self.saves.blocked.extend(blocks_saves.then_some(id));
+            if blocks_saves {
+                self.saves.blocked.insert(id);
+            }
             storage.report(Written::Compaction(
                 id,
                 Some(ReplacedSnapshots {

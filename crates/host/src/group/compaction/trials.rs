@@ -42,20 +42,15 @@ impl Trials {
 
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         let first = self.mismatches.iter().take(MAX_GROUP_PROBLEMS);
-        first.map(|(id, it)| Problem::Encoding {
+        first.map(|(id, (_, description))| Problem::Encoding {
             group: id.0,
-            error: it.1.clone(),
+            error: description.clone(),
             group_name: None,
         })
     }
 
     /// Records whether encoding and decoding has changed the state of a replica, after an encoding that has succeeded.
-    pub(super) fn note(
-        &mut self,
-        key: ReplicaKey,
-        flaw: Option<EncodingFlaw>,
-        groups: &mut Groups,
-    ) {
+    pub(super) fn note(&mut self, key: ReplicaKey, flaw: Option<EncodingFlaw>, groups: &mut Groups) {
         let earlier = self.mismatches.remove(&key.group);
         if let Some(EncodingFlaw::Changes(mismatch)) = flaw {
             // The engine publishes a new problem at once.
@@ -82,18 +77,19 @@ impl Compaction {
         self.trials.next = groups.now() + TRIAL_TICKS;
         self.trials
             .mismatches
-            .retain(|&id, it| groups.get(id).is_some_and(|group| group.key() == it.0));
+            .retain(|&id, (key, _)| groups.get(id).is_some_and(|group| group.key() == *key));
         let count = groups.untried.len().min(MAX_TRIALS);
         let mut appliers = Vec::new();
         for id in Vec::from_iter(groups.untried.drain(..count)) {
             let Some(group) = groups.get_mut(id) else {
                 continue;
             };
-            // A snapshot is a trial too, and it is repeated after a failure.
+            // A snapshot is a trial too, and it is retried after a failure.
             if std::mem::take(&mut group.is_untried) && group.unsaved().is_none() {
-                match self.is_large(id) {
-                    true => self.try_large(group, now),
-                    false => appliers.push(Arc::clone(&group.applier)),
+                if self.is_large(id) {
+                    self.try_large(group, now)
+                } else {
+                    appliers.push(Arc::clone(&group.applier))
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! When the state machines get their tasks, and what follows from their results.
 //!
-//! Each job wakes two threads, and can be a transaction on a disk. So a busy host collects the tasks for which none of its callers waits.
+//! Each job wakes two threads, and can be a transaction on a disk. So a busy host postpones and batches the tasks for which none of its callers waits.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -12,10 +12,10 @@ use almadia::Entries;
 use metrics::counter;
 
 use super::{GroupDone, Groups};
-use crate::event_log::LogLine;
 use crate::group::proposals::{WriteNumber, WriteResult};
 use crate::group::running::RunningGroup;
 use crate::jobs::{Jobs, Queue, TypedJob};
+use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::machine::{Applied, Applier, CheckKind, MachineReport, StateSummary, Task};
 use crate::membership::ReplicaKey;
@@ -57,7 +57,8 @@ impl PostponedTasks {
         tasks: Vec<Task>,
         jobs: &mut Jobs<GroupDone>,
     ) {
-        let (id, has_new) = (group.id(), !tasks.is_empty());
+        let id = group.id();
+        let has_new = !tasks.is_empty();
         let restores = tasks.iter().any(|it| matches!(it, Task::Restore(_)));
         if let Some(task) = tasks.last() {
             let last = match task {
@@ -72,7 +73,9 @@ impl PostponedTasks {
         if group.is_passive_follower() && !restores && !group.raft.is_asleep() {
             if has_new {
                 group.has_late_tasks = group.can_apply_late();
-                self.groups.extend((!group.has_late_tasks).then_some(id));
+                if !group.has_late_tasks {
+                    self.groups.insert(id);
+                }
             }
         } else if mem::take(&mut group.has_late_tasks) | self.groups.remove(&id) || has_new {
             let mut job = apply_job(&group.applier, false);
@@ -84,10 +87,10 @@ impl PostponedTasks {
 }
 
 impl Groups {
-    /// Returns when the collected tasks have to begin.
+    /// Returns when the postponed tasks have to begin.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let PostponedTasks { groups, not_before } = &self.postponed;
-        not_before.filter(|_| !groups.is_empty())
+        if groups.is_empty() { None } else { *not_before }
     }
 
     pub(crate) fn has_due_tasks(&self) -> bool {
@@ -123,8 +126,7 @@ impl Groups {
         match done {
             GroupDone::Machine(key, MachineReport::Applied(writes, summary, is_restored)) => {
                 let mut finished = self.applied(key, writes, summary, is_restored)?;
-                // The results go to the consistency checks, and a sleeping follower sends their digest to its leader.
-                self.take_findings(key, &mut finished.summary, storage);
+                self.update_checks(key, &mut finished.summary, storage);
                 self.offer_results(key.group, transport);
                 return Some(finished);
             }
@@ -135,14 +137,13 @@ impl Groups {
                 self.touch_run(key)?;
                 self.fail(key.group, &error);
             }
-            // A job has compared results with those of a peer. `conclude` sends the messages of the checks, and acts on a divergence.
             GroupDone::Checked(key, result) => {
                 let group = self.touch_run(key)?;
                 group
                     .checks
                     .as_mut()?
                     .checked(result, group.raft.current_tick());
-                self.conclude(key.group, storage, transport);
+                self.act_on_checks(key.group, storage, transport);
             }
             GroupDone::Fetched(key, request, result) => {
                 self.fetched((key, request), result, storage, transport)
@@ -151,7 +152,7 @@ impl Groups {
             GroupDone::Checksum(key, index, checksum) => {
                 self.unpin(key.group);
                 self.touch_run(key)?.end_checksum(index, checksum);
-                self.conclude(key.group, storage, transport);
+                self.act_on_checks(key.group, storage, transport);
             }
             GroupDone::State(key, index, state) => {
                 self.unpin(key.group);
@@ -172,7 +173,8 @@ impl Groups {
         mut summary: StateSummary,
         is_restored: bool,
     ) -> Option<FinishedTask> {
-        let (group, index) = (self.touch_run(key)?, summary.last_applied.index);
+        let group = self.touch_run(key)?;
+        let index = summary.last_applied.index;
         let results = match group.raft.applied(index, writes, &summary.members) {
             Ok(results) => {
                 Vec::from_iter(results.into_iter().map(|(number, result)| WriteResult {
@@ -188,9 +190,7 @@ impl Groups {
             counter!("almadia_snapshots_restored").increment(1);
             group.has_bad_snapshot = false;
         }
-        // Some results belong to the leader's own commands, or to calls of `verify`.
-        group.services_finished(&results);
-        // Only a placed replica has this: the directives that its state machine has applied, such as a split.
+        group.take_internal_results(&results);
         let directed = summary.directed.take();
         let has_split_changed = directed.is_some_and(|it| group.raft.set_directed(it));
         self.applied_entries += count;

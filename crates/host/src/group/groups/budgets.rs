@@ -38,13 +38,14 @@ pub(super) struct Budgets {
 fn priority(group: &RunningGroup, to: NodeId) -> Priority {
     let is_needed =
         !group.is_leader() || group.has_caught_up(to) || group.raft.needs_for_quorum(to);
-    match is_needed {
-        _ if group.id() == CATALOG => Priority::Control,
-        true if group.id() == FIRST_GROUP || group.raft.node().has_pending_conf_change() => {
-            Priority::Control
-        }
-        true => Priority::Quorum,
-        false => Priority::CatchUp,
+    if group.id() == CATALOG {
+        Priority::Control
+    } else if !is_needed {
+        Priority::CatchUp
+    } else if group.id() == FIRST_GROUP || group.raft.node().has_pending_conf_change() {
+        Priority::Control
+    } else {
+        Priority::Quorum
     }
 }
 
@@ -59,15 +60,15 @@ impl Budgets {
     }
 
     /// Records a rejected `AppendEntries` before the Raft node gets the response, to detect a follower that keeps dropping entries.
-    pub(super) fn note(&mut self, group: &RunningGroup, message: &Message) {
+    pub(super) fn note_rejection(&mut self, group: &RunningGroup, message: &Message) {
         let is_rejection = matches!(
             message.body,
             Body::AppendEntriesResponse(AppendEntriesResponse::Rejected { .. })
         );
-        if let Some(stored) = is_rejection
-            .then(|| group.stored_by(message.from))
-            .flatten()
-        {
+        if !is_rejection {
+            return;
+        }
+        if let Some(stored) = group.stored_by(message.from) {
             let key = (group.id(), message.from);
             let since = self
                 .rejections
@@ -92,7 +93,7 @@ impl Budgets {
 
     /// Returns the budget for a follower that has rejected entries for an election timeout without progress, or `None` for any other one.
     /// The budget is 1 byte, which permits one entry, or 0 during the backoff. `is_futile` means that the disk of the follower is full.
-    fn repetition(
+    fn retry_budget(
         &self,
         group: &RunningGroup,
         to: NodeId,
@@ -105,10 +106,12 @@ impl Budgets {
             .filter(|it| it.stored == progress.match_index())?;
         let excess = (rejections.last - rejections.since).checked_sub(ELECTION_TICKS)?;
         // A follower that can lead counts as healthy, and needs no backoff.
-        let pause = match group.raft.can_lead(to) {
-            _ if is_futile => FUTILE_RESEND_TICKS,
-            true => 0,
-            false => excess.min(MAX_RESEND_TICKS),
+        let pause = if is_futile {
+            FUTILE_RESEND_TICKS
+        } else if group.raft.can_lead(to) {
+            0
+        } else {
+            excess.min(MAX_RESEND_TICKS)
         };
         let is_answered = progress.next_index() == progress.match_index().next();
         Some((is_answered && self.now - rejections.last >= pause).into())
@@ -129,10 +132,12 @@ impl Budgets {
             group.raft.spares_full_disks = false;
             return;
         }
-        let (members, mut peers) = (group.members(), std::mem::take(&mut self.peers));
-        match members.is_joint() {
-            true => peers.extend(members.members()),
-            false => peers.extend(members.incoming().iter().chain(members.learners())),
+        let members = group.members();
+        let mut peers = std::mem::take(&mut self.peers);
+        if members.is_joint() {
+            peers.extend(members.members())
+        } else {
+            peers.extend(members.incoming().iter().chain(members.learners()))
         }
         let mut spares_all = None;
         peers.retain(|&to| {
@@ -143,9 +148,9 @@ impl Budgets {
                 && hosts.is_full(to)
                 && !group.raft.is_disk_full()
                 && id != CATALOG;
-            let repetition = self.repetition(group, to, progress, is_futile);
-            let special = match progress.state() {
-                ProgressState::Replicate { .. } => repetition,
+            let retry_budget = self.retry_budget(group, to, progress, is_futile);
+            let fixed_budget = match progress.state() {
+                ProgressState::Replicate { .. } => retry_budget,
                 // The first entry of a leader needs no turn. Other probes may be rejected, and so carry nothing.
                 ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => Some(
                     (progress.match_index() == LogIndex::ZERO
@@ -154,21 +159,21 @@ impl Budgets {
                 ),
             };
             if is_futile && progress.match_index() < group.last_entry().index {
-                *spares_all.get_or_insert(true) &= repetition == Some(0)
+                *spares_all.get_or_insert(true) &= retry_budget == Some(0)
                     && transport.all_have(&[transport.host_of(to)], Features::FLOW);
             }
             let fetched = fetched
                 .iter()
                 .find(|(its, _)| *its == to)
                 .map(|&(_, bytes)| bytes);
-            let bytes = special.unwrap_or_else(|| {
+            let bytes = fixed_budget.unwrap_or_else(|| {
                 transport
                     .replica_budget(to)
                     .allowance(Sender::Replica(id))
                     .max(fetched.unwrap_or(0))
             });
             group.raft.set_budget(to, bytes);
-            special.is_none()
+            fixed_budget.is_none()
         });
         // True if all lagging followers with full disks are in their backoff. They can then sleep without the missing entries.
         group.raft.spares_full_disks = spares_all == Some(true);

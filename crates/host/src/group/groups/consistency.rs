@@ -7,13 +7,13 @@ use std::mem;
 use std::sync::Arc;
 
 use super::{GroupDone, Groups, current};
-use crate::event_log::LogLine;
-use crate::group::running::{Activity, Pause, WakeReason};
+use crate::group::running::{Activity, DivergedRange, Pause, WakeReason};
 use crate::jobs::TypedJob;
+use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::machine::{CheckKind, ComparedCopy, Items, StateSummary};
 use crate::membership::{FIRST_GROUP, HostId, Liveness, ReplicaKey};
-use crate::service::{Checks, ClockSample, KindVersion};
+use crate::service::{Checks, KindVersion, ClockSample};
 use crate::settings::{Divergence, Settings};
 use crate::situations::situation;
 use crate::status::problem::Problem;
@@ -45,7 +45,8 @@ impl Groups {
 
     /// Compares the clocks, and wakes the leaders whose timers have come near.
     pub(super) fn tick_clocks(&mut self) {
-        let (first, now) = (self.view.running.get(&FIRST_GROUP), self.moment());
+        let first = self.view.running.get(&FIRST_GROUP);
+        let now = self.moment();
         let first = first.map(|it| &it.raft).filter(|it| !it.is_removed());
         let cluster = first.map(|it| (it.node().membership(), it.node().id()));
         self.clocks.tick(cluster, now);
@@ -77,7 +78,7 @@ impl Groups {
                 .iter()
                 .filter_map(|(&id, it)| Some((id, it.service()?.schedule().time)))
         };
-        self.latest_time = times().map(|it| it.1).max().unwrap_or(0);
+        self.latest_time = times().map(|(_, time)| time).max().unwrap_or(0);
         let problem = |(group, time): (GroupId, u64)| {
             Some(Problem::TimeAhead {
                 group: group.0,
@@ -108,7 +109,7 @@ impl Groups {
                 "a kind rises before its leader sleeps",
                 group.activity == Activity::Awake && !group.is_checking,
             );
-            // A group that is awake gets no turn, and its next tick could otherwise let it sleep.
+            // A group that is awake is not queued to wake, and its next tick could otherwise let it sleep.
             group.is_checking = true;
             self.scheduler.queue_to_wake(group, WakeReason::Host);
         }
@@ -136,7 +137,8 @@ impl Groups {
         };
         group.is_checking = true;
         self.scheduler.wake(group);
-        let (members, tick) = (group.raft.node().membership(), group.raft.current_tick());
+        let members = group.raft.node().membership();
+        let tick = group.raft.current_tick();
         let mut checks = group.checks.iter_mut();
         checks.all(|it| it.request_versions(members, &self.clocks, tick))
     }
@@ -156,10 +158,12 @@ impl Groups {
         let Some(group) = current(&mut self.view.running, id, self.view.now) else {
             return;
         };
-        let (tick, from) = (group.raft.current_tick(), group.raft.replica_on(host));
+        let tick = group.raft.current_tick();
+        let from = group.raft.replica_on(host);
         let mut needs_plan = group.activity == Activity::Asleep;
         if let Some(checks) = &mut group.checks {
-            let (members, due) = (group.raft.node().membership(), checks.until_due(tick));
+            let members = group.raft.node().membership();
+            let due = checks.until_due(tick);
             // A peer has answered, so the backoff of the own reports is reset. The note can also carry the clock of its sender.
             checks.reset_backoff();
             let note_clock = |clock| self.clocks.note(host, clock, self.view.instant);
@@ -171,22 +175,21 @@ impl Groups {
                     Some(GroupDone::Checked(key, check.run()))
                 }));
             }
-            let (is_calm, is_earlier) =
-                (checks.has_nothing_to_report(), checks.until_due(tick) < due);
+            let is_calm = checks.has_nothing_to_report();
+            let is_earlier = checks.until_due(tick) < due;
             group.is_checking = true;
             // Nothing is left to compare or to answer. A tick of the checks can then clear `is_checking` at once.
             if is_calm {
                 let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
                 group.tick_checks(clock, self.scheduler.may_be_quiet(id), hosts);
             }
-            // A dozing group gets a tick only when its checks are due, and that time may have changed.
-            needs_plan |=
-                (is_earlier || !group.is_checking) && group.activity == Activity::AsleepUntilCheck;
+            // Such a group gets a tick only when its checks are due, and that time may have changed.
+            needs_plan |= (is_earlier || !group.is_checking) && group.activity == Activity::AsleepUntilCheck;
         }
         if !group.is_checking && group.is_done() {
             self.pause_ticks_at_once(id, hosts);
         }
-        self.conclude(id, storage, transport);
+        self.act_on_checks(id, storage, transport);
         if needs_plan {
             self.plan_next_tick(id, hosts);
         }
@@ -196,7 +199,8 @@ impl Groups {
     pub(super) fn offer_results(&mut self, id: GroupId, transport: &mut Transport) -> Option<()> {
         let group = self.view.running.get_mut(&id);
         let group = group.filter(|it| it.is_checking && it.is_asleep_and_applied())?;
-        let (leader, checks) = (group.other_leader()?, group.checks.as_mut()?);
+        let leader = group.other_leader()?;
+        let checks = group.checks.as_mut()?;
         checks.offer_results(leader, group.raft.current_tick());
         send_notes(id, checks, transport);
         Some(())
@@ -204,26 +208,28 @@ impl Groups {
 
     /// Passes what a state machine reports after a task to the consistency checks: results, lost fields, its version and its next timer.
     /// Pauses the replica if it has met data that its program does not know. The result only serves early returns.
-    pub(super) fn take_findings(
+    pub(super) fn update_checks(
         &mut self,
         key: ReplicaKey,
         summary: &mut StateSummary,
         storage: &mut Storage,
     ) -> Option<()> {
-        let (findings, id) = (*summary.findings.take()?, key.group);
-        let (group, last) = (
-            self.view.running.get_mut(&id)?,
-            summary.last_applied.index.0,
-        );
+        let findings = *summary.findings.take()?;
+        let id = key.group;
+        let group = self.view.running.get_mut(&id)?;
+        let last = summary.last_applied.index.0;
         // Losses are fields that the service has ignored or dropped during an upgrade. Compaction reports those of `with_losses`, and
         // test-encodes the states in `untried`.
         if let Some(losses) = group.service().and_then(Checks::losses) {
             let has_news = losses.take_news();
-            self.with_losses.extend(has_news.then_some(id));
+            if has_news {
+                self.with_losses.push(id);
+            }
             group.is_checking |= has_news;
             group.needs_tick |= has_news;
-            self.untried
-                .extend((!mem::replace(&mut group.is_untried, true)).then_some(id));
+            if !mem::replace(&mut group.is_untried, true) {
+                self.untried.push_back(id);
+            }
         }
         // Settling delays the regular reports, so that one digest from each follower can do the comparison when the group falls asleep.
         if self.scheduler.may_be_quiet(id) && self.scheduler.may_sleep(id) {
@@ -245,15 +251,14 @@ impl Groups {
             return None;
         }
         let schedule = findings.schedule.map(|it| *it).unwrap_or_default();
-        let (checks, version) = (group.checks.as_mut()?, schedule.version);
+        let checks = group.checks.as_mut()?;
+        let version = schedule.version;
         if version > checks.schedule().version && read_version(&storage.log(id)) < Some(version) {
             storage.event_log.record_with(
                 LogLine::info("the group has a new version").group(id),
                 &version,
             );
-            if !planted!(ServiceOldStarts) {
-                write_version(storage.report(Written::Nothing), id, version);
-            }
+            store_version(id, version, storage);
         }
 
         self.latest_time = self.latest_time.max(schedule.time);
@@ -267,7 +272,7 @@ impl Groups {
     fn read_for_comparison(
         &mut self,
         (key, last): (ReplicaKey, u64),
-        (copy, inspection): ComparedCopy,
+        (copy, monitor): ComparedCopy,
         is_chosen: bool,
     ) -> Option<()> {
         let id = key.group;
@@ -278,11 +283,11 @@ impl Groups {
             group
                 .checks
                 .as_mut()?
-                .begin_checksum(last, Arc::clone(&inspection));
+                .begin_checksum(last, Arc::clone(&monitor));
         }
-        // A watchdog follows the steps of the job through `inspection`, to notice if it hangs. The pin keeps the state machine for the
+        // A watchdog follows the steps of the job through `monitor`, to notice if it hangs. The pin keeps the state machine for the
         // job.
-        group.begin_encoding(last, Arc::clone(&inspection));
+        group.begin_encoding(last, Arc::clone(&monitor));
         let applier = Arc::clone(&group.applier);
         let event_log = self.settings.event_log.clone();
         let warn = move |error: &std::io::Error| {
@@ -293,7 +298,8 @@ impl Groups {
         };
         self.pin(id);
         self.jobs.push(TypedJob::background(move || {
-            let (steps, mut bytes) = (&inspection.steps, Vec::new());
+            let steps = &monitor.steps;
+            let mut bytes = Vec::new();
 
             if is_decoded && !is_chosen {
                 let read = copy.and_then(|it| {
@@ -305,15 +311,16 @@ impl Groups {
             let hashes = copy
                 .and_then(|it| applier.hash_copy(it, steps))
                 .inspect_err(warn);
-            Some(match is_chosen {
-                true => GroupDone::Checksum(
+            Some(if is_chosen {
+                GroupDone::Checksum(
                     key,
                     last,
                     hashes
-                        .map(|it| (it.0, Some(it.1)))
+                        .map(|(crc, hash)| (crc, Some(hash)))
                         .map_err(|it| it.to_string()),
-                ),
-                false => GroupDone::State(key, last, hashes.ok().map(|it| Items::hashed(last, it))),
+                )
+            } else {
+                GroupDone::State(key, last, hashes.ok().map(|it| Items::hashed(last, it)))
             })
         }));
         Some(())
@@ -321,39 +328,40 @@ impl Groups {
 
     /// Sends the pending messages of the consistency checks, and answers the calls of `verify` that are complete. If the replica differs
     /// from a majority, this reports it or pauses it, as configured. Returns `Some` only for such a new problem.
-    pub(super) fn conclude(
+    pub(super) fn act_on_checks(
         &mut self,
         id: GroupId,
         storage: &mut Storage,
         transport: &mut Transport,
     ) -> Option<()> {
         let group = self.view.running.get_mut(&id)?;
-        // A leader with a duty may have to add a command by itself, for example for a timer.
-        self.touched.extend(group.has_leader_work().then_some(id));
+        if group.has_leader_work() {
+            self.touched.insert(id);
+        }
         send_notes(id, group.checks.as_mut()?, transport);
         group.answer_verifications();
-        let checks = group.checks.as_ref().filter(|_| group.diverged.is_none())?;
-        let (members, stops) = (
-            group.raft.node().membership(),
-            checks.divergence == Divergence::Stop,
-        );
+        if group.diverged.is_some() {
+            return None;
+        }
+        let checks = group.checks.as_ref()?;
+        let members = group.raft.node().membership();
+        let stops = checks.divergence == Divergence::Stop;
         // With `true`, only peers with the same version of the program count. A difference from other versions only needs an upgrade.
         if let Some(span) = checks.diverged(members, true) {
-            group.diverged = Some(Box::new((span.after + 1, span.last)));
+            let range = DivergedRange { first: span.after + 1, last: span.last };
+            group.diverged = Some(Box::new(range));
             if stops {
-                let stored = group
-                    .diverged
-                    .as_deref()
-                    .copied()
-                    .filter(|_| !planted!(ServiceDivergedStarts));
+                let stored = Some((range.first, range.last));
+                planted!(ServiceDivergedStarts => let stored = None);
                 write_diverged(storage.report(Written::Nothing), id, stored);
                 group.pause(Pause::Diverged);
             }
         } else {
+            if !stops || group.is_paused() {
+                return None;
+            }
             // The stored data is right, and the program of the others builds their state from it.
-            let last = (stops && !group.is_paused())
-                .then(|| checks.diverged(members, false))??
-                .last;
+            let last = checks.diverged(members, false)?.last;
             let reason = format!(
                 "its own results: at index {last}, they differ from those of a majority with another program"
             );
@@ -364,6 +372,12 @@ impl Groups {
         self.has_new_problem = true;
         Some(())
     }
+}
+
+/// Persists the version of a service, so that an older program refuses to open the group.
+fn store_version(id: GroupId, version: u32, storage: &mut Storage) {
+    planted!(ServiceOldStarts => return);
+    write_version(storage.report(Written::Nothing), id, version);
 }
 
 /// Sends the messages that the consistency checks of a group have queued for other replicas.

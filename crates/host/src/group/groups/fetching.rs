@@ -43,7 +43,7 @@ impl Fetching {
             }
             self.waiting.push((group.key(), log, request));
         };
-        // This also drops the fetched entries that the node no longer needs.
+        // The storage also drops the fetched entries that the node no longer needs.
         group.raft.node().storage().take_fetches(group.applied, add);
 
         self.start(storage, jobs);

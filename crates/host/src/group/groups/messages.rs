@@ -1,4 +1,4 @@
-//! The messages that a group receives, and its output.
+//! The messages that a group receives, and the Ready loop that produces its output.
 
 use std::mem;
 
@@ -8,9 +8,10 @@ use metrics::counter;
 
 use super::budgets;
 use super::{Groups, current};
-use crate::event_log::LogLine;
 use crate::flow::Sender;
-use crate::group::running::{Activity, RunningGroup};
+use crate::group::pipeline::Work;
+use crate::group::running::{Activity, RoleInTerm, RunningGroup};
+use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::membership::{CATALOG, FIRST_GROUP, HostId, Liveness, ReplicaKey};
 use crate::settings::Settings;
@@ -34,13 +35,14 @@ pub(crate) struct GroupOutput {
 
 /// Sends the messages of a group, except for the `InstallSnapshot` messages, which it returns.
 fn send(
-    (id, group): (GroupId, &mut RunningGroup),
+    id: GroupId,
+    group: &mut RunningGroup,
     messages: Vec<Message>,
     transport: &mut Transport,
 ) -> Vec<Message> {
     let mut snapshots = Vec::new();
     for message in messages {
-        // A sleeping follower withholds answers that its leader would ignore. A steady leader omits heartbeats that carry no news.
+        // A sleeping follower withholds answers that its leader would ignore. A leader that coalesces its ticks omits heartbeats that carry no news.
         if group.raft.withholds(&message) || group.omits(&message) {
             continue;
         }
@@ -83,12 +85,11 @@ fn forward(
 
 /// Returns the leader for which a follower has commands.
 fn receiver_of_writes(group: &RunningGroup) -> Option<NodeId> {
-    group
-        .other_leader()
-        .filter(|_| group.raft.has_unsent_writes())
+    let leader = group.other_leader()?;
+    group.raft.has_unsent_writes().then_some(leader)
 }
 
-/// Runs before the output of a group is collected. Announces that this replica is awake, and reports a new backlog to the leader. Also
+/// Runs before the output of a group is collected. Announces that this replica is awake, and reports a new apply lag to the leader. Also
 /// ends the lease if the settings of a peer make leases unsafe.
 fn send_replica_news(group: &mut RunningGroup, hosts: &Liveness, transport: &mut Transport) {
     let id = group.id();
@@ -99,21 +100,20 @@ fn send_replica_news(group: &mut RunningGroup, hosts: &Liveness, transport: &mut
         }
     }
     // The acknowledgement of the last entries could otherwise bring the leadership before the next tick.
-    if let Some(leader) = group
-        .other_leader()
-        .filter(|_| group.raft.apply_lag_ticks.is_none() && group.has_long_apply_lag())
-    {
-        group.raft.set_apply_lag(true);
-        transport.send_to_replica(leader, Frame::ApplyLag(id));
+    if let Some(leader) = group.other_leader() {
+        if group.raft.apply_lag_ticks.is_none() && group.has_long_apply_lag() {
+            group.raft.set_apply_lag(true);
+            transport.send_to_replica(leader, Frame::ApplyLag(id));
+        }
     }
-    if transport.hosts_with_shorter_lease().next().is_some() && !planted!(OtherTimeout) {
+    planted!(OtherTimeout => return);
+    if transport.hosts_with_shorter_lease().next().is_some() {
         group.raft.end_lease();
     }
 }
 
 impl Groups {
-    /// Passes a message to a group. Returns whether to call [`work`](Self::run_ready_loop) at once: a resting group and a steady follower
-    /// have little to batch, and are in the cache of the processor now.
+    /// Passes a message to a group. Returns whether to call [`run_ready_loop`](Self::run_ready_loop) at once: an idle group and a follower that coalesces its ticks have little to batch, and are in the cache of the processor now.
     pub(crate) fn step(&mut self, id: GroupId, message: Message, hosts: &Liveness) -> bool {
         let Some(group) = self.view.running.get_mut(&id) else {
             return false;
@@ -128,15 +128,17 @@ impl Groups {
             // Otherwise this replica would ignore a request for its vote.
             group.raft.replace_lost_leader(hosts);
         }
-        self.budgets.note(group, &message);
+        self.budgets.note_rejection(group, &message);
         let stepped = group.raft.step(message);
         if group.raft.has_other_history {
             self.fail(id, &OTHER_HISTORY);
             return false;
         }
-        let is_resting = group.activity == Activity::Idle && group.raft.is_idle();
-        let is_due = is_resting || group.coalesces_ticks() && !group.is_leader();
-        self.touched.extend((!is_due).then_some(id));
+        let is_idle = group.activity == Activity::Idle && group.raft.is_idle();
+        let is_due = is_idle || group.coalesces_ticks() && !group.is_leader();
+        if !is_due {
+            self.touched.insert(id);
+        }
         self.check(id, stepped).is_some() && is_due
     }
 
@@ -177,13 +179,12 @@ impl Groups {
     /// Reports the end of a snapshot transfer to the Raft node. A lost file is marked for replacement, and a failed stream falls back to
     /// a file.
     pub(crate) fn snapshot_sent(&mut self, Transferred { key, to, result }: Transferred) {
-        let (event_log, about) = (&self.settings.event_log, |it: LogLine| {
-            it.group(key.group).peer(to)
-        });
+        let event_log = &self.settings.event_log;
+        let with_ids = |line: LogLine| line.group(key.group).peer(to);
         match &result {
-            Ok(()) => event_log.record(about(LogLine::info("a snapshot was sent"))),
+            Ok(()) => event_log.record(with_ids(LogLine::info("a snapshot was sent"))),
             Err(error) => {
-                event_log.record_with(about(LogLine::info("a snapshot was not sent")), error)
+                event_log.record_with(with_ids(LogLine::info("a snapshot was not sent")), error)
             }
         }
         let Some(group) = self.touch_run(key) else {
@@ -205,7 +206,7 @@ impl Groups {
         group.raft.snapshot_sent(to, status);
     }
 
-    /// Collects the output of a group: adds its log writes to the batch, sends its messages, and passes committed entries to the state
+    /// Runs the Ready loop of a group, and acts on its output: adds its log writes to the batch, sends its messages, and passes committed entries to the state
     /// machine. A leader appends about `room` bytes of users' writes. Returns `None` if the group does not run or has failed.
     pub(crate) fn run_ready_loop(
         &mut self,
@@ -215,8 +216,7 @@ impl Groups {
         storage: &mut Storage,
         transport: &mut Transport,
     ) -> Option<GroupOutput> {
-        let (now, instant) = (self.view.now, self.view.instant);
-        let mut group = current(&mut self.view.running, id, now)?;
+        let mut group = current(&mut self.view.running, id, self.view.now)?;
         if self.scheduler.may_sleep(id) {
             group.raft.replace_lost_leader(hosts);
         }
@@ -227,72 +227,82 @@ impl Groups {
             room = transport.allowance(transport.host_of(leader), Sender::Replica(id));
         }
         self.budgets.grant(group, hosts, transport);
-        // The leader of a service sets the timestamp of its next writes, and proposes its own due commands, such as timers.
         group.prepare_service_writes(&self.view.settings, &self.clocks, self.view.instant);
-        // A leader that a single request has woken may sleep again at once. The lull is the term and the last index that it then
-        // announces.
+        // A leader that a single request has woken may sleep again at once.
         let is_briefly_awake = group.raft.has_woken_briefly();
-        let sleep_point = is_briefly_awake.then(|| self.scheduler.try_sleep(group, hosts));
-        let sleep_point = sleep_point.flatten();
-        // On a full disk, the catalog writes only within its reserve. `charge` below subtracts what it has used.
-        let reserved = self
-            .catalog_room
-            .filter(|_| id == CATALOG && group.is_leader());
-        room = room.min(reserved.unwrap_or(room));
-        let before = storage.batch.size_bytes();
+        let sleep_point = if is_briefly_awake { self.scheduler.try_sleep(group, hosts) } else { None };
+        // On a full disk, the catalog writes only within its reserve.
+        if id == CATALOG && group.is_leader() {
+            room = room.min(self.catalog_room.unwrap_or(room));
+        }
+
+        let batch_bytes = storage.batch.size_bytes();
         let work = match group.raft.ready_loop(&mut storage.batch, &mut room) {
             Ok(work) => work,
             Err(error) => return self.check(id, Err(error)),
         };
+
         if !group.shows_leader() {
             // A caller may look at the status as soon as the new leader has served it.
             self.publish(id);
             group = self.view.running.get_mut(&id)?;
         }
-        let is_busy =
-            work.written.is_some() || !(work.reads.is_empty() && work.forwarded.is_empty());
-        let role = (group.term(), group.is_leader());
-        let has_new_role = mem::replace(&mut group.collected_as, role) != role;
-        group.answer_reads(&work.reads);
-        self.usage.note(group, &work, now, instant);
-        self.postponed
-            .queue_tasks(group, work.tasks, &mut self.jobs);
-        self.fetching
-            .collect(group, storage, transport, &mut self.jobs);
-        // A leader or a follower that has used up the budget of a link, and has more to send, waits for a turn on it.
-        self.budgets.queue_on_full_links(group, transport);
-        if let Some(leader) = leader.filter(|_| room == 0 && group.raft.has_unsent_writes()) {
-            budgets::wait(group, leader, transport);
-        }
-        if let Some(number) = work.written {
-            storage.report(Written::Ready(group.key(), number));
-        }
-        // This wakes the group if it has got work. Otherwise it frees its place among the limited number of groups that wake at a time.
-        self.scheduler
-            .review(group, hosts, self.view.settings.limits.turns);
-        let snapshots = send((id, group), work.messages, transport);
-        forward(id, work.forwarded, &self.view.settings, transport);
-        if group.is_done() {
-            self.pause_ticks_at_once(id, hosts);
-        }
+        let role = RoleInTerm { term: group.term(), is_leader: group.is_leader() };
+        let mut output = GroupOutput {
+            has_reads: !work.reads.is_empty(),
+            has_new_role: mem::replace(&mut group.collected_as, role) != role,
+            wants_snapshot: work.wants_snapshot,
+            is_out_of_room: room == 0,
+            snapshots: Vec::new(),
+        };
+        let is_busy = work.written.is_some() || output.has_reads || !work.forwarded.is_empty();
+        let full_link = if room == 0 { leader } else { None };
+        output.snapshots = self.dispatch_work(id, work, full_link, hosts, storage, transport)?;
         if let Some(sleep_point) = sleep_point {
             self.announce_sleep(id, sleep_point, transport);
         }
         if is_busy {
             self.note_busy(id);
         }
-        // After a single read, the group can sleep again.
-        self.touched
-            .extend((is_briefly_awake && !work.reads.is_empty()).then_some(id));
-        // The cached metrics of the leaders may be outdated now.
-        self.forget_leaders(id);
-        self.charge(id, (storage.batch.size_bytes() - before) as u64);
-        Some(GroupOutput {
-            has_reads: !work.reads.is_empty(),
-            has_new_role,
-            wants_snapshot: work.wants_snapshot,
-            is_out_of_room: room == 0,
-            snapshots,
-        })
-    }
+        if is_briefly_awake && output.has_reads {
+            // The next pass can let the group sleep again.
+            self.touched.insert(id);
+        }
+        self.invalidate_leader_metrics(id);
+        self.charge_catalog_reserve(id, (storage.batch.size_bytes() - batch_bytes) as u64);
+        Some(output)
+        }
+
+        /// Passes the output of a Ready loop to the readers, the state machine, the log and the peers. Returns the `InstallSnapshot` messages, which compaction sends. `full_link` is the leader of a follower whose writes have used up the budget of that link.
+        fn dispatch_work(
+            &mut self,
+            id: GroupId,
+            work: Work,
+            full_link: Option<NodeId>,
+            hosts: &Liveness,
+            storage: &mut Storage,
+            transport: &mut Transport,
+        ) -> Option<Vec<Message>> {
+            let group = self.view.running.get_mut(&id)?;
+            group.answer_reads(&work.reads);
+            self.usage.note(group, &work, self.view.now, self.view.instant);
+            self.postponed.queue_tasks(group, work.tasks, &mut self.jobs);
+            self.fetching.collect(group, storage, transport, &mut self.jobs);
+            self.budgets.queue_on_full_links(group, transport);
+            if let Some(leader) = full_link {
+                if group.raft.has_unsent_writes() {
+                    budgets::wait(group, leader, transport);
+                }
+            }
+            if let Some(number) = work.written {
+                storage.report(Written::Ready(group.key(), number));
+            }
+            self.scheduler.update_after_work(group, hosts, self.view.settings.limits.turns);
+            let snapshots = send(id, group, work.messages, transport);
+            forward(id, work.forwarded, &self.view.settings, transport);
+            if group.is_done() {
+                self.pause_ticks_at_once(id, hosts);
+            }
+            Some(snapshots)
+        }
 }

@@ -1,10 +1,9 @@
 //! Which groups get a tick.
 //!
 //! The engine does not look at a group whose Raft node sleeps, unless the group has callers, problems, a near timer or results to compare. An idle
-//! group that cannot sleep *rests*: it gets only some of the ticks.
+//! group that cannot sleep gets only some of the ticks.
 //!
-//! A group that has to wake up first waits *in line* for a *turn*, which limits how many groups wake at once. The parameter `turns` is
-//! that limit. The *timer* of a service is the time at which its leader has to propose a command by itself.
+//! A group that has to wake up first waits in a queue for a slot, which limits how many groups wake at once. The timer of a service is the time at which its leader has to propose a command by itself.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -12,9 +11,9 @@ use std::num::NonZeroU64;
 
 use almadia::{Membership, NodeId};
 
-use super::waking::{WakeLimiter, WakeLoad};
+use super::waking::{WakeLoad, WakeLimiter};
 use crate::clock::Tick;
-use crate::group::running::{Activity, RunningGroup, TickPause, WakeReason};
+use crate::group::running::{Activity, TickPause, RunningGroup, WakeReason};
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, Liveness};
 use crate::service::Checks;
@@ -24,10 +23,10 @@ use crate::transport::SleepPoint;
 #[derive(Default)]
 pub(super) struct TickScheduler {
     pub(super) awake: BTreeSet<GroupId>,
-    /// The resting groups, by their next tick. Some of them may have woken up or ended.
+    /// The groups that skip ticks, by their next tick. Some of them may have woken up or ended.
     pub(super) idle: SortedMap<Tick, Vec<GroupId>>,
-    pub(super) turns: WakeLimiter,
-    /// The number of the groups that have rested right after their work. Each tick halves it.
+    pub(super) waking: WakeLimiter,
+    /// The number of the groups that have gone idle right after their work. Each tick halves it.
     pub(super) served: usize,
     /// The timers of services that are not near yet, by their times.
     timers: BTreeSet<(u64, GroupId)>,
@@ -64,10 +63,10 @@ pub(super) struct Conditions {
 }
 
 impl TickScheduler {
-    /// Returns the limit of turns together with the number of awake groups, which decide whether this host is crowded.
-    pub(super) fn load(&self, turns: usize) -> WakeLoad {
+    /// Returns the number of groups that may wake at a time, together with the number of awake groups.
+    pub(super) fn load(&self, slots: usize) -> WakeLoad {
         let awake = self.awake.len();
-        WakeLoad { turns, awake }
+        WakeLoad { slots, awake }
     }
 
     /// Wakes a group at once, and keeps it awake at least until its next tick.
@@ -76,7 +75,7 @@ impl TickScheduler {
         self.wake_for_work(group);
     }
 
-    /// Wakes a group without a turn. Unlike after `wake`, it may go idle again before its next tick.
+    /// Wakes a group without a slot. Unlike after `wake`, it may go idle again before its next tick.
     fn wake_for_work(&mut self, group: &mut RunningGroup) {
         if mem::replace(&mut group.activity, Activity::Awake) != Activity::Awake {
             self.awake.insert(group.id());
@@ -106,58 +105,58 @@ impl TickScheduler {
 
     /// Returns the next group whose planned timer has come near.
     pub(super) fn take_timer(&mut self, horizon: u64) -> Option<GroupId> {
-        self.timers.first().filter(|it| it.0 <= horizon)?;
-        self.timers.pop_first().map(|it| it.1)
+        let &(time, _) = self.timers.first()?;
+        if time > horizon {
+            return None;
+        }
+        self.timers.pop_first().map(|(_, id)| id)
     }
 
-    /// Removes a group that has ended, and frees its turn. Its entries among the resting and the waiting groups are skipped later.
+    /// Removes a group that has ended, and frees its slot. Its entries among the idle and the waiting groups are skipped later.
     pub(super) fn forget(&mut self, group: &RunningGroup) {
         let id = group.id();
         self.remove_timer(group);
         self.awake.remove(&id);
         self.with_unsettled_members.remove(&id);
-        self.turns.end(id);
+        self.waking.end(id);
     }
 
-    /// Makes a group wait for its turn, unless it is awake. `line` selects the queue. A group that waits already only moves to a more
+    /// Queues a group to be woken, unless it is awake. `reason` selects the queue. A group that waits already only moves to a more
     /// urgent one.
-    pub(super) fn queue_to_wake(&mut self, group: &mut RunningGroup, line: WakeReason) {
+    pub(super) fn queue_to_wake(&mut self, group: &mut RunningGroup, reason: WakeReason) {
         // Only a tick notices a change of the host, so the group must not go idle before it has had one.
-        group.needs_tick |= line == WakeReason::Host;
+        group.needs_tick |= reason == WakeReason::Host;
         match group.activity {
             Activity::Awake => {}
-            Activity::QueuedToWake(earlier) if earlier <= line => {}
-            Activity::QueuedToWake(_)
-            | Activity::Idle
-            | Activity::AsleepUntilCheck
-            | Activity::Asleep => {
-                group.activity = Activity::QueuedToWake(line);
-                self.turns.add(line, group.id());
+            Activity::QueuedToWake(earlier) if earlier <= reason => {}
+            Activity::QueuedToWake(_) | Activity::Idle | Activity::AsleepUntilCheck | Activity::Asleep => {
+                group.activity = Activity::QueuedToWake(reason);
+                self.waking.add(reason, group.id());
             }
         }
     }
 
-    /// Records whether a group is *irregular*, and so must not sleep. A group on all hosts is irregular unless it has the settled members
-    /// of the cluster. A placed one is irregular while its members change, or if this host does not watch the keepalives of a voter.
-    pub(super) fn check_members(&mut self, group: &RunningGroup) {
-        let (raft, own) = (&group.raft, group.raft.node().membership());
+    /// Records whether the members of a group are unsettled, so that it must not sleep. A group on all hosts needs the final members of the cluster. A placed one is unsettled while its members change, or if this host does not watch the keepalives of a voter.
+    pub(super) fn update_unsettled(&mut self, group: &RunningGroup) {
+        let raft = &group.raft;
+        let own = group.raft.node().membership();
         let is_watched = |&it: &NodeId| self.conditions.hosts.contains(&HostId::of_node(it));
-        let is_regular = match raft.is_placed() {
-            true => {
-                raft.is_member()
+        let is_settled = if raft.is_placed() {
+            raft.is_member()
                     && raft.is_complete()
                     && !own.is_joint()
                     && own.incoming().iter().all(is_watched)
-            }
-            false => Some(own) == self.conditions.members.as_ref(),
+        } else {
+            Some(own) == self.conditions.members.as_ref()
         };
-        match is_regular {
-            true => self.with_unsettled_members.remove(&group.id()),
-            false => self.with_unsettled_members.insert(group.id()),
+        if is_settled {
+            self.with_unsettled_members.remove(&group.id())
+        } else {
+            self.with_unsettled_members.insert(group.id())
         };
     }
 
-    /// Returns whether the cluster and the members of a group permit its sleep. The first group, with the metadata of the cluster, never
+    /// Returns whether the cluster and the members of a group permit its sleep. The first group never
     /// sleeps.
     pub(super) fn may_sleep(&self, id: GroupId) -> bool {
         id != FIRST_GROUP && self.conditions.can_sleep && !self.with_unsettled_members.contains(&id)
@@ -170,20 +169,17 @@ impl TickScheduler {
 
     /// Lets the Raft node of a leader sleep, if nothing needs its ticks. Returns the term and the last index to announce to its
     /// followers.
-    pub(super) fn try_sleep(
-        &self,
-        group: &mut RunningGroup,
-        hosts: &Liveness,
-    ) -> Option<SleepPoint> {
+    pub(super) fn try_sleep(&self, group: &mut RunningGroup, hosts: &Liveness) -> Option<SleepPoint> {
         let id = group.id();
         // A retaining leader keeps entries for a follower that catches up from a snapshot, and paces them at each tick.
-        (self.may_sleep(id) && !group.is_retaining()).then_some(())?;
+        if !self.may_sleep(id) || group.is_retaining() {
+            return None;
+        }
         group.raft.sleep_as_leader(hosts, self.may_be_quiet(id))
     }
 
-    /// Runs after the output of a group was collected. Wakes an idle group that has got work. Frees its turn for the next group, unless
-    /// its Raft node has unfinished work or it is irregular.
-    pub(super) fn review(&mut self, group: &mut RunningGroup, hosts: &Liveness, turns: usize) {
+    /// Runs after the output of a group was collected. Wakes an idle group that has got work. Frees its slot for the next group, unless its Raft node has unfinished work or its members are unsettled.
+    pub(super) fn update_after_work(&mut self, group: &mut RunningGroup, hosts: &Liveness, slots: usize) {
         let stays = match group.activity {
             Activity::Awake => true,
             Activity::AsleepUntilCheck | Activity::Asleep => group.may_stay_asleep(),
@@ -193,12 +189,9 @@ impl TickScheduler {
             self.wake_for_work(group);
         }
         if !group.raft.is_occupied() && !self.with_unsettled_members.contains(&group.id()) {
-            self.turns.end(group.id());
+            self.waking.end(group.id());
             // Most of these groups only wait until they can sleep again.
-            if self.load(turns).is_overloaded()
-                && group.has_just_woken()
-                && !group.coalesces_ticks()
-            {
+            if self.load(slots).is_overloaded() && group.has_just_woken() && !group.coalesces_ticks() {
                 group.free_buffers();
             }
         }
@@ -211,19 +204,17 @@ impl TickScheduler {
                 self.wake_for_work(group);
                 return false;
             }
-            Some(TickPause::Ticks(tick_pause)) => {
-                self.idle
-                    .entry(now + tick_pause)
-                    .or_default()
-                    .push(group.id());
+            Some(TickPause::Ticks(ticks)) => {
+                self.idle.entry(now + ticks).or_default().push(group.id());
                 if group.raft.is_asleep() && group.is_settling() {
                     // The replicas still compare their results, so this frees only buffers. `fall_asleep` also drops the state of a
                     // finished comparison.
                     group.fall_asleep_keeping_checks();
                 }
-                match group.raft.is_asleep() {
-                    true => Activity::AsleepUntilCheck,
-                    false => Activity::Idle,
+                if group.raft.is_asleep() {
+                    Activity::AsleepUntilCheck
+                } else {
+                    Activity::Idle
                 }
             }
             Some(TickPause::Sleep) => {
@@ -237,7 +228,7 @@ impl TickScheduler {
         true
     }
 
-    /// Returns whether this timetable contains the timer and the ticks that a group expects. This serves the check of the invariants.
+    /// Returns whether this scheduler contains the timer and the ticks that a group expects. This serves the check of the invariants.
     pub(super) fn is_planned(&self, group: &RunningGroup) -> bool {
         let planned = group
             .planned_timer

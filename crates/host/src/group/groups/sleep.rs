@@ -1,8 +1,8 @@
 //! How sleeping groups learn of failures.
 //!
 //! A sleeping replica relies on other hosts. Each of them sends [`SleepSignal::NotLeading`] when one of its replicas ends. That news fails
-//! to arrive only if the host falls silent, restarts or loses frames. The last two change its *epoch*, which each keepalive contains.
-//! So this host doubts another one whenever that falls silent, comes back, or shows another epoch.
+//! to arrive only if the host falls silent, restarts or loses frames. The last two change its epoch, which each keepalive contains.
+//! So this host suspects another one whenever that falls silent, comes back, or shows another epoch.
 
 use super::{Groups, current};
 use crate::group::running::{RunningGroup, WakeReason};
@@ -16,28 +16,29 @@ impl Groups {
     pub(crate) fn receive_sign(
         &mut self,
         (id, from): (GroupId, HostId),
-        sign: SleepSignal,
+        signal: SleepSignal,
         hosts: &Liveness,
         transport: &mut Transport,
     ) {
-        if sign == SleepSignal::Awake && !self.get(id).is_some_and(RunningGroup::is_leader) {
+        if signal == SleepSignal::Awake && !self.get(id).is_some_and(RunningGroup::is_leader) {
             transport.send(from, Frame::SleepSignal(id, SleepSignal::NotLeading));
         }
         let Some(RunningGroup { raft, .. }) = current(&mut self.view.running, id, self.view.now)
         else {
             return;
         };
-        let (may_sleep, from) = (self.scheduler.may_sleep(id), raft.replica_on(from));
-        let has_work = match sign {
+        let may_sleep = self.scheduler.may_sleep(id);
+        let from = raft.replica_on(from);
+        let has_work = match signal {
             SleepSignal::Sleep(_, sleep_point) => {
-                // The lull has the term and the last index of the leader. It replaces the heartbeat that commits the last entries.
+                // The sleep point replaces the heartbeat that commits the last entries.
                 let stepped = raft.heartbeat_in(from, sleep_point).map(|it| raft.step(it));
                 if may_sleep {
                     raft.sleep_as_follower(from, sleep_point);
                 }
                 stepped.is_some_and(|it| self.check(id, it).is_some())
             }
-            // A leader never sends this sign.
+            // A leader never sends this signal.
             SleepSignal::Awake => {
                 raft.answer_awake(from)
                     || raft.replace_leader(from, hosts)
@@ -47,8 +48,10 @@ impl Groups {
             // sender.
             SleepSignal::NotLeading => raft.replace_leader(from, hosts) || raft.suspect(from),
         };
-        self.touched.extend(has_work.then_some(id));
-        if matches!(sign, SleepSignal::Sleep(..)) {
+        if has_work {
+            self.touched.insert(id);
+        }
+        if matches!(signal, SleepSignal::Sleep(..)) {
             self.offer_results(id, transport);
         }
     }
@@ -83,7 +86,8 @@ impl Groups {
     /// Wakes the leaders of the groups that a host should lead. A replica that lacks entries does this by itself, as soon as it is open.
     pub(crate) fn offer_leadership(&mut self, to: HostId, is_wanted: impl Fn(GroupId) -> bool) {
         self.wake_leaders(|group| {
-            let (node, replica) = (group.raft.node(), group.raft.replica_on(to));
+            let node = group.raft.node();
+            let replica = group.raft.replica_on(to);
             let lacks_entries = node
                 .progress(replica)
                 .is_some_and(|it| it.match_index() < node.last_log().index);
@@ -91,18 +95,9 @@ impl Groups {
         });
     }
 
-    /// Informs the supporters of a leader that it sleeps. This must follow its last heartbeats.
-    /// The supporters are the followers that sleep together with it, and `sleep_point` has its term and its last index.
-    pub(crate) fn announce_sleep(
-        &self,
-        id: GroupId,
-        sleep_point: SleepPoint,
-        transport: &mut Transport,
-    ) {
-        for &to in self
-            .get(id)
-            .map_or(&[][..], |it| it.raft.sleeping_followers())
-        {
+    /// Announces the term and the last index at which a leader sleeps, to the followers that sleep with it. This must follow its last heartbeats.
+    pub(crate) fn announce_sleep(&self, id: GroupId, sleep_point: SleepPoint, transport: &mut Transport) {
+        for &to in self.get(id).map_or(&[][..], |it| it.raft.sleeping_followers()) {
             transport.send_to_replica(
                 to,
                 Frame::SleepSignal(

@@ -8,8 +8,8 @@ use almadia::{Membership, NodeId};
 use metrics::{counter, gauge};
 
 use super::Groups;
+use crate::group::running::{LeaderInTerm, RunningGroup};
 use crate::event_log::{EventLog, LogLine};
-use crate::group::running::RunningGroup;
 use crate::log::GroupId;
 use crate::membership::{FIRST_GROUP, HostId, ReplicaId};
 use crate::small::SortedMap;
@@ -31,7 +31,8 @@ impl Leaders {
     fn add(&mut self, group: &RunningGroup) {
         self.leaderless += u32::from(group.leader().is_none());
         if group.is_leader() {
-            let (node, last) = (group.raft.node(), group.last_entry().index.0);
+            let node = group.raft.node();
+            let last = group.last_entry().index.0;
             self.led += 1;
             for (&id, lag) in &mut self.lags {
                 let progress = node.progress(group.raft.replica_on(id));
@@ -43,15 +44,17 @@ impl Leaders {
 
 /// Like [`Membership::members`], usually without an allocation.
 fn members_of(membership: &Membership) -> Cow<'_, [NodeId]> {
-    match membership.is_joint() || !membership.learners().is_empty() {
-        true => membership.members().into(),
-        false => membership.incoming().into(),
+    if membership.is_joint() || !membership.learners().is_empty() {
+        membership.members().into()
+    } else {
+        membership.incoming().into()
     }
 }
 
 /// Returns the state that the status shows for a replica. `advice` is a hint from the cluster for a host that waits to be added.
 fn state_of(group: &RunningGroup, advice: Option<&String>) -> State {
-    let (members, me) = (group.raft.node().membership(), group.replica());
+    let members = group.raft.node().membership();
+    let me = group.replica();
     let describe = |it: Problem| format!("{it}. {}", it.remedy());
     match (group.raft.is_removed(), members.contains(me)) {
         (true, _) => State::Removed,
@@ -76,7 +79,9 @@ fn log_changes(
     has_new_voters: bool,
     event_log: &EventLog,
 ) {
-    let (id, raft, node) = (group.id(), &group.raft, group.raft.node());
+    let id = group.id();
+    let raft = &group.raft;
+    let node = group.raft.node();
     if let Some(leader) = node.leader().filter(|_| !group.shows_leader()) {
         counter!("almadia_leader_changes").increment(1);
         event_log.record_with(
@@ -88,7 +93,7 @@ fn log_changes(
     }
     // Without a leader, a restarted replica only applies old changes again.
     if has_new_voters && status.term > 0 && node.leader().is_some() {
-        let names: Vec<_> = raft.voters().map(|it| it.0).collect();
+        let names: Vec<_> = raft.voters().map(|(name, _)| name).collect();
         event_log.record_with(
             LogLine::info("the members have changed").group(id),
             &names.join(", "),
@@ -116,23 +121,25 @@ impl Groups {
         let Some(group) = self.get(id) else {
             return;
         };
-        let (raft, node) = (&group.raft, group.raft.node());
+        let raft = &group.raft;
+        let node = group.raft.node();
 
         let needs_host = |it: &RunningGroup| !it.raft.is_removed() && !it.raft.is_placed();
-        let is_leaving = id == FIRST_GROUP && raft.is_removed() && !planted!(RemovedEarly);
-        let state = match is_leaving && self.all().any(needs_host) {
-            true => State::Waiting(
+        let is_leaving = id == FIRST_GROUP && raft.is_removed();
+        planted!(RemovedEarly => let is_leaving = false);
+        let state = if is_leaving && self.all().any(needs_host) {
+            State::Waiting(
                 "the host is leaving its cluster, but some groups still need it".to_owned(),
-            ),
-            false => {
-                let advice = self.advice.as_ref();
+            )
+        } else {
+            let advice = self.advice.as_ref();
                 let recent =
-                    advice.filter(|it| id == FIRST_GROUP && self.view.now - it.1 < ADVICE_TICKS);
-                state_of(group, recent.map(|it| &it.0))
-            }
+                    advice.filter(|(_, at)| id == FIRST_GROUP && self.view.now - *at < ADVICE_TICKS);
+                state_of(group, recent.map(|(text, _)| text))
         };
         let mut status = group.status.lock();
-        let (members, membership) = (members_of(node.membership()), node.membership());
+        let members = members_of(node.membership());
+        let membership = node.membership();
         let voters = members.iter().filter(|&&it| membership.is_voter(it));
         let has_new_voters = !voters.map(|&it| ReplicaId::of(it)).eq(status.voters());
         log_changes(
@@ -142,15 +149,13 @@ impl Groups {
             has_new_voters,
             &self.settings.event_log,
         );
-        // `shows_leader` compares with this pair, to detect an outdated status.
-        group.shown.set((node.current_term(), node.leader()));
+        group.shown.set(LeaderInTerm { term: node.current_term(), leader: node.leader() });
         let has_new_state = mem::replace(&mut status.state, state) != status.state;
         status.leader = match node.why_no_leader() {
             Some(reason) => Leader::Unknown(Box::new(reason)),
             None => Leader::Known(node.leader().map_or(ReplicaId::NONE, ReplicaId::of)),
         };
         status.version = group.service().map(|it| it.schedule().version);
-        // These are the members for which the next version of a service waits.
         status.awaited = group.awaited_by_version();
         status.is_leader = group.is_leader();
         status.term = node.current_term().0;
@@ -182,9 +187,11 @@ impl Groups {
     pub(crate) fn record_metrics(&self, mut writes: usize, mut reads: usize) {
         let mut apply_lag = 0;
         for group in self.awake() {
-            let (node, waiting) = (group.raft.node(), group.waiting_callers());
+            let node = group.raft.node();
+            let waiting = group.waiting_callers();
             apply_lag += node.commit_index().0.saturating_sub(group.applied.0);
-            (writes, reads) = (writes + waiting.0, reads + waiting.1);
+            writes += waiting.writes;
+            reads += waiting.reads;
         }
         gauge!("almadia_groups").set(self.len() as f64);
         gauge!("almadia_apply_lag_entries").set(apply_lag as f64);
@@ -193,8 +200,10 @@ impl Groups {
     }
 
     /// Invalidates the cached metrics of the leaders. Call this when a group may have changed its role or its followers.
-    pub(super) fn forget_leaders(&mut self, id: GroupId) {
-        self.further_leaders.take_if(|_| id != FIRST_GROUP);
+    pub(super) fn invalidate_leader_metrics(&mut self, id: GroupId) {
+        if id != FIRST_GROUP {
+            self.further_leaders = None;
+        }
     }
 
     /// Records the numbers of led and of leaderless groups, and the lag of each peer. Sleeping groups count too, so the sums are cached.
@@ -210,8 +219,11 @@ impl Groups {
                 leaderless: 0,
                 lags: hosts.iter().map(|&id| (id, 0)).collect(),
             };
-            let groups = self.view.running.iter().filter(|it| *it.0 != FIRST_GROUP);
-            groups.for_each(|it| further.add(it.1));
+            for (&id, group) in self.view.running.iter() {
+                if id != FIRST_GROUP {
+                    further.add(group);
+                }
+            }
             further
         });
         self.further_leaders = Some(all.clone());

@@ -21,11 +21,11 @@ use crate::tuning::DECLINE_TICKS;
 pub(crate) struct Ticked {
     /// The purpose for which an earlier attempt has left the state unsaved.
     pub(crate) unsaved: Option<SaveReason>,
-    /// The state of a leader that has fallen asleep. Its output has to be collected before [`Groups::announce_sleep`].
+    /// The position at which a leader has fallen asleep. Its output has to be collected before [`Groups::announce_sleep`].
     pub(crate) sleep_point: Option<SleepPoint>,
     has_work: bool,
     /// Whether the status of the group has to be published again.
-    shows: bool,
+    needs_publishing: bool,
 }
 
 impl Groups {
@@ -66,9 +66,7 @@ impl Groups {
     /// Moves a group that waits to be woken into the more urgent queue, because a caller needs it. It may need its first election.
     pub(crate) fn prioritize_wake(&mut self, id: GroupId) {
         let group = self.view.running.get_mut(&id);
-        if let Some(group) =
-            group.filter(|it| it.activity == Activity::QueuedToWake(WakeReason::Host))
-        {
+        if let Some(group) = group.filter(|it| it.activity == Activity::QueuedToWake(WakeReason::Host)) {
             self.scheduler.queue_to_wake(group, WakeReason::Callers);
         }
     }
@@ -76,15 +74,14 @@ impl Groups {
     /// Queues all groups to be woken, after a change that concerns the whole host.
     pub(super) fn wake_all(&mut self) {
         for group in self.view.running.values_mut() {
-            // This recomputes whether the members of the group permit it to sleep.
-            self.scheduler.check_members(group);
+            self.scheduler.update_unsettled(group);
             self.scheduler.queue_to_wake(group, WakeReason::Host);
             // The consistency checks of a service need ticks, unless all members support omitting the regular digest reports.
             group.is_checking |= group.is_service && !self.scheduler.conditions.can_be_quiet;
         }
     }
 
-    /// Returns the current load of the timetable, relative to `limits.turns`: the number of groups that may wake at a time.
+    /// Returns the number of awake groups, relative to `limits.turns`: the number of groups that may wake at a time.
     fn load(&self) -> WakeLoad {
         self.scheduler.load(self.view.settings.limits.turns)
     }
@@ -94,21 +91,21 @@ impl Groups {
         self.load().is_many(self.scheduler.served)
     }
 
-    /// Returns whether many groups wait for a turn that no caller has asked for, as after a restart.
+    /// Returns whether many groups wait to be woken without a caller, as after a restart.
     pub(crate) fn is_behind(&self) -> bool {
-        self.scheduler.turns.waiting(WakeReason::Host) > 4 * self.view.settings.limits.turns
+        self.scheduler.waking.waiting(WakeReason::Host) > 4 * self.view.settings.limits.turns
     }
 
     /// Returns whether `wake_queued` can wake a queued group now.
     pub(crate) fn can_wake_queued(&self) -> bool {
-        self.scheduler.turns.is_due(self.load())
+        self.scheduler.waking.is_due(self.load())
     }
 
-    /// Wakes as many queued groups as the limit allows, and marks them so that their output is collected.
+    /// Wakes as many queued groups as the limit allows, and touches them so that their output is collected.
     pub(crate) fn wake_queued(&mut self) {
         let load = self.load();
-        let TickScheduler { turns, awake, .. } = &mut self.scheduler;
-        turns.begin(load, self.view.now, |id| {
+        let TickScheduler { waking, awake, .. } = &mut self.scheduler;
+        waking.begin(load, self.view.now, |id| {
             let waiting = self.view.running.get_mut(&id);
             let Some(group) = waiting.filter(|it| matches!(it.activity, Activity::QueuedToWake(_)))
             else {
@@ -134,13 +131,10 @@ impl Groups {
         self.has_late_machine = false;
         // `served` counts the groups that have gone idle right after their work. Halving keeps it a measure of the recent load.
         self.scheduler.served /= 2;
-        // The members are complete if the first group has no change left to do. The last result holds while nothing has changed.
+        // The members are complete if the first group has no change left to do. The last result is valid while nothing has changed.
         let own = self.first().filter(|it| it.is_member());
         let last = &self.scheduler.conditions;
-        let still_complete = last
-            .members
-            .as_ref()
-            .filter(|_| last.member_changes == self.member_changes);
+        let still_complete = if last.member_changes == self.member_changes { last.members.as_ref() } else { None };
         let complete = own.filter(|it| still_complete == Some(it.members()) || it.is_complete());
         // Sleeping groups rely on the keepalives of the watched hosts. Without placement, no group sleeps while the members change.
         let watched = if has_placement { own } else { complete };
@@ -160,19 +154,14 @@ impl Groups {
             self.wake_all();
         }
         self.tick_clocks();
-        self.scheduler.turns.tick(self.view.now);
+        self.scheduler.waking.tick(self.view.now);
         let mut due = self
             .scheduler
             .idle
             .remove(&self.view.now)
             .unwrap_or_default();
         let activity = |id| self.get(id).map(|it| it.activity);
-        due.retain(|&id| {
-            matches!(
-                activity(id),
-                Some(Activity::Idle | Activity::AsleepUntilCheck)
-            )
-        });
+        due.retain(|&id| matches!(activity(id), Some(Activity::Idle | Activity::AsleepUntilCheck)));
         due.extend(&self.scheduler.awake);
         due
     }
@@ -189,20 +178,17 @@ impl Groups {
     ) -> Option<Ticked> {
         let load = self.load();
         let mut group = self.view.running.get_mut(&id)?;
-        // A steady group has a constant flow of committed writes on a busy host. It needs only some of the ticks.
-        if group.skips_tick(self.view.now) {
+        if group.skips_tick(self.view.now) || !group.begin_tick(self.view.now) {
             return None;
         }
-        group.begin_tick(self.view.now).then_some(())?;
         let is_removed = self.scheduler.conditions.is_removed;
         if is_removed && !group.raft.was_member() && !group.raft.is_placed() {
             // A group that has never added this replica would not report its removal.
             group.removed();
         }
-        // This ends the calls that cannot succeed, and decides whether the replica can lead. Cuts are partial partitions between hosts.
         group.supervise(may_lead, hosts.partitions());
         self.has_late_machine |= tick_flow(group, storage, transport);
-        self.scheduler.check_members(group);
+        self.scheduler.update_unsettled(group);
         if !self.scheduler.may_sleep(id) && group.raft.is_asleep() {
             group.raft.wake();
         }
@@ -211,7 +197,7 @@ impl Groups {
             Err(error) => return self.check(id, Err(error)),
         };
         group.review_tick_coalescing(load.is_many(load.awake) && self.scheduler.may_sleep(id));
-        // A steady follower has postponed its tasks to this tick. A failed task is retried after its backoff.
+        // A follower that coalesces its ticks has postponed its tasks to this tick. A failed task is retried after its backoff.
         if mem::take(&mut group.has_late_tasks) {
             self.jobs.push(apply_job(&group.applier, false));
         }
@@ -220,48 +206,54 @@ impl Groups {
         }
         // A replica that cannot lead, or is leaving, regularly reminds its leader of this.
         let declines = self.view.now % DECLINE_TICKS == 0 && group.raft.declines_leadership();
-        if let Some(leader) = group.other_leader().filter(|_| declines) {
-            transport.send_to_replica(leader, Frame::Ineligible(id));
-        }
-        let shows = has_work || group.activity == Activity::Awake;
-        // The consistency checks need this tick. During a pause between its digests, a follower gathers results, and offers them
-        // afterwards.
-        if group.is_checking {
-            let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
-            group.tick_checks(clock, self.scheduler.may_be_quiet(id), hosts);
-            let pause = group
-                .checks
-                .as_ref()
-                .and_then(|it| it.pause_end(group.raft.current_tick()));
-            if pause.is_some() {
-                self.offer_results(id, transport);
+        if declines {
+            if let Some(leader) = group.other_leader() {
+                transport.send_to_replica(leader, Frame::Ineligible(id));
             }
-            self.conclude(id, storage, transport);
+        }
+        let needs_publishing = has_work || group.activity == Activity::Awake;
+        if group.is_checking {
+            self.tick_checks(id, hosts, storage, transport);
             group = self.view.running.get_mut(&id)?;
         } else if group.has_near_timer && group.has_leader_work() {
             // The leader of a service may have to propose the command of a timer.
             self.touched.insert(id);
         }
-        let sleep_point =
-            (has_work && !group.coalesces_ticks()).then(|| self.scheduler.try_sleep(group, hosts));
-        let sleep_point = sleep_point.flatten();
+        let may_sleep = has_work && !group.coalesces_ticks();
+        let sleep_point = if may_sleep { self.scheduler.try_sleep(group, hosts) } else { None };
         Some(Ticked {
             unsaved: group.unsaved(),
             sleep_point,
             has_work: has_work && sleep_point.is_none(),
-            shows,
+            needs_publishing,
         })
+    }
+
+    /// Passes a tick to the consistency checks of a group, and acts on the outcome.
+    fn tick_checks(&mut self, id: GroupId, hosts: &Liveness, storage: &mut Storage, transport: &mut Transport) {
+        let Some(group) = self.view.running.get_mut(&id) else {
+            return;
+        };
+        let clock = ClockSample::of(&self.view.settings, self.view.instant).clock;
+        group.tick_checks(clock, self.scheduler.may_be_quiet(id), hosts);
+        // During a pause between its digests, a follower gathers results, and offers them afterwards.
+        let pause = group.checks.as_ref().and_then(|checks| checks.pause_end(group.raft.current_tick()));
+        if pause.is_some() {
+            self.offer_results(id, transport);
+        }
+        self.act_on_checks(id, storage, transport);
     }
 
     /// Plans the next tick of a group. Returns whether to collect its output at once, like [`step`](Self::step).
     pub(crate) fn end_tick(&mut self, id: GroupId, ticked: &Ticked, hosts: &Liveness) -> bool {
-        let is_resting = self.plan_next_tick(id, hosts);
-        if ticked.shows {
+        let is_idle = self.plan_next_tick(id, hosts);
+        if ticked.needs_publishing {
             self.publish(id);
         }
-        self.touched
-            .extend((ticked.has_work && !is_resting).then_some(id));
-        ticked.has_work && is_resting
+        if ticked.has_work && !is_idle {
+            self.touched.insert(id);
+        }
+        ticked.has_work && is_idle
     }
 
     /// Lets a group that has finished its work go idle without waiting for its next tick, because it is in the cache of the processor
@@ -279,13 +271,14 @@ impl Groups {
     }
 }
 
-/// Updates what a group knows about its disk, its leader and its backlog. Returns whether its state machine works, but is late.
+/// Updates what a group knows about its disk, its leader and its apply lag. Returns whether its state machine works, but is late.
 fn tick_flow(group: &mut RunningGroup, storage: &Storage, transport: &mut Transport) -> bool {
     group.apply_lag.tick(group.applied, group.handed);
-    // `apply_lag_ticks` is set during a long backlog of unapplied entries. The leader learns of it at once, and is reminded regularly.
+    // The leader learns of a long apply lag at once, and is reminded regularly.
     let is_news = group.raft.apply_lag_ticks.is_none() || group.apply_lag.is_due();
     group.raft.set_apply_lag(group.has_long_apply_lag());
-    group.raft.is_disk_working = storage.makes_progress() && !planted!(BusyDiskHangs);
+    group.raft.is_disk_working = storage.makes_progress();
+    planted!(BusyDiskHangs => group.raft.is_disk_working = false);
     if let Some(leader) = group.other_leader() {
         // On a reliable connection, each loss is reported, so forwarded writes need no early retry.
         group.raft.has_reliable_leader =

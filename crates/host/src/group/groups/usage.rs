@@ -8,9 +8,9 @@ use metrics::{counter, gauge, histogram};
 
 use super::Groups;
 use crate::clock::Tick;
-use crate::event_log::LogLine;
 use crate::group::pipeline::Work;
 use crate::group::running::RunningGroup;
+use crate::event_log::LogLine;
 use crate::log::GroupId;
 use crate::membership::CATALOG;
 use crate::status::BusyGroup;
@@ -45,8 +45,9 @@ impl Usage {
     /// Adds applied entries or reads to the calls of a group in this period. The catalog is not ranked.
     pub(super) fn count(&mut self, group: &mut RunningGroup, calls: u64) {
         if calls > 0 && group.id() != CATALOG {
-            self.called
-                .extend((group.recent_calls == 0).then_some(group.id()));
+            if group.recent_calls == 0 {
+                self.called.push(group.id());
+            }
             group.recent_calls = group
                 .recent_calls
                 .saturating_add(calls.try_into().unwrap_or(u32::MAX));
@@ -59,8 +60,11 @@ impl Usage {
         let has_ended = |it: &mut CommitSample| {
             it.group == group.id() && (group.committed() >= it.index || !group.is_leader())
         };
-        if let Some(sample) = self.sample.take_if(has_ended).filter(|_| group.is_leader()) {
-            histogram!("almadia_commit_seconds").record(now - sample.appended);
+        if let Some(sample) = self.sample.take_if(has_ended) {
+            // The entry of a former leader may never be committed.
+            if group.is_leader() {
+                histogram!("almadia_commit_seconds").record(now - sample.appended);
+            }
         }
         // `written` is set if this output waits for a write to the log.
         if work.written.is_some()
@@ -88,7 +92,8 @@ impl Groups {
     /// Ranks the groups by their calls at the end of each period, and logs a group that gets most of them. Also ends a commit sample that
     /// has taken too long.
     pub(crate) fn rank_busiest(&mut self) {
-        let (usage, now) = (&mut self.usage, self.view.instant);
+        let usage = &mut self.usage;
+        let now = self.view.instant;
         usage.sample.take_if(|it| !self.view.contains(it.group));
         if let Some(sample) = usage
             .sample
@@ -102,7 +107,8 @@ impl Groups {
         }
         usage.period_start = Some(now);
 
-        let (mut top, mut total) = (Vec::<BusyGroup>::new(), 0);
+        let mut top = Vec::<BusyGroup>::new();
+        let mut total = 0;
         let rate = |calls| (calls as f64 / elapsed.as_secs_f64()) as u64;
         for id in mem::take(&mut usage.called) {
             let calls = self

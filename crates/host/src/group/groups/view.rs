@@ -65,7 +65,6 @@ impl GroupsView {
         self.running.values().map(Box::as_ref)
     }
 
-    /// Returns the first group, which runs on all hosts and holds the metadata of the cluster.
     pub(crate) fn first(&self) -> Option<&RunningGroup> {
         self.get(FIRST_GROUP)
     }

@@ -1,11 +1,9 @@
 //! The order in which sleeping groups wake up.
 //!
 //! If thousands of groups woke at once, their messages would wait for longer than an election timeout, and further elections would
-//! follow. So only a limited number have a *turn*. A turn ends when the group has done its work. A message from another host needs no
-//! turn, because the sender has had one.
+//! follow. So a group needs one of a limited number of slots to wake. It frees the slot when it has done its work. A message from another host needs no slot, because the sender has had one.
 //!
-//! A group stays awake for some ticks after its turn. If many do so, their ticks and heartbeats delay each other, and they stay awake even
-//! longer. So a *crowded* host has fewer turns at a time.
+//! A group stays awake for some ticks after that. If many do so, their ticks and heartbeats delay each other, and they stay awake even longer. So an overloaded host has fewer slots.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +12,7 @@ use crate::group::running::WakeReason;
 use crate::log::GroupId;
 use crate::tuning::TURN_TICKS;
 
-/// Each [`WakeReason`] has its own turns. So callers do not wait for the elections in other groups.
+/// Each [`WakeReason`] has its own slots. So callers do not wait for the elections in other groups.
 #[derive(Default)]
 pub(crate) struct WakeLimiter([WakeQueue; 2]);
 
@@ -22,57 +20,58 @@ pub(crate) struct WakeLimiter([WakeQueue; 2]);
 struct WakeQueue {
     /// Some of these groups may have woken up or ended.
     waiting: VecDeque<GroupId>,
-    /// The tick at which each turn has begun.
+    /// The tick at which each group has got its slot.
     running: BTreeMap<GroupId, Tick>,
 }
 
-/// The number of turns in a line of a host that is not crowded, and the number of the groups that are awake.
+/// The number of slots of each queue on a host that is not overloaded, and the number of the groups that are awake.
 #[derive(Clone, Copy)]
 pub(crate) struct WakeLoad {
-    pub(crate) turns: usize,
+    pub(crate) slots: usize,
     pub(crate) awake: usize,
 }
 
 impl WakeLoad {
-    /// Returns whether this number of groups exceeds about a quarter of the turns, from which the host counts as busy.
+    /// Returns whether this number of groups exceeds about a quarter of the slots, from which the host counts as busy.
     pub(crate) const fn is_many(self, groups: usize) -> bool {
-        groups > self.turns / 4 + 1
+        groups > self.slots / 4 + 1
     }
 
     pub(crate) const fn is_overloaded(self) -> bool {
-        self.awake > 2 * self.turns
+        self.awake > 2 * self.slots
     }
 
-    /// Returns how many turns of one queue may run at the same time.
-    const fn open_turns(self) -> usize {
-        match self.is_overloaded() {
-            true => self.turns.div_ceil(4),
-            false => self.turns,
+    /// Returns how many slots of one queue may be in use at the same time.
+    const fn open_slots(self) -> usize {
+        if self.is_overloaded() {
+            self.slots.div_ceil(4)
+        } else {
+            self.slots
         }
     }
 }
 
 impl WakeQueue {
     fn is_due(&self, load: WakeLoad) -> bool {
-        self.running.len() < load.open_turns() && !self.waiting.is_empty()
+        self.running.len() < load.open_slots() && !self.waiting.is_empty()
     }
 }
 
 impl WakeLimiter {
-    pub(crate) fn add(&mut self, line: WakeReason, id: GroupId) {
-        self.0[line as usize].waiting.push_back(id);
+    pub(crate) fn add(&mut self, reason: WakeReason, id: GroupId) {
+        self.0[reason as usize].waiting.push_back(id);
     }
 
-    pub(crate) fn waiting(&self, line: WakeReason) -> usize {
-        self.0[line as usize].waiting.len()
+    pub(crate) fn waiting(&self, reason: WakeReason) -> usize {
+        self.0[reason as usize].waiting.len()
     }
 
-    /// Returns whether a group waits although it could have a turn.
+    /// Returns whether a group waits although it could have a slot.
     pub(crate) fn is_due(&self, load: WakeLoad) -> bool {
         self.0.iter().any(|it| it.is_due(load))
     }
 
-    /// Begins all turns that are due. `wake` returns false if the group no longer waits.
+    /// Wakes waiting groups while there are free slots. `wake` returns false if the group no longer waits.
     pub(crate) fn begin(
         &mut self,
         mut load: WakeLoad,
@@ -89,14 +88,14 @@ impl WakeLimiter {
         }
     }
 
-    /// Frees the turn of a group, if it has one.
+    /// Frees the slot of a group, if it has one.
     pub(crate) fn end(&mut self, id: GroupId) {
         for queue in &mut self.0 {
             queue.running.remove(&id);
         }
     }
 
-    /// Ends the turns that have lasted for `TURN_TICKS`, so that a group that never finishes cannot block the others.
+    /// Frees the slots that have been in use for `TURN_TICKS`, so that a group that never finishes cannot block the others.
     pub(crate) fn tick(&mut self, tick: Tick) {
         for queue in &mut self.0 {
             queue.running.retain(|_, since| tick - *since < TURN_TICKS);
@@ -114,12 +113,12 @@ mod tests {
     #[test]
     fn a_crowded_host_has_fewer_turns_in_each_line() {
         for (awake, expected) in [(0, [256, 256]), (2000, [64, 64])] {
-            let mut turns = WakeLimiter::default();
-            for line in [WakeReason::Callers, WakeReason::Host] {
-                (0..1000).for_each(|id| turns.add(line, GroupId(id)));
+            let mut limiter = WakeLimiter::default();
+            for reason in [WakeReason::Callers, WakeReason::Host] {
+                (0..1000).for_each(|id| limiter.add(reason, GroupId(id)));
             }
-            turns.begin(WakeLoad { turns: 256, awake }, Tick::START, |_| true);
-            assert_eq!(turns.0.map(|it| it.running.len()), expected);
+            limiter.begin(WakeLoad { slots: 256, awake }, Tick::START, |_| true);
+            assert_eq!(limiter.0.map(|it| it.running.len()), expected);
         }
     }
 }

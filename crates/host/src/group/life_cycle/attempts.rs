@@ -2,9 +2,7 @@
 //!
 //! An attempt asks the first group for the first voters, unless the log has them, and then restores the state in a job.
 //!
-//! The *first voters* are the initial configuration of a group. A *start number* distinguishes the runs of a group on this host. Each job
-//! has a *weight*, and a limit on the sum bounds the openings that run at once. A `StateSource` names the source of the first state of a
-//! group.
+//! The first voters are the initial configuration of a group. A start number distinguishes the runs of a group on this host. Each job has a weight, and a limit on the sum bounds the openings that run at once.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -25,7 +23,7 @@ use crate::group::opener::{OpenResult, Opener};
 use crate::jobs::{Queue, TypedJob, reply};
 use crate::log::GroupId;
 use crate::machine::{
-    AnyReplica, GroupFile, Opening, Origin, Owner, StateSource, Waiter, first_voters,
+    AnyReplica, StateSource, GroupFile, Opening, Origin, Owner, Waiter, first_voters,
 };
 use crate::membership::{FIRST_GROUP, HostId, Members, Plan, ReplicaKey};
 use crate::settings::Divergence;
@@ -197,7 +195,7 @@ impl OpenRequest {
 }
 
 impl LifeCycle {
-    /// Lets the first group keep a long list of groups in a file. With it, a host cannot go back to the first release.
+    /// Lets the first group keep a long list of groups in a file. With it, a host cannot be downgraded to the first release.
     pub(crate) fn allow_group_file(&self) {
         self.attempts
             .group_file
@@ -217,7 +215,8 @@ impl LifeCycle {
         storage: &Storage,
         random: &mut Random,
     ) -> Opener {
-        let (cluster, group) = (storage.cluster(), key.group);
+        let cluster = storage.cluster();
+        let group = key.group;
 
         // The comparison of replicas grows with the square of their number, and the catalog has one on each host.
         let is_catalog = matches!(beginning, StateSource::Catalog);
@@ -251,7 +250,9 @@ impl LifeCycle {
 
     /// Prepares the opening of the first group. `plan` lists the founding members of the cluster, which are its first voters.
     fn first_opener(&self, plan: &Plan, storage: &Storage, random: &mut Random) -> Opener {
-        let (group, start, members) = (FIRST_GROUP, storage.metadata.starts, Members::new(plan));
+        let group = FIRST_GROUP;
+        let start = storage.metadata.starts;
+        let members = Members::new(plan);
         let key = ReplicaKey { group, start };
         let first = (StateSource::Empty, plan.conf_state(), Arc::new(members));
         self.opener(key, Arc::clone(&self.first_replica), first, storage, random)
@@ -318,7 +319,8 @@ impl LifeCycle {
         let status = self.published.first.lock().of_new_group(now);
         self.jobs.push(TypedJob::new(queue, move |worker| {
             for opener in openers {
-                let (key, opened) = (opener.key, opener.open(&settings, status.clone()));
+                let key = opener.key;
+                let opened = opener.open(&settings, status.clone());
                 (worker.report)(LifeDone::Opened(key, opened));
             }
         }));
@@ -332,7 +334,8 @@ impl LifeCycle {
         groups: &GroupsView,
         storage: &mut Storage,
     ) {
-        let (id, beginning) = (request.group, &request.beginning);
+        let id = request.group;
+        let beginning = &request.beginning;
         let attempt = self.attempts.all.get(&id);
         let is_cancelled = attempt.is_some_and(|it| it.caller.is_closed());
         let is_of_catalog = matches!(beginning, StateSource::Catalog | StateSource::Placed(_));
@@ -378,7 +381,8 @@ impl LifeCycle {
             return;
         }
         for (id, ..) in &refusals {
-            self.attempts.refusing.entry(*id).or_default().0 += 1;
+            let (unfinished, _) = self.attempts.refusing.entry(*id).or_default();
+            *unfinished += 1;
         }
         self.jobs.push(TypedJob::background(move || {
             let ids = refusals.into_iter().map(|(id, replica, caller, error)| {
@@ -429,7 +433,9 @@ impl LifeCycle {
             voters: Bytes::new(),
         };
         self.attempts.all.insert(id, attempt);
-        if !self.attempts.used.contains(id) || planted!(NumbersReused) {
+        let was_open = self.attempts.used.contains(id);
+        planted!(NumbersReused => let was_open = false);
+        if !was_open {
             return self.find_voters(id, self.attempts.start, groups, storage);
         }
         // The new run counts its writes and reads from zero. Without a new start, they would get the results of the old ones.
@@ -480,7 +486,8 @@ impl LifeCycle {
             groups.member_ids().iter().all(|&it| it == me)
                 && voters.all(|it| HostId::of_member(it) == me)
         };
-        let error = match voters.filter(|_| !attempt.caller.is_closed()) {
+        let error = match voters {
+            _ if attempt.caller.is_closed() => OpenError::Stopped,
             None => OpenError::Stopped,
             Some(voters) if voters.is_empty() && is_placed => OpenError::GroupPlaced(id.0),
             Some(voters) if voters.is_empty() => OpenError::GroupDeleted(id.0),
@@ -517,10 +524,12 @@ impl LifeCycle {
                 self.end_attempt(group, OpenError::Stopped);
                 continue;
             };
-            let (replica, start) = (Arc::clone(&attempt.replica), attempt.start);
+            let replica = Arc::clone(&attempt.replica);
+            let start = attempt.start;
             let is_light =
                 beginning.is_empty() && !replica.has_disk() && !has_state(&storage.log(group));
-            let (weight, progressed) = (if is_light { 1 } else { HEAVY_OPENING }, None);
+            let weight = if is_light { 1 } else { HEAVY_OPENING };
+            let progressed = None;
             attempts.work.insert(group, OpenJob { weight, progressed });
             attempts.weight += weight;
             let is_placed = beginning.placed().is_some();
@@ -531,11 +540,13 @@ impl LifeCycle {
             }
             let first = (beginning, voters, Arc::clone(&attempts.first_members));
             let opener = self.opener(ReplicaKey { group, start }, replica, first, storage, random);
-            match is_light {
+            if !is_light {
+                self.run_openers(Queue::Background, vec![opener], now);
+            } else if is_placed {
                 // The function of its kind can hang.
-                true if is_placed => self.run_openers(Queue::Apply(group.0), vec![opener], now),
-                true => light.push(opener),
-                false => self.run_openers(Queue::Background, vec![opener], now),
+                self.run_openers(Queue::Apply(group.0), vec![opener], now);
+            } else {
+                light.push(opener);
             }
         }
         if !light.is_empty() {

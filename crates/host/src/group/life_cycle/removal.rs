@@ -1,7 +1,7 @@
 //! The removal of the data of deleted groups, and of placed replicas that have left this host.
 //!
 //! A deleted group first leaves the log, and then loses its snapshots: after a crash, the first group reports the deletion again.
-//! A placed replica loses its files first, because only its mark in the log names them.
+//! A placed replica loses its files first, because only its metadata in the log names them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -44,8 +44,8 @@ impl Removals {
         let calls = self
             .calls
             .iter()
-            .filter(move |it| now - it.1 > LOADING_TICKS);
-        calls.map(|it| *it.0)
+            .filter(move |(_, since)| now - *since > LOADING_TICKS);
+        calls.map(|(&id, _)| id)
     }
 }
 
@@ -104,7 +104,7 @@ impl LifeCycle {
         self.removals.is_removing_files = true;
         let snapshots = Arc::clone(&storage.snapshots);
         self.jobs.push(TypedJob::background(move || {
-            let ids: BTreeSet<GroupId> = due.iter().map(|it| it.0).collect();
+            let ids: BTreeSet<GroupId> = due.iter().map(|&(id, _)| id).collect();
             let removed = snapshots.remove_groups(|id| ids.contains(&id));
             Some(LifeDone::FilesRemoved(
                 due,

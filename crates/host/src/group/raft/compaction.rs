@@ -1,9 +1,6 @@
 //! The compaction of the log of a group.
 //!
 //! Decides which entries can be removed from the log, because a snapshot or the state machine itself has stored their effects.
-//!
-//! To *cut* the log means to remove all entries up to an index. `planted!` switches on a deliberate fault for tests, and is false in all
-//! other builds.
 
 use almadia::{LogId, LogIndex, NodeId, Purpose, Snapshot, Storage, StorageError};
 
@@ -70,7 +67,7 @@ impl<F: Files> Group<F> {
     }
 
     /// Returns the last entry that can be removed from the log as soon as the state in `snapshot` is durable. Returns `None` if there is
-    /// a newer snapshot. Otherwise it records the snapshot as the last saved state, and prepares the cut in `batch`. With `is_log_full`,
+    /// a newer snapshot. Otherwise it records the snapshot as the last saved state, and prepares the removal in `batch`. With `is_log_full`,
     /// the older half goes even if followers still need it.
     fn unneeded(
         &mut self,
@@ -89,25 +86,22 @@ impl<F: Files> Group<F> {
         self.saved = snapshot.last_included;
         let needed = self.node.needed_log_start().previous();
         let middle = LogIndex(first.0.midpoint(last.0));
-        let unneeded = match is_log_full {
-            true => needed.max(middle).min(last),
-            false => needed.min(last).max(first.previous()),
+        let unneeded = if is_log_full {
+            needed.max(middle).min(last)
+        } else {
+            needed.min(last).max(first.previous())
         };
         self.prepare_removal(batch, unneeded).map(Some)
     }
 
-    /// Returns the entry up to which the log can be cut, at most `index`. Adds to `batch` what must be written before the cut.
-    fn prepare_removal(
-        &mut self,
-        batch: &mut Batch,
-        index: LogIndex,
-    ) -> Result<LogId, StorageError> {
+    /// Returns the entry up to which entries can be removed, at most `index`. Adds to `batch` what must be written before their removal.
+    fn prepare_removal(&mut self, batch: &mut Batch, index: LogIndex) -> Result<LogId, StorageError> {
         let storage = self.node.storage();
         let index = index.min(self.retained_after.unwrap_or(index));
         let mut index = index.max(storage.first_index()?.previous());
         let term = loop {
             match storage.term(index) {
-                // Another thread has just written an earlier cut.
+                // Another thread has just written an earlier removal.
                 Err(StorageError::Compacted) => {
                     index = index.max(storage.first_index()?.previous())
                 }
@@ -115,22 +109,19 @@ impl<F: Files> Group<F> {
             }
         };
         if let Some(hard_state) = self.pipeline.take_deferred() {
+            planted!(CommitBehind => return Ok(LogId { term, index }));
             // The log must not begin after the commit index.
-            if !planted!(CommitBehind) {
-                batch.set_hard_state(storage.id(), hard_state);
-            }
+            batch.set_hard_state(storage.id(), hard_state);
         }
         Ok(LogId { term, index })
     }
 
     /// Removes the entries up to `index` from the log, if the last saved state contains them. Returns false if the state has to
     /// be saved again first.
-    pub(crate) fn compact_to(
-        &mut self,
-        batch: &mut Batch,
-        index: LogIndex,
-    ) -> Result<bool, StorageError> {
-        if self.saved.index < index && !planted!(UnsavedCut) || self.pipeline.has_snapshot() {
+    pub(crate) fn compact_to(&mut self, batch: &mut Batch, index: LogIndex) -> Result<bool, StorageError> {
+        let is_saved = index <= self.saved.index;
+        planted!(UnsavedCut => let is_saved = true);
+        if !is_saved || self.pipeline.has_snapshot() {
             return Ok(false);
         }
         let last = self.prepare_removal(batch, index)?;
@@ -166,7 +157,7 @@ impl<F: Files> Group<F> {
         }
         let earlier = std::mem::replace(&mut self.node.storage_mut().ends, ends);
         for &(to, _) in &earlier {
-            // This makes the Raft node request the entries again that the old limit has withheld.
+            // The Raft node then requests the entries again that the old limit has withheld.
             self.node.on_entries_fetched(Purpose::Send(to));
         }
         !earlier.is_empty()

@@ -1,6 +1,4 @@
 //! What [flow control](crate::flow) needs from the Raft node of a group.
-//!
-//! The *backlog* of a replica consists of the committed entries that its state machine has not applied yet.
 
 use std::ops::Range;
 
@@ -13,7 +11,7 @@ use crate::machine::command::write_id;
 use crate::membership::{HostId, Liveness};
 use crate::tuning::{ELECTION_TICKS, RECENT_TICKS};
 
-/// A replica with a long backlog leaves the elections to the others for this number of ticks.
+/// A replica with a long apply lag leaves the elections to the others for this number of ticks.
 const RESTRAINT_TICKS: u64 = 2 * ELECTION_TICKS;
 
 impl<F: Files> Group<F> {
@@ -61,16 +59,12 @@ impl<F: Files> Group<F> {
         if ready.snapshot.is_some() {
             self.unapplied = Unapplied::Empty;
         }
-        let Some(first) = ready
-            .entries
-            .iter()
-            .flatten()
-            .next()
-            .filter(|_| self.omits_copies)
-        else {
+        if !self.omits_unapplied_retries {
+            return;
+        }
+        let Some(first) = ready.entries.iter().flatten().next() else {
             return;
         };
-        // This forgets the entries that are applied, and those that the new entries replace.
         self.unapplied.trim(self.applied, first.id.index);
         for entry in ready.entries.iter().flatten() {
             if let Payload::Data(data) = &entry.payload {
@@ -80,16 +74,17 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Records at a tick whether the state machine has a long backlog. While it has one, this counts the consecutive ticks without a
+    /// Records at a tick whether the state machine has a long apply lag. While it has one, this counts the consecutive ticks without a
     /// leader, for `lets_others_campaign`.
     pub(crate) fn set_apply_lag(&mut self, is_long: bool) {
-        let earlier = self
-            .apply_lag_ticks
-            .filter(|_| self.node.leader().is_none());
-        self.apply_lag_ticks = is_long.then(|| earlier.map_or(0, |it| it.saturating_add(1)));
+        self.apply_lag_ticks = match self.apply_lag_ticks {
+            _ if !is_long => None,
+            Some(ticks) if self.node.leader().is_none() => Some(ticks.saturating_add(1)),
+            Some(_) | None => Some(0),
+        };
     }
 
-    /// Returns whether this replica postpones its own election, because its state machine has a long backlog. It does so only for a
+    /// Returns whether this replica postpones its own election, because its state machine has a long apply lag. It does so only for a
     /// limited time without a leader, and never as the only voter.
     pub(super) fn lets_others_campaign(&self) -> bool {
         self.apply_lag_ticks
@@ -98,13 +93,12 @@ impl<F: Files> Group<F> {
             && self.node.membership().incoming().len() > 1
     }
 
-    /// Records that the replica on another host has a long backlog.
+    /// Records that the replica on another host has a long apply lag.
     pub(crate) fn note_apply_lag(&mut self, host: HostId) {
         self.peers.note_apply_lag(self.replica_on(host), self.now);
     }
 
-    /// Passes the leadership to a voter whose disk is clearly faster. The groups choose different ones. The successor must have no
-    /// backlog, and must reach all replicas. Nothing happens while the members change.
+    /// Passes the leadership to a voter whose disk is clearly faster. The groups choose different ones. The successor must have no apply lag, and must reach all replicas. Nothing happens while the members change.
     pub(super) fn leave_slow_disk(&mut self, hosts: &Liveness) {
         if hosts.faster.is_empty() || !self.is_complete() {
             return;
@@ -113,7 +107,7 @@ impl<F: Files> Group<F> {
             self.node.membership().is_voter(id)
                 && self.can_pass_leadership(id)
                 && !self.peers.has_apply_lag(id, self.now)
-                && self.misses(id, hosts) == 0
+                && self.unreachable_count(id, hosts) == 0
         };
         let better = Vec::from_iter(
             hosts

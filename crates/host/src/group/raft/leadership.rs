@@ -2,7 +2,7 @@
 //!
 //! Decides when this replica tries to become the leader, and when it transfers leadership to another replica.
 //!
-//! A *hand-over* is a transfer of leadership. A peer counts as running if the leader has heard it within the last `RECENT_TICKS` ticks.
+//! A hand-over is a transfer of leadership. A peer counts as running if the leader has heard it within the last `RECENT_TICKS` ticks.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -12,7 +12,7 @@ use super::Group;
 use crate::event_log::LogLine;
 use crate::log::Files;
 use crate::membership::Liveness;
-use crate::tuning::{INELIGIBLE_TICKS, RECENT_TICKS};
+use crate::tuning::{RECENT_TICKS, INELIGIBLE_TICKS};
 
 impl<F: Files> Group<F> {
     /// Starts an election immediately. Does nothing if this node must not become the leader now, for example because it is not a
@@ -60,7 +60,8 @@ impl<F: Files> Group<F> {
 
     /// Advances the clock of the Raft node, and logs an election that its timeout starts.
     pub(super) fn tick_with_campaign(&mut self, ticks: u32) -> Result<(), Halted> {
-        let (role, leader) = (self.node.role(), self.node.leader());
+        let role = self.node.role();
+        let leader = self.node.leader();
         self.node.tick_many(ticks)?;
         if role == RoleKind::Follower && self.node.role() != role {
             self.log(
@@ -140,8 +141,7 @@ impl<F: Files> Group<F> {
 
     /// Records for some ticks that another replica is unhealthy or stopping, and so must not be chosen as a successor.
     pub(crate) fn note_ineligible(&mut self, replica: NodeId) {
-        self.ineligible_until
-            .insert(replica, self.now + INELIGIBLE_TICKS);
+        self.ineligible_until.insert(replica, self.now + INELIGIBLE_TICKS);
     }
 
     /// Records the voters whose whole host cannot lead, until the next tick. Also drops the expired records, including those of
@@ -182,10 +182,8 @@ impl<F: Files> Group<F> {
         }
         let there = voters.into_iter().filter(|&it| self.can_take_over(it));
         // Among equal replicas, the groups choose different ones. Otherwise one host would get all leaders of this one.
-        let (hasher, group) = (
-            BuildHasherDefault::<DefaultHasher>::default(),
-            self.node.storage().id(),
-        );
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let group = self.node.storage().id();
         let stored = |it| self.node.progress(it).map(Progress::match_index);
         let best = there.max_by_key(|&it| {
             (
@@ -195,11 +193,14 @@ impl<F: Files> Group<F> {
             )
         });
         if let Some(best) = best {
-            let reason = match self.is_leaving {
-                true => "its host stops",
-                false if self.is_disk_full => "its disk is full",
-                false if self.is_disk_hanging() => "its disk does not answer",
-                false => "it cannot store or apply entries",
+            let reason = if self.is_leaving {
+                "its host stops"
+            } else if self.is_disk_full {
+                "its disk is full"
+            } else if self.is_disk_hanging() {
+                "its disk does not answer"
+            } else {
+                "it cannot store or apply entries"
             };
             self.hand_over(best, reason);
         }

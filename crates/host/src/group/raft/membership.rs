@@ -2,8 +2,7 @@
 //!
 //! Collects the information from which `membership` chooses the next change, and proposes this change.
 //!
-//! The *wanted* members are the names of the hosts that the cluster should have. A *placed* group (a shard) gets its voters from the
-//! catalog instead.
+//! The wanted members are the names of the hosts that the cluster should have. A placed group gets its voters from the catalog instead.
 
 use std::sync::Arc;
 
@@ -12,8 +11,8 @@ use almadia::{MemberChange, NodeId, Progress, RoleKind};
 use super::Group;
 use crate::log::Files;
 use crate::membership::{
-    Goal, HostId, LeaderView, Member, Members, NO_ROLES, ReplicaId, Roles, Step, Wanted,
-    known_host, naming,
+    Goal, HostId, Member, Members, LeaderView, NO_ROLES, ReplicaId, Roles, Step, Wanted, known_host,
+    naming,
 };
 use crate::tuning::RECENT_TICKS;
 
@@ -63,8 +62,8 @@ impl<F: Files> Group<F> {
         let name = member.name.clone();
         self.peers.candidate(replica, member, self.now);
         // The group drops a silent replacement, but takes it back while the lost voter does not answer.
-        let may_return =
-            || self.has_place(&name, &|id| self.answers(id)) && !planted!(ReplacementRemoved);
+        let may_return = || self.has_place(&name, &|id| self.answers(id));
+        planted!(ReplacementRemoved => return self.has_removed(replica, &name));
         self.has_removed(replica, &name) && !may_return()
     }
 
@@ -94,10 +93,12 @@ impl<F: Files> Group<F> {
 
     /// Returns whether this leader has just heard a member, or sleeps together with it.
     fn answers(&self, id: NodeId) -> bool {
-        match self.is_asleep() {
-            _ if id == self.node.id() => true,
-            true => self.sleeping_followers().contains(&id),
-            false => self.peers.is_there(id, self.now, RECENT_TICKS),
+        if id == self.node.id() {
+            true
+        } else if self.is_asleep() {
+            self.sleeping_followers().contains(&id)
+        } else {
+            self.peers.is_there(id, self.now, RECENT_TICKS)
         }
     }
 
@@ -171,7 +172,8 @@ impl<F: Files> Group<F> {
             return;
         }
         let candidates = self.peers.candidates(self.now);
-        let (me, renamed) = (self.node.id(), self.renamed.as_deref());
+        let me = self.node.id();
+        let renamed = self.renamed.as_deref();
         let step = match renamed.filter(|it| self.name(me).as_ref() != Some(&it.name)) {
             Some(new) if self.members.wanted.contains(&new.name) => {
                 // This leader is a voter already. The change only carries its new name and address.
@@ -182,8 +184,7 @@ impl<F: Files> Group<F> {
             None => {
                 let is_silent =
                     |id| id != me && self.peers.is_silent(id, self.now, self.replace_after);
-                let has_just_answered =
-                    |id| id == me || self.peers.is_there(id, self.now, RECENT_TICKS);
+                let has_just_answered = |id| id == me || self.peers.is_there(id, self.now, RECENT_TICKS);
                 let members = self.node.membership();
                 let goal = self.members.goal(
                     &self.roles().learners,
@@ -214,13 +215,11 @@ impl<F: Files> Group<F> {
             stored.is_some_and(|it| it.0 >= needed && self.peers.has_caught_up(it))
         };
         // The planner can replace a replica that answers but does not work. An operator has asked for exactly these members.
-        let is_fit = |id| goal.is_requested || self.can_lead(id) && has_log(id);
+        let is_eligible = |id| goal.is_requested || self.can_lead(id) && has_log(id);
         let mover = LeaderView {
             leader,
             members: self.node.membership(),
-            works: &|id| {
-                id == leader || self.peers.is_there(id, self.now, RECENT_TICKS) && is_fit(id)
-            },
+            works: &|id| id == leader || self.peers.is_there(id, self.now, RECENT_TICKS) && is_eligible(id),
             has_log: &has_log,
             can_lead: &|id| self.can_lead(id),
         };

@@ -1,6 +1,5 @@
 //! A leader that cannot reach a running replica passes its leadership to a voter that can.
-//!
-//! A *cut* is a partial partition: two hosts run, but one cannot reach the other.
+//! In a partial partition, two hosts run, but one cannot reach the other.
 
 use almadia::NodeId;
 
@@ -11,7 +10,7 @@ use crate::membership::Liveness;
 impl<F: Files> Group<F> {
     /// Returns the number of replicas that `leader` could not reach because of partial partitions. Replicas that are leaving do not
     /// count.
-    pub(super) fn misses(&self, leader: NodeId, hosts: &Liveness) -> usize {
+    pub(super) fn unreachable_count(&self, leader: NodeId, hosts: &Liveness) -> usize {
         if hosts.partitions().is_empty() {
             return 0;
         }
@@ -24,32 +23,32 @@ impl<F: Files> Group<F> {
 
     /// Returns whether a replica belongs to the wanted members, and so is not about to be removed.
     fn stays(&self, id: NodeId) -> bool {
-        match self.is_placed() {
-            true => self.is_in_target(id),
-            false => self
+        if self.is_placed() {
+            self.is_in_target(id)
+        } else {
+            self
                 .name(id)
-                .is_some_and(|it| self.members.wanted.contains(&it)),
+                .is_some_and(|it| self.members.wanted.contains(&it))
         }
     }
 
-    /// Returns the running voters that reach more replicas than this one, each with its misses. A voter that has to leave would pass
+    /// Returns the running voters that reach more replicas than this one, each with the number that it cannot reach. A voter that has to leave would pass
     /// the leadership back.
     pub(super) fn better_leaders(&self, hosts: &Liveness) -> impl Iterator<Item = (usize, NodeId)> {
-        let own = self.misses(self.node.id(), hosts);
+        let own = self.unreachable_count(self.node.id(), hosts);
         let is_able = move |&id: &NodeId| {
             own > 0 && self.stays(id) && !self.is_to_learn(id) && !hosts.is_replica_lost(id)
         };
         let voters = self.node.membership().incoming().iter().copied();
         let rated = voters
             .filter(is_able)
-            .map(|it| (self.misses(it, hosts), it));
+            .map(|it| (self.unreachable_count(it, hosts), it));
         rated.filter(move |&(misses, _)| misses < own)
     }
 
     /// Transfers leadership to the healthy voter that reaches the most replicas, if it reaches more than this leader.
     pub(super) fn avoid_partial_partitions(&mut self, hosts: &Liveness) {
-        // For a placed group, this postpones the transfer to the leader that the catalog wants, if that replica would be worse.
-        self.review_wanted_leader(hosts);
+        self.postpone_worse_leader(hosts);
         let best = self
             .better_leaders(hosts)
             .filter(|&(_, id)| self.can_lead(id))

@@ -3,9 +3,7 @@
 //! The copy of the catalog on a host can be old. So the leader first appends a target to the log of the group, and changes the members
 //! only for the newest target in that log. Once the members equal this target, they stay so until the next one.
 //!
-//! A *target* is the set of voters that the group has to get. A *directive* is a command that the leader appends by itself, to assign a
-//! target or to begin or abort a split. During a split, the parent is *frozen* and applies no writes, until a *thaw* command completes
-//! the split.
+//! A directive is a command that the leader appends by itself, to assign a target or to begin or abort a split.
 
 use std::sync::Arc;
 
@@ -31,7 +29,7 @@ pub(super) struct PlacedState {
     leader_waits: bool,
     last_directive: LogId,
     next_transfer: Tick,
-    /// The command that waits for the stamp of a service.
+    /// The command that completes a split. It waits for the timestamp of a service.
     split_completion: Option<Box<Bytes>>,
 }
 
@@ -53,7 +51,8 @@ impl<F: Files> Group<F> {
         let placed = self.placed.get_or_insert_default();
         let is_new = (placed.target.as_deref(), placed.leader) != (target, leader);
         if is_new {
-            (placed.target, placed.leader) = (target.cloned().map(Box::new), leader);
+            placed.target = target.cloned().map(Box::new);
+            placed.leader = leader;
         }
         is_new
     }
@@ -103,9 +102,10 @@ impl<F: Files> Group<F> {
         if !self.is_placed() {
             return member;
         }
-        let (members, is_there) = (self.node.membership(), |it: &NodeId| {
+        let members = self.node.membership();
+        let is_there = |it: &NodeId| {
             HostId::of_node(*it) == host
-        });
+        };
         let all = [members.incoming(), members.outgoing(), members.learners()];
         let first = || all.into_iter().flatten().copied().filter(is_there).min();
         self.node
@@ -129,9 +129,11 @@ impl<F: Files> Group<F> {
 
     /// Returns whether this replica would know even after a crash that the group has reached a target.
     pub(crate) fn has_reached(&self, target: &Target) -> bool {
+        let has_its_voters = self.has_only(target);
+        planted!(PlacedEarlyConfirm => let has_its_voters = true);
         let placed = self.placed.as_ref();
-        placed.is_some_and(|it| !it.directed.is_older_than(target))
-            && (self.has_only(target) || planted!(PlacedEarlyConfirm))
+        placed.is_some_and(|placed| !placed.directed.is_older_than(target))
+            && has_its_voters
             // The members may come from a recovery or from a snapshot that is not durable yet.
             && self.unstored_reset.is_none()
             && !self.pipeline.has_snapshot()
@@ -145,12 +147,13 @@ impl<F: Files> Group<F> {
     /// Returns the target in the log of the group and its index, if the members still differ from it.
     fn unreached<'a>(&self, placed: &'a PlacedState) -> Option<&'a (Target, u64)> {
         let target = placed.directed.target.as_ref();
-        target.filter(|it| !self.has_only(&it.0))
+        target.filter(|(target, _)| !self.has_only(target))
     }
 
     /// Returns whether this replica may act on the placement: it leads, and has applied an entry of its term and its last directive.
     fn may_direct(&self) -> bool {
-        let (term, index) = (self.node.current_term(), self.applied);
+        let term = self.node.current_term();
+        let index = self.applied;
         let is_applied = |it: &PlacedState| it.last_directive <= LogId { term, index };
         self.node.role() == RoleKind::Leader
             && self.node.term(index).is_ok_and(|it| it == Some(term))
@@ -167,24 +170,17 @@ impl<F: Files> Group<F> {
     /// leader appends it with its next writes, because a service has to give it a timestamp first.
     pub(crate) fn complete_split(&mut self, child: GroupId, command: &[u8]) {
         self.wake();
-        self.placed.get_or_insert_default().split_completion =
-            Some(Box::new(LogCommand::complete_split(child, command)));
+        self.placed.get_or_insert_default().split_completion = Some(Box::new(LogCommand::complete_split(child, command)));
     }
 
     /// Returns whether the command that completes a split waits to be appended.
     pub(super) fn has_split_completion(&self) -> bool {
-        self.placed
-            .as_ref()
-            .is_some_and(|it| it.split_completion.is_some())
+        self.placed.as_ref().is_some_and(|it| it.split_completion.is_some())
     }
 
     /// Tries once to append the pending command that completes a split and unfreezes the group.
     pub(super) fn append_split_completion(&mut self) {
-        if let Some(command) = self
-            .placed
-            .as_mut()
-            .and_then(|it| it.split_completion.take())
-        {
+        if let Some(command) = self.placed.as_mut().and_then(|it| it.split_completion.take()) {
             self.append_directive(&command);
         }
     }
@@ -193,8 +189,7 @@ impl<F: Files> Group<F> {
     fn append_directive(&mut self, command: &Bytes) {
         if self.may_direct() && self.timestamping.append(&mut self.node, command) {
             self.placed.get_or_insert_default().last_directive = self.node.last_log();
-            // The followers get the next commit indexes at once, and not only with later messages.
-            self.requested();
+            self.broadcast_commits();
         }
     }
 
@@ -204,17 +199,17 @@ impl<F: Files> Group<F> {
             .placed
             .as_ref()
             .and_then(|it| it.directed.target.as_ref());
-        target.is_none_or(|it| it.0.voters.contains(&ReplicaId::of(id)))
+        target.is_none_or(|(target, _)| target.voters.contains(&ReplicaId::of(id)))
     }
 
     /// Decides whether to postpone the transfer to the leader that the catalog wants. It waits while that host catches up, has a clearly
     /// slower disk, or reaches fewer replicas than this one.
-    pub(super) fn review_wanted_leader(&mut self, hosts: &Liveness) {
+    pub(super) fn postpone_worse_leader(&mut self, hosts: &Liveness) {
         let wanted = self.placed.as_ref().and_then(|it| it.leader.node());
         let waits = wanted.is_some_and(|it| {
             hosts.is_behind(it)
                 || hosts.is_slower(it)
-                || self.misses(it, hosts) > self.misses(self.node.id(), hosts)
+                || self.unreachable_count(it, hosts) > self.unreachable_count(self.node.id(), hosts)
         });
         self.placed
             .iter_mut()
@@ -245,7 +240,10 @@ impl<F: Files> Group<F> {
     /// Returns the next step to the target, or else to the wanted leader. If the log lacks the target from the catalog, this appends it
     /// and returns no step. Transfers to the wanted leader are at least `TRANSFER_TICKS` apart.
     pub(super) fn next_placed_step(&mut self) -> Option<Step> {
-        let placed = self.placed.as_deref().filter(|_| self.may_direct())?;
+        if !self.may_direct() {
+            return None;
+        }
+        let placed = self.placed.as_deref()?;
         if let Some(target) = placed.unassigned() {
             self.direct(&Directive::Assign(target.clone()));
             return None;

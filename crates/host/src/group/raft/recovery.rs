@@ -1,10 +1,10 @@
 //! The Raft node of a group during a recovery.
 //!
-//! The recovery *holds* each remaining replica: it raises its term to that of the recovery. Such a replica ignores all earlier terms,
+//! The recovery freezes each remaining replica: it raises its term to that of the recovery. Such a replica ignores all earlier terms,
 //! and starts no election until it has the members from the [`Reset`]. The recovery then acts as the leader of this term.
 //!
 //! A recovery replaces the voters of a group that has lost its quorum. Its term is a multiple of a large constant, so each later term
-//! shows the last recovery. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
+//! shows the last recovery.
 
 use almadia::{AppendEntries, Body, ChangeError, Halted, LogId, LogIndex, Message, Term};
 
@@ -20,14 +20,16 @@ impl<F: Files> Group<F> {
 
     /// Returns whether the Raft node still has the members from before the last recovery.
     pub(crate) fn is_frozen_by_recovery(&self) -> bool {
-        self.members_term.0 < self.recovery_term() && !planted!(HeldCampaigns)
+        planted!(HeldCampaigns => return false);
+        self.members_term.0 < self.recovery_term()
     }
 
-    /// Returns the number of ticks for which this replica has been held without a leader.
+    /// Returns the number of ticks for which this replica has been frozen by a recovery without a leader.
     pub(crate) fn recovery_freeze_ticks(&self) -> u64 {
-        match self.is_frozen_by_recovery() && self.node.leader().is_none() {
-            true => self.now - self.led_since,
-            false => 0,
+        if self.is_frozen_by_recovery() && self.node.leader().is_none() {
+            self.now - self.led_since
+        } else {
+            0
         }
     }
 
@@ -48,7 +50,8 @@ impl<F: Files> Group<F> {
     /// Passes the entries and the commit index of a recovery to the Raft node, as if a leader of the current term had sent them. The node
     /// then forgets this pretended leader.
     pub(crate) fn append_recovered(&mut self, entries: AppendEntries) -> Result<(), Halted> {
-        let (to, term) = (self.node.id(), self.node.current_term());
+        let to = self.node.id();
+        let term = self.node.current_term();
         // No replica has this id, and the transport drops the answer.
         let own_host = ReplicaId::of(to).host();
         // A cluster without placement can have been founded with the first of these ids.
@@ -75,9 +78,10 @@ impl<F: Files> Group<F> {
         match (self.recovery_term(), message.term.0) {
             (0, _) => false,
             (_, 0) => !self.node.membership().contains(message.from),
-            (era, term) => {
-                term < era && !planted!(OldEra)
-                    || self.is_frozen_by_recovery() && matches!(message.body, Body::TimeoutNow)
+            (recovery_term, term) => {
+                let is_older = term < recovery_term;
+                planted!(OldEra => let is_older = false);
+                is_older || self.is_frozen_by_recovery() && matches!(message.body, Body::TimeoutNow)
             }
         }
     }

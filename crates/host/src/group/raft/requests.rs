@@ -2,9 +2,7 @@
 //!
 //! Decides to which node a write is sent, and which commands the leader appends while its log has little room.
 //!
-//! A *stamp* is the time and the version that the leader of a service puts into an entry, so that all replicas apply it alike. A *routed*
-//! write comes from the router of a host, and not from a replica of the group. `requested` makes the leader send new commit indexes at
-//! once for some time, because a caller on another host waits.
+//! The leader of a service puts its time and its version into an entry as a timestamp, so that all replicas apply it alike.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -15,9 +13,7 @@ use bytes::Bytes;
 use super::Group;
 use crate::group::pipeline::Work;
 use crate::log::{Files, GroupId};
-use crate::machine::{
-    Decoded, Guard, LogCommand, RequestId, Timestamp, is_routed, is_split_completion, is_write,
-};
+use crate::machine::{Decoded, Guard, LogCommand, RequestId, Timestamp, is_routed, is_split_completion, is_write};
 use crate::membership::{ClusterChange, Features, NamesChange};
 use crate::small::grow_queue;
 use crate::storage::GroupStorage;
@@ -28,7 +24,7 @@ use crate::tuning::MAX_FORWARDED_BYTES;
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
     commands: VecDeque<(RequestId, Bytes)>,
-    /// Hosts repeat the writes that wait for long. Their copies would make all later writes wait even longer. This can lack
+    /// Hosts retry the writes that wait for long. The duplicates would make all later writes wait even longer. This can lack
     /// the first command, which is usually the only one.
     ids: BTreeSet<RequestId>,
     bytes: usize,
@@ -41,9 +37,9 @@ impl Forwarded {
         self.commands.is_empty()
     }
 
-    /// Queues a forwarded write, unless a copy of it is queued already.
+    /// Queues a forwarded write, unless a duplicate of it is queued already.
     fn push(&mut self, id: RequestId, command: Bytes) {
-        let first = self.commands.front().map(|it| it.0);
+        let first = self.commands.front().map(|&(id, _)| id);
         if first.is_none_or(|it| it != id && self.ids.insert(id)) {
             self.bytes += command.len();
             grow_queue(&mut self.commands).push_back((id, command));
@@ -58,10 +54,10 @@ impl Forwarded {
     }
 }
 
-/// The stamp that the leader of a service puts on its next write.
+/// The timestamp that the leader of a service puts on its next write.
 #[derive(Debug, Default)]
 pub(super) struct Timestamping {
-    /// Whether writes wait, because the stamp is not known.
+    /// Whether writes wait, because the timestamp is not known.
     waits: bool,
     /// Only a leader has these.
     leader: Option<Box<LeaderTimestamps>>,
@@ -70,15 +66,21 @@ pub(super) struct Timestamping {
 #[derive(Debug, Default)]
 struct LeaderTimestamps {
     next: Option<Timestamp>,
-    /// The state that the first stamp of this leader has to carry, and the term in which one has carried it.
+    /// The state that the first timestamp of this leader has to carry, and the term in which one has carried it.
     first_state: Option<Bytes>,
     carried: Option<Term>,
-    /// The term of this leader, and the moment up to which its appended stamps have counted the time.
-    counted: Option<(Term, Instant)>,
-}
+    counted: Option<CountedTime>,
+    }
+
+    /// The instant up to which the appended timestamps of a leader have counted the time.
+    #[derive(Clone, Copy, Debug)]
+    struct CountedTime {
+        term: Term,
+        until: Instant,
+    }
 
 impl Timestamping {
-    /// Lets the next stamp carry the first state again, because the last one may have been skipped.
+    /// Lets the next timestamp carry the first state again, because the last one may have been skipped.
     pub(super) fn begin_again(&mut self) {
         self.leader.iter_mut().for_each(|it| it.carried = None);
     }
@@ -93,59 +95,64 @@ impl Timestamping {
         let Some(leader) = &mut self.leader else {
             return node.propose(Bytes::new(), command.clone()).is_ok();
         };
-        let takes_stamp = is_write(command) || is_split_completion(command);
-        let stamp = leader.next.filter(|_| takes_stamp);
+        let timestamp = if is_write(command) || is_split_completion(command) { leader.next } else { None };
         let first_state = leader.first_state.as_deref().unwrap_or_default();
-        let context = stamp.map(|it| it.encode(first_state)).unwrap_or_default();
+        let context = timestamp.map(|it| it.encode(first_state)).unwrap_or_default();
         let is_appended = node.propose(context, command.clone()).is_ok();
-        let used = leader.next.take_if(|_| is_appended && stamp.is_some());
-        if used.is_some() && leader.first_state.take().is_some() {
-            leader.carried = Some(node.current_term());
+        if !is_appended {
+            return false;
         }
-        if let Some((stamp, (_, counted))) = used.zip(leader.counted.as_mut()) {
-            *counted += Duration::from_millis(stamp.passed);
+        if let Some(timestamp) = timestamp {
+            leader.next = None;
+            if leader.first_state.take().is_some() {
+                leader.carried = Some(node.current_term());
+            }
+            if let Some(counted) = &mut leader.counted {
+                counted.until += Duration::from_millis(timestamp.passed);
+            }
         }
-        is_appended
-    }
+        true
+        }
 }
 
 impl<F: Files> Group<F> {
-    /// Sets the stamp for the writes that the next call of [`ready_loop`](Self::ready_loop) appends. With `None`, they wait.
-    /// `first_state` is the initial state of the service, which only one stamp in a term carries. This also fills in the milliseconds
-    /// since the last appended stamp.
+    /// Sets the timestamp for the writes that the next call of [`ready_loop`](Self::ready_loop) appends. With `None`, they wait.
+    /// `first_state` is the initial state of the service, which only one timestamp in a term carries. This also fills in the milliseconds
+    /// since the last appended timestamp.
     pub(crate) fn set_timestamp(
         &mut self,
-        stamp: Option<Timestamp>,
+        timestamp: Option<Timestamp>,
         first_state: Option<Bytes>,
         now: Instant,
     ) {
         let term = self.node.current_term();
-        self.timestamping.waits = stamp.is_none();
+        self.timestamping.waits = timestamp.is_none();
         let leader = self.timestamping.leader.get_or_insert_default();
         // Other leaders have counted the time before this election.
-        let counted = leader.counted.filter(|it| it.0 == term);
-        let counted = counted.or(stamp.map(|_| (term, now)));
-        let passed = counted.map_or(0, |it| {
-            now.saturating_duration_since(it.1).as_millis() as u64
-        });
+        let mut counted = leader.counted.filter(|counted| counted.term == term);
+        if counted.is_none() && timestamp.is_some() {
+            counted = Some(CountedTime { term, until: now });
+        }
+        let passed = counted.map_or(0, |counted| now.saturating_duration_since(counted.until).as_millis() as u64);
+        let is_carried = leader.carried == Some(term);
         **leader = LeaderTimestamps {
-            next: stamp.map(|it| Timestamp { passed, ..it }),
-            first_state: first_state.filter(|_| leader.carried != Some(term)),
+            next: timestamp.map(|it| Timestamp { passed, ..it }),
+            first_state: if is_carried { None } else { first_state },
             carried: leader.carried,
             counted,
         };
     }
 
-    /// Returns whether the leader of a service needs a new timestamp: it has commands to append, or has had no stamp in this term.
+    /// Returns whether the leader of a service needs a new timestamp: it has commands to append, or has had no timestamp in this term.
     pub(crate) fn needs_timestamp(&self) -> bool {
-        let counted = || self.timestamping.leader.as_ref()?.counted.map(|it| it.0);
+        let counted = || self.timestamping.leader.as_ref()?.counted.map(|counted| counted.term);
         self.has_writes()
             || self.timestamping.waits
             || self.has_split_completion()
             || counted() != Some(self.node.current_term())
     }
 
-    /// Lets the writes wait for a stamp, in case this replica becomes the leader. Returns whether it has led until now.
+    /// Lets the writes wait for a timestamp, in case this replica becomes the leader. Returns whether it has led until now.
     pub(crate) fn stop_timestamping(&mut self) -> bool {
         self.timestamping.waits = true;
         self.timestamping.leader.take().is_some()
@@ -157,11 +164,11 @@ impl<F: Files> Group<F> {
         self.writes.add(LogCommand::verify, self.now)
     }
 
-    /// Appends the record that ends an upgrade, if this is possible now. It is never forwarded, because a member can go back meanwhile.
+    /// Appends the record that ends an upgrade, if this is possible now. It is never forwarded, because a member can be downgraded meanwhile.
     /// `formats` are the stored formats that may be used from this record on. Returns whether it was appended.
     pub(crate) fn begin_formats(&mut self, formats: Features) -> bool {
         self.wake();
-        self.requested();
+        self.broadcast_commits();
         self.timestamping
             .append(&mut self.node, &LogCommand::begin_formats(formats))
     }
@@ -267,7 +274,7 @@ impl<F: Files> Group<F> {
         self.wake_for_request();
         // The leader itself sends the results of routed writes.
         if !commands.first().is_some_and(|it| is_routed(it)) {
-            self.requested();
+            self.broadcast_commits();
         }
         if self.node.role() != RoleKind::Leader {
             return;
@@ -300,7 +307,10 @@ impl<F: Files> Group<F> {
     /// Appends the writes from other hosts while `room` lasts, and subtracts their bytes. Drops retries that are still unapplied in the
     /// log.
     fn append_forwarded(&mut self, room: &mut u64) {
-        while let Some(forwarded) = self.forwarded.as_mut().filter(|_| *room > 0) {
+        while *room > 0 {
+            let Some(forwarded) = &mut self.forwarded else {
+                return;
+            };
             let Some((id, command)) = forwarded.commands.front() else {
                 return;
             };
@@ -308,14 +318,15 @@ impl<F: Files> Group<F> {
                 forwarded.pop();
                 continue;
             }
-            let (bytes, is_routed) = (command.len(), is_routed(command));
+            let bytes = command.len();
+            let is_routed = is_routed(command);
             if !self.timestamping.append(&mut self.node, command) {
                 return;
             }
             *room = room.saturating_sub(bytes as u64);
             forwarded.pop();
             if !is_routed {
-                self.requested();
+                self.broadcast_commits();
             }
         }
     }
@@ -357,13 +368,12 @@ impl<F: Files> Group<F> {
             self.writes.begin_again(self.now);
         }
         if leader == self.node.id() {
-            // The command that completes a split needs a stamp like a write. Unlike a write, it is appended while the split has frozen
+            // The command that completes a split needs a timestamp like a write. Unlike a write, it is appended while the split has frozen
             // the group.
             if !self.timestamping.waits {
                 self.append_split_completion();
             }
-            let is_blocked =
-                self.is_disk_full || self.timestamping.waits || self.frozen().is_some();
+            let is_blocked = self.is_disk_full || self.timestamping.waits || self.frozen().is_some();
             let room = if is_blocked { &mut 0 } else { room };
             let had_room = *room > 0;
             if self.forwarded.as_ref().is_some_and(|it| it.goes_first) {
@@ -377,15 +387,17 @@ impl<F: Files> Group<F> {
             return;
         }
         // A new replica would get the results with its first snapshot, from a leader whose results no majority may have confirmed.
-        let is_blank = self.node.last_log().index.0 == 0;
+        let is_log_empty = self.node.last_log().index.0 == 0;
         let mut commands = Vec::new();
         self.writes.send(|_, command| {
-            if is_blank && is_write(command) {
+            if is_log_empty && is_write(command) {
                 return false;
             }
             let has_room = *room > 0;
             *room = room.saturating_sub(command.len() as u64);
-            commands.extend(has_room.then(|| command.clone()));
+            if has_room {
+                commands.push(command.clone());
+            }
             has_room
         });
         if !commands.is_empty() {

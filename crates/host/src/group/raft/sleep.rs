@@ -1,11 +1,8 @@
 //! When the Raft node of a group gets no ticks at all.
 //!
-//! A leader falls asleep when a majority has its whole log and all other replicas are absent. It then tells this majority, its
-//! *supporters*, to sleep too. A follower never falls asleep by itself. So a replica that has missed something keeps its ticks, and
-//! asks for news. Every request and every message wakes a replica, except for late answers to heartbeats.
+//! A leader falls asleep when a majority has its whole log and all other replicas are absent. It then asks this majority to sleep too. A follower never falls asleep by itself. So a replica that has missed something keeps its ticks, and asks for a heartbeat. Every request and every message wakes a replica, except for late answers to heartbeats.
 //!
-//! A *lull* is the term and the last index at which a leader falls asleep. A host is *lost* after it has been silent for an election
-//! timeout. `ping` sends heartbeats if the node leads, and does nothing otherwise.
+//! A host counts as lost after it has been silent for an election timeout.
 
 #[cfg(test)]
 mod tests;
@@ -14,16 +11,16 @@ use almadia::{Body, Heartbeat, LogId, Message, NodeId, RoleKind, Token};
 use bytes::BytesMut;
 
 use super::Group;
-use crate::event_log::LogLine;
 use crate::flow::Unapplied;
+use crate::event_log::LogLine;
 use crate::log::Files;
 use crate::membership::{HostId, Liveness};
 use crate::transport::SleepPoint;
 use crate::tuning::{
-    ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, OVERTAKEN_TICKS, PRECEDENCE, RECENT_TICKS, SEARCH_TICKS,
+    ABSENT_TICKS, ASK_TICKS, LEASE_TICKS, RECENT_TICKS, OVERTAKEN_TICKS, PRECEDENCE, SEARCH_TICKS,
 };
 
-/// Whether a replica knows what the other replicas do.
+/// Whether a replica has heard from the other replicas, or has to ask them for a heartbeat because they may sleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PeerContact {
     Known,
@@ -54,9 +51,8 @@ impl<F: Files> Group<F> {
             // A long sleep counts as the time that a new leader needs to learn which peers run.
             self.peers.slept(self.now - self.slept_at);
         }
-        for supporter in self.sleeping_followers.take().into_iter().flatten() {
-            self.peers
-                .suspect(supporter, self.now.earlier_by(RECENT_TICKS));
+        for follower in self.sleeping_followers.take().into_iter().flatten() {
+            self.peers.suspect(follower, self.now.earlier_by(RECENT_TICKS));
         }
     }
 
@@ -79,7 +75,8 @@ impl<F: Files> Group<F> {
     /// Returns the term and the last index of this replica, if its whole log is committed and it has no work. It can sleep at this
     /// position.
     pub(crate) fn sleep_point(&self) -> Option<SleepPoint> {
-        let (term, last) = (self.node.current_term(), self.node.last_log().index);
+        let term = self.node.current_term();
+        let last = self.node.last_log().index;
         (self.node.commit_index() == last && !self.is_busy()).then_some(SleepPoint { term, last })
     }
 
@@ -91,13 +88,16 @@ impl<F: Files> Group<F> {
         hosts: &Liveness,
         is_announcement_enough: bool,
     ) -> Option<SleepPoint> {
-        let is_calm = self.node.role() == RoleKind::Leader
+        let may_sleep = self.node.role() == RoleKind::Leader
             && !self.is_asleep()
             && self.now >= self.awake_until
             && !self.has_to_yield();
-        let sleep_point = self.sleep_point();
-        let sleep_point = sleep_point.filter(|it| is_calm && it.last == self.applied)?;
-        let (me, members) = (self.node.id(), self.node.membership());
+        let sleep_point = self.sleep_point()?;
+        if !may_sleep || sleep_point.last != self.applied {
+            return None;
+        }
+        let me = self.node.id();
+        let members = self.node.membership();
         let replicas = members.incoming().iter().chain(members.learners());
         let mut sleeping_followers = Vec::new();
         for &peer in replicas.filter(|&&it| it != me) {
@@ -115,13 +115,11 @@ impl<F: Files> Group<F> {
         if !self.has_quorum(&sleeping_followers) || self.node.basic_status().transferee.is_some() {
             return None;
         }
-        let are_all =
-            sleeping_followers.len() + 1 == members.incoming().len() + members.learners().len();
+        let are_all = sleeping_followers.len() + 1 == members.incoming().len() + members.learners().len();
         // A leader that has woken briefly has had no tick.
-        self.review_wanted_leader(hosts);
+        self.postpone_worse_leader(hosts);
         // Nothing would wake this leader when a better one becomes able to lead.
-        if self.awaits_successor(&sleeping_followers, hosts)
-            || self.better_leaders(hosts).next().is_some()
+        if self.awaits_successor(&sleeping_followers, hosts) || self.better_leaders(hosts).next().is_some()
         {
             return None;
         }
@@ -136,7 +134,8 @@ impl<F: Files> Group<F> {
     /// Builds the heartbeat that a leader has omitted when it announced its sleep, so that this follower commits the last entries.
     /// Returns `None` unless `from` is the leader, and this follower has all its entries without having committed them.
     pub(crate) fn heartbeat_in(&self, from: NodeId, sleep_point: SleepPoint) -> Option<Message> {
-        let (term, index) = (sleep_point.term, sleep_point.last);
+        let term = sleep_point.term;
+        let index = sleep_point.last;
         let has_all = self.node.last_log() == LogId { term, index };
         let is_news = self.node.leader() == Some(from) && self.node.commit_index() < index;
         (has_all && is_news).then(|| Message {
@@ -156,17 +155,17 @@ impl<F: Files> Group<F> {
             && self.node.current_term() == sleep_point.term
             && self.node.last_log().index < sleep_point.last
             && !self.is_busy();
-        if self.node.leader() == Some(from)
-            && (self.sleep_point() == Some(sleep_point) || is_spared)
-        {
+        if self.node.leader() == Some(from) && (self.sleep_point() == Some(sleep_point) || is_spared) {
             self.sleep(Vec::new());
         }
     }
 
     /// Stops the ticks of the Raft node. `sleeping_followers` is empty on a follower.
     fn sleep(&mut self, sleeping_followers: Vec<NodeId>) {
-        (self.sleeping_followers, self.contact) = (Some(sleeping_followers), PeerContact::Known);
-        (self.slept_at, self.is_briefly_awake) = (self.now, false);
+        self.sleeping_followers = Some(sleeping_followers);
+        self.contact = PeerContact::Known;
+        self.slept_at = self.now;
+        self.is_briefly_awake = false;
     }
 
     /// Keeps a leader with lease reads awake for some time after a read, because sleep would end its lease.
@@ -241,7 +240,8 @@ impl<F: Files> Group<F> {
         }
         self.unheard_ticks += 1;
         if self.unheard_ticks == SEARCH_TICKS {
-            (self.contact, self.unheard_ticks) = (PeerContact::ToSearch, 0);
+            self.contact = PeerContact::ToSearch;
+            self.unheard_ticks = 0;
         } else if self.unheard_ticks % ASK_TICKS == 0 && self.node.leader().is_some() {
             self.contact = PeerContact::ToAsk;
         }
@@ -250,24 +250,20 @@ impl<F: Files> Group<F> {
     /// Returns the replicas that must now get `SleepSignal::Awake`, which asks for a heartbeat, and records the request as sent. These are the
     /// leader, all voters if none is known, or all running hosts after a long silence. A leader sends heartbeats instead.
     pub(crate) fn take_awake_recipients(&mut self, hosts: &Liveness) -> Vec<NodeId> {
-        let mut askees = match (self.contact, self.node.leader()) {
+        let mut recipients = match (self.contact, self.node.leader()) {
             (PeerContact::Known | PeerContact::Asked, _) => return Vec::new(),
             (PeerContact::ToAsk, Some(leader)) => vec![leader],
             (PeerContact::ToAsk, None) => self.node.membership().voters(),
             (PeerContact::ToSearch, _) => hosts.running().filter_map(HostId::member_node).collect(),
         };
         let is_alone = self.node.membership().incoming() == [self.node.id()];
-        self.contact = if is_alone {
-            PeerContact::Known
-        } else {
-            PeerContact::Asked
-        };
+        self.contact = if is_alone { PeerContact::Known } else { PeerContact::Asked };
         self.node.ping();
-        askees.retain(|&it| it != self.node.id());
-        askees
+        recipients.retain(|&it| it != self.node.id());
+        recipients
     }
 
-    /// Returns whether this replica has unfinished work, or waits for a sign of the others. A leader waits for all its entries: no caller
+    /// Returns whether this replica has unfinished work, or waits for a message from the others. A leader waits for all its entries: no caller
     /// of its host may do so, and it would otherwise begin with the next groups faster than its followers can answer.
     pub(crate) fn is_occupied(&self) -> bool {
         let leads = self.node.role() == RoleKind::Leader;
@@ -300,9 +296,10 @@ impl<F: Files> Group<F> {
             sleeping_followers.remove(at);
             self.peers.suspect(host, self.now.earlier_by(RECENT_TICKS));
         }
-        let wakes = match self.node.role() == RoleKind::Leader {
-            true => !self.has_quorum(self.sleeping_followers()),
-            false => self.node.leader() == Some(host),
+        let wakes = if self.node.role() == RoleKind::Leader {
+            !self.has_quorum(self.sleeping_followers())
+        } else {
+            self.node.leader() == Some(host)
         };
         if wakes {
             self.wake();
@@ -333,9 +330,10 @@ impl<F: Files> Group<F> {
         voters.retain(|&it| it == me || it != gone && !hosts.is_replica_lost(it));
         let position = self.node.storage().id().0.checked_rem(voters.len() as u64);
         if position.is_some_and(|at| voters[at as usize] == me) {
-            let reason = match hosts.is_replica_lost(gone) {
-                true => "the host of its leader is silent",
-                false => "its leader has restarted or stepped down",
+            let reason = if hosts.is_replica_lost(gone) {
+                "the host of its leader is silent"
+            } else {
+                "its leader has restarted or stepped down"
             };
             self.log(
                 LogLine::info("this replica starts an election")

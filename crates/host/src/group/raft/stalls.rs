@@ -1,4 +1,4 @@
-//! A sick leader that can neither commit nor pass its leadership on makes room for an election.
+//! An unhealthy leader that can neither commit nor pass its leadership on makes room for an election.
 //!
 //! A transfer needs a successor with the whole log. A leader that cannot read its last entries never gets one, and its heartbeats
 //! would prevent an election for good.
@@ -29,15 +29,15 @@ pub(super) struct Stall {
 impl<F: Files> Group<F> {
     /// Makes an unhealthy leader step down if its commit index has not moved for `STALL_TICKS`, although the others have a healthy
     /// majority. Afterwards, it forgets the stall when there is a new leader, or when the time without own elections is over.
-    pub(super) fn watch_stall(&mut self, hosts: &Liveness) {
-        let (now, committed) = (self.now, self.node.commit_index());
+    pub(super) fn step_down_if_stalled(&mut self, hosts: &Liveness) {
+        let now = self.now;
+        let committed = self.node.commit_index();
         if self.node.role() != RoleKind::Leader {
             let is_led = self.node.leader().is_some();
             self.stall
                 .take_if(|it| is_led || now - it.since >= STALL_TICKS + ABSTENTION_TICKS);
             return;
         }
-        // `has_to_yield` means that this replica is unhealthy or stopping, or that its disk is full or hangs.
         let is_in_the_way = self.has_to_yield()
             && committed < self.node.last_log().index
             && self.can_others_work(hosts);
@@ -61,7 +61,7 @@ impl<F: Files> Group<F> {
         }
     }
 
-    /// Returns whether this replica starts no election: it awaits a recovery, has a long backlog, or has just stepped down after a stall.
+    /// Returns whether this replica starts no election: it awaits a recovery, has a long apply lag, or has just stepped down after a stall.
     /// In the last case, it would often win again with its longer log.
     pub(super) fn abstains(&self) -> bool {
         self.is_frozen_by_recovery()
@@ -71,10 +71,10 @@ impl<F: Files> Group<F> {
 
     /// Returns whether a majority without this leader answers and is healthy. One of these replicas has all committed entries.
     fn can_others_work(&self, hosts: &Liveness) -> bool {
-        // A replica that only a partial partition (a cut) separates from this leader runs, and answers the others.
+        // A replica that only a partial partition separates from this leader runs, and answers the others.
         let me = self.host_of(self.node.id());
-        let is_behind_cut = |id: NodeId| hosts.partitions().misses(me, [self.host_of(id)]) > 0;
-        let works = |&&id: &&NodeId| self.can_take_over(id) || is_behind_cut(id);
+        let is_partitioned = |id: NodeId| hosts.partitions().misses(me, [self.host_of(id)]) > 0;
+        let works = |&&id: &&NodeId| self.can_take_over(id) || is_partitioned(id);
         let membership = self.node.membership();
         [membership.incoming(), membership.outgoing()]
             .iter()

@@ -1,7 +1,4 @@
 //! Which ticks a group needs.
-//!
-//! The *checks* compare the results and the states of the replicas. A *duty* is a command that the leader of a service has to propose by
-//! itself, for example for a timer.
 
 use std::collections::VecDeque;
 
@@ -11,7 +8,7 @@ use crate::membership::Liveness;
 use crate::service::Checks;
 use crate::tuning::WOKEN_TICKS;
 
-/// The place of a group in the timetable of the engine.
+/// The place of a group in the tick scheduler of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Activity {
     /// The group gets every tick.
@@ -22,7 +19,7 @@ pub(crate) enum Activity {
     AsleepUntilCheck,
     /// The group gets no ticks.
     Asleep,
-    /// The group gets no ticks until its turn.
+    /// The group gets no ticks until it has a slot to wake.
     QueuedToWake(WakeReason),
 }
 
@@ -45,25 +42,27 @@ pub(crate) enum TickPause {
 impl RunningGroup {
     /// Returns for how long the group needs no tick, or `None` if it needs the next one.
     pub(crate) fn tick_pause(&self, hosts: &Liveness) -> Option<TickPause> {
-        let checks = self.checks.as_deref().filter(|_| self.is_checking);
-        let tick_pause = match self.raft.is_asleep() {
-            true => checks.map_or(TickPause::Sleep, |it| {
-                TickPause::Ticks(self.until_checks(it))
-            }),
-            // The members cannot change during the rest.
-            false if self.activity != Activity::Idle && !self.raft.is_member() => return None,
-            false => TickPause::Ticks(self.raft.tick_pause(hosts)?),
+        let pause = if self.raft.is_asleep() {
+            match self.checks.as_deref() {
+                Some(checks) if self.is_checking => TickPause::Ticks(self.until_checks(checks)),
+                Some(_) | None => TickPause::Sleep,
+            }
+        } else if self.activity == Activity::Idle || self.raft.is_member() {
+            // The members cannot change while the group is idle, so they are checked only before.
+            TickPause::Ticks(self.raft.tick_pause(hosts)?)
+        } else {
+            return None;
         };
-        self.is_well().then_some(tick_pause)
+        self.needs_nothing().then_some(pause)
     }
 
     /// Returns the number of ticks until the consistency checks of a sleeping group have work.
     fn until_checks(&self, checks: &Checks) -> u64 {
         let now = self.raft.current_tick();
         // A follower gathers results during a pause, and has to offer them for comparison at its end.
-        match checks.pause_end(now).filter(|_| !self.is_leader()) {
-            Some(end) => end.saturating_since(now).max(1),
-            None => checks.until_due(now),
+        match checks.pause_end(now) {
+            Some(end) if !self.is_leader() => end.saturating_since(now).max(1),
+            Some(_) | None => checks.until_due(now),
         }
     }
 
@@ -74,21 +73,21 @@ impl RunningGroup {
             .is_some_and(|it| it.is_settling(self.raft.current_tick()))
     }
 
-    /// Returns whether the next tick of this group would only let it rest.
+    /// Returns whether the next tick of this group would only let it go idle or sleep.
     pub(crate) fn is_done(&self) -> bool {
         self.activity == Activity::Awake
             && !self.needs_tick
             && self.is_asleep_and_applied()
-            && self.is_well()
+            && self.needs_nothing()
             && (!self.is_checking || self.is_settling() && !self.has_leader_work())
     }
 
     /// Returns false if the group gets no ticks although it needs some.
     pub(crate) fn may_stay_asleep(&self) -> bool {
-        let is_calm = || self.raft.is_asleep() && self.is_well();
+        let can_sleep = || self.raft.is_asleep() && self.needs_nothing();
         match self.activity {
-            Activity::Asleep => !self.is_checking && is_calm(),
-            Activity::AsleepUntilCheck => is_calm(),
+            Activity::Asleep => !self.is_checking && can_sleep(),
+            Activity::AsleepUntilCheck => can_sleep(),
             Activity::Awake | Activity::Idle | Activity::QueuedToWake(_) => true,
         }
     }
@@ -99,12 +98,12 @@ impl RunningGroup {
     }
 
     /// Returns whether the group has no callers and no problems, and its state machine has no work.
-    fn is_well(&self) -> bool {
-        self.applied >= self.handed.max(self.committed()) && self.is_untroubled()
+    fn needs_nothing(&self) -> bool {
+        self.applied >= self.handed.max(self.committed()) && self.is_trouble_free()
     }
 
     /// Returns whether the group has no problems, and no callers except those of writes.
-    pub(super) fn is_untroubled(&self) -> bool {
+    pub(super) fn is_trouble_free(&self) -> bool {
         let has_callers =
             !(self.readers.is_empty() && self.transfers.is_empty() && self.verifying.is_empty());
         let has_failed = self.save_failure.is_some()
@@ -123,7 +122,7 @@ impl RunningGroup {
             && self.diverged.is_none()
     }
 
-    /// Returns whether the group has rested a moment ago, and so probably gets no further work soon.
+    /// Returns whether the group has skipped ticks a moment ago, and so probably gets no further work soon.
     pub(crate) fn has_just_woken(&self) -> bool {
         self.ticked - self.last_skipped <= WOKEN_TICKS
     }
@@ -146,10 +145,11 @@ impl RunningGroup {
     /// Like `fall_asleep`, but keeps the state of the consistency checks. A group that is used again and again also keeps its buffers
     /// until its results are compared.
     pub(crate) fn fall_asleep_keeping_checks(&mut self) {
-        // The group is no longer steady, which is the mode in which a busy group skips ticks. Only later entries can make it steady
-        // again.
-        (self.coalesces_until, self.ticked_with) = (Tick::START, self.last_entry().index);
-        let (checks, now) = (self.checks.as_ref(), self.raft.current_tick());
+        // Only later entries can make the group coalesce its ticks again.
+        self.coalesces_until = Tick::START;
+        self.ticked_with = self.last_entry().index;
+        let checks = self.checks.as_ref();
+        let now = self.raft.current_tick();
         if !(self.is_checking && checks.is_some_and(|it| it.is_gathering(now))) {
             self.free_buffers();
             self.readers.clear();
@@ -158,17 +158,19 @@ impl RunningGroup {
 
     /// Starts the clock of a group at this tick of the engine.
     pub(crate) const fn begin_at(&mut self, tick: Tick) {
-        (self.ticked, self.last_skipped) = (tick, tick);
+        self.ticked = tick;
+        self.last_skipped = tick;
     }
 
-    /// Counts the ticks for which the group has rested, up to this tick of the engine. The Raft node does not get these ticks. They also
+    /// Counts the ticks that the group has skipped, up to this tick of the engine. The Raft node does not get these ticks. They also
     /// do not count as time in which callers have waited or the state machine has hung.
     pub(crate) fn catch_up(&mut self, tick: Tick) {
         if tick > self.ticked {
             self.raft.skip(tick - self.ticked);
             self.last_skipped = tick;
-            (self.ticked, self.served, self.progressed) =
-                (tick, self.raft.current_tick(), self.raft.current_tick());
+            self.ticked = tick;
+            self.served = self.raft.current_tick();
+            self.progressed = self.raft.current_tick();
         }
     }
 

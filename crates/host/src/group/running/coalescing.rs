@@ -1,4 +1,4 @@
-//! A group whose log grows without a hitch is *steady*. On a host with many awake groups, it does its periodic work less often.
+//! Coalesced ticks. On a host with many awake groups, a group that keeps committing new entries does its periodic work less often.
 //!
 //! Such a group can have fewer writes than ticks. Its ticks, heartbeats and short sleeps would then cost more than its writes, which show
 //! just as well that the replicas work. Each tick that the group gets decides again, so a fault is noticed only a few ticks later.
@@ -10,7 +10,7 @@ use almadia::{Body, Message, Token};
 use super::{Activity, RunningGroup};
 use crate::clock::Tick;
 
-/// A steady replica gets one of this number of ticks. After its last write, it has all ticks again within two such periods. A leader can
+/// A replica that coalesces its ticks gets one of this number of ticks. After its last write, it has all ticks again within two such periods. A leader can
 /// be silent for so long, which must stay well below an election timeout.
 const LEADER_PERIOD: u64 = 4;
 const FOLLOWER_PERIOD: u64 = 8;
@@ -18,26 +18,28 @@ const FOLLOWER_PERIOD: u64 = 8;
 const FULL_JOB: u64 = 16;
 
 impl RunningGroup {
-    /// Decides at a tick whether the group is steady. It must have new entries, and must have committed those that it had at its last
+    /// Decides at a tick whether the group coalesces its next ticks. It must have new entries, and must have committed those that it had at its last
     /// tick. `is_allowed` is true if the host has many awake groups, and this group is permitted to sleep.
     pub(crate) fn review_tick_coalescing(&mut self, is_allowed: bool) {
         let node = self.raft.node();
         let earlier = mem::replace(&mut self.ticked_with, node.last_log().index);
-        let coalesces_ticks = is_allowed
+        let coalesces = is_allowed
             && earlier < self.ticked_with
             && earlier <= node.commit_index()
             && self.raft.can_skip_ticks()
-            && self.is_untroubled()
-            // A follower reports its unapplied backlog at ticks. With fewer ticks, its leader would forget the report.
+            && self.is_trouble_free()
+            // A follower reports its apply lag at ticks. With fewer ticks, its leader would forget the report.
             && !self.has_long_apply_lag();
-        self.coalesces_until = match coalesces_ticks {
-            true if self.is_leader() => self.ticked + LEADER_PERIOD,
-            true => self.ticked + FOLLOWER_PERIOD,
-            false => Tick::START,
+        self.coalesces_until = if !coalesces {
+            Tick::START
+        } else if self.is_leader() {
+            self.ticked + LEADER_PERIOD
+        } else {
+            self.ticked + FOLLOWER_PERIOD
         };
     }
 
-    /// Returns whether the last decision of `review_tick_coalescing` still holds. It ends early if the group goes idle, or the host requests a
+    /// Returns whether the group gets only some of the ticks although it is busy. This ends early if the group goes idle, or the host requests a
     /// tick.
     pub(crate) fn coalesces_ticks(&self) -> bool {
         self.ticked < self.coalesces_until
@@ -61,7 +63,7 @@ impl RunningGroup {
         self.coalesces_ticks() && self.handed.0 < self.applied.0 + FULL_JOB
     }
 
-    /// Returns whether this is a heartbeat for which no read waits, to a follower that keeps up with a steady leader. Such a heartbeat is
+    /// Returns whether this is a heartbeat for which no read waits, to a follower that keeps up with a leader that coalesces its ticks. Such a heartbeat is
     /// not sent.
     pub(crate) fn omits(&self, message: &Message) -> bool {
         let committed = self.committed();

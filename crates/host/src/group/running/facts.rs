@@ -158,7 +158,6 @@ impl RunningGroup {
 
 /// Moves and splits.
 impl RunningGroup {
-    /// Returns whether this is a placed group (a shard), whose hosts the catalog chooses. Other groups run on all hosts.
     pub(crate) const fn is_placed(&self) -> bool {
         self.raft.is_placed()
     }
@@ -168,8 +167,7 @@ impl RunningGroup {
         self.raft.host_of(replica)
     }
 
-    /// Returns whether this replica would know even after a crash that the group has reached a target. A target is the set of voters that
-    /// the catalog wants.
+    /// Returns whether this replica would know even after a crash that the group has reached a target.
     pub(crate) fn has_reached(&self, target: &Target) -> bool {
         self.raft.has_reached(target)
     }

@@ -36,7 +36,7 @@ impl RunningGroup {
         number.map(WriteNumber)
     }
 
-    /// Takes commands from another host, which repeats them if necessary.
+    /// Takes commands from another host, which retries them if necessary.
     pub(crate) fn forward(&mut self, commands: Vec<Bytes>) {
         self.raft.forward(commands);
     }

@@ -83,14 +83,16 @@ impl RunningGroup {
     /// Ends the retentions that are no longer needed, or that cost too much. `kept_bytes` is the size of the entries outside the log. A
     /// retention also ends after `RETENTION_TICKS` without progress. The others advance to the last entry that their replica has stored.
     pub(crate) fn review_retentions(&mut self, kept_bytes: u64, max_log_bytes: u64) {
-        let (node, now) = (self.raft.node(), self.raft.current_tick());
+        let node = self.raft.node();
+        let now = self.raft.current_tick();
         self.retentions.reduce(|all| {
             all.retain(|&to, retention| {
                 let Some(stored) = node.progress(to).map(almadia::Progress::match_index) else {
                     return false;
                 };
                 if stored > retention.after {
-                    (retention.after, retention.progressed) = (stored, now);
+                    retention.after = stored;
+                    retention.progressed = now;
                 }
                 let is_affordable = kept_bytes <= retention.affordable_bytes(max_log_bytes);
                 !self.raft.has_caught_up(stored)

@@ -1,8 +1,6 @@
 //! The pause of a replica, the commands that its leader adds by itself, and its calls of `verify`.
 //!
-//! The *checks* compare the results and the states of the replicas, and keep the timer and the version of a service. A *stamp* is the
-//! time and the version that its leader puts into an entry. A program is *ahead* if it has a higher version of the service than the group
-//! uses. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
+//! A program is ahead if it has a higher version of the service than the group uses.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
@@ -12,7 +10,7 @@ use std::time::Instant;
 use bytes::Buf;
 use tokio::sync::oneshot::Sender;
 
-use super::RunningGroup;
+use super::{DivergedRange, RunningGroup};
 use super::orders::OwnCommand;
 use crate::clock::Tick;
 use crate::error::{ReadError, WriteError};
@@ -21,10 +19,7 @@ use crate::group::watchdog::Watchdog;
 use crate::jobs::reply;
 use crate::machine::{CheckKind, EncodingMonitor, Items, LossSummary, Timestamp};
 use crate::membership::Liveness;
-use crate::service::{
-    Checks, Checksum, ClockSample, Clocks, InternalCommand, LeaderProgress, LocalStatus,
-    StateComparison,
-};
+use crate::service::{Checks, Checksum, Clocks, LocalStatus, InternalCommand, LeaderProgress, StateComparison, ClockSample};
 use crate::settings::{Divergence, Settings};
 use crate::status::Verification;
 use crate::status::problem::Problem;
@@ -63,8 +58,8 @@ pub(super) struct Encoding {
 
 impl RunningGroup {
     /// Starts to watch the job that reads the state at `index` for `verify`, to notice if it hangs.
-    pub(crate) fn begin_encoding(&mut self, index: u64, inspection: Arc<EncodingMonitor>) {
-        let watchdog = Watchdog::new(inspection, self.raft.current_tick());
+    pub(crate) fn begin_encoding(&mut self, index: u64, monitor: Arc<EncodingMonitor>) {
+        let watchdog = Watchdog::new(monitor, self.raft.current_tick());
         self.encoding = Some(Box::new(Encoding { index, watchdog }));
     }
 
@@ -78,12 +73,12 @@ impl RunningGroup {
     pub(crate) fn end_checksum(&mut self, index: u64, checksum: Checksum) -> Option<()> {
         self.end_encoding(index);
         let members = self.raft.node().membership();
-        let (running, inspection) = self
+        let (running, monitor) = self
             .checks
             .as_mut()?
             .end_checksum(index, checksum, members)?;
         if self.encoding.is_none() {
-            self.begin_encoding(running, inspection);
+            self.begin_encoding(running, monitor);
         }
         Some(())
     }
@@ -151,13 +146,8 @@ impl RunningGroup {
     }
 
     /// Prepares the leader of a service for its next writes: sets their timestamp, and proposes its own due command, such as that of a
-    /// timer. On a follower, it makes writes wait for a stamp in case the replica is elected.
-    pub(crate) fn prepare_service_writes(
-        &mut self,
-        settings: &Settings,
-        clocks: &Clocks,
-        now: Instant,
-    ) {
+    /// timer. On a follower, it makes writes wait for a timestamp in case the replica is elected.
+    pub(crate) fn prepare_service_writes(&mut self, settings: &Settings, clocks: &Clocks, now: Instant) {
         if self.is_service && !self.is_leader() {
             if self.raft.stop_timestamping() {
                 self.checks.iter_mut().for_each(|it| it.stop_timestamping());
@@ -167,11 +157,7 @@ impl RunningGroup {
         let Some(is_ahead) = self.service().map(Checks::is_ahead) else {
             return;
         };
-        if !(is_ahead
-            || self.raft.needs_timestamp()
-            || self.leader_command.is_some()
-            || self.has_leader_work())
-        {
+        if !(is_ahead || self.raft.needs_timestamp() || self.leader_command.is_some() || self.has_leader_work()) {
             return;
         }
         let tick = self.raft.current_tick();
@@ -186,11 +172,9 @@ impl RunningGroup {
             return;
         };
         let time = (clocks, ClockSample::of(settings, now), tick);
-        let stamp = checks.next_timestamp(self.raft.node().membership(), time, own);
-        let (due, first_state) = (
-            stamp.and_then(|it| checks.due_command(it)),
-            checks.first_state().cloned(),
-        );
+        let timestamp = checks.next_timestamp(self.raft.node().membership(), time, own);
+        let due = timestamp.and_then(|it| checks.due_command(it));
+        let first_state = checks.first_state().cloned();
         self.is_checking |= checks.has_leader_work();
         match due {
             Some(due) => self.propose_leader_command(due, settings.limits.equal_timers),
@@ -200,11 +184,11 @@ impl RunningGroup {
             ),
         }
         // The lineage identifies this leader and its term. A recovery or a restore can repeat an index and a time, but not this number.
-        let reign = (settings.seed, self.id(), self.term());
-        let lineage = BuildHasherDefault::<DefaultHasher>::default().hash_one(reign);
-        let lineage = if planted!(ServiceLineage) { 0 } else { lineage };
-        let stamp = stamp.map(|it| Timestamp { lineage, ..it });
-        self.raft.set_timestamp(stamp, first_state, now);
+        let leadership = (settings.seed, self.id(), self.term());
+        let lineage = BuildHasherDefault::<DefaultHasher>::default().hash_one(leadership);
+        planted!(ServiceLineage => let lineage = 0);
+        let timestamp = timestamp.map(|timestamp| Timestamp { lineage, ..timestamp });
+        self.raft.set_timestamp(timestamp, first_state, now);
     }
 
     /// Returns whether this replica leads a service, and may have to add a command by itself.
@@ -217,7 +201,7 @@ impl RunningGroup {
     /// the regular digest reports.
     pub(crate) fn tick_checks(&mut self, clock: u64, may_be_quiet: bool, hosts: &Liveness) {
         if let Some(encoding) = &mut self.encoding {
-            encoding.watchdog.look(self.raft.current_tick());
+            encoding.watchdog.check_progress(self.raft.current_tick());
         }
         let own = LocalStatus {
             is_placed: self.is_placed(),
@@ -228,16 +212,17 @@ impl RunningGroup {
             has_read: self.has_read(),
         };
         let is_leader = self.is_leader();
-        if let Some(checks) = self.checks.as_mut().filter(|_| !self.raft.is_removed()) {
-            let (members, now) = (
-                self.raft.node().membership(),
-                (clock, self.raft.current_tick()),
-            );
+        if self.raft.is_removed() {
+            return;
+        }
+        if let Some(checks) = &mut self.checks {
+            let members = self.raft.node().membership();
+            let now = (clock, self.raft.current_tick());
             // A sleeping replica with a full disk gets no entries, so further digest reports would bring nothing.
-            let rests = self.raft.is_asleep() && !own.is_verifying;
+            let only_sleeps = self.raft.is_asleep() && !own.is_verifying;
             let is_absent = |id| {
                 hosts.is_replica_lost(id)
-                    || rests && (self.raft.is_disk_full() || hosts.is_full(id))
+                    || only_sleeps && (self.raft.is_disk_full() || hosts.is_full(id))
             };
             self.is_checking =
                 checks.tick(members, now, own, &is_absent) || is_leader && checks.has_leader_work();
@@ -307,9 +292,9 @@ impl RunningGroup {
     /// wait, and reports the missing replicas as unknown.
     fn verification(&self, index: u64) -> Option<Verification> {
         let node = self.raft.node();
-        let at_once =
-            (self.is_paused() || self.is_encoding_hanging()).then_some(StateComparison::Unknown);
-        let (checks, mut found) = (self.checks.as_ref()?, Verification::at(index));
+        let at_once = (self.is_paused() || self.is_encoding_hanging()).then_some(StateComparison::Unknown);
+        let checks = self.checks.as_ref()?;
+        let mut found = Verification::at(index);
         let name = |id| self.raft.name(id).unwrap_or_default();
         if checks.computes_checksum(index) {
             at_once?;
@@ -337,19 +322,18 @@ impl RunningGroup {
         Some(found)
     }
 
-    /// Stops sending the calls with a key whose callers have given up. They repeat them on another host. If this one sent them after a
-    /// long outage, the group would have forgotten their keys, and would apply them again. The key is the idempotency key of a call to a
-    /// service.
+    /// Stops sending the calls with an idempotency key whose callers have given up. They retry them on another host. If this one sent them after a long outage, the group would have forgotten their keys, and would apply them again.
     pub(super) fn drop_abandoned_calls(&mut self) {
         let Some(checks) = self.checks.as_ref().filter(|it| it.is_service()) else {
             return;
         };
-        if !self.raft.has_writes() || planted!(ServiceLateCall) {
+        planted!(ServiceLateCall => return);
+        if !self.raft.has_writes() {
             return;
         }
         let callers = &self.applier.callers;
         self.waiting.reduce(|all| {
-            all.retain(|(command, caller)| !(caller.result.is_closed() && checks.has_key(command)))
+            all.retain(|write| !(write.caller.result.is_closed() && checks.has_key(&write.command)))
         });
         self.raft.drop_late_writes(|number, command| {
             checks.has_key(command) && callers.release_abandoned(number)
@@ -361,17 +345,20 @@ impl RunningGroup {
 
     /// Stops applying entries until the host is started again, and ends all writes and reads.
     pub(crate) fn pause(&mut self, pause: Pause) {
-        if matches!(pause, Pause::Diverged) && !planted!(ServiceDivergedReads) {
+        let has_diverged = matches!(pause, Pause::Diverged);
+        planted!(ServiceDivergedReads => let has_diverged = false);
+        if has_diverged {
             self.applier.replica.seal();
         }
-        (self.pause, self.leader_command) = (Some(Box::new(pause)), None);
+        self.pause = Some(Box::new(pause));
+        self.leader_command = None;
         self.applier.pause();
         self.raft.give_up();
         self.applier.callers.fail(WriteError::HasPaused);
         // `write` now refuses these writes, because the replica is paused.
         self.retry_waiting();
         let readers = self.readers.take().into_values();
-        readers.for_each(|(reader, _)| reply(reader, Err(ReadError::PAUSED)));
+        readers.for_each(|read| reply(read.reader, Err(ReadError::PAUSED)));
         // A call with an index can still end: it reports the replicas that differ.
         let calls = self.verifying.take().into_iter();
         let (waiting, compared) = calls.partition(|it| it.index.is_none());
@@ -393,7 +380,8 @@ impl RunningGroup {
     /// Overdue timers fire in growing batches: a replica ignores the commands that find no due timer. But a timer may never be removed. So
     /// after `max_equal` ones with the same time, and for those that are not overdue, the same command comes at most once in a tick.
     fn propose_leader_command(&mut self, due: InternalCommand, max_equal: u64) {
-        let (tick, last) = (self.raft.current_tick(), self.leader_command.as_deref());
+        let tick = self.raft.current_tick();
+        let last = self.leader_command.as_deref();
         let equal = last
             .filter(|it| it.due.overdue == due.overdue)
             .map_or(0, |it| it.equal);
@@ -404,7 +392,7 @@ impl RunningGroup {
         if self.is_paused() || self.raft.is_disk_full() || last.is_some_and(is_early) {
             return;
         }
-        let in_row = last.filter(|_| is_fast).map_or(0, |it| it.in_row);
+        let in_row = if is_fast { last.map_or(0, |last| last.in_row) } else { 0 };
         let count = (1 + in_row / 2).min(MAX_TIMERS);
         let number = (0..count)
             .filter_map(|_| self.propose(OwnCommand::Write(&due.command)))
@@ -420,7 +408,7 @@ impl RunningGroup {
 
     /// Processes the results of the leader's own commands and of `verify`. The result of `verify` is the index at which the states are
     /// compared.
-    pub(crate) fn services_finished(&mut self, results: &[WriteResult]) {
+    pub(crate) fn take_internal_results(&mut self, results: &[WriteResult]) {
         let result = |number| results.iter().find(|it| it.number == number);
         if let Some(leader_command) = &mut self.leader_command {
             leader_command.number.take_if(|it| result(*it).is_some());
@@ -445,7 +433,7 @@ impl RunningGroup {
                 reason: reason.clone(),
                 group_name: None,
             }),
-            (Some(Pause::Diverged) | None, span) => span.map(|(first, last)| Problem::Diverged {
+            (Some(Pause::Diverged) | None, span) => span.map(|DivergedRange { first, last }| Problem::Diverged {
                 group,
                 first,
                 last,
@@ -457,14 +445,18 @@ impl RunningGroup {
     /// Returns the pause or the divergence of this replica, the members that differ from it, and a faulty timer. Other members are not
     /// blamed if this replica has diverged itself.
     pub(super) fn problems_of_checks(&self) -> Vec<Problem> {
-        let (group, mut problems) = (self.id().0, Vec::from_iter(self.worst_problem()));
+        let group = self.id().0;
+        let mut problems = Vec::from_iter(self.worst_problem());
         // A removed replica exchanges no notes, so its checks are outdated.
-        let Some(checks) = self.checks.as_ref().filter(|_| !self.raft.is_removed()) else {
+        if self.raft.is_removed() {
+            return problems;
+        }
+        let Some(checks) = &self.checks else {
             return problems;
         };
         // The checks of an idle group can still know a former member.
         let counts = |id| self.diverged.is_none() && self.raft.node().membership().contains(id);
-        for (id, span) in checks.differences().filter(|it| counts(it.0)) {
+        for (id, span) in checks.differences().filter(|&(id, _)| counts(id)) {
             problems.push(Problem::MemberDiffers {
                 group,
                 name: self.raft.name(id).unwrap_or_default(),

@@ -4,7 +4,7 @@
 //! damaged provisional snapshot, so these are not read.
 //!
 //! The small files are `end`, with the extent of the log, and `groups`, with a long list of groups. `step_bytes` is the usual work of one
-//! job. `planted!` switches on a deliberate fault for tests, and is false in all other builds.
+//! job.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub(super) enum Stop {
     Limit,
     /// It has read the last file.
     End,
-    /// The disk has returned an error, so the next job repeats the read. Contains the error if other files cannot be read either.
+    /// The disk has returned an error, so the next job retries the read. Contains the error if other files cannot be read either.
     Error(Option<String>),
 }
 
@@ -104,9 +104,10 @@ impl ScrubWalk {
             report.read_bytes += read_bytes;
             // Small files and groups without a snapshot have a minimum cost. So a usual job visits at most `SCRUB_FILES` or
             // `SCRUB_GROUPS` of them.
-            report.cost_bytes += match matches!(self.position, Position::After(_)) {
-                true => self.step_bytes.div_ceil(SCRUB_GROUPS),
-                false => read_bytes.max(self.step_bytes / SCRUB_FILES),
+            report.cost_bytes += if matches!(self.position, Position::After(_)) {
+                self.step_bytes.div_ceil(SCRUB_GROUPS)
+            } else {
+                read_bytes.max(self.step_bytes / SCRUB_FILES)
             };
             if let Some(stop) = result.as_ref().err().and_then(|it| self.retry(it)) {
                 report.stop = stop;
@@ -150,11 +151,11 @@ impl ScrubWalk {
                         reader.insert(Box::new(file))
                     }
                 };
-                let mut piece = vec![0; CHUNK_BYTES.min(max_bytes as usize)];
-                let length = reader.read(&mut piece)?;
+                let mut chunk = vec![0; CHUNK_BYTES.min(max_bytes as usize)];
+                let length = reader.read(&mut chunk)?;
                 *read_bytes += length as u64;
                 // Only the read at the end compares the checksum.
-                Ok(length < piece.len() && reader.read(&mut piece)? == 0)
+                Ok(length < chunk.len() && reader.read(&mut chunk)? == 0)
             }
             Position::After(_) => Ok(true),
         }
@@ -166,9 +167,12 @@ impl ScrubWalk {
         if is_permanent(error) || error.kind() == io::ErrorKind::UnexpectedEof {
             return None;
         }
-        let (files, names) = (self.snapshots.files(), self.writer.log().some_names());
+        let files = self.snapshots.files();
+        let names = self.writer.log().some_names();
         let can_read = |name: &String| files.open(name).and_then(|it| it.read_at(&mut [0], 0));
-        if !names.iter().any(|it| can_read(it).is_ok()) && !planted!(ReadErrorIsDamage) {
+        let does_disk_work = names.iter().any(|name| can_read(name).is_ok());
+        planted!(ReadErrorIsDamage => let does_disk_work = true);
+        if !does_disk_work {
             self.failures = 0;
             return Some(Stop::Error(Some(format!("no file can be read: {error}"))));
         }
@@ -232,7 +236,8 @@ impl ScrubWalk {
 /// Records the attempt to replace a small file, and returns whether it has failed.
 fn stays(subject: StoredFile, error: &io::Error, replaced: io::Result<()>) -> bool {
     if replaced.is_ok() {
-        let (file, error) = (subject.name(), describe(subject, error));
+        let file = subject.name();
+        let error = describe(subject, error);
         tracing::warn!(file, error, "a damaged file was replaced");
         metrics::counter!("almadia_damaged_files").increment(1);
     }
