@@ -5,18 +5,63 @@
 //! The engine is a [`Process`]: it receives [`Event`]s and the time, and returns [`Action`]s. It has no threads, sockets or clock.
 //! Work that can block is a job, whose result returns as an event. The parts make the decisions, and none of them knows the engine.
 //!
-//! * `calls`, `frames` and `results` pass the three sorts of events to the parts, and `ticks` passes the time.
-//! * `round` collects the output of the parts. `linger` and `polling` decide when the next round begins.
-//! * `placement` connects the parts for placed groups, `health` the judgements about hosts, and `recovery` the agent of
-//!   recoveries. `flow` connects flow control, and `status` collects the problems of all parts.
-//! * `launch` creates an engine, and `inspection` shows it to the simulator.
+//! [`Process::handle`] passes each event to the part that it concerns. [`Process::poll`] then runs a round (`Engine::round`), which collects the output of all parts. So the writes of all groups share one fsync, and their messages share the connections.
 //!
-//! The way of a write:
+//! # The way of a write
 //!
-//! 1. A handle sends the command as a call. When it is admitted, its group gives it a number, and remembers its caller.
-//! 2. In the next round, the leader appends the command, if `compaction` finds room. A follower passes it to the `transport`.
-//! 3. `storage` collects the entries of all groups in one batch, and a job makes it durable. The followers do the same.
-//! 4. When a majority has stored the entry, a job passes it to the state machine, and sends the result to the caller.
+//! In a group on all hosts:
+//!
+//! ```text
+//! 1. submit   WritePath::write       api/writing.rs          reserves memory (backpressure)
+//! 2. admit    Engine::admit          host_engine/flow.rs     sends, queues or sheds the write
+//! 3. number   RunningGroup::write    group/running.rs        assigns the id that detects retries
+//! 4. round    Engine::process_group  host_engine/round.rs    finds out how much room the log has
+//! 5. ready    Group::ready_loop      group/raft.rs           runs step 6, fills the WAL batch
+//! 6. propose  Group::send_writes     group/raft/requests.rs  proposes, or forwards to the leader
+//! 7. fsync    LogWriter::write       storage/writer.rs       a job: one fsync for all groups
+//! 8. durable  Engine::written        host_engine/results.rs  leads to RawNode::persisted
+//! 9. apply    Applier::run           machine/applier.rs      a job: applies, answers the caller
+//! ```
+//!
+//! A leader takes forwarded writes and Raft's messages in `Engine::receive` (`host_engine/frames.rs`), and continues with step 4. Each replica runs step 9 when it learns of the commit. Only the replica on the caller's host answers.
+//!
+//! A placed group may have no replica on the caller's host. After steps 1 and 2, its write continues here:
+//!
+//! ```text
+//! 3. number  Router::write            placement/router.rs  assigns the id that detects retries
+//! 4. route   Router::send             placement/router.rs  sends it to the host of the leader
+//! 5. serve   Server::serve            placement/server.rs  passes it to steps 4 to 9 above
+//! 6. return  send_results             placement/server.rs  sends the result back
+//! 7. match   Router::receive          placement/router.rs  finds the waiting caller
+//! 8. answer  Router::deliver_results  placement/router.rs  answers the caller
+//! ```
+//!
+//! `Engine::handle_relay` (`host_engine/placement.rs`) calls steps 5 and 7, even if the leader is on the caller's host.
+//!
+//! # The way of a read
+//!
+//! A linearizable read in a group on all hosts:
+//!
+//! ```text
+//! 1. submit  Replicated::read            api/replicated.rs     sends the request, and waits
+//! 2. pass    Engine::call                host_engine/calls.rs  schedules the group for the round
+//! 3. number  RunningGroup::read          group/running.rs      remembers the caller
+//! 4. index   Group::ready_loop           group/raft.rs         gets the read index from the leader
+//! 5. grant   RunningGroup::answer_reads  group/running.rs      answers once that index is applied
+//! 6. read    Replicated::read            api/replicated.rs     runs the closure on the local state
+//! ```
+//!
+//! A query of a placed group:
+//!
+//! ```text
+//! 1. submit  Placed::query    api/placed.rs        encodes the query
+//! 2. queue   Router::ask      placement/router.rs  remembers the caller
+//! 3. route   Router::send     placement/router.rs  sends it to the host of the leader
+//! 4. serve   Server::serve    placement/server.rs  begins steps 3 to 5 above
+//! 5. read    Server::answer   placement/server.rs  starts the job that runs the query
+//! 6. return  Server::done     placement/server.rs  sends the answer back
+//! 7. answer  Router::receive  placement/router.rs  answers the caller
+//! ```
 
 mod calls;
 pub(crate) mod event;
@@ -109,10 +154,13 @@ impl Engine {
         first_replica: Arc<dyn AnyReplica>,
         now: Instant,
     ) -> Self {
-        // Clones of a journal share their log lines, so this engine gets its own.
+        // Clones of an event log share their log lines, so this engine gets its own.
         settings.event_log = EventLog::default();
-        let (transport, tick) = (Transport::new(&settings, &directory), settings.tick());
-        let (log, snapshots, metadata) = (directory.log, directory.snapshots, directory.metadata);
+        let transport = Transport::new(&settings, &directory);
+        let tick = settings.tick();
+        let log = directory.log;
+        let snapshots = directory.snapshots;
+        let metadata = directory.metadata;
         let storage = Storage::new(log, snapshots, metadata, &settings);
         let published = Arc::new(Published::new(
             storage.me(),
@@ -121,7 +169,8 @@ impl Engine {
             settings.clock.clone(),
             now,
         ));
-        let (settings, shown) = (Arc::new(settings), Arc::clone(&published));
+        let settings = Arc::new(settings);
+        let shown = Arc::clone(&published);
         let life_cycle = LifeCycle::new(settings.clone(), shown, first_replica, &storage);
         Self {
             random: directory.random,
@@ -159,17 +208,18 @@ impl Engine {
     /// Opens the first group if this host already belongs to a cluster. Otherwise begins to look for one.
     fn begin(&mut self) -> Result<(), OpenError> {
         if !self.storage.metadata.identity.has_started {
-            let (cluster, only_joins) = (ClusterId(self.random.id()), self.settings.only_joins);
+            let cluster = ClusterId(self.random.id());
+            let only_joins = self.settings.only_joins;
             self.bootstrap = Some(Bootstrap::new(cluster, only_joins, &mut self.transport));
             self.early_calls = Some(Vec::new());
             return Ok(());
         }
         if self.placement.catalog.is_enabled() {
             let reconciler = &mut self.placement.reconciler;
-            // This finds the replicas of placed groups that the log already contains.
+            // The log can already contain replicas of placed groups.
             reconciler.resume(&mut self.life_cycle, &self.storage);
         }
-        let plan = self.join().ok_or(OpenError::Identity)?;
+        let plan = self.use_stored_cluster().ok_or(OpenError::Identity)?;
         let (life_cycle, random) = (&mut self.life_cycle, &mut self.random);
         life_cycle.open_first_now(&plan, &mut self.groups, &mut self.storage, random)?;
         self.follow_up();
@@ -178,7 +228,7 @@ impl Engine {
 
     /// Passes the id of the stored cluster to the transport and the status. Returns the stored plan (the id and the first members), if
     /// there is one.
-    fn join(&mut self) -> Option<Plan> {
+    fn use_stored_cluster(&mut self) -> Option<Plan> {
         let plan = self.storage.metadata.identity.plan.clone()?;
         self.transport.cluster = Some(plan.cluster);
         self.reporter.published.hosts.lock().cluster = Some(plan.cluster.0);
@@ -192,8 +242,9 @@ impl Engine {
         match bootstrap.map(|it| it.advance(&mut self.storage, &self.transport)) {
             Some(Ok(true)) => {
                 self.bootstrap = None;
-                if let Some(plan) = self.join() {
-                    let (life_cycle, now) = (&mut self.life_cycle, self.groups.instant);
+                if let Some(plan) = self.use_stored_cluster() {
+                    let life_cycle = &mut self.life_cycle;
+                    let now = self.groups.instant;
                     life_cycle.open_first(&plan, now, &self.storage, &mut self.random);
                 }
             }
@@ -232,7 +283,8 @@ impl Engine {
         self.placement = PlacementParts::new(&self.storage, self.published());
         self.health = HealthChecks::default();
         self.flow = FlowParts::new(&self.settings);
-        (self.agent, self.life_cycle.is_suspended) = (Agent::default(), false);
+        self.agent = Agent::default();
+        self.life_cycle.is_suspended = false;
         self.life_cycle.end_all(&State::Closed, &mut self.groups);
         *self.reporter.published.host.lock() = HostStatus::default();
     }
@@ -265,9 +317,8 @@ impl Engine {
 
 impl Process for Engine {
     fn handle(&mut self, now: Instant, event: Event) {
-        // Polling means that the thread spins for the next event instead of sleeping. It adapts to the length of the waits.
         self.polling.event_arrived(now);
-        self.advance(now);
+        self.advance_time(now);
         if self.is_stopped {
             return;
         }
@@ -284,7 +335,7 @@ impl Process for Engine {
                 self.handle_transport_events();
             }
             Event::Done(Done(outcome)) => {
-                self.done(outcome);
+                self.job_done(outcome);
                 self.handle_transport_events();
             }
         }
@@ -301,7 +352,7 @@ impl Process for Engine {
         // The thread runs again, so any spinning for events is over.
         self.polling.end(now);
         if self.actions.is_empty() {
-            self.advance(now);
+            self.advance_time(now);
             // Groups can postpone the application of entries, and only a round starts those jobs.
             self.needs_round |= self.groups.has_due_tasks();
             while self.actions.is_empty() && mem::take(&mut self.needs_round) && !self.is_stopped {
@@ -322,9 +373,11 @@ impl Process for Engine {
     }
 
     fn pause(&self) -> Option<Duration> {
-        // The time of a stopped engine does not advance.
-        let pause = self.linger.pause(self.groups.instant);
-        pause.filter(|_| !self.is_stopped)
+        // The time of a stopped engine does not advance, so its pause would never end.
+        if self.is_stopped {
+            return None;
+        }
+        self.linger.pause(self.groups.instant)
     }
 
     fn awake_until(&self) -> Option<Instant> {
@@ -344,7 +397,7 @@ impl Drop for Engine {
         }
         // Callers that wait for a status would get no further tick.
         self.reporter.published.ticked.notify_waiters();
-        // This drops the state machines even if handles still exist, so that the user can open their data again.
+        // Handles can still exist, but the user must be able to open the data of the state machines again.
         self.life_cycle.release_all();
     }
 }

@@ -197,7 +197,7 @@ fn io_error_of(file: &str) -> impl FnOnce(io::Error) -> LogError {
 
 /// The name of a log file that is being created. When it is complete, it gets its final name.
 const NEW: &str = "new";
-/// The same for a kept file, which has the entries of stuck or closed groups that were moved out of an old log file.
+/// The same for a kept file.
 const NEW_KEPT: &str = "new-kept";
 /// The usual size of a page in the cache of the system.
 const PAGE_BYTES: u64 = 4096;
@@ -206,7 +206,7 @@ const LARGE_WRITE_BYTES: u64 = 64 << 10;
 
 /// The number of a log file has at most this number of bits.
 const NUMBER_BITS: u32 = 40;
-/// Marks the number of a kept file. The bits between this mark and the number distinguish the versions of the file.
+/// Marks the number of a kept file. The bits between this flag and the number distinguish the versions of the file.
 const KEPT: u64 = 1 << 63;
 
 /// Returns the name of the log file or of the kept file with this number.
@@ -221,7 +221,7 @@ fn name_of(number: u64) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NeededEntries {
     pub(crate) group: GroupId,
-    /// The file is needed until the log of the group is cut at this entry.
+    /// The file is needed until the log of the group is compacted up to this entry.
     pub(crate) last: LogIndex,
     pub(crate) bytes: u64,
 }
@@ -268,7 +268,7 @@ impl<F> SharedLog<F> {
         let is_unused =
             |it: &Arc<RwLock<GroupIndex>>| Arc::strong_count(it) == 1 && it.read().is_empty();
         let groups = self.groups.read();
-        let unused = Vec::from_iter(groups.iter().filter(|it| is_unused(it.1)).map(|it| *it.0));
+        let unused = Vec::from_iter(groups.iter().filter(|(_, index)| is_unused(index)).map(|(&id, _)| id));
         drop(groups);
         for id in unused {
             // No reader can appear while this lock is held.
@@ -397,7 +397,7 @@ impl<F: Files> Log<F> {
 
     /// Checks that all files of the log still exist. Writes to a deleted file succeed, but are lost at the next start.
     pub(crate) fn check_files(&self) -> Result<(), LogError> {
-        let logs = self.sizes.iter_from(&self.first_number).map(|it| *it.0);
+        let logs = self.sizes.iter_from(&self.first_number).map(|(&number, _)| number);
         let is_missing = |&number: &u64| {
             let file = self.files.open(&name_of(number));
             file.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -473,12 +473,12 @@ impl<F: Files> Log<F> {
         };
         self.open = Some(open);
         self.shared.apply(&batch.bytes, place);
-        self.note_last_write();
+        self.publish_last_write();
         Ok(())
     }
 
     /// Publishes the sequence number of the last durable frame to the readers.
-    fn note_last_write(&self) {
+    fn publish_last_write(&self) {
         let last = self.next_sequence - 1;
         self.shared.last_write.store(last, Ordering::Relaxed);
     }
@@ -576,9 +576,10 @@ impl<F: Files> Log<F> {
         repeated: &[u8],
     ) -> Result<ActiveSegment<F::File>, LogError> {
         let header = SegmentHeader {
-            version: match self.kept.is_empty() {
-                true => VERSION,
-                false => VERSION_WITH_KEPT,
+            version: if self.kept.is_empty() {
+                VERSION
+            } else {
+                VERSION_WITH_KEPT
             },
             number: self.next_number,
             first_sequence: self.next_sequence,
@@ -604,7 +605,8 @@ impl<F: Files> Log<F> {
         self.sizes.insert(header.number, open.allocated);
         self.first_sequences
             .insert(header.number, header.first_sequence);
-        (self.newest_version, self.values_bytes) = (header.version, values_bytes);
+        self.newest_version = header.version;
+        self.values_bytes = values_bytes;
         // The old record stays true, and a later one replaces it.
         drop(self.record_end());
         let offset = place.offset + values_bytes;

@@ -1,13 +1,10 @@
 //! Snapshots of state machines, each in its own file.
 //!
 //! Owns the names and the format of the files. A snapshot can be larger than the memory, so it is always read and written in
-//! pieces. Does not interpret the content.
+//! chunks. Does not interpret the content.
 //!
 //! A file contains the snapshot, and after it the CRC-32 of the snapshot in little-endian byte order. The file gets its final
 //! name only when it is complete and durable.
-//!
-//! A *provisional* snapshot only shortens the next start of a service that must keep its log during an upgrade. It replaces no entries.
-//! `progress.watch` wraps a reader, so that each read counts as progress of its group during a long opening or restore.
 
 mod aside;
 mod progress;
@@ -37,7 +34,7 @@ pub(crate) const INCOMPLETE: &str = ".incomplete";
 const SPARE: &str = "spare";
 /// The size of the checksum, in bytes.
 const CHECKSUM_BYTES: usize = 4;
-/// A snapshot is read and written in pieces of this size, in bytes.
+/// A snapshot is read and written in chunks of this size, in bytes.
 pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
 /// A snapshot is made durable in steps of this size, in bytes. A single large fsync would delay those of the log.
 pub(crate) const SYNC_BYTES: u64 = 4 << 20;
@@ -117,7 +114,7 @@ impl<F: Files> Snapshots<F> {
         partial.finish(group, id)
     }
 
-    /// Creates a file for a snapshot that arrives in pieces.
+    /// Creates a file for a snapshot that arrives in chunks.
     pub(crate) fn begin(&self) -> io::Result<Partial<F>> {
         let name = format!("{}{INCOMPLETE}", self.next.fetch_add(1, Ordering::Relaxed));
         Ok(Partial {
@@ -281,7 +278,7 @@ impl<F: Files> Snapshots<F> {
         Ok(())
     }
 
-    /// Returns the provisional snapshots of a group in their order. The highest bit of their term is set.
+    /// Returns the provisional snapshots of a group in their order. They replace no entries, and only shorten the next start of a service that must keep its log during an upgrade. The highest bit of their term is set.
     pub(crate) fn provisional(&self, group: GroupId) -> Vec<LogId> {
         let all = name_of(group, LogId::ZERO)..=name_of(group, LogId::new(u64::MAX, u64::MAX));
         let id = |name: &String| {
@@ -289,7 +286,8 @@ impl<F: Files> Snapshots<F> {
                 .split(['-', '.'])
                 .skip(1)
                 .map(|it| u64::from_str_radix(it, 16).ok());
-            let (index, term) = (numbers.next()??, numbers.next()??);
+            let index = numbers.next()??;
+            let term = numbers.next()??;
             (term >> 63 == 1).then_some(LogId::new(term, index))
         };
         self.complete.lock().range(all).filter_map(id).collect()
@@ -315,9 +313,10 @@ impl<F: Files> Snapshots<F> {
     /// Removes a snapshot. If it is at least as large as the current spare file, it becomes the new spare file instead.
     fn remove_or_keep_as_spare(&self, name: &str) -> io::Result<()> {
         let size = |name| self.files.open(name).and_then(|file| file.size_bytes());
-        match size(name)? >= size(SPARE).unwrap_or(0) {
-            true => self.files.rename(name, SPARE),
-            false => self.files.remove(name),
+        if size(name)? >= size(SPARE).unwrap_or(0) {
+            self.files.rename(name, SPARE)
+        } else {
+            self.files.remove(name)
         }
     }
 }
@@ -359,25 +358,22 @@ impl<F: Files> Partial<F> {
     /// each time its size reaches another multiple of `sync_bytes`.
     pub(crate) fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
         while let Err(error) = self.file.write_at(chunk, self.size_bytes) {
-            // `make_room` removes the spare file, or else the reserve file if this snapshot may use it.
             if !is_disk_full(&error) || !self.make_room() {
                 return Err(error);
             }
         }
         let needs_sync = chunk.len() as u64 >= self.bytes_until_sync();
         self.size_bytes += chunk.len() as u64;
-        match needs_sync {
-            true => self.file.sync(),
-            false => Ok(()),
+        if needs_sync {
+            self.file.sync()
+        } else {
+            Ok(())
         }
     }
 
     /// Makes the file durable under its final name. It must contain the snapshot and its checksum.
     pub(crate) fn finish(mut self, group: GroupId, id: LogId) -> io::Result<()> {
-        // `planted!` is false except in fault-injection builds.
-        if !planted!(SnapshotUnsynced) {
-            self.file.sync()?;
-        }
+        planted!(SnapshotUnsynced => (), else self.file.sync()?);
         if let Some(name) = &self.name {
             let renamed = self.snapshots.files.rename(name, &name_of(group, id));
             // After an error, the file can have either name.
@@ -443,12 +439,13 @@ impl<R: Read> Read for WithChecksum<R> {
     }
 }
 
-/// Passes content and then its checksum to `write`, in pieces.
+/// Passes content and then its checksum to `write`, in chunks.
 pub(crate) fn write_checked(
     content: &mut dyn Read,
     mut write: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut content, mut chunk) = (WithChecksum::new(content), Vec::new());
+    let mut content = WithChecksum::new(content);
+    let mut chunk = Vec::new();
     while !content.is_finished() {
         chunk.clear();
         let mut limited = content.by_ref().take(CHUNK_BYTES as u64);
@@ -470,13 +467,17 @@ fn named(name: &str, error: &io::Error) -> io::Error {
 
 /// Returns the name of a snapshot file. Such names sort by group, and within a group by the last entry of the snapshot.
 pub(crate) fn name_of(group: GroupId, id: LogId) -> String {
-    let (index, term) = (id.index.0, id.term.0);
+    let index = id.index.0;
+    let term = id.term.0;
     format!("{:016x}-{index:016x}-{term:016x}{COMPLETE}", group.0)
 }
 
 /// Returns the group in the name of a snapshot file, or `None` for any other name.
 fn group_of(name: &str) -> Option<GroupId> {
-    let number = |it: &str| u64::from_str_radix(it, 16).ok().filter(|_| it.len() == 16);
+    let number = |digits: &str| match digits.len() {
+        16 => u64::from_str_radix(digits, 16).ok(),
+        _ => None,
+    };
     let numbers = Vec::from_iter(name.strip_suffix(COMPLETE)?.split('-').map(number));
     match numbers[..] {
         [Some(group), Some(_), Some(_)] => Some(GroupId(group)),
@@ -543,9 +544,12 @@ impl<R: Read> Checked<R> {
 
     /// Reads further content. After its last byte, verifies the checksum before it reports the end.
     fn read_checked(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some(rest) = self.rest.filter(|_| !buffer.is_empty()) else {
+        let Some(rest) = self.rest else {
             return Ok(0);
         };
+        if buffer.is_empty() {
+            return Ok(0);
+        }
         if rest == 0 {
             let mut checksum = [0; CHECKSUM_BYTES];
             self.from.read_exact(&mut checksum)?;

@@ -1,10 +1,6 @@
 //! The directory of a host: what is written to the log, when the log is cleaned, and how much room it has for further writes.
 //!
-//! The modules `log` and `snapshots` of the crate define the formats of the files.
-//!
-//! * `group` and `host` define the values that a group and the host itself store in the log. `extent` compares logs.
-//! * `fetches` contains the entries that a job has read for a Raft node.
-//! * `writer` contains the jobs. [`Storage`] decides when they run, and reports what has become durable.
+//! The modules `log` and `snapshots` of the crate define the formats of the files. [`Storage`] decides when the jobs in `writer` run, and reports what has become durable.
 //!
 //! All changes of one round of the engine form one batch. The log is compacted above its limit, and users' writes wait from one
 //! and a half times the limit on. The rest, up to twice the limit, is for votes, for the last accepted command, and for the
@@ -13,9 +9,7 @@
 //! The batches are written in their order. So users' writes must never use up the reserve of a full disk: the deletion of a group would
 //! wait behind them forever. Only few of them wait for a disk that can fill soon, and a full disk takes them only while much is left.
 //!
-//! The *reserve* is disk space that the log has allocated in advance, and uses when the disk is full. *Cleaning* removes old files of the
-//! log. It can move the entries of groups that cannot be compacted into separate *kept files*. The *catalog* is the group that records
-//! where the placed groups run. A *hold* is the stored decision of an unsafe recovery about a replica.
+//! The reserve is disk space that the log has allocated in advance, and uses when the disk is full. Cleaning removes old files of the log.
 
 pub(crate) mod chunks;
 pub(crate) mod extent;
@@ -106,11 +100,26 @@ pub(crate) struct RequestNumber(pub(crate) u64);
 /// What the engine has to do after a [`LogReport`].
 pub(crate) enum StorageEvent {
     Written(Vec<Written>),
-    /// The first groups keep the oldest file in the log, and the second ones have entries in kept files.
-    Cleaned(Vec<NeededEntries>, Vec<NeededEntries>),
+    Cleaned {
+        /// The groups that keep the oldest file in the log.
+        blocking: Vec<NeededEntries>,
+        /// The groups that have entries in kept files.
+        kept: Vec<NeededEntries>,
+    },
     /// A file of the log no longer exists.
     Lost(LogError),
     Nothing,
+}
+
+/// A batch that the writer has received and not written yet.
+struct UnwrittenBatch {
+    size_bytes: u64,
+    reports: Vec<Written>,
+}
+
+struct WriteFailure {
+    error: LogError,
+    retry_at: Tick,
 }
 
 pub(crate) struct Storage {
@@ -122,10 +131,9 @@ pub(crate) struct Storage {
     /// The changes of the current round.
     pub(crate) batch: Batch,
     reports: Vec<Written>,
-    /// The holds that are not durable yet.
+    /// The freezes that are not durable yet.
     freezes: SortedMap<GroupId, RecoveryFreeze>,
-    /// The size and the reports of each batch that the writer has received and not written yet.
-    unwritten: VecDeque<(u64, Vec<Written>)>,
+    unwritten: VecDeque<UnwrittenBatch>,
     unwritten_bytes: u64,
     /// The size of the entries that followers have accepted in this round, and that are not in the batch yet.
     accepted_bytes: u64,
@@ -142,8 +150,7 @@ pub(crate) struct Storage {
     peer_records: PeerRecordWriter,
     jobs: Vec<LogJob>,
     now: Tick,
-    /// The error of the last write, and the tick of the next attempt.
-    write_failure: Option<(LogError, Tick)>,
+    write_failure: Option<WriteFailure>,
     clean_failure: Option<LogError>,
     /// The error of the last probe. An idle host has no other sign of a broken disk.
     probe_failure: Option<LogError>,
@@ -258,7 +265,7 @@ impl Storage {
             .or_else(|| read_recovery_freeze(&self.log(id)))
     }
 
-    /// Adds a hold to the batch of this round, which the caller has to [`report`](Self::report).
+    /// Adds a freeze to the batch of this round, which the caller has to [`report`](Self::report).
     pub(crate) fn store_recovery_freeze(&mut self, id: GroupId, freeze: RecoveryFreeze) {
         write_recovery_freeze(&mut self.batch, id, &freeze);
         self.freezes.insert(id, freeze);
@@ -289,7 +296,8 @@ impl Storage {
     pub(crate) fn grow(&mut self, max_bytes: u64, cleans_early: bool) {
         // The earlier limit stays, but only up to nine tenths of the current size.
         let earlier = self.grown_bytes.min(self.state.size_bytes / 10 * 9);
-        (self.grown_bytes, self.cleans_early) = (max_bytes.max(earlier), cleans_early);
+        self.grown_bytes = max_bytes.max(earlier);
+        self.cleans_early = cleans_early;
     }
 
     /// Returns the size of all changes since the start.
@@ -330,7 +338,7 @@ impl Storage {
         starts: &Starts,
         features: &SortedMap<HostId, Features>,
     ) {
-        // Otherwise each restart of another host would add to the writes that wait for a sick disk.
+        // Otherwise each restart of another host would add to the writes that wait for an unhealthy disk.
         if self.is_hanging() || self.write_failure.is_some() {
             self.peer_records.is_due = true;
             return;
@@ -348,7 +356,8 @@ impl Storage {
     /// Wraps work on the log as a job, whose result also contains the time that it has taken. The jobs of the log run one after the
     /// other, and only a copy runs beside them.
     pub(crate) fn job(&self, job: LogJob) -> TypedJob<(LogReport, Duration)> {
-        let (writer, is_copy) = (Arc::clone(&self.writer), matches!(job, LogJob::Copy(_)));
+        let writer = Arc::clone(&self.writer);
+        let is_copy = matches!(job, LogJob::Copy(_));
         let queue = if is_copy { Queue::Copy } else { Queue::Log };
         TypedJob::new(queue, move |worker| {
             let start = (worker.now)();
@@ -365,14 +374,14 @@ impl Storage {
 
     /// Like [`room`](Self::room), for one group. The catalog has a little more, because its commands delete and move the other groups.
     pub(crate) fn room_of(&self, id: GroupId) -> u64 {
-        match self.is_catalog(id) {
-            // Its group counts what it has used of this.
-            true if self.is_disk_full() => self.catalog_reserve_bytes(),
-            // Such a log cannot shrink before a deletion, and the disk limits its growth.
-            true if self.lacks_space() => self.catalog_reserve_bytes(),
-            true => self.room_with(2 * self.catalog_reserve_bytes()),
-            false => self.room().min(self.write_queue_room()),
+        if !self.is_catalog(id) {
+            return self.room().min(self.write_queue_room());
         }
+        // On a full disk, the group of the catalog counts what it has used of this. A log that lacks space cannot shrink before a deletion, and the disk limits its growth.
+        if self.is_disk_full() || self.lacks_space() {
+            return self.catalog_reserve_bytes();
+        }
+        self.room_with(2 * self.catalog_reserve_bytes())
     }
 
     /// Returns the number of further bytes of users' writes that may wait for the disk. The last message can exceed it. The limit is a
@@ -457,7 +466,7 @@ impl Storage {
             self.unwritten_bytes += bytes;
             self.appended_bytes += bytes;
             self.unwritten
-                .push_back((bytes, mem::take(&mut self.reports)));
+                .push_back(UnwrittenBatch { size_bytes: bytes, reports: mem::take(&mut self.reports) });
             self.writer.add(self.batch.take());
             // After a failure, `tick` starts the next attempt.
             if self.write_failure.is_none() {
@@ -469,9 +478,9 @@ impl Storage {
         let is_due =
             self.now >= self.next_clean || is_large && self.has_cleaned && !self.throttles_cleaning;
         if needs_cleaning && !self.is_cleaning && is_due {
-            (self.is_cleaning, self.may_have_garbage) = (true, false);
+            self.is_cleaning = true;
+            self.may_have_garbage = false;
             self.next_clean = self.now + CLEAN_TICKS;
-            // One cleaning begins no further kept file after it has moved `kept_bytes`.
             let mut cleaning = Cleaning::new(stuck(), self.kept_bytes);
             (cleaning.grown_bytes, cleaning.target_bytes) = (self.grown_bytes, self.target_bytes());
             cleaning.damaged.clone_from(&self.damaged);
@@ -530,16 +539,17 @@ impl Storage {
         if !self.is_failing() {
             self.worked_at = self.now;
         }
-        if let Some((_, retry)) = self.write_failure.as_mut().filter(|it| self.now >= it.1) {
+        if let Some(failure) = self.write_failure.as_mut().filter(|it| self.now >= it.retry_at) {
             // Only one attempt runs at a time. If it fails, `finished` sets the next tick.
-            *retry = Tick::NEVER;
+            failure.retry_at = Tick::NEVER;
             self.jobs.push(LogJob::Write);
         }
         if !is_voter {
             self.probe_failure = None;
             self.next_check = self.now + LOG_CHECK_TICKS;
         } else if self.now >= self.next_check && !self.is_checking {
-            (self.is_checking, self.next_check) = (true, self.now + LOG_CHECK_TICKS);
+            self.is_checking = true;
+            self.next_check = self.now + LOG_CHECK_TICKS;
             self.jobs.push(LogJob::Check);
         }
     }
@@ -547,12 +557,14 @@ impl Storage {
     /// Processes the result of a job that has taken the time `took`.
     pub(crate) fn finished(&mut self, report: LogReport, took: Duration) -> StorageEvent {
         if let Some(state) = report.state {
-            (self.state, self.progressed) = (state, self.now);
+            self.state = state;
+            self.progressed = self.now;
         }
         let event = match report.outcome {
             LogOutcome::Written(count) => self.written(count, took),
             LogOutcome::WriteFailed(error) => {
-                self.write_failure = Some((error, self.now + WRITE_RETRY_TICKS));
+                let retry_at = self.now + WRITE_RETRY_TICKS;
+                self.write_failure = Some(WriteFailure { error, retry_at });
                 StorageEvent::Nothing
             }
             LogOutcome::Copied(cleaning) => {
@@ -571,14 +583,15 @@ impl Storage {
                 self.is_cleaning = rest.is_some();
                 self.jobs.extend(rest.map(LogJob::Copy));
                 self.cleaned(failure, !kept.is_empty());
-                StorageEvent::Cleaned(blocking, kept)
+                StorageEvent::Cleaned { blocking, kept }
             }
             LogOutcome::Checked {
                 files,
                 probe,
                 scarce_bytes,
             } => {
-                (self.is_checking, self.scarce_bytes) = (false, scarce_bytes);
+                self.is_checking = false;
+                self.scarce_bytes = scarce_bytes;
                 // The log notices a full disk from its reserve.
                 self.probe_failure = probe.err().filter(|it| !it.is_disk_full());
                 if self.probe_failure.is_some() {
@@ -590,7 +603,7 @@ impl Storage {
                 files.map_or_else(StorageEvent::Lost, |()| StorageEvent::Nothing)
             }
         };
-        if let Some((error, _)) = &self.write_failure {
+        if let Some(WriteFailure { error, .. }) = &self.write_failure {
             self.state.is_disk_full |= error.is_disk_full();
         }
         event
@@ -600,8 +613,7 @@ impl Storage {
     fn written(&mut self, count: usize, took: Duration) -> StorageEvent {
         self.written_at = self.now;
         // An empty batch does not reach the disk.
-        if let bytes @ 1.. = self.unwritten.range(..count).map(|it| it.0).sum::<u64>() {
-            // Updates the measured speed of the disk, from which `window_room` and `is_hanging` follow.
+        if let bytes @ 1.. = self.unwritten.range(..count).map(|batch| batch.size_bytes).sum::<u64>() {
             self.pace.written(bytes, took);
             if took >= LOGGED_WRITE {
                 self.event_log.record_with(
@@ -611,15 +623,16 @@ impl Storage {
             }
         }
         let mut all = Vec::new();
-        for (bytes, reports) in self.unwritten.drain(..count) {
-            self.unwritten_bytes -= bytes;
-            counter!("almadia_log_bytes").increment(bytes);
-            match all.is_empty() {
-                true => all = reports,
-                false => all.extend(reports),
+        for UnwrittenBatch { size_bytes, reports } in self.unwritten.drain(..count) {
+            self.unwritten_bytes -= size_bytes;
+            counter!("almadia_log_bytes").increment(size_bytes);
+            if all.is_empty() {
+                all = reports;
+            } else {
+                all.extend(reports);
             }
         }
-        // Forgets each hold that the log now contains, and all holds if no batch is pending.
+        // Forgets each freeze that the log now contains, and all of them if no batch is pending.
         let is_unwritten = |id: GroupId, freeze: &RecoveryFreeze| {
             read_recovery_freeze(&self.log.other(id)).is_none_or(|it| it != *freeze)
         };
@@ -671,7 +684,7 @@ impl Storage {
             && waited
                 > self
                     .pace
-                    .hang_timeout_ticks(self.unwritten.front().map_or(0, |it| it.0))
+                    .hang_timeout_ticks(self.unwritten.front().map_or(0, |batch| batch.size_bytes))
     }
 
     /// Returns whether writes become durable, however long their queue is.
@@ -715,13 +728,13 @@ impl Storage {
 
     /// Asserts that the room counts each unwritten batch once.
     pub(crate) fn check_invariants(&self) {
-        let bytes: u64 = self.unwritten.iter().map(|it| it.0).sum();
+        let bytes: u64 = self.unwritten.iter().map(|batch| batch.size_bytes).sum();
         assert_eq!(self.unwritten_bytes, bytes, "the room of the log is wrong");
     }
 
     /// Returns the problems of the log for the status. An error that means a full disk is not listed as `Problem::Log`.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let write_failure = self.write_failure.as_ref().map(|it| &it.0);
+        let write_failure = self.write_failure.as_ref().map(|failure| &failure.error);
         let write_failure = write_failure.or(self.probe_failure.as_ref());
         let errors = write_failure.into_iter().chain(&self.clean_failure);
         let errors = errors.filter(|error| !error.is_disk_full());

@@ -35,7 +35,7 @@ impl Archive {
     ///
     /// # Errors
     ///
-    /// If the backup cannot be read, is cut, or is damaged.
+    /// If the backup cannot be read, is truncated, or is damaged.
     pub fn new(
         open: impl Fn() -> io::Result<Box<dyn Source>> + Send + Sync + 'static,
     ) -> Result<Self, BackupError> {
@@ -56,10 +56,10 @@ impl Archive {
             .groups
             .binary_search_by_key(&id, |it| GroupId(it.id))
             .is_ok();
-        self.groups
-            .get(&id)
-            .filter(|_| is_saved)
-            .ok_or(BackupError::NoSuchGroup(id.0))
+        match self.groups.get(&id) {
+            Some(frames) if is_saved => Ok(frames),
+            Some(_) | None => Err(BackupError::NoSuchGroup(id.0)),
+        }
     }
 
     /// Returns the data in the frames at these offsets. The file is opened at the first read.
@@ -67,7 +67,8 @@ impl Archive {
         &self,
         offsets: Vec<u64>,
     ) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
-        let (open, mut source) = (Arc::clone(&self.open), None);
+        let open = Arc::clone(&self.open);
+        let mut source = None;
         offsets.into_iter().map(move |offset| {
             let source = match &mut source {
                 Some(source) => source,
@@ -103,9 +104,10 @@ impl Archive {
         only: Option<GroupId>,
         out: &mut dyn Write,
     ) -> Result<(), BackupError> {
-        let (mut source, mut summary) = ((self.open)()?, self.summary.clone());
+        let mut source = (self.open)()?;
+        let mut summary = self.summary.clone();
         if let Some(id) = only {
-            // This only checks that the group exists. The entry in `missing` marks the copy as a partial backup.
+            // The group must exist. The entry in `missing` marks the copy as a partial backup.
             self.frames(id)?;
             summary.groups.retain(|it| it.id == id.0);
             summary.missing = vec!["all other groups".to_owned()];

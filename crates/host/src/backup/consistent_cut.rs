@@ -1,4 +1,4 @@
-//! The position of each group at one moment.
+//! The consistent cut of a backup: the position of each group at one moment.
 //!
 //! First all hosts stop appending writes. Then each host reports its commit indexes, and continues. A write in the cut was appended before
 //! all hosts had stopped. Each write that had returned by then is committed, and so is in the cut too.
@@ -19,10 +19,10 @@ pub(super) struct GroupLeader {
 }
 
 /// Returns the leader and the commit index of each group in which a majority of the voters reports no later term than that leader.
-/// With `is_cut`, the leader must also have led throughout the write pause.
-pub(super) fn sources(
+/// With `needs_pause`, the leader must also have led throughout the write pause.
+pub(super) fn confirmed_leaders(
     hosts: &SortedMap<HostId, Positions>,
-    is_cut: bool,
+    needs_pause: bool,
 ) -> SortedMap<GroupId, GroupLeader> {
     let all = || {
         hosts
@@ -32,8 +32,6 @@ pub(super) fn sources(
     let terms: SortedMap<_, _> = all()
         .map(|(_, it)| ((it.group, it.replica), it.term))
         .collect();
-    // Only a leader that has committed an entry has `lead`. `voters` has two sets, of which the second is empty outside a joint change.
-    // `led_throughout_pause` means that it has led, and has appended no write, since the pause began. `planted!` is false except in fault tests.
     let valid = all().filter_map(|(host, replica)| {
         let LeaderPosition {
             commit,
@@ -48,8 +46,8 @@ pub(super) fn sources(
         let has_majority = |all: &Vec<ReplicaId>| {
             all.is_empty() || all.iter().filter(agrees).count() > all.len() / 2
         };
-        let is_valid = voters.iter().all(has_majority)
-            && (*led_throughout_pause || !is_cut || planted!(CutUnsteady));
+        planted!(CutUnsteady => let needs_pause = false);
+        let is_valid = voters.iter().all(has_majority) && (*led_throughout_pause || !needs_pause);
         is_valid.then_some((
             replica.group,
             GroupLeader {
@@ -59,16 +57,14 @@ pub(super) fn sources(
         ))
     });
     // If several replicas qualify as the leader of a group, the latest committed entry wins.
-    let mut sources = SortedMap::new();
-    for (group, source) in valid {
-        let known: &mut GroupLeader = sources.entry(group).or_insert(source);
-        *known = if source.commit > known.commit {
-            source
-        } else {
-            *known
-        };
+    let mut leaders = SortedMap::new();
+    for (group, leader) in valid {
+        let known: &mut GroupLeader = leaders.entry(group).or_insert(leader);
+        if leader.commit > known.commit {
+            *known = leader;
+        }
     }
-    sources
+    leaders
 }
 
 #[cfg(test)]
@@ -99,8 +95,8 @@ mod tests {
 
     #[test]
     fn a_cut_needs_a_steady_leader_with_a_majority() {
-        let leader = |hosts: &[(HostId, Positions)], is_cut| {
-            sources(&hosts.iter().cloned().collect(), is_cut)
+        let leader = |hosts: &[(HostId, Positions)], needs_pause| {
+            confirmed_leaders(&hosts.iter().cloned().collect(), needs_pause)
                 .get(&GroupId(5))
                 .map(|it| it.host.0)
         };

@@ -1,7 +1,7 @@
 //! The stream of a backup.
 //!
 //! It begins with [`MAGIC`]. Frames with a length and a CRC-32 follow, as on a connection. Each frame contains its number and an [`Item`], as
-//! MessagePack with the names of the fields. The last item lists the groups, so a cut stream is never taken for a complete one.
+//! MessagePack with the names of the fields. The last item lists the groups, so a truncated stream is never taken for a complete one.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -35,7 +35,7 @@ pub(super) const UNRESTORED: &str = " (being restored)";
 pub(super) enum Item {
     /// The data of a group begins at this position. It replaces all earlier data of the group.
     Begin(GroupId, EntryId),
-    /// The next piece of the state of a group. It has the format of a snapshot.
+    /// The next chunk of the state of a group. It has the format of a snapshot.
     State(GroupId, Bytes),
     /// The entries of a group after the first position up to the second one, as a message of Raft.
     Entries(GroupId, [EntryId; 2], Bytes),
@@ -104,7 +104,8 @@ impl<W: Write> BackupWriter<W> {
         let content = rmp_serde::to_vec_named(&(self.frames, item)).map_err(io::Error::other)?;
         let mut frame = BytesMut::new();
         write_frame(&mut frame, |out| out.extend_from_slice(&content));
-        (self.frames, self.size_bytes) = (self.frames + 1, self.size_bytes + frame.len() as u64);
+        self.frames += 1;
+        self.size_bytes += frame.len() as u64;
         self.out.write_all(&frame)?;
         match item {
             Item::End(_) => self.out.flush(),
@@ -134,14 +135,12 @@ pub(super) struct BackupFrame {
 /// Reads the next frame, verifies its checksum, and decodes it. It does not seek: `offset` is the position of `from`, for error messages.
 pub(super) fn read_item(from: &mut dyn Read, offset: u64) -> Result<BackupFrame, BackupError> {
     let mut frame = Vec::new();
-    let mut read = |frame: &mut Vec<u8>, length: u64| match from.take(length).read_to_end(frame)?
-        as u64
-        == length
-    {
-        true => Ok(()),
-        false => Err(BackupError::Damaged(format!(
-            "it is incomplete after byte {offset}"
-        ))),
+    let mut read = |frame: &mut Vec<u8>, length: u64| {
+        let read_bytes = from.take(length).read_to_end(frame)?;
+        if read_bytes as u64 == length {
+            return Ok(());
+        }
+        Err(BackupError::Damaged(format!("it is incomplete after byte {offset}")))
     };
     // The header has the length and the CRC-32, in 4 bytes each.
     read(&mut frame, 8)?;
@@ -182,13 +181,15 @@ pub(super) fn scan(
     let mut magic = Vec::new();
     from.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
     if magic != MAGIC {
-        let fault = match magic.starts_with(NAME) && magic.len() == MAGIC.len() {
-            true => "a later release has written it",
-            false => NO_BACKUP,
+        let fault = if magic.starts_with(NAME) && magic.len() == MAGIC.len() {
+            "a later release has written it"
+        } else {
+            NO_BACKUP
         };
         return Err(BackupError::Damaged(fault.to_owned()));
     }
-    let (mut groups, mut offset) = (SortedMap::<GroupId, GroupFrames>::new(), MAGIC.len() as u64);
+    let mut groups = SortedMap::<GroupId, GroupFrames>::new();
+    let mut offset = MAGIC.len() as u64;
     for expected in 0.. {
         let BackupFrame {
             number,
@@ -217,7 +218,8 @@ pub(super) fn scan(
                     .filter(|it| it.last == after)
                     .ok_or_else(|| damaged(offset))?;
                 frames.entries.push(offset);
-                (frames.last, frames.size_bytes) = (last, frames.size_bytes + entries.len() as u64);
+                frames.last = last;
+                frames.size_bytes += entries.len() as u64;
             }
             Item::End(summary) => {
                 let is_there = |it: &GroupBackup| {
@@ -241,9 +243,9 @@ impl BackupSummary {
     ///
     /// # Errors
     ///
-    /// If the backup cannot be read, is cut, or is damaged.
+    /// If the backup cannot be read, is truncated, or is damaged.
     pub fn check(backup: impl Read) -> Result<Self, BackupError> {
-        scan(&mut io::BufReader::new(backup)).map(|it| it.0)
+        scan(&mut io::BufReader::new(backup)).map(|(summary, _)| summary)
     }
 
     /// Describes the content `old` if this backup [may not replace](Self::may_replace) it. This is not part of the API.
@@ -283,12 +285,10 @@ impl BackupSummary {
 
 impl fmt::Display for BackupSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (groups, bytes) = (
-            self.groups.len(),
-            self.groups
+        let groups = self.groups.len();
+        let bytes = self.groups
                 .iter()
-                .fold(0u64, |sum, it| sum.saturating_add(it.size_bytes)),
-        );
+                .fold(0u64, |sum, it| sum.saturating_add(it.size_bytes));
         write!(
             f,
             "{groups} groups with {bytes} bytes, at {}",

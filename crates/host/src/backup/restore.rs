@@ -52,7 +52,7 @@ pub(crate) fn prepare<M: Machine>(
         let reason = "the backup is from after the end of an upgrade. Remove `compatible_with`, or use an earlier backup";
         return Err(BackupError::Refused(reason.to_owned()));
     }
-    // This drops the old members and the old list of groups. The loop lists the groups on all hosts again, which have no names.
+    // The old members and the old list of groups must go. Only the groups on all hosts, which have no names, are listed again.
     replica.forget_cluster();
     for group in archive
         .summary
@@ -94,8 +94,10 @@ fn write_group(
     plan: &Plan,
     directory: &mut HostDirectory,
 ) -> Result<(), BackupError> {
-    let (me, frames) = (directory.metadata.identity.replica, archive.frames(id)?);
-    let (voters, mut batch) = (ConfState::of_voters(me.member_node()), Batch::default());
+    let me = directory.metadata.identity.replica;
+    let frames = archive.frames(id)?;
+    let voters = ConfState::of_voters(me.member_node());
+    let mut batch = Batch::default();
     let hard_state = |last: LogId| HardState {
         current_term: last.term,
         voted_for: None,
@@ -105,7 +107,8 @@ fn write_group(
     batch.remove(id);
     write_first_voters(&mut batch, id, &me.0.to_le_bytes());
     // A snapshot begins with the metadata of the host, which `state` reads. The data of the state machine stays in `content`.
-    let (mut content, mut state) = (archive.state(frames), ReplicatedState::default());
+    let mut content = archive.state(frames);
+    let mut state = ReplicatedState::default();
     if frames.state_bytes > 0 {
         state.read(&mut content).map_err(OpenError::State)?;
     }
@@ -116,7 +119,8 @@ fn write_group(
             cluster: plan.cluster.0,
             group: id,
         });
-        (state.members, state.directed) = (Arc::new(Members::of_group(&voters)), None);
+        state.members = Arc::new(Members::of_group(&voters));
+        state.directed = None;
         let last = state.last_applied;
         directory.snapshots.write(
             id,
@@ -134,7 +138,8 @@ fn write_group(
     directory.log.write(&batch).map_err(OpenError::Log)?;
     for chunk in archive.chunks(frames.entries.clone()) {
         let entries = ReplicaBackup::decode_entries(chunk?).map_err(OpenError::State)?;
-        let (last, mut batch) = (entries.last_id(), Batch::default());
+        let last = entries.last_id();
+        let mut batch = Batch::default();
         let entries = Vec::from_iter(entries.iter().map(|it| without_members(it, me)));
         write(
             &mut batch,

@@ -1,7 +1,6 @@
 //! The procedure that writes the backup of a cluster.
 //!
-//! The backup copies a snapshot of each group, and keeps adding later log entries. It ends with a *cut*: all hosts briefly pause their
-//! writes, and report their commit indexes, up to which the entries are saved. `LeadersByGroup` has the leader and this index for each group.
+//! The backup copies a snapshot of each group, and keeps adding later log entries. It ends with a consistent cut: all hosts briefly pause their writes, and report their commit indexes, up to which the entries are saved.
 //!
 //! A cut needs a moment without splits. If a split is in the way, the backup lets new ones wait, and waits for the running ones.
 
@@ -10,7 +9,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 
-use super::consistent_cut::{GroupLeader, sources};
+use super::consistent_cut::{GroupLeader, confirmed_leaders};
 use super::format::{BackupSummary, BackupWriter, GroupBackup, Item, UNRESTORED};
 use crate::error::backup::BackupError;
 use crate::log::GroupId;
@@ -120,24 +119,24 @@ pub(crate) async fn save(
 
 impl Listing {
     /// Returns whether a group takes part in a split that will end by itself, because the group that drives the split has a leader.
-    fn is_splitting(&self, id: GroupId, sources: &LeadersByGroup) -> bool {
+    fn is_splitting(&self, id: GroupId, leaders: &LeadersByGroup) -> bool {
         let leading = self.splitting.get(&id);
-        self.is_current && leading.is_some_and(|it| sources.contains_key(it))
+        self.is_current && leading.is_some_and(|it| leaders.contains_key(it))
     }
 
     /// Returns whether the list is current and each group has a leader, so that all can be saved once the running splits have ended.
-    fn is_available(&self, sources: &LeadersByGroup) -> bool {
-        let has_leader = |id| sources.contains_key(self.splitting.get(id).unwrap_or(id));
+    fn is_available(&self, leaders: &LeadersByGroup) -> bool {
+        let has_leader = |id| leaders.contains_key(self.splitting.get(id).unwrap_or(id));
         self.is_current && self.groups.keys().all(has_leader)
     }
 
-    /// Names the groups that cannot be saved now, because they are being restored, are splitting, or have no leader in `sources`.
+    /// Names the groups that cannot be saved now, because they are being restored, are splitting, or have no leader in `leaders`.
     /// Also names the list itself if it may be incomplete.
-    fn lacking(&self, sources: &LeadersByGroup) -> Vec<String> {
+    fn lacking(&self, leaders: &LeadersByGroup) -> Vec<String> {
         let lacking = self
             .groups
             .iter()
-            .filter(|(id, _)| !sources.contains_key(id) || self.splitting.contains_key(id));
+            .filter(|(id, _)| !leaders.contains_key(id) || self.splitting.contains_key(id));
         let list = (!self.is_current).then(|| "the list of groups".to_owned());
         list.into_iter()
             .chain(
@@ -154,21 +153,23 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     /// Copies the states, and then tries to bring all groups to one point in time. Retries while groups are unavailable or splitting.
     /// After a timeout, leaves such groups out if `is_partial`, and fails otherwise.
     async fn run(&mut self, is_partial: bool) -> BackupResult<BackupSummary> {
-        // The first two count ticks. Time in which only a split is in the way counts only for the second. `cuts` counts failed cuts.
-        let (mut waited, mut waited_for_splits, mut cuts) = (0, 0, 0);
+        // Ticks in which only a split is in the way do not count as `waited`.
+        let mut waited = 0;
+        let mut waited_for_splits = 0;
+        let mut failed_cuts = 0;
         loop {
             let listing = self.list().await?;
             if listing.is_current && !listing.restoring.is_empty() && !is_partial {
                 return Err(BackupError::Restoring(listing.restoring));
             }
-            let sources = self.find_leaders().await?;
-            let (lacking, is_available) =
-                (listing.lacking(&sources), listing.is_available(&sources));
+            let leaders = self.find_leaders().await?;
+            let lacking = listing.lacking(&leaders);
+            let is_available = listing.is_available(&leaders);
             if is_available || is_partial || !self.saved.is_empty() {
-                self.catch_up(&sources).await?;
-                self.copy(&listing, &sources).await?;
+                self.catch_up(&leaders).await?;
+                self.copy(&listing, &leaders).await?;
             }
-            let unreadable = listing.groups.iter().filter(|it| self.is_unreadable(*it.0));
+            let unreadable = listing.groups.iter().filter(|&(&id, _)| self.is_unreadable(id));
             let unreadable = Vec::from_iter(unreadable.map(|(&id, it)| title(id, it.as_ref())));
             if !unreadable.is_empty() && !is_partial {
                 return Err(BackupError::Unavailable(unreadable));
@@ -177,18 +178,19 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                 && listing
                     .splitting
                     .keys()
-                    .any(|&it| listing.is_splitting(it, &sources));
+                    .any(|&it| listing.is_splitting(it, &leaders));
             let skips = is_partial && waited >= BACKUP_START_TIMEOUT_TICKS && !awaits_split;
             // A short split can have spoiled the last cut. A partial backup would leave its groups out.
             if !self.delays_splits
-                && (awaits_split || listing.has_placement && (cuts > 0 || is_partial && waited > 0))
+                && (awaits_split || listing.has_placement && (failed_cuts > 0 || is_partial && waited > 0))
             {
                 self.delay_splits(true).await;
             }
-            // Much work is worth more waiting.
-            let patience = match self.saved.is_empty() {
-                true => BACKUP_START_TIMEOUT_TICKS,
-                false => BACKUP_TICKS,
+            // Giving up would waste the states that are already copied.
+            let timeout_ticks = if self.saved.is_empty() {
+                BACKUP_START_TIMEOUT_TICKS
+            } else {
+                BACKUP_TICKS
             };
             if lacking.is_empty() || skips {
                 if let Some(summary) = self.try_consistent_cut(skips).await? {
@@ -198,11 +200,11 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                     self.out.write(&Item::End(summary.clone()))?;
                     return Ok(summary);
                 }
-                cuts += 1;
-            } else if !is_partial && waited >= patience {
+                failed_cuts += 1;
+            } else if !is_partial && waited >= timeout_ticks {
                 return Err(BackupError::Unavailable(lacking));
             }
-            if cuts > MAX_CONSISTENT_CUTS {
+            if failed_cuts > MAX_CONSISTENT_CUTS {
                 return Err(BackupError::Overloaded);
             }
             self.hosts.pause(BACKUP_RETRY_TICKS).await;
@@ -251,10 +253,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
             member: None,
             request: RecoveryRequest::Positions(pausing),
         };
-        let (me, outcomes) = (
-            self.hosts.me(),
-            self.hosts.ask(hosts.iter().map(addressed).collect()).await,
-        );
+        let me = self.hosts.me();
+        let outcomes = self.hosts.ask(hosts.iter().map(addressed).collect()).await;
         let names = self
             .positions
             .remove(&me)
@@ -272,10 +272,10 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                 Ok(_) | Err(_) => {}
             }
         }
-        self.positions
-            .contains_key(&me)
-            .then_some(())
-            .ok_or(BackupError::Stopped)
+        if !self.positions.contains_key(&me) {
+            return Err(BackupError::Stopped);
+        }
+        Ok(())
     }
 
     /// Asks all running members for their log positions, and returns the leader of each group.
@@ -285,22 +285,15 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         // This host first supplies the other running members and a random number. Neither request pauses any writes.
         self.collect(vec![me], PauseRequest::OnlyMembers).await?;
         let own = &self.positions[&me];
-        self.id = if self.id == 0 { own.nonce } else { self.id };
-        self.collect(
-            own.members
-                .keys()
-                .copied()
-                .chain([me])
-                .collect::<BTreeSet<_>>()
-                .into_iter()
-                .collect(),
-            PauseRequest::No,
-        )
-        .await?;
+        if self.id == 0 {
+            self.id = own.nonce;
+        }
+        let running: BTreeSet<HostId> = own.members.keys().copied().chain([me]).collect();
+        self.collect(running.into_iter().collect(), PauseRequest::No).await?;
         if self.delays_splits {
             self.delay_splits(true).await;
         }
-        Ok(sources(&self.positions, false))
+        Ok(confirmed_leaders(&self.positions, false))
     }
 
     /// Appends an item to the stream, and updates the saved position and size of its group.
@@ -368,22 +361,20 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     }
 
     /// Copies the state of each group that has none in the stream. It comes from the leader. After a failure, the replicas take turns.
-    async fn copy(&mut self, listing: &Listing, sources: &LeadersByGroup) -> BackupResult<()> {
-        let (holders, mut queues) = (
-            self.holders(),
-            SortedMap::<HostId, VecDeque<CopyRequest>>::new(),
-        );
-        for (&group, source) in sources
+    async fn copy(&mut self, listing: &Listing, leaders: &LeadersByGroup) -> BackupResult<()> {
+        let holders = self.holders();
+        let mut queues = SortedMap::<HostId, VecDeque<CopyRequest>>::new();
+        for (&group, leader) in leaders
             .iter()
-            .filter(|it| listing.groups.contains_key(it.0) && !self.saved.contains_key(it.0))
-            // Its command is about to drop a part of the state.
-            .filter(|it| !listing.splitting.contains_key(it.0))
+            .filter(|(id, _)| listing.groups.contains_key(id) && !self.saved.contains_key(id))
+            // A split is about to drop a part of the state.
+            .filter(|(id, _)| !listing.splitting.contains_key(id))
         {
             // The attempt counts as a failure in advance. `copy_chunks` clears the count when the state is complete.
             let failures = self.failures.entry(group).or_default();
             let host = holders
                 .get(&group)
-                .map_or(source.host, |it| it[*failures % it.len()]);
+                .map_or(leader.host, |it| it[*failures % it.len()]);
             *failures += 1;
             // A request without a range of entries asks for the state.
             queues.entry(host).or_default().push_back(CopyRequest {
@@ -414,7 +405,6 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         mut chunk: Bytes,
     ) -> BackupResult<()> {
         for number in 1.. {
-            // A chunk below the full size is the last one.
             let is_last = is_last_chunk(&chunk);
             self.write(&Item::State(group, chunk))?;
             if is_last {
@@ -422,49 +412,47 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                 break;
             }
             self.keep_up().await?;
-            let Some(Reply::Data(_, next)) = self
-                .ask(
-                    host,
-                    RecoveryRequest::State(SessionId(self.id), group, number),
-                )
-                .await
-                .filter(|_| self.saved.contains_key(&group))
-            else {
-                self.saved.remove(&group);
-                break;
-            };
-            chunk = next;
+            let request = RecoveryRequest::State(SessionId(self.id), group, number);
+            match self.ask(host, request).await {
+                // `keep_up` forgets a group whose next entries no longer exist.
+                Some(Reply::Data(_, next)) if self.saved.contains_key(&group) => chunk = next,
+                Some(_) | None => {
+                    self.saved.remove(&group);
+                    break;
+                }
+            }
         }
         Ok(())
     }
 
     /// Reports the progress. From time to time, fetches the new entries of the saved groups, before their hosts remove them.
     async fn keep_up(&mut self) -> BackupResult<()> {
-        let (groups_done, groups) = (self.saved.len().min(self.groups), self.groups);
+        let groups_done = self.saved.len().min(self.groups);
+        let groups = self.groups;
         (self.progress)(BackupProgress {
             groups_done,
             groups,
             bytes: self.out.size_bytes,
         });
         if self.out.size_bytes >= self.next_catch_up {
-            let sources = self.find_leaders().await?;
-            self.catch_up(&sources).await?;
+            let leaders = self.find_leaders().await?;
+            self.catch_up(&leaders).await?;
         }
         Ok(())
     }
 
-    /// Adds entries to the saved groups, up to the positions in `sources`. Forgets a group whose entries no longer exist.
-    async fn catch_up(&mut self, sources: &LeadersByGroup) -> BackupResult<()> {
+    /// Adds entries to the saved groups, up to the positions in `leaders`. Forgets a group whose entries no longer exist.
+    async fn catch_up(&mut self, leaders: &LeadersByGroup) -> BackupResult<()> {
         let mut queues: SortedMap<HostId, VecDeque<CopyRequest>> = SortedMap::new();
-        for (&group, source) in sources {
+        for (&group, leader) in leaders {
             // A recovery can replace entries. The host then refuses the position.
-            if let Some(saved) = self.saved.get(&group).filter(|it| it.last < source.commit) {
+            if let Some(saved) = self.saved.get(&group).filter(|it| it.last < leader.commit) {
                 let entries = Some(EntryRange {
                     after: saved.last,
-                    until: source.commit.index,
+                    until: leader.commit.index,
                 });
                 queues
-                    .entry(source.host)
+                    .entry(leader.host)
                     .or_default()
                     .push_back(CopyRequest { group, entries });
             }
@@ -496,15 +484,13 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
     /// Returns the summary, or `None` if the caller must retry.
     /// With `skips`, leaves out groups that are leaderless, splitting or unreadable.
     async fn try_consistent_cut(&mut self, skips: bool) -> BackupResult<Option<BackupSummary>> {
-        let sources = self.find_leaders().await?;
-        self.catch_up(&sources).await?;
+        let leaders = self.find_leaders().await?;
+        self.catch_up(&leaders).await?;
         let before = self.list().await?;
         // A silent host would use up the time for which writes may wait.
         // Each cut pauses under a new random session. `Begin` pauses the writes, and `End` reports the positions and resumes them.
-        let (hosts, session) = (
-            Vec::from_iter(self.positions.keys().copied()),
-            SessionId(self.positions[&self.hosts.me()].nonce),
-        );
+        let hosts = Vec::from_iter(self.positions.keys().copied());
+        let session = SessionId(self.positions[&self.hosts.me()].nonce);
         self.collect(hosts, PauseRequest::Begin(session)).await?;
         self.collect(
             self.positions.keys().copied().collect(),
@@ -512,10 +498,8 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         )
         .await?;
         // `cut` has the groups whose leader has led throughout the pause. `leaders` also has those whose leader has not.
-        let (mut cut, leaders) = (
-            super::consistent_cut::sources(&self.positions, true),
-            super::consistent_cut::sources(&self.positions, false),
-        );
+        let mut cut = confirmed_leaders(&self.positions, true);
+        let leaders = confirmed_leaders(&self.positions, false);
         let running: BTreeSet<GroupId> = self
             .positions
             .values()
@@ -535,13 +519,13 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         after.restoring.sort();
         after.restoring.dedup();
         after.is_current &= before.is_current;
-        let is_barred = |id: &GroupId| after.splitting.contains_key(id) || self.is_unreadable(*id);
-        cut.retain(|id, _| after.groups.contains_key(id) && !is_barred(id));
+        let is_excluded = |id: &GroupId| after.splitting.contains_key(id) || self.is_unreadable(*id);
+        cut.retain(|id, _| after.groups.contains_key(id) && !is_excluded(id));
         let missing = after.lacking(&cut);
-        // A group that is outside the cut, but has a leader and is not barred, needs a retry. Even a partial backup does not skip it.
-        let is_stuck =
-            |id: &GroupId| cut.contains_key(id) || !leaders.contains_key(id) || is_barred(id);
-        let is_enough = missing.is_empty() || skips && after.groups.keys().all(is_stuck);
+        // A group that is outside the cut, but has a leader and is not excluded, needs a retry. Even a partial backup does not skip it.
+        let needs_no_retry =
+            |id: &GroupId| cut.contains_key(id) || !leaders.contains_key(id) || is_excluded(id);
+        let is_enough = missing.is_empty() || skips && after.groups.keys().all(needs_no_retry);
         if !is_enough {
             return Ok(None);
         }
@@ -549,14 +533,14 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         for &group in Vec::from_iter(cut.keys().filter(|it| !self.saved.contains_key(it))) {
             self.write(&Item::Begin(group, EntryId::ZERO))?;
         }
-        let is_there = |saved: &SortedMap<GroupId, SavedGroup>| {
+        let has_reached_cut = |saved: &SortedMap<GroupId, SavedGroup>| {
             cut.iter()
                 .all(|(id, it)| saved.get(id).is_some_and(|saved| saved.last == it.commit))
         };
         // A leader can commit entries before it has stored them itself.
         for _ in 0..3 {
             self.catch_up(&cut).await?;
-            if is_there(&self.saved) {
+            if has_reached_cut(&self.saved) {
                 return Ok(Some(self.summary(&after, &cut, missing)));
             }
             self.hosts.pause(1).await;
@@ -575,7 +559,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
         cut: &LeadersByGroup,
         missing: Vec<String>,
     ) -> BackupSummary {
-        let group = |(&id, source): (&GroupId, &GroupLeader)| {
+        let group = |(&id, leader): (&GroupId, &GroupLeader)| {
             let description = listing.groups[&id].as_ref();
             GroupBackup {
                 id: id.0,
@@ -583,7 +567,7 @@ impl<H: Lister, W: Write> BackupRun<'_, H, W> {
                 kind: description.map(|it| it.kind.clone()),
                 policy: description.map(|it| it.policy.clone()),
                 is_inert: description.is_some_and(Description::is_inert),
-                last_entry: source.commit.index,
+                last_entry: leader.commit.index,
                 size_bytes: self.saved[&id].size_bytes,
             }
         };

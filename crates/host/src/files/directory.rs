@@ -1,6 +1,6 @@
 //! A real directory in the file system.
 //!
-//! The directory is held by its descriptor. So it stays the same if the process changes its working directory, or if the
+//! The directory is accessed through its descriptor. So it stays the same if the process changes its working directory, or if the
 //! directory is renamed.
 
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};

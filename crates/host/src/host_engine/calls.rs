@@ -30,12 +30,9 @@ const fn needs_cluster(request: &CallerRequest) -> bool {
 impl Engine {
     /// Passes the request of a handle to the part that serves it. Until the first group runs, most requests wait in `early_calls`.
     pub(super) fn call(&mut self, request: CallerRequest) {
-        if let Some(early_calls) = self
-            .early_calls
-            .as_mut()
-            .filter(|_| needs_cluster(&request))
-        {
-            return early_calls.push(request);
+        match &mut self.early_calls {
+            Some(early_calls) if needs_cluster(&request) => return early_calls.push(request),
+            Some(_) | None => {}
         }
         let (groups, life_cycle) = (&mut self.groups, &mut self.life_cycle);
         let (members, transport) = (&mut self.members, &mut self.transport);
@@ -91,8 +88,8 @@ impl Engine {
             CallerRequest::RestoreStage(caller) => {
                 reply(caller, self.storage.metadata.restore_stage)
             }
-            CallerRequest::HandOver(caller) => self.leave(Some(caller)),
-            CallerRequest::Stop(true) => self.leave(None),
+            CallerRequest::HandOver(caller) => self.hand_over_leaderships(Some(caller)),
+            CallerRequest::Stop(true) => self.hand_over_leaderships(None),
             CallerRequest::Stop(false) => self.stop(),
         }
     }
@@ -101,18 +98,19 @@ impl Engine {
     fn write(&mut self, to: Destination, command: Bytes, caller: Caller) {
         let is_known = match caller.guard.as_deref() {
             None => true,
-            // If all members know fenced writes, this also lets the first group record that.
+            // The first group records that all members know fenced writes.
             Some(Guard::Fence(_)) => self
                 .members
                 .enable_fenced_writes(&self.groups, &self.transport),
-            // This guard marks a transaction.
+            // Only a transaction has this guard.
             Some(Guard::Latches) => self.storage.metadata.formats.has(Features::TRANSACTIONS),
         };
         if !is_known {
             // A failed host knows no members, and an upgrade would not help it.
-            let error = match self.life_cycle.has_stopped(FIRST_GROUP) {
-                true => WriteError::Stopped,
-                false => WriteError::NeedsUpgrade,
+            let error = if self.life_cycle.has_stopped(FIRST_GROUP) {
+                WriteError::Stopped
+            } else {
+                WriteError::NeedsUpgrade
             };
             return reply(caller.result, Err(error));
         }
@@ -131,9 +129,9 @@ impl Engine {
     }
 
     /// Passes the leadership of all groups to other hosts. Without a caller, the host stops afterwards.
-    fn leave(&mut self, caller: Option<Sender<()>>) {
+    fn hand_over_leaderships(&mut self, caller: Option<Sender<()>>) {
         self.hand_over.begin(caller, &mut self.groups);
-        // The keepalives now mark this host as unfit to lead, and the peers should learn that at once.
+        // The keepalives now mark this host as ineligible to lead, and the peers should learn that at once.
         self.neighbors
             .send_keepalives(&self.groups, &self.storage, &mut self.transport);
     }

@@ -23,12 +23,12 @@ use crate::transport::{NetAction, NetEvent, TransportResult};
 
 /// A state machine that the runtime or the simulator drives: the engine of a host, or a step before its start.
 ///
-/// Pass each event to [`handle`](Self::handle). Then call [`poll`](Self::poll) until it returns `None`, and carry out the effects.
+/// Pass each event to [`handle`](Self::handle). Then call [`poll`](Self::poll) until it returns `None`, and carry out the actions.
 /// Also call `poll` at the [deadline](Self::next_deadline).
 pub trait Process: Send {
     /// Processes an event.
     fn handle(&mut self, now: Instant, event: Event);
-    /// Returns the next effect.
+    /// Returns the next action.
     fn poll(&mut self, now: Instant) -> Option<Action>;
     /// Returns the time at which `poll` has work without any event.
     fn next_deadline(&self) -> Instant;
@@ -121,7 +121,7 @@ pub(super) enum JobOutcome {
     Coordinator(Box<CoordinatorDone>),
     Answer(Box<Answered>),
     Evaluation(Box<Evaluated>),
-    Survey(Box<CollectorDone>),
+    Collector(Box<CollectorDone>),
     Meter(Box<Measured>),
     Agent(Box<AgentDone>),
 }

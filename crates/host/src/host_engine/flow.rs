@@ -1,7 +1,4 @@
 //! The connections of [flow control](crate::flow) to the other parts.
-//!
-//! Admission control limits the unfinished writes of each group, and queues or sheds further ones. The router passes the writes of placed
-//! groups (shards) to their leaders, with one route for each group.
 
 use bytes::Bytes;
 
@@ -67,7 +64,10 @@ impl QueuedWrite for CallerWrite {
 }
 
 /// The parts that take admitted writes.
-struct Destinations<'a>(&'a mut Groups, &'a mut PlacementParts);
+struct Destinations<'a> {
+    groups: &'a mut Groups,
+    parts: &'a mut PlacementParts,
+}
 
 impl WriteSink<Destination, CallerWrite> for Destinations<'_> {
     /// Gives priority to the first group, which records the members of the cluster.
@@ -77,9 +77,9 @@ impl WriteSink<Destination, CallerWrite> for Destinations<'_> {
 
     /// Returns the leading host of a group, and the number of the oldest unfinished write to it. `None` if the group refuses writes.
     fn state(&self, to: Destination) -> Option<GroupState> {
-        let Self(groups, parts) = self;
+        let Self { groups, parts } = self;
+        planted!(AllAdmitted => return None);
         match to {
-            _ if planted!(AllAdmitted) => None,
             Destination::Placed(id) => parts.router.state(id, &parts.catalog),
             Destination::Local(target) => {
                 let group = groups
@@ -96,7 +96,7 @@ impl WriteSink<Destination, CallerWrite> for Destinations<'_> {
 
     /// Passes an admitted write to the router or to the local replica. Returns the number that the next write will get.
     fn send(&mut self, to: Destination, CallerWrite { command, caller }: CallerWrite) -> u64 {
-        let Self(groups, parts) = self;
+        let Self { groups, parts } = self;
         match to {
             Destination::Placed(id) => {
                 parts
@@ -114,24 +114,20 @@ impl WriteSink<Destination, CallerWrite> for Destinations<'_> {
 impl Engine {
     /// Passes a write to admission control, which sends it now, queues it, or sheds it.
     pub(super) fn admit(&mut self, to: Destination, command: Bytes, caller: Caller) {
-        let (now, outlet) = (
-            self.groups.instant,
-            &mut Destinations(&mut self.groups, &mut self.placement),
-        );
+        let now = self.groups.instant;
+        let sink = &mut Destinations { groups: &mut self.groups, parts: &mut self.placement };
         self.flow
             .admission
-            .add(to, CallerWrite { command, caller }, outlet, now);
+            .add(to, CallerWrite { command, caller }, sink, now);
     }
 
     /// Reports to admission control that writes to this group have completed, so that queued ones can follow.
     pub(super) fn writes_finished(&mut self, to: Destination) {
         // The health probes use this as evidence that the host serves writes.
         self.health.sampler.last_write = Some((to.group(), self.groups.now()));
-        let (now, outlet) = (
-            self.groups.instant,
-            &mut Destinations(&mut self.groups, &mut self.placement),
-        );
-        self.flow.admission.finished(to, outlet, now);
+        let now = self.groups.instant;
+        let sink = &mut Destinations { groups: &mut self.groups, parts: &mut self.placement };
+        self.flow.admission.finished(to, sink, now);
     }
 
     /// Lets the next leader or route that waits for the send budget of a link send its data. Returns false if no waiting sender can go
@@ -152,7 +148,7 @@ impl Engine {
                     &mut self.transport,
                     &mut parts.outbox,
                 );
-                // This sends the messages that the router has put into the outbox.
+                // The router has put its messages into the outbox.
                 self.follow_up_placement();
             }
         }
@@ -167,11 +163,9 @@ impl Engine {
         if self.groups.now() % ELECTION_TICKS == 0 {
             self.log_delays();
         }
-        let (flow, storage, timeout) = (
-            &mut self.flow,
-            &self.storage,
-            self.settings.election_timeout,
-        );
+        let flow = &mut self.flow;
+        let storage = &self.storage;
+        let timeout = self.settings.election_timeout;
         // A peer with an earlier release has no measured round trip, and counts with a quarter of the timeout.
         let round_trip = self
             .transport
@@ -184,12 +178,10 @@ impl Engine {
                 .sync_time()
                 .max(flow.disks.slowest())
                 .min(timeout);
-        let (now, outlet) = (
-            self.groups.instant,
-            &mut Destinations(&mut self.groups, &mut self.placement),
-        );
+        let now = self.groups.instant;
+        let sink = &mut Destinations { groups: &mut self.groups, parts: &mut self.placement };
         // These are the hosts of the working leaders for which writes wait.
-        let leaders = flow.admission.tick(base_latency, outlet, now).into_iter();
+        let leaders = flow.admission.tick(base_latency, sink, now).into_iter();
         let links = self.transport.full_resources(leaders.len() > 0);
         let leaders = leaders.map(|it| Resource {
             bottleneck: Bottleneck::Leader,
@@ -232,11 +224,9 @@ impl Engine {
     /// Updates which peers sync clearly faster or slower than this host. A peer that is no longer slower is offered its leaderships
     /// again.
     fn compare_disks(&mut self) {
-        let (disks, hosts, own) = (
-            &mut self.flow.disks,
-            &mut self.neighbors.hosts,
-            self.storage.pace.sync_time(),
-        );
+        let disks = &mut self.flow.disks;
+        let hosts = &mut self.neighbors.hosts;
+        let own = self.storage.pace.sync_time();
         // Only peers with this feature announce a slow disk, so only their silence means a fast one.
         let announcing = || {
             hosts

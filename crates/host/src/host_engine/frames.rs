@@ -27,7 +27,8 @@ impl Engine {
             match report {
                 TransportEvent::Frame(from, frame) => self.receive(from, frame),
                 TransportEvent::Greeted(address, greeting) => {
-                    let (neighbors, now) = (&mut self.neighbors, groups.now());
+                    let neighbors = &mut self.neighbors;
+                    let now = groups.now();
                     match &mut self.bootstrap {
                         Some(bootstrap) => bootstrap.greeted(&address, *greeting, transport),
                         None => neighbors.greeted(address, greeting.identity, now, transport),
@@ -46,9 +47,7 @@ impl Engine {
                 // A peer has found that the directory of this host is an old copy. Several connections can report this.
                 TransportEvent::Outdated if self.life_cycle.failure() != Some(&State::Outdated) => {
                     planted!(OldCopy => continue);
-                    if !planted!(OutdatedForgotten) {
-                        write_outdated(storage.report(Written::Nothing));
-                    }
+                    planted!(OutdatedForgotten => (), else write_outdated(storage.report(Written::Nothing)));
                     self.life_cycle.fail_all(&State::Outdated, groups);
                 }
                 TransportEvent::Unreachable(host) => groups.unreachable(host),
@@ -69,7 +68,6 @@ impl Engine {
                 TransportEvent::Fenced => {
                     write_fence(storage.report(Written::Nothing), transport.fence())
                 }
-                // The agent serves the requests of unsafe recoveries and backups.
                 TransportEvent::Asked(link, request) => {
                     self.with_agent(|agent, _, _| agent.asked(link, &request))
                 }
@@ -134,14 +132,14 @@ impl Engine {
             // The first group has removed this host, but this group still needs its vote.
             Frame::Needed(id, voters) => life_cycle.learn_needed(id, voters),
             Frame::Ineligible(id) => _ = groups.get_mut(id).map(|it| it.note_ineligible(from)),
-            Frame::Alive(life) => {
-                // The result is true if the keepalive shows that its sender can lead again.
-                if neighbors.note_keepalive(from, life) {
+            Frame::Alive(keepalive) => {
+                let can_lead_again = neighbors.note_keepalive(from, keepalive);
+                if can_lead_again {
                     self.offer_leadership(from);
                 }
             }
-            Frame::SleepSignal(id, sign) => {
-                groups.receive_sign((id, from), sign, &neighbors.hosts, transport)
+            Frame::SleepSignal(id, signal) => {
+                groups.receive_sign((id, from), signal, &neighbors.hosts, transport)
             }
             Frame::Relay(id, content) => self.receive_relay(from, id, &content),
             Frame::HealthCheck(content) => self.receive_health_message(from, &content),

@@ -20,7 +20,8 @@ impl Linger {
     pub(super) fn answered(&mut self, callers: usize, now: Instant) {
         if callers > 0 {
             if self.until < Some(now) || self.expected == 0 {
-                (self.expected, self.until) = (0, Some(now + LINGER_WINDOW));
+                self.expected = 0;
+                self.until = Some(now + LINGER_WINDOW);
             }
             self.expected += callers;
         }
@@ -28,7 +29,8 @@ impl Linger {
 
     /// Records that a write waits for the next round, and that one caller fewer is expected.
     pub(super) const fn write_arrived(&mut self) {
-        (self.expected, self.has_write) = (self.expected.saturating_sub(1), true);
+        self.expected = self.expected.saturating_sub(1);
+        self.has_write = true;
     }
 
     /// Returns whether all recently answered callers have written again.

@@ -16,9 +16,9 @@ pub(super) struct Polling {
     /// The end of the current polling.
     pub(super) until: Option<Instant>,
     credit: u8,
-    /// The end and the length of the last break.
+    /// The end and the length of the last backoff.
     not_before: Option<Instant>,
-    last_break: Duration,
+    last_backoff: Duration,
 }
 
 impl Polling {
@@ -50,19 +50,17 @@ impl Polling {
     /// Ends the polling, because the engine runs again. If it runs much later than planned, other threads need the processor, so polling
     /// backs off. The backoff grows fourfold if this happens again soon.
     pub(super) fn end(&mut self, now: Instant) {
-        if let Some(end) = self
-            .until
-            .take()
-            .filter(|&it| it < now && now - it >= POLLING_LATE)
-        {
-            self.last_break = match self
-                .not_before
-                .is_some_and(|it| end < it + POLLING_PROBATION)
-            {
-                true => MAX_POLLING_BREAK.min(4 * self.last_break),
-                false => POLLING_LATE,
+        let Some(end) = self.until.take() else {
+            return;
+        };
+        if end < now && now - end >= POLLING_LATE {
+            let is_repeated = self.not_before.is_some_and(|backoff_end| end < backoff_end + POLLING_PROBATION);
+            self.last_backoff = if is_repeated {
+                MAX_POLLING_BREAK.min(4 * self.last_backoff)
+            } else {
+                POLLING_LATE
             };
-            self.not_before = Some(now + self.last_break);
+            self.not_before = Some(now + self.last_backoff);
         }
     }
 

@@ -33,7 +33,6 @@ impl Engine {
             agent.next_delegated(transport.cluster.is_some(), replicas)
         {
             match delegated {
-                // An errand is a request that needs other parts of the engine. `number` identifies the request.
                 DelegatedRequest::Inventory(only) => {
                     let cluster = describe_cluster(
                         self.random.id(),

@@ -19,7 +19,7 @@ use crate::transport::{Frame, SleepSignal};
 
 impl Engine {
     /// Passes the result of a background job to the part that has started it.
-    pub(super) fn done(&mut self, outcome: JobOutcome) {
+    pub(super) fn job_done(&mut self, outcome: JobOutcome) {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let parts = &mut self.placement;
         let (reconciler, outbox) = (&mut parts.reconciler, &mut parts.outbox);
@@ -42,7 +42,7 @@ impl Engine {
             JobOutcome::Answer(done) => _ = parts.server.done(*done, reconciler, groups, outbox),
             JobOutcome::Evaluation(done) => _ = parts.transactions.done(*done, groups, outbox),
             JobOutcome::Meter(done) => parts.meter.done(*done),
-            JobOutcome::Survey(done) => parts.collector.done(*done, reconciler, groups, outbox),
+            JobOutcome::Collector(done) => parts.collector.done(*done, reconciler, groups, outbox),
         }
     }
 
@@ -56,7 +56,7 @@ impl Engine {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         match event {
             StorageEvent::Written(all) => all.into_iter().for_each(|it| self.written(it)),
-            StorageEvent::Cleaned(blocking, kept) => {
+            StorageEvent::Cleaned { blocking, kept } => {
                 self.compaction.cleaned(&blocking, &kept, groups, storage)
             }
             StorageEvent::Lost(error) => {
@@ -74,7 +74,7 @@ impl Engine {
         match report {
             Written::Ready(key, number) => {
                 groups.written(key, number);
-                // A group with a steady flow of writes has little to batch, so its output is processed before the next round.
+                // A group with a continuous flow of writes has little to batch, so its output is processed before the next round.
                 if groups.take_if_coalescing(key.group) {
                     self.process_group(key.group);
                 }
@@ -117,8 +117,9 @@ impl Engine {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, placement) = (&mut self.transport, &mut self.placement);
         if let GroupDone::Machine(key, MachineReport::Applied(writes, _, is_restored)) = &done {
-            // This counts how often the catalog has caught up from a snapshot.
-            placement.catalog.snapshots += u64::from(*is_restored && key.group == CATALOG);
+            if *is_restored && key.group == CATALOG {
+                placement.catalog.snapshots += 1;
+            }
             send_results(key.group, writes, groups, &mut placement.outbox);
             placement.transactions.applied(key.group, writes);
             placement.meter.changed(key.group, writes.len(), groups);
@@ -126,7 +127,8 @@ impl Engine {
         let Some(finished) = groups.done(done, storage, transport) else {
             return;
         };
-        let (id, results) = (finished.id, finished.results);
+        let id = finished.id;
+        let results = finished.results;
         // An overloaded state machine that still applies entries counts as serving in the health probes.
         if groups.has_late_machine && groups.get(id).is_some_and(|it| it.leader().is_some()) {
             self.health.sampler.last_write = Some((id, groups.now()));
@@ -152,14 +154,11 @@ impl Engine {
         // These callers will probably write again, and the next round can wait briefly for them.
         self.linger.answered(results.len(), groups.instant);
         if !results.is_empty() {
-            let target = groups
-                .get(id)
-                .filter(|_| id != FIRST_GROUP)
-                .map(|it| it.key());
+            let target = if id == FIRST_GROUP { None } else { groups.get(id).map(|it| it.key()) };
             self.writes_finished(Destination::Local(target));
         }
         if id == FIRST_GROUP {
-            self.learn(finished.summary);
+            self.follow_first_group(finished.summary);
             let (members, catalog) = (&mut self.members, &self.placement.catalog);
             members.finished(results, &self.groups, &mut self.life_cycle, catalog);
             self.end_upgrade();
@@ -171,12 +170,13 @@ impl Engine {
     }
 
     /// Passes the members and the groups in the state of the first group to the other parts.
-    fn learn(&mut self, summary: StateSummary) {
-        let (members, roles) = (summary.members, summary.roles);
+    fn follow_first_group(&mut self, summary: StateSummary) {
+        let members = summary.members;
+        let roles = summary.roles;
         if !Arc::ptr_eq(&self.groups.wanted().members, &members) {
             self.transport.learn(&members);
             self.groups.set_wanted(Wanted { members, roles });
-            // This persists and enables the storage formats that the first group has recorded.
+            // The first group may have recorded new storage formats.
             upgrade::follow(
                 &self.groups,
                 &mut self.storage,
@@ -209,7 +209,7 @@ impl Engine {
                     .fail(id, Some(state.to_string()), groups.now());
                 life_cycle.fail(id, state, groups);
             }
-            // This continues to close, remove or reopen groups, which can add events.
+            // Closing, removing or reopening groups can add events.
             life_cycle.settle(groups, &mut self.storage);
             let Some(event) = life_cycle.events.pop_front() else {
                 self.follow_up_placement();
@@ -228,7 +228,7 @@ impl Engine {
         let (parts, groups, storage) = (&mut self.placement, &self.groups, &mut self.storage);
         match event {
             LifeEvent::FirstOpened(summary) => {
-                summary.into_iter().for_each(|it| self.learn(it));
+                summary.into_iter().for_each(|it| self.follow_first_group(it));
                 self.allow_kept_files();
                 // The openings of other groups have waited for the first one.
                 self.life_cycle.begin();
@@ -270,7 +270,7 @@ impl Engine {
         );
     }
 
-    /// Lets compaction move entries out of the shared WAL into separate ("kept") files, once no member can need a release without them.
+    /// Lets compaction move entries out of the shared WAL into kept files, once no member can need a release without them.
     /// This is never revoked. Otherwise a new member with unknown features, or a failure of the first group, would lift the size limit of
     /// the WAL.
     pub(super) fn allow_kept_files(&mut self) {

@@ -1,4 +1,4 @@
-//! A round: it collects the output of all parts, and orders the effects by their urgency.
+//! A round: it collects the output of all parts, and orders the actions by their urgency.
 
 use super::Engine;
 use super::event::{Action, Job, JobOutcome};
@@ -7,7 +7,7 @@ use crate::jobs::Jobs;
 use crate::log::GroupId;
 
 impl Engine {
-    /// Lets every group with pending work produce its output, and queues the resulting messages and jobs as effects. All groups share one
+    /// Lets every group with pending work produce its output, and queues the resulting messages and jobs as actions. All groups share one
     /// write of the WAL.
     pub(super) fn round(&mut self) {
         self.linger.round_begins();
@@ -17,7 +17,6 @@ impl Engine {
         if self.placement.catalog.is_enabled() {
             self.placement_round();
         }
-        // This proposes the waiting commands of this host to the first group.
         self.members.send(&mut self.groups, &mut self.life_cycle);
         self.life_cycle
             .start_openings(self.groups.instant, &self.storage, &mut self.random);
@@ -30,7 +29,7 @@ impl Engine {
         {
             self.process_group(id);
         }
-        // A touched group has pending output. `resume_waiting_sender` lets a sender go on that has waited for a full link.
+        // A sender that has waited for a full link can give further groups pending output.
         loop {
             while let Some(id) = self.groups.next_touched() {
                 self.process_group(id);
@@ -40,7 +39,6 @@ impl Engine {
             }
         }
         self.follow_up();
-        // This starts the postponed jobs that apply entries. The next call starts the due snapshots.
         self.groups.start_postponed_tasks();
         self.compaction.start_saves(&mut self.groups);
         self.needs_round |= self.groups.can_wake_queued() || self.placement.has_work();
@@ -54,7 +52,6 @@ impl Engine {
         let (groups, storage) = (&mut self.groups, &mut self.storage);
         let (transport, compaction) = (&mut self.transport, &mut self.compaction);
         let placement = &mut self.placement;
-        // A leader may append this number of bytes now.
         let room = compaction.room_to_append(id, groups, storage);
         if let Some(output) =
             groups.run_ready_loop(id, room, &self.neighbors.hosts, storage, transport)
@@ -70,7 +67,7 @@ impl Engine {
                 placement.transactions.advance(id, groups);
                 placement.leaderships.review(id, &placement.catalog, groups);
             }
-            // This starts the snapshots that peers need, and queues a leader that lacks room in the log.
+            // Peers may need snapshots, and a leader may lack room in the log.
             compaction.review(id, output, groups, transport);
         }
     }
@@ -86,7 +83,7 @@ impl Engine {
         self.groups.only_busy().is_some_and(has_time) && !self.storage.snapshots.is_writing()
     }
 
-    /// Queues the network effects, and then the jobs of all parts. At most one job may run inline on the thread of the engine, and it
+    /// Queues the network actions, and then the jobs of all parts. At most one job may run inline on the thread of the engine, and it
     /// comes last.
     fn collect_actions(&mut self) {
         let is_inline = self.can_wait_for_disk() && self.storage.has_inline_write();
@@ -132,7 +129,7 @@ impl Engine {
             JobOutcome::Evaluation,
             jobs,
         );
-        take(&mut placement.collector.jobs, JobOutcome::Survey, jobs);
+        take(&mut placement.collector.jobs, JobOutcome::Collector, jobs);
         take(&mut placement.meter.jobs, JobOutcome::Meter, jobs);
         take(
             &mut placement.coordinator.jobs,

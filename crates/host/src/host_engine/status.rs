@@ -30,14 +30,14 @@ impl Engine {
     /// Returns the name of a placed group, from the catalog or else from its local replica.
     fn group_name(&self, id: GroupId) -> Option<String> {
         let record = self.placement.catalog.record(id);
-        let mark = self.placement.reconciler.metadata_of(id);
+        let metadata = self.placement.reconciler.metadata_of(id);
         let name = record.map(|it| &it.description.name);
-        name.or(mark.map(|it| &it.name)).cloned()
+        name.or(metadata.map(|it| &it.name)).cloned()
     }
 
     /// Passes the recorded log lines to `tracing`, with the names of their groups and hosts. A stopped engine also flushes the summaries.
     pub(super) fn flush_event_log(&self) {
-        let now = Some(self.groups.instant).filter(|_| !self.is_stopped);
+        let now = (!self.is_stopped).then_some(self.groups.instant);
         let host_name = |id| self.reporter.published.hosts.lock().name(id);
         self.settings
             .event_log
@@ -46,7 +46,9 @@ impl Engine {
 
     /// Updates the metrics of each other member. The labels are the names of the members, so a replaced host continues its series.
     fn record_peers(&mut self) {
-        let (groups, me, mut peers) = (&self.groups, self.storage.me(), Vec::new());
+        let groups = &self.groups;
+        let me = self.storage.me();
+        let mut peers = Vec::new();
         for id in groups.member_ids().into_iter().filter(|&it| it != me) {
             let Some(name) = groups.first().and_then(|it| it.host_name(id)) else {
                 continue;
@@ -59,17 +61,19 @@ impl Engine {
             }
             peers.extend(labels);
         }
-        // This sets the gauges of former members to NaN.
+        // The gauges of former members must not keep their last values.
         self.reporter.keep_peers(peers);
     }
 
     /// Collects the problems of all parts for the status, and adds the names of their groups and members.
     fn problems(&self) -> Vec<Problem> {
-        let (placement, now) = (&self.placement, self.groups.now());
+        let placement = &self.placement;
+        let now = self.groups.now();
         // A paused first group opens no catalog. Only its own problem has the right remedy.
         let is_paused = self.groups.first().is_some_and(RunningGroup::is_paused);
+        let of_catalog = if is_paused { None } else { placement.catalog.problem() };
         let of_groups = (self.life_cycle.problems(now))
-            .chain(placement.catalog.problem().filter(|_| !is_paused))
+            .chain(of_catalog)
             .chain(placement.coordinator.problems())
             .chain(placement.reconciler.problems(&self.life_cycle))
             .chain(placement.router.problems(&placement.catalog, now))
@@ -136,7 +140,8 @@ impl Engine {
         self.storage.record_metrics();
         let (groups, storage) = (&self.groups, &self.storage);
         let (life_cycle, neighbors) = (&self.life_cycle, &self.neighbors);
-        let (wanted, catalog) = (groups.wanted(), &self.placement.catalog);
+        let wanted = groups.wanted();
+        let catalog = &self.placement.catalog;
         let mut transfers: Vec<_> = self.transport.transfers().collect();
         // The id of a placed replica also contains its incarnation, but the status names only hosts.
         if catalog.is_enabled() {

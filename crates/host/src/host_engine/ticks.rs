@@ -16,7 +16,7 @@ use crate::tuning::{DETAILS_TICKS, LOGGED_PAUSE};
 impl Engine {
     /// Lets the time pass. The lease of another host begins when that host sends a message, so this comes before each event. It
     /// also comes before each round, so that reads use only a lease that is valid now.
-    pub(super) fn advance(&mut self, now: Instant) {
+    pub(super) fn advance_time(&mut self, now: Instant) {
         if self.is_stopped {
             return;
         }
@@ -82,10 +82,9 @@ impl Engine {
             (&mut self.groups, &mut self.storage, &mut self.transport);
         self.compaction.tick(groups, storage, transport);
         self.scrubber.tick(groups, storage);
-        // This allows elections again when a lease from before the restart has expired.
         self.inherited_lease
             .tick(&self.settings, storage, groups.instant);
-        // The neighbors send the keepalives, which mark this host as unfit if its catalog has failed.
+        // The neighbors send the keepalives, which mark this host as ineligible to lead if its catalog has failed.
         let stage = (self.bootstrap.is_some(), self.life_cycle.has_placement());
         self.neighbors.lacks_catalog = self.placement.catalog.has_failed(groups);
         self.neighbors.tick(stage, groups, storage, transport);
@@ -95,8 +94,8 @@ impl Engine {
             early_calls.retain(|it| !it.is_abandoned());
         }
         self.follow_up();
-        // The result is true when a stopping host has passed on its leaderships, or has waited too long.
-        if self.hand_over.tick(&self.groups) {
+        let is_ready_to_stop = self.hand_over.tick(&self.groups);
+        if is_ready_to_stop {
             return self.stop();
         }
         self.publish_hosts();
@@ -124,16 +123,19 @@ impl Engine {
             && !catalog.has_failed(&self.groups);
         let is_troubled =
             !knows_members || self.storage.is_disk_full() || self.storage.is_hanging();
-        let health = match is_troubled {
-            _ if self.storage.is_blocked() => HostHealth::Blocked,
-            true => HostHealth::Troubled,
-            false => HostHealth::Good,
+        let health = if self.storage.is_blocked() {
+            HostHealth::Blocked
+        } else if is_troubled {
+            HostHealth::Troubled
+        } else {
+            HostHealth::Good
         };
-        let (has_placement, transport) = (catalog.is_enabled(), &self.transport);
+        let has_placement = catalog.is_enabled();
+        let transport = &self.transport;
         for id in self.groups.begin_tick(health, has_placement, transport) {
             self.tick_group(id, ticks, knows_members);
         }
-        // This advances the clocks of all groups, so they must have had their tick.
+        // `suspect` advances the clocks of all groups, so they must have had their tick.
         for host in self.neighbors.changes(self.groups.watched_hosts()) {
             self.suspect(host);
         }
@@ -160,8 +162,8 @@ impl Engine {
             self.groups
                 .announce_sleep(id, sleep_point, &mut self.transport);
         }
-        // This plans the next tick of the group, and returns whether to process its output at once.
-        if self.groups.end_tick(id, &ticked, &self.neighbors.hosts) {
+        let has_urgent_output = self.groups.end_tick(id, &ticked, &self.neighbors.hosts);
+        if has_urgent_output {
             self.process_group(id);
         }
     }
@@ -179,7 +181,8 @@ impl Engine {
         results
             .into_iter()
             .for_each(|(caller, result)| reply(caller, result));
-        let (name, groups) = (self.settings.name.as_ref(), &mut self.groups);
+        let name = self.settings.name.as_ref();
+        let groups = &mut self.groups;
         if let Some(error) = self.members.check_name(name, groups, &self.transport) {
             self.life_cycle.fail_all(&State::Failed(error), groups);
         }

@@ -2,9 +2,6 @@
 //!
 //! A check opens its file by name, as a start does. It needs no access to the log meanwhile, so the file can be removed, reused or
 //! written again. A difference counts as damage only if the log [still has](super::GroupLog::has_file) the file afterwards.
-//!
-//! A *frame* is one write to a log file, with a sequence number. A *kept file* has entries that were moved out of an old log file. The
-//! file `end` records the extent of the log.
 
 use std::io;
 
@@ -27,11 +24,19 @@ impl FileId {
     }
 }
 
+/// The position of the next frame in a file.
+#[derive(Clone, Copy)]
+struct FrameCursor {
+    header: SegmentHeader,
+    offset: u64,
+    sequence: u64,
+}
+
 /// The check of one file, which can take many steps.
 pub(crate) struct FileCheck {
     pub(crate) id: FileId,
-    /// The offset and the sequence number of the next frame. `None` before the header was read.
-    next: Option<(SegmentHeader, u64, u64)>,
+    /// `None` before the header was read.
+    next: Option<FrameCursor>,
     /// The sequence number after the last durable frame. A kept file ends with an empty frame instead.
     end: Option<u64>,
 }
@@ -46,7 +51,7 @@ impl FileCheck {
         read_bytes: &mut u64,
     ) -> io::Result<bool> {
         let file = files.open(&self.id.name())?;
-        let (header, start, mut sequence) = match self.next {
+        let FrameCursor { header, offset: start, mut sequence } = match self.next {
             Some(next) => next,
             None => self.begin(&file)?,
         };
@@ -55,7 +60,7 @@ impl FileCheck {
         frames.continue_at(start, max_bytes / 16);
         while self.end != Some(sequence) {
             let offset = frames.end;
-            self.next = Some((header, offset, sequence));
+            self.next = Some(FrameCursor { header, offset, sequence });
             if offset - start >= max_bytes {
                 return Ok(false);
             }
@@ -69,16 +74,15 @@ impl FileCheck {
         Ok(true)
     }
 
-    /// Drops the file from the system's cache, and validates its header. Returns the header, and the offset and the sequence number of
-    /// the first frame.
-    fn begin(&self, file: &impl File) -> io::Result<(SegmentHeader, u64, u64)> {
+    /// Drops the file from the system's cache, and validates its header. Returns the position of the first frame.
+    fn begin(&self, file: &impl File) -> io::Result<FrameCursor> {
         let mut bytes = [0; HEADER_BYTES];
         file.drop_cache();
         file.read_at(&mut bytes, 0)?;
         let header = SegmentHeader::read(&bytes).ok();
         let header = header.filter(|it| it.number == self.id.0 % (1 << NUMBER_BITS));
         let header = header.ok_or_else(|| damaged(0))?;
-        Ok((header, HEADER_BYTES as u64, header.first_sequence))
+        Ok(FrameCursor { header, offset: HEADER_BYTES as u64, sequence: header.first_sequence })
     }
 }
 
@@ -103,7 +107,8 @@ impl<F: Files> Log<F> {
 
     /// Returns the names of a few files that exist. If none of them can be read, the cause is not the damage of one file.
     pub(crate) fn some_names(&self) -> [String; 3] {
-        let (oldest, newest) = (self.first_number, self.next_number - 1);
+        let oldest = self.first_number;
+        let newest = self.next_number - 1;
         [end::NAME.to_owned(), name_of(oldest), name_of(newest)]
     }
 

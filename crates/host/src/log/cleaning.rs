@@ -5,8 +5,7 @@
 //! A damaged log file has to go even if the log is small, and so do all files before it. Each run of entries has its own checksum, so a
 //! copy succeeds unless needed entries are damaged. Then only the compaction of their group helps.
 //!
-//! A *stuck* group cannot be compacted now. So its entries move from an old log file into a *kept file*. A *draft* is a kept file that is
-//! planned, but not complete yet.
+//! The entries of a group that is stuck, and so cannot be compacted now, move from an old log file into a kept file.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -92,9 +91,8 @@ impl<F: Files> Log<F> {
         max_bytes: u64,
         cleaning: &mut Cleaning<F>,
     ) -> Result<Vec<NeededEntries>, LogError> {
-        // This completes the kept file of the interruption. Without one, it removes the unneeded kept files and rewrites outdated ones.
         match cleaning.draft.take() {
-            Some(draft) => self.keep(draft)?,
+            Some(draft) => self.complete_kept_file(draft)?,
             None => self.prune_kept_files()?,
         }
         self.shared.drop_unused();
@@ -202,7 +200,7 @@ impl<F: Files> Log<F> {
                 // If the new file has its name, further writes to the old file would be ignored at the next start.
                 let new = self.files.open(&name_of(self.next_number));
                 let is_absent = new.is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
-                self.open = old.filter(|_| is_absent);
+                self.open = if is_absent { old } else { None };
                 return Err(error);
             }
         }
@@ -223,7 +221,7 @@ impl<F: Files> Log<F> {
         if self.record_end().is_err() {
             self.end.remove(&self.files).map_err(io_error(number))?;
         }
-        // `retain_for_reuse` keeps the file for reuse. A damaged one may have a bad sector, or its name may belong to another file than the open
+        // A damaged file may have a bad sector, or its name may belong to another file than the open
         // one.
         if !is_damaged {
             self.retain_for_reuse(number);
@@ -328,7 +326,7 @@ mod tests {
             log.write(&batch).unwrap();
             log.roll().unwrap();
             if is_kept {
-                log.keep(log.draft(1, [GROUP])).unwrap();
+                log.complete_kept_file(log.draft(1, [GROUP])).unwrap();
             }
             clean(&mut log, 0, 0, &Batch::default());
             drop(log);

@@ -1,4 +1,4 @@
-//! The file `end`, which records the extent of the log.
+//! The file `end`, which records the part of the log that is known to be durable.
 //!
 //! The log files themselves do not show that the newest file is missing, or that their last block is damaged. Both look like a
 //! log that ends earlier. The record is a lower bound: the log can be longer, for example after a crash or after a run of a
@@ -44,18 +44,18 @@ impl<F: File> End<F> {
         }
     }
 
-    /// Reads the newer one of the valid records. A missing file is not an error: the extent is then unknown.
+    /// Reads the newer one of the valid records. A missing file is not an error: the range is then unknown.
     pub(super) fn open(files: &impl Files<File = F>) -> io::Result<Self> {
         let file = match files.open(NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::missing()),
             file => file?,
         };
         let records = [read_slot(&file, 0)?, read_slot(&file, 1)?];
-        let latest = records.into_iter().flatten().max_by_key(|it| it.0);
+        let latest = records.into_iter().flatten().max_by_key(|&(count, _)| count);
         Ok(Self {
             file: Some(file),
-            count: latest.map_or(0, |it| it.0),
-            durable_range: latest.map(|it| it.1),
+            count: latest.map_or(0, |(count, _)| count),
+            durable_range: latest.map(|(_, range)| range),
         })
     }
 
@@ -68,23 +68,24 @@ impl<F: File> End<F> {
         // The read has to reach the disk, because the cache of the system would hide damage.
         file.drop_cache();
         let changed = || io::Error::new(io::ErrorKind::InvalidData, "it was changed or cut");
-        let record = read_slot(&file, self.count % 2)?.filter(|it| it.0 == self.count);
+        let record = read_slot(&file, self.count % 2)?.filter(|&(count, _)| count == self.count);
         record.map(drop).ok_or_else(changed)
     }
 
-    /// Makes this extent durable. Writes nothing if the latest record already has it.
+    /// Records this range durably. Writes nothing if the latest record already has it.
     pub(super) fn record(
         &mut self,
         files: &impl Files<File = F>,
         durable_range: DurableRange,
     ) -> io::Result<()> {
-        match self.durable_range == Some(durable_range) {
-            true => Ok(()),
-            false => self.write(files, durable_range),
+        if self.durable_range == Some(durable_range) {
+            Ok(())
+        } else {
+            self.write(files, durable_range)
         }
     }
 
-    /// Like [`record`](Self::record), but also writes an extent that has not changed.
+    /// Like [`record`](Self::record), but also writes a range that has not changed.
     pub(super) fn write(
         &mut self,
         files: &impl Files<File = F>,
@@ -94,7 +95,7 @@ impl<F: File> End<F> {
             Some(file) => file,
             None => {
                 let file = files.create(NAME)?;
-                // This takes the space of both slots now, so that later updates need no free space.
+                // Both slots get their space now, so that later updates need no free space.
                 file.write_at(&[0; 2 * SLOT_BYTES as usize], 0)?;
                 files.sync_names()?;
                 self.file.insert(file)
@@ -111,7 +112,8 @@ impl<F: File> End<F> {
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         file.write_at(&bytes, count % 2 * SLOT_BYTES)?;
         file.sync()?;
-        (self.count, self.durable_range) = (count, Some(durable_range));
+        self.count = count;
+        self.durable_range = Some(durable_range);
         Ok(())
     }
 
@@ -123,7 +125,7 @@ impl<F: File> End<F> {
     }
 }
 
-/// Returns the number of the record in a slot, and its extent. Returns `None` if the file is too short or the checksum is wrong.
+/// Returns the number of the record in a slot, and its range. Returns `None` if the file is too short or the checksum is wrong.
 fn read_slot(file: &impl File, slot: u64) -> io::Result<Option<(u64, DurableRange)>> {
     let mut bytes = [0; CONTENT_BYTES + 4];
     if file.size_bytes()? < slot * SLOT_BYTES + bytes.len() as u64 {

@@ -1,9 +1,6 @@
 //! The entries that some groups have in one file, as the source of a copy.
 //!
 //! An extract has an index of its own. So it stays the same while the log is written.
-//!
-//! A *run* is a sequence of entries of one group that is stored and read as a whole. A *moved* entry is a copy that, unlike a new
-//! entry, does not truncate the log after it.
 
 use std::sync::Arc;
 
@@ -20,6 +17,7 @@ pub(super) struct Extract<F: Files> {
     /// The number under which the index refers to the file.
     pub(super) from: u64,
     shared: Arc<SharedLog<F::File>>,
+    /// Adjacent runs are joined only up to this size.
     max_run_bytes: u64,
 }
 
@@ -34,10 +32,8 @@ impl<F: Files> Log<F> {
         let shared = Arc::new(SharedLog::new([(from, file)].into()));
         for id in groups {
             let index = self.shared.group(id);
-            // `group` creates the empty index of this group in the extract.
             shared.group(id).write().runs = index.read().runs_in(from).copied().collect();
         }
-        // `requests` joins adjacent runs only up to this size.
         let max_run_bytes = (self.options.segment_bytes / 64).min(RUN_BYTES as u64);
         Extract {
             from,
@@ -70,25 +66,28 @@ impl<F: Files> Extract<F> {
                 }
             }
         }
-        match batch.is_empty() {
-            true => Ok(()),
-            false => write(&batch),
+        if batch.is_empty() {
+            Ok(())
+        } else {
+            write(&batch)
         }
     }
 
     /// Returns the reads that cover all entries of a group. Joins small adjacent runs, because each moved run shifts the earlier ones
     /// in the index. The time would otherwise grow with the square of their number.
     fn requests(&self, id: GroupId) -> Vec<EntriesRequest> {
-        let (mut requests, mut bytes) = (Vec::<EntriesRequest>::new(), 0);
+        let mut requests = Vec::<EntriesRequest>::new();
+        let mut bytes = 0;
         for run in &self.shared.group(id).read().runs {
             bytes += u64::from(run.length);
             let previous = requests.last_mut().filter(|it| it.last.next() == run.first);
-            if let Some(previous) = previous.filter(|_| bytes <= self.max_run_bytes) {
-                previous.last = run.last();
-            } else {
-                bytes = run.length.into();
-                let request = EntriesRequest::new(run.first, run.last(), u64::MAX, Purpose::Scan);
-                requests.push(request);
+            match previous {
+                Some(previous) if bytes <= self.max_run_bytes => previous.last = run.last(),
+                Some(_) | None => {
+                    bytes = run.length.into();
+                    let request = EntriesRequest::new(run.first, run.last(), u64::MAX, Purpose::Scan);
+                    requests.push(request);
+                }
             }
         }
         requests

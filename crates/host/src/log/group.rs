@@ -1,9 +1,6 @@
 //! Read access to the log of one group.
 //!
 //! Finds the position of an entry in the index, and reads the entry from the log files. This code never writes.
-//!
-//! The index consists of *runs*: consecutive entries of one term, which are stored together under one checksum. Compaction leaves the
-//! bytes of a run in its file, and counts its removed first entries as `skipped`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -68,7 +65,8 @@ impl<F: Files> GroupLog<F> {
     pub(crate) fn after(&self, id: GroupId) -> Option<Self> {
         let groups = self.shared.groups.read();
         let (&id, index) = groups.iter_from(GroupId(id.0.checked_add(1)?)).next()?;
-        let (shared, index) = (Arc::clone(&self.shared), Arc::clone(index));
+        let shared = Arc::clone(&self.shared);
+        let index = Arc::clone(index);
         Some(Self { id, shared, index })
     }
 
@@ -135,7 +133,8 @@ impl<F: Files> GroupLog<F> {
 
     /// Returns the index of an entry that is about `bytes` bytes after the entry `first`. Returns `None` if the log ends earlier.
     pub(crate) fn index_after(&self, first: LogIndex, bytes: u64) -> Option<LogIndex> {
-        let (group, mut sum) = (self.index.read(), 0);
+        let group = self.index.read();
+        let mut sum = 0;
         let mut runs = group.runs.range(group.position(first)?..);
         let last = runs.find(|run| {
             sum += u64::from(run.length);
@@ -147,7 +146,8 @@ impl<F: Files> GroupLog<F> {
     /// Returns about the size of the entries that a request reads, without reading them. Ignores `request.last`. At the size limit,
     /// returns at least the average size of an entry in the last run, because a read returns at least one entry.
     pub(crate) fn size_of(&self, request: &EntriesRequest) -> u64 {
-        let (group, mut sum) = (self.index.read(), 0);
+        let group = self.index.read();
+        let mut sum = 0;
         for run in group
             .runs
             .range(group.position(request.first).unwrap_or(group.runs.len())..)
@@ -190,10 +190,11 @@ impl<F: Files> GroupLog<F> {
         }
         let entries = self.read(request).map_err(StorageError::other)?;
         if entries.is_empty() {
-            // Another thread may have cut the log meanwhile.
-            return Err(match request.first <= self.begins_after().index {
-                true => StorageError::Compacted,
-                false => StorageError::Unavailable,
+            // Another thread may have compacted the log meanwhile.
+            return Err(if request.first <= self.begins_after().index {
+                StorageError::Compacted
+            } else {
+                StorageError::Unavailable
             });
         }
         Ok(entries)

@@ -1,8 +1,6 @@
 //! The index of the log in memory. It contains the position of each entry in the log files.
 //!
 //! Each group has its own index, which also contains its hard state and its other small values. This code does not read files.
-//!
-//! `grow_queue` and `grow_map` return their collection. They grow a small one by a single element, which saves memory with many groups.
 
 use std::collections::VecDeque;
 

@@ -8,13 +8,9 @@
 //!
 //! Three rules hold before any log file is removed:
 //!
-//! 1. No kept file contains replaced entries. Otherwise they would return when the record that has replaced them is gone.
+//! 1. No kept file contains entries that Raft has replaced. Otherwise they would return when the record that has replaced them is gone.
 //! 2. The log contains the list of the kept files, so that it notices a missing one.
 //! 3. The newest log file has the format version 2. So a release that does not know kept files refuses the directory.
-//!
-//! The *id* of a file contains its number in the lowest `NUMBER_BITS` bits. The id of a kept file also has the bit `KEPT`, and between
-//! both a counter for its version. An entry is *replaced* if Raft has overwritten it. A *run* is a sequence of entries that is stored
-//! together.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,14 +26,15 @@ use crate::files::{File, Files};
 use crate::small::SortedMap;
 
 /// The group and the key of the value that lists the numbers of the kept files.
-const LIST: (GroupId, u8) = (GroupId(0), 255);
+const LIST_GROUP: GroupId = GroupId(0);
+const LIST_KEY: u8 = 255;
 
 /// A kept file is synced after this number of frames. The writes of the log would wait behind one large fsync.
 const SYNC_FRAMES: u64 = 4;
 
 /// A kept file.
 pub(super) struct KeptFile {
-    /// The number under which the index refers to this version of the file.
+    /// The number under which the index refers to this version of the file. It consists of the flag `KEPT`, a counter for the version, and the number of the file in the lowest `NUMBER_BITS` bits.
     id: u64,
     /// The last entry of each group in the file, and the size of the group's entries in bytes.
     groups: SortedMap<GroupId, (LogIndex, u64)>,
@@ -52,7 +49,7 @@ pub(super) struct KeptFileDraft<F: Files> {
 }
 
 impl<F: Files> KeptFileDraft<F> {
-    /// Does the slow part of [`Log::keep`], which needs no access to the log.
+    /// Does the slow part of [`Log::complete_kept_file`], which needs no access to the log.
     pub(super) fn prepare(&mut self) {
         self.written = Some(self.write());
     }
@@ -63,7 +60,8 @@ impl<F: Files> KeptFileDraft<F> {
         let error = || io_error(KEPT | header.number);
         let file = self.files.create(NEW_KEPT).map_err(error())?;
         file.write_at(&header.to_bytes(), 0).map_err(error())?;
-        let (mut sequence, mut end) = (1, HEADER_BYTES as u64);
+        let mut sequence = 1;
+        let mut end = HEADER_BYTES as u64;
         let mut write = |batch: &Batch| {
             let mut frame = Vec::new();
             let framed = header.frame(sequence, &batch.bytes, &mut frame);
@@ -117,12 +115,15 @@ impl<F: Files> Log<F> {
 
     /// Writes the draft unless `prepare` has done so, gives the file its final name durably, and makes the index refer to it. Copies
     /// the entries again if some were replaced since the draft began.
-    pub(super) fn keep(&mut self, mut draft: KeptFileDraft<F>) -> Result<(), LogError> {
-        let (from, number) = (draft.entries.from, draft.header.number);
+    pub(super) fn complete_kept_file(&mut self, mut draft: KeptFileDraft<F>) -> Result<(), LogError> {
+        let from = draft.entries.from;
+        let number = draft.header.number;
         let is_replaced = |(group, last)| self.shared.group(group).read().is_replaced(last, from);
-        if draft.entries.groups().any(is_replaced) && !planted!(CopyOutdated) {
+        let is_outdated = draft.entries.groups().any(is_replaced);
+        planted!(CopyOutdated => let is_outdated = false);
+        if is_outdated {
             // The index must not refer to these entries again.
-            draft = self.draft(from, draft.entries.groups().map(|it| it.0));
+            draft = self.draft(from, draft.entries.groups().map(|(group, _)| group));
         }
         let written = draft.written.take().unwrap_or_else(|| draft.write());
         let named = written.and_then(|()| self.give_name(NEW_KEPT, KEPT | number));
@@ -140,7 +141,8 @@ impl<F: Files> Log<F> {
         let id = KEPT | self.kept_loads << NUMBER_BITS | number;
         let (header, file) = self.open_file(id)?;
         let mut frames = FrameReader::new(header, &file).map_err(io_error(id))?;
-        let (mut records, mut groups) = (Vec::new(), SortedMap::new());
+        let mut records = Vec::new();
+        let mut groups = SortedMap::new();
         for sequence in 1.. {
             let damaged = LogError::damaged(id, frames.end);
             let NextFrame::Frame { batch, offset } = frames.next(sequence).map_err(io_error(id))?
@@ -172,7 +174,8 @@ impl<F: Files> Log<F> {
 
     /// Returns the groups that still have entries in a kept file, and whether the file contains replaced entries.
     fn users_of_kept(&self, kept: &KeptFile) -> (Vec<NeededEntries>, bool) {
-        let (mut users, mut has_replaced) = (Vec::new(), false);
+        let mut users = Vec::new();
+        let mut has_replaced = false;
         for (&group, &(last, bytes)) in &kept.groups {
             let index = self.shared.group(group);
             let index = index.read();
@@ -191,8 +194,8 @@ impl<F: Files> Log<F> {
 
     /// Returns the groups that have entries outside the shared log, once for each kept file.
     pub(crate) fn kept_needs(&self) -> Vec<NeededEntries> {
-        let all = self.kept.values().map(|kept| self.users_of_kept(kept).0);
-        all.flatten().collect()
+        let all = self.kept.values().map(|kept| self.users_of_kept(kept));
+        all.flat_map(|(users, _)| users).collect()
     }
 
     /// Removes the kept files that no group needs, and establishes the three rules in the documentation of this module.
@@ -204,14 +207,14 @@ impl<F: Files> Log<F> {
             if users.is_empty() {
                 unneeded.push(number);
             } else if has_replaced {
-                self.keep(self.draft(kept.id, users.iter().map(|it| it.group)))?;
+                self.complete_kept_file(self.draft(kept.id, users.iter().map(|it| it.group)))?;
             }
         }
         let needed = self.kept.keys().filter(|it| !unneeded.contains(it));
         let list: Vec<u8> = needed.flat_map(|it| it.to_le_bytes()).collect();
-        if self.group(LIST.0).value(LIST.1).unwrap_or_default() != list {
+        if self.group(LIST_GROUP).value(LIST_KEY).unwrap_or_default() != list {
             let mut batch = Batch::default();
-            batch.put(LIST.0, LIST.1, &list);
+            batch.put(LIST_GROUP, LIST_KEY, &list);
             self.write(&batch)?;
         }
         for number in unneeded {
@@ -221,7 +224,7 @@ impl<F: Files> Log<F> {
             }
         }
         if !self.kept.is_empty() && self.newest_version != VERSION_WITH_KEPT {
-            // This begins a new log file, which gets version 2 because kept files exist.
+            // A new log file gets version 2 because kept files exist.
             self.roll()?;
         }
         Ok(())
@@ -230,7 +233,7 @@ impl<F: Files> Log<F> {
     /// Returns the numbers of the kept files that must exist. `oldest` is the number of the oldest log file. A kept file is not
     /// needed while the log file with the same number exists.
     pub(super) fn listed_kept(&self, oldest: u64) -> impl Iterator<Item = u64> + use<F> {
-        let mut list = self.group(LIST.0).value(LIST.1).unwrap_or_default();
+        let mut list = self.group(LIST_GROUP).value(LIST_KEY).unwrap_or_default();
         let numbers = std::iter::from_fn(move || bytes::Buf::try_get_u64_le(&mut list).ok());
         numbers.filter(move |&number| number < oldest)
     }

@@ -283,7 +283,8 @@ fn read_value(from: &mut impl Buf) -> Option<Bytes> {
 }
 
 fn read_log_id(from: &mut &[u8]) -> Option<LogId> {
-    let (term, index) = (from.try_get_u64_le().ok()?, from.try_get_u64_le().ok()?);
+    let term = from.try_get_u64_le().ok()?;
+    let index = from.try_get_u64_le().ok()?;
     Some(LogId::new(term, index))
 }
 

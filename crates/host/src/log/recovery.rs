@@ -2,9 +2,7 @@
 //!
 //! Decides which batches are valid after a crash, and whether data is missing.
 //!
-//! Each batch is stored in one *frame*, and the frames of all files have consecutive sequence numbers. The file `end` records the
-//! *extent*: the files and the last write that are known to be durable. A *kept file* contains entries that were moved out of a removed
-//! log file. Its id is the number of that file with the bit `KEPT`.
+//! Each batch is stored in one frame, and the frames of all files have consecutive sequence numbers. The file `end` records the files and the last write that are known to be durable.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -79,8 +77,7 @@ impl<F: Files> Log<F> {
         if let Some(last) = last {
             log.repeat(&last)?;
         }
-        // This publishes the sequence number of the last write to the readers.
-        log.note_last_write();
+        log.publish_last_write();
         Ok(log)
     }
 
@@ -108,10 +105,11 @@ impl<F: Files> Log<F> {
         // The name of the last file may not be durable yet.
         self.files.sync_names().map_err(io_error_of("."))?;
         for number in numbers_of(KEPT) {
-            match number < self.first_number {
-                true => self.load_kept(number)?,
+            if number < self.first_number {
+                self.load_kept(number)?;
+            } else {
                 // The log file still contains the same entries.
-                false => self.remove_file(KEPT | number)?,
+                self.remove_file(KEPT | number)?;
             }
         }
         let open = |number| {
@@ -152,8 +150,10 @@ impl<F: Files> Log<F> {
     fn check_end(&self, last: Option<&LastFrame>) -> Result<(), LogError> {
         let durable_range = self.end.durable_range;
         let is_short = durable_range.is_some_and(|it| it.last_write >= self.next_sequence);
+        planted!(DamagedEnd => let is_short = false);
         // A log file has its name only when its first frame is durable.
-        if is_short && !planted!(DamagedEnd) || last.is_none() && !self.sizes.is_empty() {
+        let lacks_first_frame = last.is_none() && !self.sizes.is_empty();
+        if is_short || lacks_first_frame {
             let end = last.map(|last| last.start + last.frame.len() as u64);
             let offset = end.unwrap_or(HEADER_BYTES as u64);
             return Err(LogError::damaged(self.next_number - 1, offset));
@@ -224,6 +224,9 @@ impl<F: Files> Log<F> {
         }
         self.next_number = number + 1;
         self.next_sequence = sequence;
+        if next.is_some() {
+            return Ok(None);
+        }
         let end = frames.end;
         let read = |(may_be_lost, start, offset, length)| {
             let batch = (offset - start) as usize..(offset - start) as usize + length;
@@ -239,7 +242,7 @@ impl<F: Files> Log<F> {
                 batch,
             })
         };
-        last.filter(|_| next.is_none()).map(read).transpose()
+        last.map(read).transpose()
     }
 
     /// Writes the last batch again, as the first batch of a new file, because it may not be durable.

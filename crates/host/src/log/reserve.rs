@@ -54,12 +54,15 @@ impl<F: Files> Log<F> {
 
     /// On a full disk, appends zeros to the current log file if its allocated space is nearly used up. Otherwise snapshots would take
     /// all the space that the removal of old log files has freed. A failed write is ignored.
-    pub(crate) fn refill(&mut self) {
+    pub(crate) fn extend_on_full_disk(&mut self) {
         let wanted = REFILL_BYTES.min(self.reserve_bytes() / 4);
         let lacking = wanted.saturating_sub(self.left_bytes());
-        let is_due = lacking > 0 && self.is_disk_full();
-        if let Some(open) = self.open.as_mut().filter(|_| is_due) {
-            let (zeros, start) = (vec![0; lacking as usize], open.allocated.max(open.end));
+        if lacking == 0 || !self.is_disk_full() {
+            return;
+        }
+        if let Some(open) = &mut self.open {
+            let zeros = vec![0; lacking as usize];
+            let start = open.allocated.max(open.end);
             if open.file.write_at(&zeros, start).is_ok() {
                 open.allocated = start + lacking;
                 self.sizes.insert(open.header.number, open.allocated);

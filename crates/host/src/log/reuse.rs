@@ -2,8 +2,6 @@
 //!
 //! A new file is filled with zeros first, so each of its bytes is written twice. A reused file still contains its old frames. They have
 //! lower sequence numbers than all new ones, so the log ends at them as it does at zeros.
-//!
-//! *Cleaning* is the removal of old log files. A *review* is the periodic check of how much the log has written.
 
 use std::sync::Arc;
 
@@ -14,7 +12,7 @@ use crate::files::Files;
 const UNUSED: &str = ".unused";
 /// The disk must have room for this number of further logs, so that unused files take no space from snapshots.
 const FREE_LOGS: u64 = 16;
-/// The unused files are removed after this number of reviews with few writes between them.
+/// The unused files are removed after this number of calls of `review_reuse` with few writes between them.
 const QUIET_REVIEWS: u8 = 3;
 
 pub(super) struct Reuse<F> {
@@ -51,30 +49,30 @@ pub(super) fn is_unused(name: &str) -> bool {
 impl<F: Files> Log<F> {
     /// Lets cleaning leave files for their reuse if the log is busy and the disk has much space. Otherwise removes them.
     pub(crate) fn plan_reuse(&mut self) {
-        // `space_bytes` returns the free and the total bytes of the disk. `max_bytes` is the size limit of the log.
-        let has_space = |(free, _)| free / FREE_LOGS >= self.max_bytes();
+        let has_space = |(free_bytes, _total_bytes)| free_bytes / FREE_LOGS >= self.max_bytes();
         self.reuse.is_allowed = self.reuse.quiet_reviews < QUIET_REVIEWS
             && !self.is_disk_full()
             && self.files.space_bytes().is_some_and(has_space);
         if !self.reuse.is_allowed {
-            self.remove_unused();
+            self.remove_unused_files();
         }
     }
 
-    /// Counts the consecutive reviews between which the log has written less than 1/64 of a file. Then decides again whether files are
+    /// Counts the consecutive calls between which the log has written less than 1/64 of a file. Then decides again whether files are
     /// reused. Call this regularly.
     pub(crate) fn review_reuse(&mut self) {
         let is_quiet =
             std::mem::take(&mut self.reuse.written_bytes) < self.options.segment_bytes / 64;
-        self.reuse.quiet_reviews = match is_quiet {
-            true => self.reuse.quiet_reviews.saturating_add(1),
-            false => 0,
+        self.reuse.quiet_reviews = if is_quiet {
+            self.reuse.quiet_reviews.saturating_add(1)
+        } else {
+            0
         };
         self.plan_reuse();
     }
 
     /// Removes all files that wait for their reuse, and ignores errors.
-    pub(crate) fn remove_unused(&mut self) {
+    pub(crate) fn remove_unused_files(&mut self) {
         for unused in self.reuse.files.drain(..) {
             // The next start tries it again.
             drop(self.files.remove(&unused.name));
@@ -115,8 +113,8 @@ impl<F: Files> Log<F> {
             let has_room = self.has_room_for_unused();
             let unused = self.reuse.files.pop()?;
             // A reader may still use the file. So does the log, until the removal of the old name is durable.
-            match Arc::into_inner(unused.file).filter(|_| has_room) {
-                Some(file) if self.files.rename(&unused.name, NEW).is_ok() => {
+            match Arc::into_inner(unused.file) {
+                Some(file) if has_room && self.files.rename(&unused.name, NEW).is_ok() => {
                     return Some((file, unused.size_bytes));
                 }
                 Some(_) | None => drop(self.files.remove(&unused.name)),

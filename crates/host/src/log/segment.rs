@@ -104,7 +104,7 @@ impl SegmentHeader {
     }
 }
 
-/// Returns the CRC-32 of a frame. `salted_sequence` is its sequence number, combined with the salt by XOR.
+/// Returns the CRC-32 of a frame.
 fn checksum(length: u32, salted_sequence: [u8; 8], batch: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&length.to_le_bytes());
@@ -135,7 +135,7 @@ pub(super) struct FrameReader<'a, F> {
     buffer_bytes: u64,
 }
 
-/// By default, the file is read in pieces of this size.
+/// By default, the file is read in chunks of this size.
 const BUFFER_BYTES: u64 = 1024 * 1024;
 
 impl<'a, F: File> FrameReader<'a, F> {
@@ -153,7 +153,8 @@ impl<'a, F: File> FrameReader<'a, F> {
 
     /// Continues with the frame at `offset`, and reads at most `buffer_bytes` ahead.
     pub(super) fn continue_at(&mut self, offset: u64, buffer_bytes: u64) {
-        (self.end, self.buffer_bytes) = (offset, buffer_bytes.min(BUFFER_BYTES));
+        self.end = offset;
+        self.buffer_bytes = buffer_bytes.min(BUFFER_BYTES);
     }
 
     /// Moves past the next frame, if it is valid and has this sequence number. Returns the length of its batch.

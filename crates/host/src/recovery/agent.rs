@@ -2,9 +2,6 @@
 //!
 //! Jobs read the files. A change of an open replica goes through its Raft node. That of a closed one waits until its earlier writes are
 //! durable, and no group is opened meanwhile.
-//!
-//! A *fence* makes a host refuse the hosts that a recovery has declared lost. A *step* changes one replica. A *survey* asks for the
-//! inventory of a host, which lists its stored replicas. A *link* is the connection of one request between two hosts.
 
 mod changing;
 mod in_memory;
@@ -56,7 +53,7 @@ pub(crate) struct LocalReplicas<'a> {
     pub(crate) reconciler: &'a Reconciler,
 }
 
-/// A request that needs more than the replicas. Each has a method of [`Agent`] with the same name.
+/// A request that needs other parts of the engine. The engine passes it back to [`Agent`], together with these parts.
 pub(crate) enum DelegatedRequest {
     Inventory(Option<GroupId>),
     Positions(PauseRequest),
@@ -64,7 +61,10 @@ pub(crate) enum DelegatedRequest {
 }
 
 /// The result of a job for the request with this number.
-pub(crate) struct AgentDone(RequestNumber, AgentJobResult);
+pub(crate) struct AgentDone {
+    number: RequestNumber,
+    result: AgentJobResult,
+}
 
 enum AgentJobResult {
     Read(Outcome),
@@ -137,8 +137,8 @@ impl Agent {
             .map(|it| (it.to, (it.member, it.request)));
         self.calls.begin(storage.metadata.starts, requests, caller);
         while let Some((to, rpc_id, (member, request))) = self.calls.next_request() {
-            match to.non_zero().filter(|_| to != storage.me()) {
-                Some(to) => {
+            match to.non_zero() {
+                Some(peer) if to != storage.me() => {
                     // The requests of a backup change no stored data, so `ask_again` may reuse a link. The others need a new handshake,
                     // which checks the fences. `member` has the address of a host that this one may not know.
                     let is_of_backup = member.is_none()
@@ -148,13 +148,14 @@ impl Agent {
                                 | RecoveryRequest::Copies(..)
                                 | RecoveryRequest::State(..)
                         );
-                    let link = match is_of_backup {
-                        true => transport.ask_again(to, &encode(&request)),
-                        false => transport.ask(to, member, &encode(&request)),
+                    let link = if is_of_backup {
+                        transport.ask_again(peer, &encode(&request))
+                    } else {
+                        transport.ask(peer, member, &encode(&request))
                     };
                     self.sent.insert(link, rpc_id);
                 }
-                None => self.inbox.push_back((Requester::Own(rpc_id), request)),
+                Some(_) | None => self.inbox.push_back((Requester::Own(rpc_id), request)),
             }
         }
         self.answer_callers();
@@ -215,7 +216,7 @@ impl Agent {
     }
 
     /// Starts a background job for a request that only reads data, and returns `None`.
-    /// Returns any other request to the engine as an errand.
+    /// Returns any other request, which the engine has to serve.
     fn serve(
         &mut self,
         number: RequestNumber,
@@ -240,8 +241,9 @@ impl Agent {
                 Box::new(move || disk.chunk_of_file(&name, offset))
             }
             RecoveryRequest::State(session, id, chunk) => {
-                let (fetch, replica) = (self.fetch(session, host.groups), open(id));
-                Box::new(move || disk.chunk_of_state(&mut fetch.lock(), (id, chunk), replica))
+                let fetch = self.fetch(session, host.groups);
+                let replica = open(id);
+                Box::new(move || disk.chunk_of_state(&mut fetch.lock(), id, chunk, replica))
             }
             RecoveryRequest::Copies(session, wanted) => {
                 // The read of a state would wait for a state machine that hangs.
@@ -273,11 +275,12 @@ impl Agent {
     /// Runs `read` in a background job. Its outcome answers the request `number`.
     fn read(&mut self, number: RequestNumber, read: Box<dyn FnOnce() -> Outcome + Send>) {
         self.jobs.push(TypedJob::background(move || {
-            Some(AgentDone(number, AgentJobResult::Read(read())))
+            let result = AgentJobResult::Read(read());
+            Some(AgentDone { number, result })
         }));
     }
 
-    /// Answers a survey: a job adds the stored replicas to `cluster`, which is what this host knows about the other hosts.
+    /// Answers a request for the inventory: a job adds the stored replicas to `cluster`, which is what this host knows about the other hosts.
     pub(crate) fn report_inventory(
         &mut self,
         number: RequestNumber,
@@ -285,7 +288,8 @@ impl Agent {
         cluster: Inventory,
         host: &LocalReplicas<'_>,
     ) {
-        let (in_memory, disk) = (host.in_memory(cluster, only), host.disk());
+        let in_memory = host.in_memory(cluster, only);
+        let disk = host.disk();
         self.read(
             number,
             Box::new(move || Ok(Reply::Inventory(Box::new(disk.inventory(in_memory, only)?)))),
@@ -380,14 +384,13 @@ impl Agent {
     /// Handles the result of a job: answers a read, or queues the prepared changes of closed replicas for the log.
     pub(crate) fn done(
         &mut self,
-        AgentDone(number, finding): AgentDone,
+        AgentDone { number, result }: AgentDone,
         host: &mut LocalReplicas<'_>,
     ) {
-        match (finding, self.changes.get_mut(&number)) {
+        match (result, self.changes.get_mut(&number)) {
             (AgentJobResult::Read(outcome), _) => self.answer(number, outcome),
-            (AgentJobResult::Prepared(batches), Some(changing)) => {
-                // The engine reads this field to learn that the local copy of the catalog was emptied.
-                self.emptied_catalog = changing.prepared(number, batches, host)
+            (AgentJobResult::Prepared(batches), Some(changes)) => {
+                self.emptied_catalog = changes.prepared(number, batches, host)
             }
             (AgentJobResult::Prepared(_), None) => {}
         }
@@ -397,13 +400,16 @@ impl Agent {
     /// Such a request fails if it is late while the storage is failing.
     pub(crate) fn tick(&mut self, host: &mut LocalReplicas<'_>) {
         let now = host.groups.now();
-        let (over, others): (Vec<_>, _) = mem::take(&mut self.pauses)
+        let (ended, running): (Vec<_>, _) = mem::take(&mut self.pauses)
             .into_iter()
-            .partition(|it| it.0 <= now);
-        self.pauses = others;
-        over.into_iter().for_each(|it| reply(it.1, ()));
+            .partition(|(until, _)| *until <= now);
+        self.pauses = running;
+        for (_, caller) in ended {
+            reply(caller, ());
+        }
         self.backups.tick(host.groups);
-        let expired = self.fetches.iter().find(|it| it.1.1 <= now).map(|it| *it.0);
+        let expired = self.fetches.iter().find(|(_, (_, until))| *until <= now);
+        let expired = expired.map(|(&session, _)| session);
         if let Some(fetch) = expired.and_then(|it| self.fetches.remove(&it)) {
             self.jobs.push(TypedJob::background(move || {
                 drop(fetch);

@@ -1,8 +1,6 @@
 //! The steps of a recovery for a replica that is closed. They return the changes of its log, which the caller has to write.
 //!
-//! A recovery first *holds* (freezes) a replica in a new term, and all later steps must have that term. The terms of recoveries are
-//! multiples of a large constant, and `recovery_term_of` rounds a term down to the last one. To *set aside* a damaged replica means to keep its
-//! data in renamed files, and to empty it.
+//! A recovery first freezes a replica in a new term, and all later steps must have that term. So only one of two concurrent recoveries can change the replica.
 
 use almadia::{AppendEntries, Entry, LogId, LogIndex, Payload, Term};
 use bytes::{Bytes, BytesMut};
@@ -29,7 +27,7 @@ impl RecoveryStep {
         self.group
     }
 
-    /// Checks this step against the stored freeze (`freeze`) and the current term of a replica.
+    /// Checks this step against the stored freeze and the current term of a replica.
     /// Fails with `Superseded` if another recovery has come first. Returns the freeze to store, or `None` if it stays as it is.
     pub(super) fn check(
         &self,
@@ -91,13 +89,14 @@ impl RecoveryStep {
 
 impl Disk {
     /// Prepares one step for a closed replica, and returns the batch that the caller must write to the log.
-    /// `freeze` is the stored freeze of the replica. `SetAside` moves the files at once.
+    /// `SetAside` moves the files at once.
     pub(super) fn change(
         &self,
         step: &RecoveryStep,
         freeze: Option<RecoveryFreeze>,
     ) -> Result<Batch, Failure> {
-        let (log, mut batch) = (self.log.other(step.id()), Batch::default());
+        let log = self.log.other(step.id());
+        let mut batch = Batch::default();
         let freeze = step.check(freeze, log.hard_state().current_term)?;
         if let Some(entries) = step.entries(last_entry(&log)?)? {
             // `take_over` replaces the entries from the first difference on. It fails if the log lacks the entry before the new ones.
@@ -106,7 +105,6 @@ impl Disk {
         match step.action {
             RecoveryAction::SetAside { usable_from, .. } => {
                 self.set_aside(&log, step.term)?;
-                // This removes the entries and the snapshot, and keeps the identity of the replica.
                 write_emptied(&mut batch, &log, Term(step.term));
                 if step.id() == CATALOG {
                     // The host must not act on its emptied catalog before that has reached this index again.
@@ -116,7 +114,7 @@ impl Disk {
             // A group is only forgotten while it has no entries.
             RecoveryAction::Forget if log.last_index() == LogIndex::ZERO => batch.remove(step.id()),
             RecoveryAction::Forget => return Err(Failure::Superseded),
-            // This clears the flag that the state has diverged, because no majority is left from which it could differ.
+            // No majority is left from which the state could differ.
             RecoveryAction::Continue(_) => write_diverged(&mut batch, step.id(), None),
             RecoveryAction::Freeze | RecoveryAction::Append(_) | RecoveryAction::Follow(_) => {}
         }
@@ -126,7 +124,8 @@ impl Disk {
 
     /// Saves the entries up to the first damaged one, and renames the snapshots. The log must be cleared afterwards.
     fn set_aside(&self, log: &GroupLog<AnyFiles>, term: u64) -> Result<(), Failure> {
-        let (id, mut prev_log) = (log.id(), log.begins_after());
+        let id = log.id();
+        let mut prev_log = log.begins_after();
         let label = format!("{}-{term}", self.me);
         let readable = entries_from(log, log.first_index()).map_while(Result::ok);
         let frames = readable.map(|entries| {

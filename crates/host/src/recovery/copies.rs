@@ -1,7 +1,4 @@
 //! Reads the data that a host sends for a recovery or a backup: entries, states, the catalog, and files that were set aside.
-//!
-//! States and files travel in chunks (*pieces*). `self.log.other(id)` is the log of the group `id`. A recovery *sets aside* a damaged
-//! replica by keeping its data in renamed files.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -19,7 +16,7 @@ use crate::membership::CATALOG;
 use crate::placement::machine::CatalogMachine;
 use crate::storage::{EntryId, entries_from};
 
-/// The size of the pieces of states and files.
+/// The size of the chunks of states and files.
 pub(super) const CHUNK_BYTES: u64 = 4 << 20;
 
 /// Returns whether a chunk ends its data. Only the last one is shorter than `CHUNK_BYTES`, and it can be empty.
@@ -27,10 +24,10 @@ pub(crate) const fn is_last_chunk(chunk: &[u8]) -> bool {
     (chunk.len() as u64) < CHUNK_BYTES
 }
 
-/// A state that another host fetches piece by piece.
+/// A state that another host fetches in chunks.
 pub(super) struct ServedCopy {
-    /// The group, and the number of the next piece.
-    next: (GroupId, u64),
+    group: GroupId,
+    next_chunk: u64,
     position: Bytes,
     content: Box<dyn Read + Send>,
 }
@@ -50,7 +47,8 @@ impl Disk {
         id: GroupId,
         open: Option<Arc<dyn AnyReplica>>,
     ) -> Result<Option<CopiedState>, Failure> {
-        let (start, copy) = (self.log.other(id).begins_after(), open.map(|it| it.copy()));
+        let start = self.log.other(id).begins_after();
+        let copy = open.map(|it| it.copy());
         let error = match copy {
             // The log begins after a received snapshot, which the state machine has yet to restore.
             Some(Ok((position, _))) if position.last_included.index < start.index => {
@@ -78,37 +76,37 @@ impl Disk {
         matches!(last_snapshot(&self.log.other(id)), Ok(None))
     }
 
-    /// Returns one chunk of a state; `next` has the group and the number of the chunk.
+    /// Returns the chunk of a state with this number.
     /// Chunk 0 takes a new copy, which `fetch` keeps until its last chunk. A request out of order fails with `Superseded`.
     pub(super) fn chunk_of_state(
         &self,
         fetch: &mut Option<ServedCopy>,
-        next: (GroupId, u64),
+        group: GroupId,
+        number: u64,
         open: Option<Arc<dyn AnyReplica>>,
     ) -> Outcome {
-        let mut current = match (fetch.take(), next.1) {
+        let mut current = match (fetch.take(), number) {
             (_, 0) => {
-                let (position, content) = self
-                    .state(next.0, open)?
-                    .ok_or_else(|| failed("it has no state"))?;
+                let state = self.state(group, open)?;
+                let (position, content) = state.ok_or_else(|| failed("it has no state"))?;
                 ServedCopy {
-                    next,
+                    group,
+                    next_chunk: 0,
                     position: position.encode(),
                     content,
                 }
             }
-            (Some(current), _) if current.next == next => current,
+            (Some(current), _) if current.group == group && current.next_chunk == number => current,
             _ => return Err(Failure::Superseded),
         };
         let mut chunk = Vec::new();
-        let read = current
-            .content
-            .by_ref()
-            .take(CHUNK_BYTES)
-            .read_to_end(&mut chunk);
-        let (length, position) = (read.map_err(failed)?, current.position.clone());
-        current.next.1 += 1;
-        *fetch = (length as u64 == CHUNK_BYTES).then_some(current);
+        let mut limited = current.content.by_ref().take(CHUNK_BYTES);
+        limited.read_to_end(&mut chunk).map_err(failed)?;
+        let position = current.position.clone();
+        current.next_chunk += 1;
+        if !is_last_chunk(&chunk) {
+            *fetch = Some(current);
+        }
         Ok(Reply::Data(position, chunk.into()))
     }
 
@@ -119,7 +117,8 @@ impl Disk {
         fetch: &mut Option<ServedCopy>,
         wanted: Vec<(CopyRequest, Option<Arc<dyn AnyReplica>>)>,
     ) -> Vec<Copied> {
-        let (mut copies, mut bytes) = (Vec::new(), 0);
+        let mut copies = Vec::new();
+        let mut bytes = 0;
         for (CopyRequest { group, entries }, open) in wanted {
             let copied = open.and_then(|open| match entries {
                 Some(EntryRange { after, until }) => {
@@ -130,7 +129,7 @@ impl Disk {
                 None if !open.is_complete() && self.has_only_entries(group) => {
                     Some(Copied::State(EntryId::ZERO, Bytes::new()))
                 }
-                None => match self.chunk_of_state(fetch, (group, 0), Some(open)) {
+                None => match self.chunk_of_state(fetch, group, 0, Some(open)) {
                     Ok(Reply::Data(position, chunk)) => {
                         let last = Snapshot::decode(position).ok()?.last_included;
                         Some(Copied::State(last.into(), chunk))
@@ -164,7 +163,8 @@ impl Disk {
             return Some(Copied::Gone);
         }
         let entries = entries?.ok()?;
-        let (last, leader_commit) = (entries.last_id()?, until);
+        let last = entries.last_id()?;
+        let leader_commit = until;
         let message = ReplicaBackup::encode_entries(AppendEntries {
             prev_log: after,
             leader_commit,

@@ -1,9 +1,6 @@
 //! Which groups need a recovery, and with which copy each of them continues. These are pure functions of the inventories.
 //!
-//! An *inventory* lists the replicas (*copies*) that a host stores. A `LogExtent` describes a log: its last index, its commit index and its
-//! terms. A *lineup* is a Raft membership. Each recovery continues a group in a much higher term, its *era*, and `recovery_term_of` rounds a term
-//! down to it. A *placed* group runs on some hosts only: the catalog has a *record* of it, and its replicas have a *mark* with its name.
-//! A *doubtful* state has diverged, or may depend on a damaged snapshot.
+//! Each recovery continues a group in a much higher term than any election reaches. So the term of a last entry shows which recovery a log has passed.
 
 use std::collections::BTreeSet;
 
@@ -55,9 +52,10 @@ impl StoredReplica {
     }
 
     /// Returns whether this log can be completed with the entries of another one.
-    /// The donor's log may be compacted. This one must reach its start, with committed entries or with the same entry at that index.
+    /// The other log may be compacted. This one must reach its start, with committed entries or with the same entry at that index.
     pub(super) fn can_follow(&self, log_source: &Self) -> bool {
-        let (extent, start) = (&self.extent, log_source.start());
+        let extent = &self.extent;
+        let start = log_source.start();
         extent.committed >= start.index.0
             || extent.index >= start.index.0 && extent.id_at(start.index.0) == start
     }
@@ -135,23 +133,23 @@ impl<'a> GroupCase<'a> {
                 }
                 None => hosts.contains_key(&replica.member_host()),
             };
-        let has = |voters: &[ReplicaId]| {
+        let has_quorum = |voters: &[ReplicaId]| {
             voters.is_empty() || voters.iter().filter(remains).count() > voters.len() / 2
         };
         let memberships = self.memberships();
         !memberships.is_empty()
             && memberships
                 .iter()
-                .all(|it| has(&it.voters) && has(&it.outgoing))
+                .all(|it| has_quorum(&it.voters) && has_quorum(&it.outgoing))
     }
 
     /// Returns the term of the last recovery that has begun.
     pub(super) fn recovery_term(&self) -> u64 {
-        let eras = self.copies.iter().map(|it| {
+        let terms = self.copies.iter().map(|it| {
             it.recovery_term
                 .max(recovery_term_of(it.extent.last().term.0))
         });
-        eras.chain(self.record.map(Record::recovery_term))
+        terms.chain(self.record.map(Record::recovery_term))
             .max()
             .unwrap_or(0)
     }
@@ -159,10 +157,9 @@ impl<'a> GroupCase<'a> {
     /// Returns whether the group needs a recovery. It does if it lacks a quorum, or if an earlier recovery has begun but not ended.
     /// So does a placed group that the catalog lacks, and the child of a split whose parent has no data.
     pub(super) fn is_affected(&self, hosts: &Inventories) -> bool {
-        let ended =
-            latest(&self.with_logs()).map_or(0, |it| recovery_term_of(it.extent.last().term.0));
+        let last_completed = latest(&self.with_logs()).map_or(0, |it| recovery_term_of(it.extent.last().term.0));
         let is_unknown = self.is_placed && self.record.is_none();
-        ended < self.recovery_term()
+        last_completed < self.recovery_term()
             || is_unknown
             || self.has_lost_parent
             || !self.has_majority(hosts)
@@ -191,7 +188,7 @@ impl<'a> GroupCase<'a> {
         )
     }
 
-    /// Chooses the latest log (the donor), and the best replica whose state can continue with this log (the survivor).
+    /// Chooses the latest log, and as the survivor the best replica whose state can continue with this log.
     /// If no state fits, tries the next latest log. Returns `None` if no log is left.
     fn choose_among(
         &self,
@@ -199,19 +196,17 @@ impl<'a> GroupCase<'a> {
         may_be_empty: bool,
         offline_host: Option<HostId>,
     ) -> Option<ChosenCopy> {
-        if planted!(RecoveryAlone) {
-            logs.truncate(1);
-        }
+        planted!(RecoveryAlone => logs.truncate(1));
         while let Some(log_source) = latest(&logs).filter(|it| may_be_empty || it.extent.index > 0)
         {
             let able = logs
                 .iter()
                 .filter(|it| it.has_state && it.can_follow(log_source));
             if let Some(&survivor) = able.max_by_key(|it| self.rank(it, log_source, offline_host)) {
-                // A survivor whose log ends with the same entry is its own donor. The donor gets the highest commit index that any copy
-                // knows.
+                // A survivor whose log ends with the same entry needs no entries from another host.
                 let is_same = survivor.extent.last() == log_source.extent.last();
                 let mut log_source = (if is_same { survivor } else { log_source }).clone();
+                // Another copy can know a higher commit index.
                 let committed = logs.iter().map(|it| it.extent.committed).max().unwrap_or(0);
                 log_source.extent.committed = log_source
                     .extent
@@ -272,7 +267,8 @@ pub(super) fn case_of(group: GroupId, hosts: &Inventories) -> GroupCase<'_> {
 /// Returns the hosts that can be first voters of the catalog. These are all members, if no copy names them.
 /// A catalog that has not opened yet gets them from the state machine of the first group, which does not answer during a change.
 pub(super) fn catalog_founders(hosts: &Inventories) -> BTreeSet<HostId> {
-    let (catalog, first) = (case_of(CATALOG, hosts), case_of(FIRST_GROUP, hosts));
+    let catalog = case_of(CATALOG, hosts);
+    let first = case_of(FIRST_GROUP, hosts);
     let named = catalog.copies.iter().flat_map(|it| &it.first_voters);
     let mut founders = Vec::from_iter(named.copied());
     if founders.is_empty() {
@@ -292,22 +288,26 @@ pub(super) fn cases<'a>(
     let mut cases: SortedMap<GroupId, GroupCase<'_>> = SortedMap::new();
     for (id, record) in catalog.groups() {
         let case = cases.entry(id).or_default();
-        (case.is_placed, case.record) = (true, Some(record));
+        case.is_placed = true;
+        case.record = Some(record);
     }
     let mut deleted = BTreeSet::new();
     for (inventory, copy) in hosts
         .values()
         .flat_map(|host| host.replicas.iter().map(move |it| (host, it)))
     {
-        let (id, is_marked) = (copy.group(), copy.name_and_kind.is_some());
+        let id = copy.group();
+        let has_metadata = copy.name_and_kind.is_some();
         let case = cases.entry(id).or_default();
         case.copies.push(copy);
-        case.is_placed |= is_marked;
+        case.is_placed |= has_metadata;
         // A placed replica without a record belongs to a deleted group. The exception is a host that has acted on a later catalog than
         // this one, which may have created the group.
         let is_known = catalog.records.contains_key(&id)
-            || is_marked && inventory.acted_index <= catalog.index();
-        deleted.extend((case.record.is_none() && is_known).then_some(id));
+            || has_metadata && inventory.acted_index <= catalog.index();
+        if case.record.is_none() && is_known {
+            deleted.insert(id);
+        }
     }
     cases.retain(|id, _| !deleted.contains(id));
     // Only the new group of an unfinished split has a parent.
@@ -332,20 +332,21 @@ pub(super) fn decide(
     cases: &SortedMap<GroupId, GroupCase<'_>>,
     offline_host: Option<HostId>,
 ) -> SortedMap<GroupId, GroupDecision> {
-    let judge = |id: GroupId, case: &GroupCase<'_>, is_forced: bool| {
+    let decide_group = |id: GroupId, case: &GroupCase<'_>, is_forced: bool| {
         let is_affected = case.is_affected(hosts);
         // With a majority, a group without entries has never committed any.
-        // This excludes a group with a seed, whose first state comes from a backup or a split.
+        // This excludes a group whose first state comes from a backup or a split.
         let is_new =
             case.record.is_some_and(|it| it.initial_source.is_none()) && case.has_majority(hosts);
-        match is_affected || is_forced || offline_host.is_some() {
-            true => case.choose(id == FIRST_GROUP || id == CATALOG || is_new, offline_host),
-            false => GroupDecision::Unaffected,
+        if is_affected || is_forced || offline_host.is_some() {
+            case.choose(id == FIRST_GROUP || id == CATALOG || is_new, offline_host)
+        } else {
+            GroupDecision::Unaffected
         }
     };
     let mut decisions: SortedMap<GroupId, GroupDecision> = cases
         .iter()
-        .map(|(&id, case)| (id, judge(id, case, false)))
+        .map(|(&id, case)| (id, decide_group(id, case, false)))
         .collect();
     // The first group lists the groups, so it is also recovered if one of them is forgotten. That in turn forces the recovery of the
     // catalog, which contains an index of the first group.
@@ -356,7 +357,7 @@ pub(super) fn decide(
         .into_iter()
         .filter_map(|id| Some((id, cases.get(&id)?)))
     {
-        let decision = match judge(id, case, is_forced) {
+        let decision = match decide_group(id, case, is_forced) {
             GroupDecision::NoCopy(_) if id == CATALOG => empty_catalog(case, offline_host),
             decision @ (GroupDecision::Unaffected
             | GroupDecision::Continues(_)
@@ -387,12 +388,12 @@ fn empty_catalog(case: &GroupCase<'_>, offline_host: Option<HostId>) -> GroupDec
     else {
         return GroupDecision::NoCopy(Vec::new());
     };
-    let blank = StoredReplica {
+    let empty = StoredReplica {
         extent: LogExtent::nothing(CATALOG.0),
         ..copy.clone()
     };
     GroupDecision::Continues(Box::new(ChosenCopy {
-        survivor: blank.clone(),
-        log_source: blank,
+        survivor: empty.clone(),
+        log_source: empty,
     }))
 }

@@ -1,8 +1,6 @@
 //! Reads what a host has stored. This changes nothing, and needs no state machine.
 //!
-//! The result is the *inventory* of the host, from which a recovery chooses the best copy of each group. A *lineup* is a Raft membership,
-//! and a `LogExtent` describes the extent of a log. The *mark* of a placed replica stores its id, name and kind. A *hold* stores the term in
-//! which a recovery has frozen a replica, and `recovery_term_of` rounds a term down to that of the last recovery.
+//! A recovery chooses the best copy of each group from the inventories of all remaining hosts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,6 +71,22 @@ pub(super) fn last_snapshot(log: &GroupLog<AnyFiles>) -> Result<Option<Snapshot>
     storage.last_snapshot().map_err(failed)
 }
 
+/// Returns the latest membership of a replica that is known without reading its entries, with its index.
+fn last_known_members(
+    open: Option<&OpenReplica>,
+    snapshot: Option<&Snapshot>,
+    on_disk: Option<&Snapshot>,
+) -> Option<(LogIndex, ConfState)> {
+    // A Raft node gets the members of a snapshot only when its state machine has restored it.
+    let has_restored = |open: &&OpenReplica| snapshot.is_none_or(|file| file.last_included.index <= open.applied);
+    if let Some(open) = open.filter(has_restored) {
+        return Some(open.members.clone());
+    }
+    let positions = snapshot.into_iter().chain(on_disk);
+    let last = positions.max_by_key(|position| position.last_included.index)?;
+    Some((last.last_included.index, last.conf_state.clone()))
+}
+
 /// The result of reading the entries of a replica.
 struct LogScan {
     memberships: Vec<StoredMembership>,
@@ -87,10 +101,11 @@ struct LogScan {
 fn scan(
     log: &GroupLog<AnyFiles>,
     base: Option<(LogIndex, ConfState)>,
-    (first, commit): (LogIndex, LogIndex),
+    first: LogIndex,
+    commit: LogIndex,
 ) -> Result<LogScan, StorageError> {
-    let after = base.as_ref().map_or(LogIndex::ZERO, |it| it.0);
-    let mut members = base.and_then(|it| Membership::try_from(&it.1).ok());
+    let after = base.as_ref().map_or(LogIndex::ZERO, |(index, _)| *index);
+    let mut members = base.and_then(|(_, members)| Membership::try_from(&members).ok());
     // The membership is unknown if it is empty, or if changes between `base` and `first` could be missing.
     members.take_if(|it| it.is_empty() || after.next() < first);
     let mut scan = LogScan {
@@ -117,14 +132,14 @@ fn scan(
             match &entry.payload {
                 Payload::Change(change) => scan.names.changed(change),
                 Payload::Data(data) => {
-                    if let Some(census) = reset_in(data).and_then(|it| it.cluster) {
-                        scan.names.known.extend(census.hosts);
+                    if let Some(cluster) = reset_in(data).and_then(|it| it.cluster) {
+                        scan.names.known.extend(cluster.hosts);
                     }
                 }
             }
         }
         for entry in entries.iter().filter(|it| it.id.index > after) {
-            // A reset is the entry with which a recovery replaces the whole membership.
+            // The reset entry of a recovery replaces the whole membership.
             members = match &entry.payload {
                 // An impossible change has no effect.
                 Payload::Change(change) => members.map(|it| it.changed(change).unwrap_or(it)),
@@ -152,11 +167,12 @@ impl Disk {
         is_open: bool,
     ) -> Result<Option<u64>, Failure> {
         let last = snapshot.last_included;
-        match is_open {
-            true => Ok(Some(
-                self.snapshots.open_file(id, last).map_or(0, |it| it.0),
-            )),
-            false => Ok(self.snapshots.check(id, last).map_err(failed)?.ok()),
+        if is_open {
+            Ok(Some(
+                self.snapshots.open_file(id, last).map_or(0, |(size, _)| size),
+            ))
+        } else {
+            Ok(self.snapshots.check(id, last).map_err(failed)?.ok())
         }
     }
 
@@ -167,38 +183,28 @@ impl Disk {
         id: GroupId,
         in_memory: &InMemoryState,
     ) -> Result<(StoredReplica, Members), Failure> {
-        let (log, open) = (self.log.other(id), in_memory.open.get(&id));
+        let log = self.log.other(id);
+        let open = in_memory.open.get(&id);
         // `on_disk` is the recorded position of a state machine that keeps its own data on a disk.
-        let (snapshot, on_disk, start) =
-            (last_snapshot(&log)?, read_on_disk(&log), log.begins_after());
+        let snapshot = last_snapshot(&log)?;
+        let on_disk = read_on_disk(&log);
+        let start = log.begins_after();
         let first = read_first_voters(&log).or_else(|| in_memory.listed.get(&id).cloned());
         let first = first_voters(&first.unwrap_or_default());
-        let positions = snapshot.iter().chain(&on_disk);
-        let stored = positions
-            .map(|it| (it.last_included.index, it.conf_state.clone()))
-            .max_by_key(|it| it.0);
-        // A Raft node gets the members of a snapshot only when its state machine has restored it.
-        let has_restored = |it: &&OpenReplica| {
-            snapshot
-                .iter()
-                .all(|file| file.last_included.index <= it.applied)
-        };
-        let base = open
-            .filter(has_restored)
-            .map(|it| it.members.clone())
-            .or(stored)
-            .unwrap_or((LogIndex::ZERO, first.clone()));
+        let base = last_known_members(open, snapshot.as_ref(), on_disk.as_ref());
+        let base = base.unwrap_or((LogIndex::ZERO, first.clone()));
 
         let mut extent = LogExtent::of(&log).map_err(failed)?;
         // A state machine has applied only committed entries.
-        let known = open.map_or(base.0, |it| it.commit).0;
+        let (base_index, _) = base;
+        let known = open.map_or(base_index, |it| it.commit).0;
         extent.committed = extent.committed.max(known.min(extent.index));
-        let applied = open.map_or(base.0, |it| it.applied);
+        let applied = open.map_or(base_index, |it| it.applied);
         // An open replica needs only its unapplied entries, and a closed one may need all.
         let from = open
             .map_or(start.index, |_| applied.max(start.index))
             .next();
-        let scan = scan(&log, Some(base), (from, LogIndex(extent.committed))).map_err(failed)?;
+        let scan = scan(&log, Some(base), from, LogIndex(extent.committed)).map_err(failed)?;
 
         let file = snapshot
             .as_ref()
@@ -211,23 +217,22 @@ impl Disk {
         let is_restored = snapshot
             .zip(on_disk)
             .is_some_and(|(file, it)| it.last_included >= file.last_included);
-        let (is_damaged, is_diverged) = (file == Some(None), read_diverged(&log).is_some());
-        let name_and_kind = read_replica_metadata(&log);
-        let hold = read_recovery_freeze(&log).map_or(0, |it| it.term);
-        let unapplied = scan.splits.iter().filter(|it| it.0 > applied);
+        let is_damaged = file == Some(None);
+        let is_diverged = read_diverged(&log).is_some();
+        let metadata = read_replica_metadata(&log);
+        let freeze_term = read_recovery_freeze(&log).map_or(0, |it| it.term);
+        let unapplied = scan.splits.iter().filter(|(index, _)| *index > applied);
         let stored = StoredReplica {
             host: self.me,
-            replica: name_and_kind
-                .as_ref()
-                .map_or(self.me.member(), |it| it.replica),
-            is_inert: name_and_kind.as_ref().is_some_and(|it| it.is_inert),
-            name_and_kind: name_and_kind.map(|it| (it.name, it.kind)),
+            replica: metadata.as_ref().map_or(self.me.member(), |it| it.replica),
+            is_inert: metadata.as_ref().is_some_and(|it| it.is_inert),
+            name_and_kind: metadata.map(|it| (it.name, it.kind)),
             first_voters: ids(&first.voters),
             extent,
             begins_after: start.into(),
-            recovery_term: hold.max(recovery_term_of(log.hard_state().current_term.0)),
+            recovery_term: freeze_term.max(recovery_term_of(log.hard_state().current_term.0)),
             memberships: scan.memberships,
-            children: Vec::from_iter(unapplied.map(|it| it.1).filter(|&it| it != id)),
+            children: Vec::from_iter(unapplied.map(|&(_, child)| child).filter(|&child| child != id)),
             has_log: scan.is_intact,
             has_state: !is_damaged || has_disk && !in_memory.without_state.contains(&id),
             is_state_suspect: is_diverged || is_damaged && !is_restored,
@@ -250,7 +255,7 @@ impl Disk {
         let mut groups = BTreeSet::from_iter(self.log.groups());
         groups.extend(in_memory.listed.keys().chain(in_memory.open.keys()));
         groups.retain(|it| *it >= FIRST_GROUP && only.is_none_or(|only| only == *it));
-        // This omits the groups that are being removed, and those that an earlier release has marked for a recovery at their next opening.
+        // An earlier release marks a group for a recovery at its next opening. Such a group takes no part in this one.
         groups
             .retain(|&it| !in_memory.leaving.contains(&it) && !is_to_recover(&self.log.other(it)));
         for id in groups {
@@ -261,10 +266,10 @@ impl Disk {
                 .or_else(describe)
                 .or_else(describe)?;
             inventory.replicas.push(stored);
-            let names = names.known.into_iter().filter(|_| id == FIRST_GROUP);
-            inventory.names.extend(names);
+            if id == FIRST_GROUP {
+                inventory.names.extend(names.known);
+            }
         }
-        // This is the highest index of the catalog on which this host has acted.
         inventory.acted_index = read_acted_index(&self.log).unwrap_or(0);
         inventory.set_aside = self.snapshots.files_set_aside().map_err(failed)?;
         Ok(inventory)

@@ -1,9 +1,10 @@
 //! Finds the remaining hosts, and checks the list of lost ones.
 //!
-//! Each host answers with its *inventory*: the hosts that it knows or has just heard, and its replicas with their memberships
-//! (*lineups*). A host is *fenced* if an earlier recovery has declared it lost. The first group stores the members of the cluster.
+//! The list must be exact. A host that is listed but still runs could continue with its own history, and one that is missing could have the latest writes.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
 
 use super::decision::{Inventories, case_of};
 use super::protocol::{AddressedRequest, Failure, HostClient, Outcome, RecoveryRequest, Reply};
@@ -26,7 +27,7 @@ pub(super) enum LostHosts<'a> {
 
 /// The hosts of a recovery, and what they have stored.
 pub(super) struct Participants<'h, H> {
-    pub(super) hosts: &'h mut H,
+    pub(super) client: &'h mut H,
     pub(super) inventories: Inventories,
     pub(super) names: BTreeMap<HostId, Member>,
     /// The hosts that were asked, and do not take part.
@@ -41,6 +42,13 @@ pub(super) struct Participants<'h, H> {
     only: Option<GroupId>,
 }
 
+/// The content of a [`Reply::Data`].
+pub(super) struct DataReply {
+    /// The position of a state, or empty.
+    pub(super) header: Bytes,
+    pub(super) data: Bytes,
+}
+
 /// Returns the name and the address of this host. Without a configured name, the address is the name.
 pub(super) fn own_member(settings: &Settings) -> Member {
     let address = settings.address().unwrap_or_default();
@@ -49,9 +57,9 @@ pub(super) fn own_member(settings: &Settings) -> Member {
 }
 
 impl<'h, H: HostClient> Participants<'h, H> {
-    pub(super) const fn new(hosts: &'h mut H, only: Option<GroupId>) -> Self {
+    pub(super) const fn new(client: &'h mut H, only: Option<GroupId>) -> Self {
         Self {
-            hosts,
+            client,
             inventories: Inventories::new(),
             names: BTreeMap::new(),
             lost: BTreeSet::new(),
@@ -60,6 +68,10 @@ impl<'h, H: HostClient> Participants<'h, H> {
             given_up: BTreeSet::new(),
             only,
         }
+    }
+
+    pub(super) fn me(&self) -> HostId {
+        self.client.me()
     }
 
     pub(super) fn name(&self, host: HostId) -> String {
@@ -71,7 +83,7 @@ impl<'h, H: HostClient> Participants<'h, H> {
     /// Converts a failed request to `host` into the error for the operator. If this host itself does not answer, it has stopped.
     fn error(&self, host: HostId, failure: Failure) -> RecoveryError {
         match failure {
-            Failure::Silence if host == self.hosts.me() => RecoveryError::Stopped,
+            Failure::Silence if host == self.me() => RecoveryError::Stopped,
             Failure::Silence => RecoveryError::DoesNotAnswer(self.name(host)),
             Failure::OldRelease => RecoveryError::NeedsUpgrade(self.name(host)),
             Failure::Superseded => RecoveryError::Superseded,
@@ -81,7 +93,7 @@ impl<'h, H: HostClient> Participants<'h, H> {
 
     /// Sends requests at the same time, and returns each outcome with its host.
     async fn send(&mut self, requests: Vec<(HostId, RecoveryRequest)>) -> Vec<(HostId, Outcome)> {
-        let asked = Vec::from_iter(requests.iter().map(|it| it.0));
+        let asked = Vec::from_iter(requests.iter().map(|&(host, _)| host));
         let addressed = |(to, request)| AddressedRequest {
             to,
             member: self.names.get(&to).cloned(),
@@ -90,7 +102,7 @@ impl<'h, H: HostClient> Participants<'h, H> {
         let requests = requests.into_iter().map(addressed).collect();
         asked
             .into_iter()
-            .zip(self.hosts.ask(requests).await)
+            .zip(self.client.ask(requests).await)
             .collect()
     }
 
@@ -105,15 +117,15 @@ impl<'h, H: HostClient> Participants<'h, H> {
             .collect()
     }
 
-    /// Sends a request whose reply is `Reply::Data`, and returns its header and its data.
+    /// Sends a request whose reply is `Reply::Data`.
     /// Any other reply counts as that of an old release.
     pub(super) async fn read(
         &mut self,
         host: HostId,
         request: RecoveryRequest,
-    ) -> RecoveryResult<(bytes::Bytes, bytes::Bytes)> {
+    ) -> RecoveryResult<DataReply> {
         match self.ask_all(vec![(host, request)]).await?.pop() {
-            Some(Reply::Data(header, data)) => Ok((header, data)),
+            Some(Reply::Data(header, data)) => Ok(DataReply { header, data }),
             Some(_) | None => Err(self.error(host, Failure::OldRelease)),
         }
     }
@@ -157,10 +169,10 @@ impl<'h, H: HostClient> Participants<'h, H> {
             .await
     }
 
-    /// Excludes the hosts for which `is_given_up` is true and which run no surveyed replica.
+    /// Excludes the hosts for which `is_given_up` is true and which run no replica of their inventory.
     /// Their logs can still supply entries, but their states count as missing, so none of them becomes the new voter.
     pub(super) fn give_up(&mut self, is_given_up: impl Fn(&HostId) -> bool) {
-        for (&host, inventory) in self.inventories.iter_mut().filter(|it| is_given_up(it.0)) {
+        for (&host, inventory) in self.inventories.iter_mut().filter(|(host, _)| is_given_up(host)) {
             if inventory.replicas.iter().all(|it| !it.is_running) {
                 inventory
                     .replicas
@@ -184,9 +196,9 @@ impl<'h, H: HostClient> Participants<'h, H> {
 
     /// Discovers the cluster: begins with this host, and asks each host that an inventory mentions, until no new one appears.
     /// Skips the hosts that an earlier recovery has fenced. Returns the failure of each host that has sent no inventory.
-    async fn explore(&mut self) -> RecoveryResult<SortedMap<HostId, Failure>> {
+    async fn discover(&mut self) -> RecoveryResult<SortedMap<HostId, Failure>> {
         self.inventories.clear();
-        self.require(vec![self.hosts.me()]).await?;
+        self.require(vec![self.me()]).await?;
         let mut failures = SortedMap::new();
         loop {
             let mut new = BTreeSet::new();
@@ -201,7 +213,7 @@ impl<'h, H: HostClient> Participants<'h, H> {
                         it.host()
                     }
                 }));
-                new.extend(inventory.roster.iter().chain(&inventory.heard));
+                new.extend(inventory.catalog_members.iter().chain(&inventory.heard));
             }
             let fenced = self.fenced();
             new.retain(|it| {
@@ -216,26 +228,38 @@ impl<'h, H: HostClient> Participants<'h, H> {
         }
     }
 
-    /// Surveys the whole cluster, and checks the list of lost hosts against the answers.
-    pub(super) async fn of_cluster(hosts: &'h mut H, lost: LostHosts<'_>) -> RecoveryResult<Self> {
-        let mut participants = Self::new(hosts, None);
-        let mut failures = participants.explore().await?;
-        if participants.heard(&failures).is_some() {
-            // A silent host was just heard by another one. It may have failed a moment ago, so the survey waits and begins again.
-            participants.hosts.pause(2 * ELECTION_TICKS).await;
-            failures = participants.explore().await?;
+    /// Collects the inventories of the whole cluster, and checks the list of lost hosts against the answers.
+    pub(super) async fn of_cluster(client: &'h mut H, lost: LostHosts<'_>) -> RecoveryResult<Self> {
+        let mut participants = Self::new(client, None);
+        let mut failures = participants.discover().await?;
+        if participants.heard_by_others(&failures).is_some() {
+            // A silent host was just heard by another one. It may have failed a moment ago, so the search begins again after a pause.
+            participants.client.pause(2 * ELECTION_TICKS).await;
+            failures = participants.discover().await?;
         }
         participants.check(lost, failures)?;
         Ok(participants)
     }
 
     /// Returns a host that does not answer this one, but has just sent something to a remaining one.
-    pub(super) fn heard(&self, failures: &SortedMap<HostId, Failure>) -> Option<HostId> {
+    pub(super) fn heard_by_others(&self, failures: &SortedMap<HostId, Failure>) -> Option<HostId> {
         let mut silent = failures
             .iter()
-            .filter(|it| *it.1 == Failure::Silence)
-            .map(|it| *it.0);
+            .filter(|(_, failure)| **failure == Failure::Silence)
+            .map(|(&host, _)| host);
         silent.find(|host| self.inventories.values().any(|it| it.heard.contains(host)))
+    }
+
+    /// Fails unless each name belongs to a known host other than this one.
+    fn check_names(&self, names: &BTreeSet<String>) -> RecoveryResult<()> {
+        let is_unknown = |name: &&String| {
+            let mut known = self.names.iter();
+            known.all(|(&id, member)| member.name != **name || id == self.me())
+        };
+        match names.iter().find(is_unknown) {
+            Some(name) => Err(RecoveryError::UnknownMember(name.clone())),
+            None => Ok(()),
+        }
     }
 
     /// Validates the operator's list of lost hosts against the answers, and then fills `lost`, `listed` and `emptied`.
@@ -246,7 +270,8 @@ impl<'h, H: HostClient> Participants<'h, H> {
         lost: LostHosts<'_>,
         mut failures: SortedMap<HostId, Failure>,
     ) -> RecoveryResult<()> {
-        let (me, fenced) = (self.hosts.me(), self.fenced());
+        let me = self.me();
+        let fenced = self.fenced();
         self.inventories.retain(|host, _| !fenced.contains(host));
         failures.retain(|host, _| !fenced.contains(host));
         let memberships = case_of(FIRST_GROUP, &self.inventories).memberships();
@@ -257,22 +282,15 @@ impl<'h, H: HostClient> Participants<'h, H> {
                 .map(ReplicaId::member_host),
         );
         // A host that waits to join knows only the founders. Other members can have all the data.
-        let is_newcomer = |host: &HostId| {
+        let waits_to_join = |host: &HostId| {
             let mut replicas = self.inventories[host].replicas.iter();
             !members.contains(host) && replicas.all(|it| it.has_log && it.extent.index == 0)
         };
-        if fenced.contains(&me) || self.inventories.keys().all(is_newcomer) {
+        if fenced.contains(&me) || self.inventories.keys().all(waits_to_join) {
             return Err(RecoveryError::Stopped);
         }
         if let LostHosts::Named(names) = lost {
-            let is_unknown = |name: &&String| {
-                self.names
-                    .iter()
-                    .all(|(&id, it)| it.name != **name || id == me)
-            };
-            if let Some(name) = names.iter().find(is_unknown) {
-                return Err(RecoveryError::UnknownMember(name.clone()));
-            }
+            self.check_names(names)?;
         }
         let is_listed = |host: &HostId| match lost {
             LostHosts::Named(names) => names.contains(&self.name(*host)),
@@ -280,15 +298,15 @@ impl<'h, H: HostClient> Participants<'h, H> {
         };
         let running = failures
             .iter()
-            .filter(|it| *it.1 != Failure::Silence)
-            .map(|it| *it.0);
+            .filter(|(_, failure)| **failure != Failure::Silence)
+            .map(|(&host, _)| host);
         let mut answering = self
             .inventories
             .keys()
             .copied()
-            .filter(|it| !is_newcomer(it))
+            .filter(|it| !waits_to_join(it))
             .chain(running)
-            .chain(self.heard(&failures));
+            .chain(self.heard_by_others(&failures));
         if let Some(host) = answering.find(is_listed) {
             return Err(RecoveryError::StillAnswers(self.name(host)));
         }
@@ -310,10 +328,11 @@ impl<'h, H: HostClient> Participants<'h, H> {
             .inventories
             .keys()
             .copied()
-            .filter(is_newcomer)
+            .filter(waits_to_join)
             .filter(was_lost)
             .collect();
-        (self.listed, self.lost) = (all.iter().copied().filter(is_listed).collect(), all);
+        self.listed = all.iter().copied().filter(is_listed).collect();
+        self.lost = all;
         self.emptied = emptied;
         Ok(())
     }

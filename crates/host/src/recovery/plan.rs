@@ -19,6 +19,7 @@ use crate::status::problem::Label;
 /// `Display` lists the affected groups. With serde, a tool can store the plan, and apply it later on any remaining host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[doc(alias = "unsafe_recovery")]
 pub struct RecoveryPlan {
     /// The names of the hosts that take part.
     pub remaining: Vec<String>,
@@ -99,7 +100,6 @@ impl RecoveryPlan {
         };
         let group = |(&id, decision): (&GroupId, &GroupDecision)| {
             let case = &cases[&id];
-            // The survivor is the replica that becomes the only voter. It gets the log of the donor, whose extent is `extent`.
             let (outcome, damaged) = match decision {
                 GroupDecision::Unaffected => (RecoveryOutcome::Unaffected, Vec::new()),
                 GroupDecision::NoCopy(damaged) => (RecoveryOutcome::NoCopy, damaged.clone()),
@@ -118,18 +118,17 @@ impl RecoveryPlan {
                     (outcome, later.map(|it| it.host).collect())
                 }
             };
-            // Without a record in the catalog, the name comes from the identity (mark) that a replica has stored.
-            let marked = || {
-                case.copies
-                    .iter()
-                    .find_map(|it| Some(it.name_and_kind.clone()?.0))
+            // Without a record in the catalog, the name comes from the metadata of a replica.
+            let stored_name = || {
+                let (name, _) = case.copies.iter().find_map(|it| it.name_and_kind.clone())?;
+                Some(name)
             };
             GroupRecovery {
                 id: id.0,
                 name: case
                     .record
                     .map(|it| it.description.name.clone())
-                    .or_else(marked),
+                    .or_else(stored_name),
                 outcome,
                 damaged: names(&mut damaged.into_iter()),
             }
@@ -217,9 +216,10 @@ impl fmt::Display for RecoveryPlan {
                 names.join(", ")
             }
         };
-        let describe = |name: &String| match self.lost.contains(name) {
-            true => format!("{name} (with an empty directory)"),
-            false => name.clone(),
+        let describe = |name: &String| if self.lost.contains(name) {
+            format!("{name} (with an empty directory)")
+        } else {
+            name.clone()
         };
         writeln!(
             f,
@@ -237,7 +237,8 @@ impl fmt::Display for RecoveryPlan {
         });
         let mut counts = [0; 3];
         for group in groups {
-            counts[usize::from(group.kept().0)] += 1;
+            let (rank, ..) = group.kept();
+            counts[usize::from(rank)] += 1;
             if group.outcome != RecoveryOutcome::Unaffected {
                 writeln!(f, "{group}")?;
             }
@@ -247,9 +248,10 @@ impl fmt::Display for RecoveryPlan {
             f,
             "groups: {unaffected} unaffected, {continuing} to recover, {without} without a copy"
         )?;
-        match self.is_needed() {
-            true => Ok(()),
-            false => f.write_str("\nA recovery would change nothing."),
+        if self.is_needed() {
+            Ok(())
+        } else {
+            f.write_str("\nA recovery would change nothing.")
         }
     }
 }

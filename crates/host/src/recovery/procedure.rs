@@ -1,11 +1,6 @@
 //! The order of the steps of a recovery.
 //!
-//! A *survey* collects the inventories, which list the replicas (*copies*) on each remaining host. They decide the *fate* of each group.
-//! A *fence* makes the remaining hosts refuse the lost ones. A *hold* freezes a replica in the new term of the recovery (its *era*). The
-//! *survivor* of a group gets the latest log from the *donor*, and then a *reset* entry, which makes it the only voter.
-//!
-//! A *placed* group runs on some hosts only, and has a *record* in the catalog. An *amendment* is a command that updates such records. A
-//! `LogExtent` describes the extent of a log, and a *lineup* is a Raft membership.
+//! [`apply`] shows that order. The overview of [`recovery`](super) explains the steps.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +32,7 @@ use crate::tuning::ELECTION_TICKS;
 /// The number of groups in one command for the catalog.
 const AMENDED_GROUPS: usize = 1000;
 
-/// After this number of surveys, the replicas should have stopped changing.
+/// After this number of new inventories, the replicas should have stopped changing.
 const MAX_ROUNDS: usize = 10;
 
 /// The steps for each host.
@@ -51,11 +46,21 @@ pub(super) struct LogCopy {
     pub(super) after: LogIndex,
 }
 
+/// Why the copying of entries has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LogCopyEnd {
+    EndOfLog,
+    /// The source has removed the next entries meanwhile, so only a copy of its state helps.
+    Compacted,
+    /// The source has sent something other than entries.
+    Undecodable,
+}
+
 /// How one attempt of a recovery has frozen a group.
 #[derive(Default)]
 pub(super) struct GroupFreeze {
     term: u64,
-    /// The hosts whose replicas are held.
+    /// The hosts whose replicas are frozen.
     pub(super) hosts: BTreeSet<HostId>,
 }
 
@@ -91,7 +96,7 @@ pub(crate) async fn apply(
     let participants = Participants::of_cluster(hosts, LostHosts::Known(plan.lost_ids())).await?;
     let mut recovery = Recovery::of_cluster(participants, None).await?;
     if recovery.has_work() {
-        // This fails if the remaining hosts have changed, or if a group would lose more data than the operator has approved.
+        // The cluster can have changed since the operator has approved the plan.
         plan.check(&recovery.plan())?;
         recovery.check_log_sources().await?;
         recovery.fence().await?;
@@ -119,7 +124,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         }
     }
 
-    /// Plans the recovery of all groups from a survey, and changes nothing yet. `offline_host` is the stopped host of an offline recovery.
+    /// Plans the recovery of all groups from the inventories, and changes nothing yet. `offline_host` is the stopped host of an offline recovery.
     pub(super) async fn of_cluster(
         participants: Participants<'h, H>,
         offline_host: Option<HostId>,
@@ -144,7 +149,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         cases(&self.participants.inventories, &self.catalog)
     }
 
-    /// Computes the fate of each group from the current inventories.
+    /// Decides about each group from the current inventories.
     /// Fails if no readable copy of the first group remains, because that group stores the members of the cluster.
     async fn decide(&mut self) -> RecoveryResult<()> {
         if !self.is_single {
@@ -160,7 +165,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 damaged
                     .first()
                     .copied()
-                    .unwrap_or(self.participants.hosts.me()),
+                    .unwrap_or(self.participants.me()),
             );
             return Err(RecoveryError::Host(
                 host,
@@ -170,7 +175,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         Ok(())
     }
 
-    /// Surveys the hosts again, and decides again about all groups.
+    /// Collects the inventories again, and decides again about all groups.
     pub(super) async fn refresh(&mut self) -> RecoveryResult<()> {
         self.participants.refresh().await?;
         self.decide().await
@@ -188,13 +193,10 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         } else {
             choice.survivor.host
         };
-        let (_, snapshot) = self
-            .participants
-            .read(host, RecoveryRequest::Catalog)
-            .await?;
+        let snapshot = self.participants.read(host, RecoveryRequest::Catalog).await?.data;
         // A catalog that this host cannot decode counts as that of a newer release.
         restore_catalog(&snapshot).ok_or_else(|| {
-            RecoveryError::NeedsUpgrade(self.participants.name(self.participants.hosts.me()))
+            RecoveryError::NeedsUpgrade(self.participants.name(self.participants.me()))
         })
     }
 
@@ -234,7 +236,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         let earlier = inventories.values().filter_map(|it| it.fence.as_ref());
         self.fence = Some(HostFence {
             id: inventories
-                .get(&self.participants.hosts.me())
+                .get(&self.participants.me())
                 .map_or(0, |it| it.nonce),
             earlier: earlier
                 .flat_map(|it| it.earlier.iter().chain([&it.id]))
@@ -257,31 +259,35 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     /// Returns the steps that freeze those replicas of the affected groups that this attempt has not frozen yet, and records them in
     /// `freezes`. The first call for a group chooses its new term.
     fn missing_freezes(&mut self) -> StepsByHost {
-        let (mut freezes, mut steps) = (std::mem::take(&mut self.freezes), StepsByHost::new());
+        let mut freezes = std::mem::take(&mut self.freezes);
+        let mut steps = StepsByHost::new();
         let cases = self.cases();
         // The hosts that will be emptied must not begin to serve a group that has no data yet.
-        let is_held = |decision: &GroupDecision| {
+        let needs_freeze = |decision: &GroupDecision| {
             matches!(decision, GroupDecision::Continues(_)) || self.offline_host.is_some()
         };
-        for (&group, _) in self.decisions.iter().filter(|it| is_held(it.1)) {
+        for (&group, _) in self.decisions.iter().filter(|(_, decision)| needs_freeze(decision)) {
             let case = &cases[&group];
             let GroupFreeze { term, hosts } = freezes.entry(group).or_insert_with(|| GroupFreeze {
                 term: next_recovery_term(case.recovery_term()),
                 hosts: BTreeSet::new(),
             });
-            // Each host of a continued group must be held. The catalog can continue without entries, and its first voters may not have
+            // Each host of a continued group must be frozen. The catalog can continue without entries, and its first voters may not have
             // applied its creation yet. They have no copy then, but could later elect their own leader.
-            let founders = match group == CATALOG && !planted!(LateFounderFree) {
-                true => catalog_founders(&self.participants.inventories),
-                false => BTreeSet::new(),
+            let founders = if group == CATALOG {
+                catalog_founders(&self.participants.inventories)
+            } else {
+                BTreeSet::new()
             };
+            planted!(LateFounderFree => let founders = BTreeSet::new());
             let all = self.participants.inventories.keys().copied();
             for host in all.filter(|&it| self.participants.takes_part(it)) {
                 let copy = case.copies.iter().find(|it| it.host == host);
                 let is_new = (founders.contains(&host) || copy.is_some()) && hosts.insert(host);
                 // A replica whose inventory shows another term gets the step again.
                 if is_new || copy.is_some_and(|it| it.recovery_term != *term) {
-                    let (term, action) = (*term, RecoveryAction::Freeze);
+                    let term = *term;
+                    let action = RecoveryAction::Freeze;
                     steps.entry(host).or_default().push(RecoveryStep {
                         group,
                         term,
@@ -294,11 +300,11 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         steps
     }
 
-    /// Returns the entries that the survivors still need from their donors.
+    /// Returns the entries that the survivors still need from the latest logs.
     fn missing_entries(&self) -> Vec<LogCopy> {
         let behind = self
             .choices()
-            .filter(|it| it.1.survivor.host != it.1.log_source.host);
+            .filter(|(_, choice)| choice.survivor.host != choice.log_source.host);
         Vec::from_iter(behind.map(|(group, choice)| LogCopy {
             group,
             from: choice.log_source.host,
@@ -322,7 +328,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     }
 
     /// Freezes all replicas of the affected groups, and copies the latest log to each future only voter.
-    /// Surveys again after each action, because logs can grow until they are frozen. Fails with `Superseded` if they do not settle.
+    /// Collects the inventories again after each action, because logs can grow until they are frozen. Fails with `Superseded` if they do not settle.
     pub(super) async fn prepare(&mut self) -> RecoveryResult<()> {
         for _ in 0..MAX_ROUNDS {
             let freezes = self.missing_freezes();
@@ -334,7 +340,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 );
                 self.change(freezes).await?;
             } else if !missing.is_empty() {
-                // If a donor has removed the entries, the next survey makes it the survivor.
+                // The next inventories show an incomplete copy. It is then retried, or a source that has removed the entries becomes the survivor.
                 for copy in missing {
                     self.copy_entries(copy).await?;
                 }
@@ -346,8 +352,10 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         Err(RecoveryError::Superseded)
     }
 
-    /// Sends the entries after an index from one host to another one. Returns false if the first one has removed them meanwhile.
-    pub(super) async fn copy_entries(&mut self, copy: LogCopy) -> RecoveryResult<bool> {
+    /// Copies the entries after an index from one host to another one, one batch at a time.
+    ///
+    /// No result proves that the receiver has the whole log. The caller must check this with new inventories, as [`prepare`](Self::prepare) does. So an undecodable reply loses no entries: it only makes this check fail.
+    pub(super) async fn copy_entries(&mut self, copy: LogCopy) -> RecoveryResult<LogCopyEnd> {
         let LogCopy {
             group,
             from,
@@ -356,16 +364,18 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         } = copy;
         loop {
             let request = vec![(from, RecoveryRequest::Entries(group, after.0))];
-            let Some(Reply::Data(_, bytes)) = self.participants.ask_all(request).await?.pop()
-            else {
-                return Ok(false);
+            let reply = self.participants.ask_all(request).await?.pop();
+            let Some(Reply::Data(_, bytes)) = reply else {
+                return Ok(LogCopyEnd::Compacted);
             };
-            let entries = decode_entries(bytes.clone()).ok();
-            let Some(last) = entries.and_then(|it| it.entries.last_id()) else {
-                return Ok(true);
+            let Ok(append) = decode_entries(bytes.clone()) else {
+                return Ok(LogCopyEnd::Undecodable);
             };
-            self.change([(to, vec![self.step(group, RecoveryAction::Append(bytes))])].into())
-                .await?;
+            let Some(last) = append.entries.last_id() else {
+                return Ok(LogCopyEnd::EndOfLog);
+            };
+            let step = self.step(group, RecoveryAction::Append(bytes));
+            self.change([(to, vec![step])].into()).await?;
             after = last.index;
         }
     }
@@ -394,7 +404,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             .values()
             .any(|it| it.has_leases)
         {
-            self.participants.hosts.pause(2 * ELECTION_TICKS).await;
+            self.participants.client.pause(2 * ELECTION_TICKS).await;
         }
         let amendments = self.amendments();
         if matches!(
@@ -410,7 +420,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 .await?;
         } else {
             for amendment in amendments {
-                self.participants.hosts.amend(amendment).await?;
+                self.participants.client.amend(amendment).await?;
             }
         }
         self.continue_groups(|id| id != CATALOG, Vec::new()).await?;
@@ -425,8 +435,9 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         is_due: impl Fn(GroupId) -> bool,
         commands: Vec<Bytes>,
     ) -> RecoveryResult<()> {
-        let (cases, mut others, mut resets) =
-            (self.cases(), StepsByHost::new(), StepsByHost::new());
+        let cases = self.cases();
+        let mut others = StepsByHost::new();
+        let mut resets = StepsByHost::new();
         let due = Vec::from_iter(self.decisions.iter().filter(|&(&id, _)| is_due(id)));
         for (&id, decision) in due.into_iter().rev() {
             for copy in cases[&id]
@@ -481,7 +492,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
         choice: &ChosenCopy,
         cases: &SortedMap<GroupId, GroupCase<'_>>,
     ) -> Reset {
-        let (case, voter) = (&cases[&id], choice.survivor.replica);
+        let case = &cases[&id];
+        let voter = choice.survivor.replica;
         // The target lists the voters that a placed group should have again. Any other group keeps its last members on the remaining
         // hosts.
         let target = case.is_placed.then(|| Target {
@@ -510,14 +522,14 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             voter,
             learners: learners.into_iter().collect(),
             target,
-            cluster: (id == FIRST_GROUP).then(|| Box::new(self.census(cases))),
+            cluster: (id == FIRST_GROUP).then(|| Box::new(self.cluster_inventory(cases))),
         }
     }
 
     /// Lists the remaining hosts and the groups for the reset entry of the first group, whose own state may be older than they are.
     /// The groups on all hosts are listed by their first voters. `adopted` has those that began on all hosts and are placed now. Their
     /// ids lie outside of `RESERVED`, the range from which the catalog creates groups.
-    fn census(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> ClusterInventory {
+    fn cluster_inventory(&self, cases: &SortedMap<GroupId, GroupCase<'_>>) -> ClusterInventory {
         let mut groups: SortedMap<Vec<ReplicaId>, Vec<GroupId>> = SortedMap::new();
         let kept = cases.iter().filter(|(id, it)| {
             **id > FIRST_GROUP && !it.is_placed && !is_forgotten(**id, it, &self.decisions[id])
@@ -533,12 +545,12 @@ impl<'h, H: HostClient> Recovery<'h, H> {
                 .or_default()
                 .push(id);
         }
-        let placed = cases.iter().filter(|it| it.1.is_placed).map(|it| it.0);
+        let placed = cases.iter().filter(|(_, case)| case.is_placed).map(|(id, _)| id);
         let names = self
             .participants
             .names
             .iter()
-            .filter(|it| self.participants.inventories.contains_key(it.0));
+            .filter(|(host, _)| self.participants.inventories.contains_key(host));
         ClusterInventory {
             hosts: names.map(|(&id, it)| (id, it.clone())).collect(),
             groups: groups.into_iter().collect(),
@@ -554,7 +566,7 @@ impl<'h, H: HostClient> Recovery<'h, H> {
     /// If the catalog is recovered too, an additional first command lists the unaffected groups and the orphans of splits.
     pub(super) fn amendments(&self) -> Vec<Amendment> {
         let cases = self.cases();
-        let placed = self.choices().filter(|it| cases[&it.0].is_placed);
+        let placed = self.choices().filter(|(id, _)| cases[id].is_placed);
         let all = Vec::from_iter(placed.map(|(id, choice)| {
             cases[&id].continuation(choice, self.term_of(id), self.is_single, |it| {
                 self.participants.takes_part(it)
@@ -571,11 +583,11 @@ impl<'h, H: HostClient> Recovery<'h, H> {
             let unaffected = self
                 .decisions
                 .iter()
-                .filter(|it| matches!(it.1, GroupDecision::Unaffected) && cases[it.0].is_placed);
+                .filter(|&(id, decision)| matches!(decision, GroupDecision::Unaffected) && cases[id].is_placed);
             amendments.insert(
                 0,
                 Amendment {
-                    unaffected: Some(unaffected.map(|it| *it.0).collect()),
+                    unaffected: Some(unaffected.map(|(&id, _)| id).collect()),
                     groups: Vec::new(),
                     orphans: self.orphans(&cases),
                 },
@@ -607,8 +619,8 @@ impl<'h, H: HostClient> Recovery<'h, H> {
 }
 
 impl ChosenCopy {
-    /// Returns the index after which the survivor needs the entries of the donor.
-    /// Its uncommitted entries may differ from the donor's, and the donor has no entries before the start of its log.
+    /// Returns the index after which the survivor needs the entries of the log source.
+    /// Its uncommitted entries may differ from those of the source, and the source has no entries before the start of its log.
     fn first_missing(&self) -> LogIndex {
         LogIndex(self.survivor.extent.committed).max(self.log_source.start().index)
     }
@@ -621,9 +633,8 @@ impl GroupCase<'_> {
             .copies
             .iter()
             .filter(|it| it.is_readable() && self.is_wanted(it) && it.host != choice.survivor.host);
-        let others = others
-            .map(|it| it.replica)
-            .filter(|_| !planted!(CopiesDropped));
+        let others = others.map(|it| it.replica);
+        planted!(CopiesDropped => return vec![choice.survivor.replica]);
         [choice.survivor.replica]
             .into_iter()
             .chain(others)
@@ -666,16 +677,17 @@ impl GroupCase<'_> {
         takes_part: impl Fn(HostId) -> bool,
     ) -> Continuation {
         let last = choice.log_source.extent.last();
+        let takes_part = |host| planted!(GivenUpKept => true, else takes_part(host));
         let unreadable = || {
             self.copies
                 .iter()
-                .filter(|it| !it.is_readable() && (takes_part(it.host) || planted!(GivenUpKept)))
+                .filter(|it| !it.is_readable() && takes_part(it.host))
         };
         // `description` is set only if the catalog has to create the record. `barred` has the hosts whose damaged disks may have later writes.
         Continuation {
             id: choice.survivor.group(),
             term,
-            description: self.description().filter(|_| self.record.is_none()),
+            description: if self.record.is_none() { self.description() } else { None },
             target: self.target(choice),
             has_lost_parent: self.has_lost_parent,
             kept: may_return.then_some(last.into()),

@@ -25,12 +25,12 @@ pub(crate) enum RecoveryRequest {
     Catalog,
     /// Asks for entries of a group after this index. The reply is [`Reply::Done`] if the log no longer has them.
     Entries(GroupId, u64),
-    /// Asks for a piece of a state: the session of the caller, the group, and the number of the piece. Piece 0 takes a new copy.
+    /// Asks for a chunk of a state: the session of the caller, the group, and the number of the chunk. Chunk 0 takes a new copy.
     State(SessionId, GroupId, u64),
     Positions(PauseRequest),
-    /// Asks for the data of groups, with the session of the caller. The reply covers as many of them as fit into about one piece.
+    /// Asks for the data of groups, with the session of the caller. The reply covers as many of them as fit into about one chunk.
     Copies(SessionId, Vec<CopyRequest>),
-    /// Asks for a piece of a file that was set aside, from this offset on.
+    /// Asks for a chunk of a file that was set aside, from this offset on.
     File(String, u64),
     /// Stores the fence, and takes the steps. The reply follows when all this is durable.
     Change(Option<HostFence>, Vec<RecoveryStep>),
@@ -40,13 +40,14 @@ pub(crate) enum RecoveryRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RecoveryStep {
     pub(super) group: GroupId,
-    /// The term of the recovery. A replica accepts only one hold for each term, and further steps only in the term of its hold.
+    /// The term of the recovery. A replica accepts only one freeze for each term, and further steps only in the term of its freeze.
     pub(super) term: u64,
     pub(super) action: RecoveryAction,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RecoveryAction {
+    /// Moves the replica into the term of the recovery, in which it ignores all earlier leaders.
     #[serde(rename = "Hold")]
     Freeze,
     /// Adds the entries of a later log.
@@ -68,7 +69,7 @@ pub(crate) enum RecoveryAction {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Inventory(Box<Inventory>),
-    /// A piece of data, which is empty at the end. For a state, the first bytes describe its position.
+    /// A chunk of data, which is empty at the end. For a state, the first bytes describe its position.
     Data(Bytes, Bytes),
     Positions(Positions),
     Copies(Vec<Copied>),
@@ -134,7 +135,7 @@ pub(crate) struct EntryRange {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Copied {
-    /// The last entry of a state, and its first piece.
+    /// The last entry of a state, and its first chunk.
     State(EntryId, Bytes),
     /// Entries up to this one.
     Entries(EntryId, Bytes),
@@ -189,7 +190,8 @@ pub(crate) struct Inventory {
     /// All hosts whose names this host knows, including its own.
     pub(super) names: BTreeMap<HostId, Member>,
     /// The members in the catalog.
-    pub(super) roster: BTreeSet<HostId>,
+    #[serde(rename = "roster")]
+    pub(super) catalog_members: BTreeSet<HostId>,
     /// The hosts that have sent something within the last election timeout.
     pub(super) heard: BTreeSet<HostId>,
     /// The members that have announced a release without this protocol.
@@ -225,7 +227,7 @@ pub(crate) struct StoredReplica {
     pub(super) extent: LogExtent,
     /// The entry before the first one in the log.
     pub(super) begins_after: EntryId,
-    /// The term of the last recovery that has held the replica, or 0.
+    /// The term of the last recovery that has frozen the replica, or 0.
     #[serde(rename = "era")]
     pub(super) recovery_term: u64,
     /// The members at the commit index, and after each later change. Empty if only a closed state machine knows them.
@@ -261,7 +263,6 @@ impl StoredMembership {
 }
 
 impl StoredReplica {
-    /// Returns the id of the group, which the description of the log (`extent`) contains.
     pub(super) const fn group(&self) -> GroupId {
         self.extent.group_id()
     }

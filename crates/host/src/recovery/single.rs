@@ -1,7 +1,4 @@
 //! The recovery of one placed group. The catalog must work. Only the old replicas of the group are excluded, and not their hosts.
-//!
-//! A *survey* asks the hosts for their inventories, which describe their replicas of the group. A host is *listed* if the operator has
-//! declared it lost.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +16,7 @@ const STILL_ANSWERS: &str = "still answers. Remove it from the list of lost host
 const SILENT: &str = "does not answer for the group. Start it, or list it as lost";
 
 /// Recovers the only group in `catalog` without the members in `lost`.
-/// Surveys its hosts, checks the list against their answers, freezes the remaining replicas, and lets the best one continue. Does nothing
+/// Collects the inventories of its hosts, checks the list against their answers, freezes the remaining replicas, and lets the best one continue. Does nothing
 /// if an earlier recovery has ended and the group needs no further one.
 pub(crate) async fn recover_group(
     hosts: &mut impl HostClient,
@@ -35,7 +32,7 @@ pub(crate) async fn recover_group(
     let mut asked = Vec::from_iter(record.replicas.iter().copied().map(ReplicaId::host));
     asked.retain(|it| members.contains_key(it));
     let parent = match record.parent() {
-        Some(parent) => Some(data_of(hosts, parent, &asked, is_listed).await?),
+        Some(parent) => Some(parent_data(hosts, parent, &asked, is_listed).await?),
         None => None,
     };
     // Only the log of the parent can end the split.
@@ -43,7 +40,7 @@ pub(crate) async fn recover_group(
         return Err(refuse("is being split off. Recover its parent first"));
     }
     let mut participants = Participants::new(hosts, Some(id));
-    participants.require(vec![participants.hosts.me()]).await?;
+    participants.require(vec![participants.me()]).await?;
     // A member that is not lost and whose release lacks the recovery protocol has to be upgraded first.
     let is_old = participants
         .inventories
@@ -51,10 +48,10 @@ pub(crate) async fn recover_group(
         .flat_map(|it| &it.outdated)
         .any(|it| !is_listed(it));
     // While the group has lacked voters since its last recovery, other hosts can keep older replicas. They need not answer.
-    let others = members
-        .keys()
-        .filter(|_| record.lacks_voters_since_recovery());
-    let all = BTreeSet::from_iter(asked.iter().chain(others).copied());
+    let mut all = BTreeSet::from_iter(asked.iter().copied());
+    if record.lacks_voters_since_recovery() {
+        all.extend(members.keys());
+    }
     let mut failures = participants.collect(all.into_iter()).await;
     failures.retain(|host, _| asked.contains(host));
 
@@ -97,7 +94,7 @@ pub(crate) async fn recover_group(
     Ok(recovery.finish().await?)
 }
 
-/// What some hosts have of a group.
+/// What the hosts of a split's child have of its parent.
 #[derive(Clone, Copy, PartialEq)]
 enum ParentData {
     /// A host has readable data, or neither answers nor is listed as lost.
@@ -108,14 +105,14 @@ enum ParentData {
     Absent,
 }
 
-async fn data_of(
+async fn parent_data(
     hosts: &mut impl HostClient,
     group: GroupId,
     asked: &[HostId],
     is_listed: impl Fn(&HostId) -> bool,
 ) -> Result<ParentData, RecoveryError> {
     let mut participants = Participants::new(hosts, Some(group));
-    participants.require(vec![participants.hosts.me()]).await?;
+    participants.require(vec![participants.me()]).await?;
     let failures = participants.collect(asked.iter().copied()).await;
     let copies = || {
         participants
@@ -126,13 +123,14 @@ async fn data_of(
     if !failures.keys().all(is_listed) || copies().any(StoredReplica::has_data) {
         return Ok(ParentData::MayExist);
     }
-    Ok(match copies().all(StoredReplica::is_readable) {
-        true => ParentData::Absent,
-        false => ParentData::Damaged,
+    Ok(if copies().all(StoredReplica::is_readable) {
+        ParentData::Absent
+    } else {
+        ParentData::Damaged
     })
 }
 
-/// Compares the operator's list of lost hosts with the answers to the survey.
+/// Compares the operator's list of lost hosts with their answers.
 /// Fails if a listed host still runs its replica or refuses the request, or if a host that is not listed has sent no inventory.
 fn check_hosts(
     participants: &Participants<'_, impl HostClient>,
@@ -144,8 +142,8 @@ fn check_hosts(
     let mut running = participants
         .inventories
         .iter()
-        .filter(|it| it.1.replicas.iter().any(|it| it.is_running));
-    if let Some((host, _)) = running.find(|it| is_listed(it.0)) {
+        .filter(|(_, inventory)| inventory.replicas.iter().any(|it| it.is_running));
+    if let Some((host, _)) = running.find(|(host, _)| is_listed(host)) {
         return Err(PlacementError::Member(name(host), STILL_ANSWERS));
     }
     for (host, failure) in failures {

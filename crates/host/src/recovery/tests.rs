@@ -74,7 +74,7 @@ fn decision_in(
         .unwrap()
 }
 
-/// Returns the hosts of the survivor and of the donor.
+/// Returns the hosts of the survivor and of the log source.
 fn chosen(
     copies: impl IntoIterator<Item = StoredReplica>,
     offline_host: Option<u64>,
@@ -175,16 +175,17 @@ fn a_gatherer_gets_the_latest_log_of_a_group_with_a_majority() {
 
 #[test]
 fn an_interrupted_recovery_is_completed() {
-    let held = StoredReplica {
+    let frozen = StoredReplica {
         recovery_term: 1_000_000_000,
         ..copy(1, 2, 5)
     };
-    assert_eq!(chosen([held, copy(2, 2, 9)], None), (2, 2));
+    assert_eq!(chosen([frozen, copy(2, 2, 9)], None), (2, 2));
 }
 
 #[test]
 fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
-    let (mut catalog, term) = (Catalog::default(), next_recovery_term(0));
+    let mut catalog = Catalog::default();
+    let term = next_recovery_term(0);
     let description = Description {
         name: "group".to_owned(),
         kind: "kind".to_owned(),
@@ -208,7 +209,8 @@ fn a_replica_that_was_given_up_is_used_only_without_another_copy() {
         GroupDecision::Continues(choice) => choice.survivor.host,
         other @ (GroupDecision::Unaffected | GroupDecision::NoCopy(_)) => panic!("{other:?}"),
     };
-    let (follower, given_up) = (copy(2, 2, 5), copy(3, 2, 9));
+    let follower = copy(2, 2, 5);
+    let given_up = copy(3, 2, 9);
     assert_eq!(survivor(vec![follower, given_up.clone()]), HostId(2));
     assert_eq!(survivor(vec![given_up]), HostId(3));
 }
@@ -222,9 +224,10 @@ impl HostClient for Alone {
     }
 
     async fn ask(&mut self, requests: Vec<AddressedRequest>) -> Vec<Outcome> {
-        let answer = |it: &AddressedRequest| match it.to == self.me() {
-            true => Ok(Reply::Inventory(Box::new(self.0.clone()))),
-            false => Err(Failure::Silence),
+        let answer = |it: &AddressedRequest| if it.to == self.me() {
+            Ok(Reply::Inventory(Box::new(self.0.clone())))
+        } else {
+            Err(Failure::Silence)
         };
         requests.iter().map(answer).collect()
     }
@@ -270,8 +273,10 @@ fn a_host_that_waits_to_join_makes_no_plan() {
 #[test]
 fn all_members_may_have_founded_a_catalog_that_names_no_voters() {
     let founders = |named: &[u64]| {
-        let (mut first, mut catalog) = (copy(1, 2, 9), copy(1, 2, 0));
-        (first.extent.group, catalog.extent.group) = (FIRST_GROUP.0, CATALOG.0);
+        let mut first = copy(1, 2, 9);
+        let mut catalog = copy(1, 2, 0);
+        first.extent.group = FIRST_GROUP.0;
+        catalog.extent.group = CATALOG.0;
         first.memberships[0].voters = [1, 2, 4].map(ReplicaId).to_vec();
         catalog.first_voters = named.iter().copied().map(ReplicaId).collect();
         let inventory = Inventory {

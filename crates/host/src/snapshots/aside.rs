@@ -1,8 +1,5 @@
 //! Files that are set aside, because they may contain the last copy of some data: damaged ones, and the data from before a split, a recovery,
 //! an upgrade or a faulty encoding. Nothing removes them.
-//!
-//! `on_chunk` is called after each written chunk, so that the caller can report progress. A name from `name_of` sorts by group, and then
-//! by log position.
 
 use std::io::{self, Read};
 
@@ -58,7 +55,7 @@ impl<F: Files> Snapshots<F> {
         self.files.sync_names()
     }
 
-    /// Like `write_set_aside`, but writes `content` and then its CRC-32, which is the format of the backup of one group.
+    /// Like `write_set_aside`, but writes `content` and then its CRC-32, which is the format of the backup of one group. Calls `on_chunk` after each chunk, so that the caller can report progress.
     pub(crate) fn write_state_aside(
         &self,
         name: &str,
@@ -77,10 +74,10 @@ impl<F: Files> Snapshots<F> {
         name: &str,
         on_chunk: &dyn Fn(),
     ) -> io::Result<()> {
-        let mut from = match self.read_raw(group, id) {
+        let (_, mut from) = match self.read_raw(group, id) {
             // The file is missing, or too short to contain a checksum.
             Err(error) if is_permanent(&error) => return Ok(()),
-            opened => opened?.1,
+            opened => opened?,
         };
         let mut chunk = vec![0; CHUNK_BYTES];
         self.fill_aside(name, |file| {
@@ -128,7 +125,7 @@ impl<F: Files> Snapshots<F> {
         max_bytes: u64,
     ) -> io::Result<Vec<u8>> {
         // The name comes from another host.
-        let listed = self.files_set_aside()?.into_iter().find(|it| it.0 == name);
+        let listed = self.files_set_aside()?.into_iter().find(|(listed, _)| listed == name);
         let (_, size) = listed.ok_or(io::ErrorKind::NotFound)?;
         let mut chunk = vec![0; size.saturating_sub(offset).min(max_bytes) as usize];
         self.files

@@ -14,12 +14,16 @@ use crate::log::GroupId;
 pub(crate) struct ProgressTracker(Arc<AssertUnwindSafe<Mutex<BTreeSet<GroupId>>>>);
 
 /// A reader that shows the progress of its group.
-pub(crate) struct ProgressReader<R>(R, GroupId, ProgressTracker);
+pub(crate) struct ProgressReader<R> {
+    reader: R,
+    group: GroupId,
+    tracker: ProgressTracker,
+}
 
 impl ProgressTracker {
     /// Wraps a reader, so that each successful read records progress of `group`.
     pub(crate) fn watch<R>(&self, group: GroupId, reader: R) -> ProgressReader<R> {
-        ProgressReader(reader, group, self.clone())
+        ProgressReader { reader, group, tracker: self.clone() }
     }
 
     /// Returns the groups that have read something since the last call.
@@ -30,9 +34,8 @@ impl ProgressTracker {
 
 impl<R: Read> Read for ProgressReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Self(reader, group, progress) = self;
-        let length = reader.read(buffer)?;
-        progress.0.lock().insert(*group);
+        let length = self.reader.read(buffer)?;
+        self.tracker.0.lock().insert(self.group);
         Ok(length)
     }
 }

@@ -1,6 +1,6 @@
 //! The files that only keep disk space for later snapshots. Does not decide which snapshot may use the reserve.
 //!
-//! The *spare* file is an old snapshot, which any new one may remove if the disk is full. The *reserve* is an allocated file for the
+//! The spare file is an old snapshot, which any new one may remove if the disk is full. The reserve is an allocated file for the
 //! snapshots of the catalog group.
 
 use std::io;

@@ -249,7 +249,7 @@ pub fn take_over<F: Files>(log: &GroupLog<F>, later: &AppendEntries) -> Option<B
     let hard_state = HardState {
         current_term: old.current_term.max(last.term),
         // The vote counts only in the term in which it was given.
-        voted_for: old.voted_for.filter(|_| old.current_term >= last.term),
+        voted_for: if old.current_term >= last.term { old.voted_for } else { None },
         commit_index: old.commit_index.max(last.index.min(*leader_commit)),
     };
     if !new.is_empty() || hard_state != old {

@@ -1,8 +1,6 @@
 //! The entries that a job reads from the disk for the Raft node of one group, so that the engine never waits for the disk.
 //!
 //! The node asks, and learns that the entries are not available yet. When they have arrived, it asks again.
-//!
-//! The purpose of a request is either to send entries to one peer, or a *scan*, in which the node searches its own log.
 
 use almadia::{Entries, EntriesRequest, LogIndex, Purpose, StorageError};
 
@@ -37,11 +35,11 @@ impl Fetches {
         if request.first > log.last_index() {
             return Err(StorageError::Unavailable);
         }
-        if let Some(entries) = self.0.iter().find_map(|it| it.1.part(log, &request)) {
+        if let Some(entries) = self.0.iter().find_map(|(_, fetch)| fetch.part(log, &request)) {
             return Ok(entries);
         }
         let is_running =
-            |it: &(_, _)| it.0 == request.purpose && matches!(it.1, EntriesFetch::Running);
+            |(purpose, fetch): &(Purpose, EntriesFetch)| *purpose == request.purpose && matches!(fetch, EntriesFetch::Running);
         if !self.0.iter().any(is_running) {
             if request.purpose == Purpose::Scan {
                 request.max_bytes = SCAN_BYTES;
@@ -53,7 +51,7 @@ impl Fetches {
 
     /// Replaces the fetch for a purpose. `None` removes it.
     fn set(&mut self, purpose: Purpose, fetch: Option<EntriesFetch>) {
-        self.0.retain(|it| it.0 != purpose);
+        self.0.retain(|(other, _)| *other != purpose);
         self.0.extend(fetch.map(|it| (purpose, it)));
     }
 
@@ -90,7 +88,10 @@ impl EntriesFetch {
         let first = entries.first_id()?.index.0;
         let start = request.first.0.checked_sub(first)?;
         let end = (request.last.next().0.checked_sub(first)?).min(entries.len() as u64);
-        let part = (start < end).then(|| entries.slice(start as usize, end as usize))?;
+        if start >= end {
+            return None;
+        }
+        let part = entries.slice(start as usize, end as usize);
         let part = part.prefix_within(request.max_bytes);
         // The log can have changed in the middle of the read, so each term counts.
         let terms = part.chunk_by(|a, b| a.id.term == b.id.term);

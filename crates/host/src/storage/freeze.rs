@@ -1,4 +1,4 @@
-//! The value in the log with which a recovery holds a replica.
+//! The value in the log with which a recovery freezes a replica.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub(crate) fn write_recovery_freeze(batch: &mut Batch, group: GroupId, freeze: &
     batch.put(group, RECOVERY_FREEZE, &bytes);
 }
 
-/// Returns the durable hold of a replica, or `None` if it has none or the value cannot be decoded.
+/// Returns the durable freeze of a replica, or `None` if it has none or the value cannot be decoded.
 pub(crate) fn read_recovery_freeze<F: Files>(log: &GroupLog<F>) -> Option<RecoveryFreeze> {
     rmp_serde::from_slice(&log.value(RECOVERY_FREEZE)?).ok()
 }

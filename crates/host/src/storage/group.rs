@@ -24,13 +24,13 @@ use crate::log::{Batch, Directory, Files, GroupId, GroupLog, LogError};
 const SNAPSHOT: u8 = 1;
 /// The key of the first voters of the group.
 const FIRST: u8 = 2;
-/// The key of a mark that the recovery of an earlier release has left. The group is recovered when it is next opened.
+/// The key of a flag that the recovery of an earlier release has left. The group is recovered when it is next opened.
 const RECOVER: u8 = 3;
 /// The key of the version of a service (4 bytes). Other state machines have none.
 const VERSION: u8 = 4;
 /// The key of the two indexes between which this replica has diverged (8 bytes each).
 const DIVERGED: u8 = 5;
-/// The key of the mark of a placed replica.
+/// The key of the metadata of a placed replica.
 pub(crate) const PLACED: u8 = 6;
 
 /// The key of the [`RecoveryFreeze`] of the last recovery.
@@ -115,7 +115,8 @@ impl<F: Files> GroupStorage<F> {
     /// their size.
     pub(crate) fn fetch_in_jobs(&mut self, committed: LogIndex) {
         planted!(EngineReadsLog => return);
-        let (mut fetches, last) = (Fetches::default(), self.log.last_index());
+        let mut fetches = Fetches::default();
+        let last = self.log.last_index();
         if committed < last {
             let request = EntriesRequest::new(committed.next(), last, TAIL_BYTES, Purpose::Scan);
             fetches.finish(Purpose::Scan, self.log.entries(&request).ok());
@@ -193,7 +194,7 @@ impl<F: Files> Storage for GroupStorage<F> {
     /// does so if `ends` holds back all of them from their receiver.
     fn entries(&self, request: &EntriesRequest) -> Result<Entries, StorageError> {
         let mut request = *request;
-        let is_receiver = |it: &&(NodeId, _)| request.purpose == Purpose::Send(it.0);
+        let is_receiver = |&&(peer, _): &&(NodeId, _)| request.purpose == Purpose::Send(peer);
         if let Some(&(_, end)) = self.ends.iter().find(is_receiver) {
             if request.first >= end {
                 return Err(StorageError::TemporarilyUnavailable);
@@ -264,9 +265,7 @@ pub fn write(
 ) -> bool {
     let size = batch.size_bytes();
     if let Some(snapshot) = snapshot {
-        if !planted!(SnapshotLog) {
-            batch.begin_after(group, snapshot.last_included);
-        }
+        planted!(SnapshotLog => (), else batch.begin_after(group, snapshot.last_included));
         batch.put(group, SNAPSHOT, &snapshot.encode());
     }
     for run in entries {
@@ -307,18 +306,18 @@ pub fn read_first_voters<F: Files>(log: &GroupLog<F>) -> Option<Bytes> {
     log.value(FIRST)
 }
 
-/// Marks a group that has to be recovered, or removes this mark.
+/// Marks a group that has to be recovered, or removes this flag.
 ///
 /// After the recovery of a cluster, only one host is left, and only its first group is ready. Each other group is recovered when
 /// it is opened. It then continues with the data of this host, and with this host as the only member.
 pub fn write_to_recover(batch: &mut Batch, group: GroupId, is_to_recover: bool) {
-    let mark: &[u8] = if is_to_recover { &[1] } else { &[] };
-    batch.put(group, RECOVER, mark);
+    let flag: &[u8] = if is_to_recover { &[1] } else { &[] };
+    batch.put(group, RECOVER, flag);
 }
 
 /// Returns whether a group still has to be recovered, because it was not opened since the recovery of the cluster.
 pub fn is_to_recover<F: Files>(log: &GroupLog<F>) -> bool {
-    log.value(RECOVER).is_some_and(|mark| !mark.is_empty())
+    log.value(RECOVER).is_some_and(|flag| !flag.is_empty())
 }
 
 /// Returns whether opening a group may have to read a snapshot, or to apply entries for a recovery. A removed snapshot counts too.
@@ -344,7 +343,7 @@ pub(crate) fn read_version<F: Files>(log: &GroupLog<F>) -> Option<u32> {
     log.value(VERSION)?.try_get_u32_le().ok()
 }
 
-/// Stores the range of indexes in which this replica has diverged, which prevents it from being opened. `None` removes the mark.
+/// Stores the range of indexes in which this replica has diverged, which prevents it from being opened. `None` removes the flag.
 pub(crate) fn write_diverged(batch: &mut Batch, group: GroupId, span: Option<(u64, u64)>) {
     let indexes = span.into_iter().flat_map(<[u64; 2]>::from);
     let bytes = Vec::from_iter(indexes.flat_map(u64::to_le_bytes));
@@ -374,7 +373,7 @@ pub(crate) fn read_on_disk<F: Files>(log: &GroupLog<F>) -> Option<Snapshot> {
 
 /// Removes the entries and the snapshot of a replica. It keeps its identity, and continues in this term.
 pub(crate) fn write_emptied<F: Files>(batch: &mut Batch, log: &GroupLog<F>, term: Term) {
-    // This removes all values of the group too, so those that identify the replica are stored again.
+    // The removal includes all values of the group, so those that identify the replica are stored again.
     batch.remove(log.id());
     for key in [FIRST, VERSION, PLACED] {
         log.value(key).inspect(|it| batch.put(log.id(), key, it));
@@ -390,7 +389,8 @@ pub(crate) fn write_emptied<F: Files>(batch: &mut Batch, log: &GroupLog<F>, term
 #[test]
 fn the_released_bytes_stay() {
     use crate::testing::samples;
-    let (mut batch, id) = (Batch::default(), GroupId(1));
+    let mut batch = Batch::default();
+    let id = GroupId(1);
     write_first_voters(&mut batch, id, &[2; 8]);
     write_to_recover(&mut batch, id, true);
     write_version(&mut batch, id, 3);

@@ -22,7 +22,7 @@ const HOST: GroupId = GroupId(0);
 const METADATA: u8 = 1;
 /// The key of [`Starts`]: data about the last start of each other host. They show which directories are old copies.
 const STARTS: u8 = 2;
-/// The key of a mark. It means that the directory is an old copy, and that the other hosts refuse it.
+/// The key of a flag. It means that the directory is an old copy, and that the other hosts refuse it.
 const OUTDATED: u8 = 3;
 /// The key of the features that the other hosts have announced.
 const FEATURES: u8 = 4;

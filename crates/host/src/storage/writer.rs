@@ -1,9 +1,6 @@
 //! The jobs that write and clean the log.
 //!
 //! A write combines all waiting batches, so that they share one fsync. `storage.rs` decides when these jobs run.
-//!
-//! The *reserve* is a file that the log allocates in advance, and uses when the disk is full. A *kept file* has the entries that cleaning
-//! has moved out of the log, because their groups are stuck and cannot be compacted.
 
 use std::collections::VecDeque;
 
@@ -127,7 +124,6 @@ impl LogWriter {
                 })
             }
             LogJob::Check => self.with_log(|log| {
-                // Tests the disk with a durable write, which records where the log ends.
                 let probe = log.probe();
                 // A log that is no longer busy deletes the old files that it has retained for reuse.
                 log.review_reuse();
@@ -142,8 +138,7 @@ impl LogWriter {
                 while let Some(LogOutcome::Written(_)) = self.write(log) {}
                 // With this record, the next start notices if the end of the log is missing. An error is ignored.
                 drop(log.record_end());
-                // Deletes the old files that were retained for reuse.
-                log.remove_unused();
+                log.remove_unused_files();
                 None
             }),
         }
@@ -206,7 +201,9 @@ impl LogWriter {
         metrics::gauge!("almadia_disk_free_bytes").set(free as f64);
         metrics::gauge!("almadia_disk_size_bytes").set(size as f64);
         // The disk can fill soon if its free space is below `LOW_SPACE_BYTES` plus twice the limit of the log.
-        (free.saturating_sub(LOW_SPACE_BYTES) / 2 < log.max_bytes()).then_some(())?;
+        if free.saturating_sub(LOW_SPACE_BYTES) / 2 >= log.max_bytes() {
+            return None;
+        }
         // `read_acted_index` has a value only on a host with placement, and so with a catalog.
         if !log.is_disk_full() && read_acted_index(&log.group(CATALOG)).is_some() {
             self.snapshots.reserve(log.reserve_bytes() / 4);
@@ -218,7 +215,6 @@ impl LogWriter {
     /// Cleans the log to its target size, or to twice its reserve on a full disk. Then tries to restore the reserve.
     fn clean(&self, log: &mut Log<AnyFiles>, mut cleaning: Box<Cleaning<AnyFiles>>) -> LogOutcome {
         log.grown_bytes = cleaning.grown_bytes;
-        // Decides whether old files are retained for reuse or deleted. Only a busy log on a disk with much space retains them.
         log.plan_reuse();
         let max_bytes = if log.is_disk_full() {
             // Every file that can go helps. Moving entries into kept files would free nothing.
@@ -236,8 +232,7 @@ impl LogWriter {
         if !self.snapshots.is_writing() {
             log.reserve();
         }
-        // On a full disk, extends the current file if the used reserve is nearly exhausted.
-        log.refill();
+        log.extend_on_full_disk();
         LogOutcome::Cleaned {
             scarce_bytes: self.review_space(log),
             blocking,

@@ -1,8 +1,4 @@
 //! One request that changes replicas, from its arrival until all its steps are durable.
-//!
-//! A *fence* makes this host refuse the hosts that the recovery has declared lost. A *hold* is the stored freeze of a replica: it enters
-//! the term of the recovery, and ignores earlier ones. `storage.report` has the current batch of the log written, and reports it when it
-//! is durable.
 
 use std::mem;
 
@@ -19,13 +15,16 @@ use crate::transport::Transport;
 use crate::tuning::REQUEST_TICKS;
 
 pub(super) struct ReplicaChanges {
+    /// The steps that have not begun, or that wait until their replicas have opened.
     pending: Vec<RecoveryStep>,
     /// The steps for replicas that were closed before the last write began.
     closed: Vec<RecoveryStep>,
     /// The entries that open replicas have received, and must have stored after that write.
     expected: Vec<(GroupId, LogId)>,
     changes_logs: bool,
+    /// Whether the request must wait for a further write of the log.
     needs_write: bool,
+    /// Whether a write of the log or a job is running for this request.
     is_waiting: bool,
     since: Tick,
     /// The other steps continue after a failure.
@@ -33,15 +32,16 @@ pub(super) struct ReplicaChanges {
 }
 
 impl LocalReplicas<'_> {
-    /// Returns whether a host has joined since the survey. The fence would exclude it.
-    fn has_member_beyond(&self, fence: &HostFence, hosts: &Liveness) -> bool {
-        let (members, mut running) = (self.groups.member_ids(), hosts.running());
+    /// Returns whether a host has joined since the recovery has collected the inventories. The fence would exclude it.
+    fn has_member_unknown_to(&self, fence: &HostFence, hosts: &Liveness) -> bool {
+        let members = self.groups.member_ids();
+        let mut running = hosts.running();
         let is_known = |id: &HostId| fence.remaining.contains(id) || fence.lost.contains(id);
         running.any(|it| members.contains(&it) && !is_known(&it))
     }
 
     /// Installs the fence of a recovery, so that this host refuses the lost hosts, and queues it for the log.
-    /// Fails with `Superseded` if another recovery has come first, or if a member has joined since the survey.
+    /// Fails with `Superseded` if another recovery has come first, or if a member has joined since the recovery has collected the inventories.
     pub(super) fn accept(
         &mut self,
         fence: HostFence,
@@ -49,7 +49,7 @@ impl LocalReplicas<'_> {
         transport: &mut Transport,
     ) -> Result<(), Failure> {
         if transport.fence() != Some(&fence) {
-            if !fence.follows(transport.fence()) || self.has_member_beyond(&fence, hosts) {
+            if !fence.follows(transport.fence()) || self.has_member_unknown_to(&fence, hosts) {
                 return Err(Failure::Superseded);
             }
             tracing::warn!(lost = ?fence.lost, "a recovery excludes the lost hosts");
@@ -60,8 +60,8 @@ impl LocalReplicas<'_> {
     }
 
     /// Returns whether a replica is gone, so that a step would only leave garbage.
-    /// It is gone if its data is being removed. So is a placed group without a stored identity (mark) on this host.
-    fn lacks(&self, id: GroupId) -> bool {
+    /// It is gone if its data is being removed. So is a placed group without replica metadata on this host.
+    fn is_gone(&self, id: GroupId) -> bool {
         // `RESERVED` contains the ids of the catalog and of the groups that it creates.
         let is_placed = id != CATALOG && self.life_cycle.has_placement() && RESERVED.contains(&id);
         self.is_leaving(id) || is_placed && self.reconciler.metadata_of(id).is_none()
@@ -99,7 +99,7 @@ impl ReplicaChanges {
     }
 
     /// Returns the value of a successful step. Keeps the first failure as the outcome of the whole request.
-    fn note<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
+    fn keep_first_failure<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
         result.map_err(|it| self.failure.get_or_insert(it)).ok()
     }
 
@@ -117,35 +117,23 @@ impl ReplicaChanges {
         // A Raft node can ignore entries silently. So the log must now contain them, unless it was compacted or the replica is gone.
         for (id, last) in mem::take(&mut self.expected) {
             let log = host.storage.log(id);
-            if log.term(last.index) != Ok(last.term) && log.begins_after() < last && !host.lacks(id)
+            if log.term(last.index) != Ok(last.term) && log.begins_after() < last && !host.is_gone(id)
             {
-                self.note::<()>(Err(failed(format_args!(
+                self.keep_first_failure::<()>(Err(failed(format_args!(
                     "group {id} has not stored its entries"
                 ))));
             }
         }
         if !self.closed.is_empty() {
-            let (disk, steps) = (host.disk(), mem::take(&mut self.closed).into_iter());
-            let steps = Vec::from_iter(steps.map(|it| (host.storage.recovery_freeze(it.id()), it)));
-            jobs.push(TypedJob::background(move || {
-                let batches = steps
-                    .into_iter()
-                    .map(|(freeze, step)| (disk.change(&step, freeze), step));
-                Some(AgentDone(
-                    number,
-                    AgentJobResult::Prepared(batches.map(|(batch, step)| (step, batch)).collect()),
-                ))
-            }));
+            jobs.push(self.prepare_closed_replicas(number, host));
             self.is_waiting = true;
             return None;
         }
-        for step in mem::take(&mut self.pending)
-            .into_iter()
-            .filter(|it| !host.lacks(it.id()))
-            .collect::<Vec<_>>()
-        {
-            let result = self.take(step, host);
-            self.note(result);
+        let mut steps = mem::take(&mut self.pending);
+        steps.retain(|step| !host.is_gone(step.id()));
+        for step in steps {
+            let result = self.take_step(step, host);
+            self.keep_first_failure(result);
         }
         if mem::take(&mut self.needs_write) {
             host.storage.report(Written::Recovery(number));
@@ -162,53 +150,76 @@ impl ReplicaChanges {
         }
     }
 
-    /// Carries out one step, through the Raft node if the replica is open. A step that changes the log of a closed replica is only
-    /// queued: in `closed` for a job, or in `pending` while the replica is opening.
-    fn take(&mut self, step: RecoveryStep, host: &mut LocalReplicas<'_>) -> Result<(), Failure> {
+    /// Returns the job that turns the steps in `closed` into batches for the log. It has to read the files of their replicas.
+    fn prepare_closed_replicas(
+        &mut self,
+        number: RequestNumber,
+        host: &LocalReplicas<'_>,
+    ) -> TypedJob<AgentDone> {
+        let disk = host.disk();
+        let steps = mem::take(&mut self.closed).into_iter();
+        let steps = Vec::from_iter(steps.map(|step| (host.storage.recovery_freeze(step.id()), step)));
+        TypedJob::background(move || {
+            let batches = steps.into_iter().map(|(freeze, step)| {
+                let batch = disk.change(&step, freeze);
+                (step, batch)
+            });
+            let result = AgentJobResult::Prepared(batches.collect());
+            Some(AgentDone { number, result })
+        })
+    }
+
+    /// Carries out one step, or queues it if it changes the entries of a replica that is not open.
+    fn take_step(&mut self, step: RecoveryStep, host: &mut LocalReplicas<'_>) -> Result<(), Failure> {
         let id = step.id();
-        let open = host.groups.get(id).map(|it| (it.term(), it.last_entry()));
-        // `Forget` removes a group without data. An open replica with an empty log is closed for this.
-        if matches!(step.action, RecoveryAction::Forget)
-            && open.is_none_or(|it| it.1 == LogId::ZERO)
-        {
+        // `Forget` removes a group of which no host has data. Only a closed replica can be removed, and one with entries must stay.
+        let has_entries = host.groups.get(id).is_some_and(|group| group.last_entry() != LogId::ZERO);
+        if matches!(step.action, RecoveryAction::Forget) && !has_entries {
             host.life_cycle.close_at_once(id, host.groups);
         }
-        let open = open.filter(|_| host.groups.contains(id));
-        if open.is_none() && step.changes_log() {
-            match host.life_cycle.is_opening(id) {
-                true => self.pending.push(step),
-                false => self.closed.push(step),
-            }
-            self.needs_write |= !self.closed.is_empty();
-            return Ok(());
+        if host.groups.contains(id) || !step.changes_log() {
+            return self.apply_step(&step, host);
         }
-        let (term, last) =
-            open.unwrap_or((host.storage.log(id).hard_state().current_term, LogId::ZERO));
-        let freeze = step.check(host.storage.recovery_freeze(id), term)?;
-        // These two actions need a closed replica.
-        if matches!(
-            step.action,
-            RecoveryAction::SetAside { .. } | RecoveryAction::Forget
-        ) {
+        if host.life_cycle.is_opening(id) {
+            // The opening job reads the log, so the step has to wait for its end.
+            self.pending.push(step);
+        } else {
+            self.closed.push(step);
+        }
+        // Earlier writes of a closed replica must be durable before a job reads its log.
+        self.needs_write |= !self.closed.is_empty();
+        Ok(())
+    }
+
+    /// Applies a step to an open replica, or stores only the freeze of a closed one. The changes are durable after the next write of the log.
+    /// Fails with `Superseded` if another recovery has come first.
+    fn apply_step(&mut self, step: &RecoveryStep, host: &mut LocalReplicas<'_>) -> Result<(), Failure> {
+        let id = step.id();
+        let (term, last_entry) = match host.groups.get(id) {
+            Some(group) => (group.term(), group.last_entry()),
+            // No step that appends entries gets here for a closed replica, so its last entry is not needed.
+            None => (host.storage.log(id).hard_state().current_term, LogId::ZERO),
+        };
+        let new_freeze = step.check(host.storage.recovery_freeze(id), term)?;
+        // These two actions remove the log, which a running Raft node still needs.
+        if matches!(step.action, RecoveryAction::SetAside { .. } | RecoveryAction::Forget) {
             return Err(failed(format_args!("group {id} has opened meanwhile")));
         }
         self.needs_write = true;
-        freeze
-            .into_iter()
-            .for_each(|it| host.storage.store_recovery_freeze(id, it));
+        if let Some(freeze) = new_freeze {
+            host.storage.store_recovery_freeze(id, freeze);
+        }
         if let Some(group) = host.groups.touch(id) {
-            // The node steps down into the term of the recovery, unless it has reached that already.
+            // In the term of the recovery, the node rejects the entries of all earlier leaders.
             group.await_recovery(Term(step.term));
         }
-        if let Some(entries) = step.entries(last)? {
-            self.expected
-                .extend(entries.entries.last_id().map(|it| (id, it)));
-            host.groups.append_recovered(id, entries);
+        if let Some(append) = step.entries(last_entry)? {
+            self.expected.extend(append.entries.last_id().map(|last| (id, last)));
+            host.groups.append_recovered(id, append);
         }
-        // The group continues with this state, so the stored flag that it differs from the other replicas is cleared.
-        if matches!(step.action, RecoveryAction::Continue(_))
-            && host.groups.get(id).is_some_and(|it| it.diverged.is_some())
-        {
+        // `Continue` makes this replica the only voter, so no majority is left from which its state could differ.
+        let has_diverged = host.groups.get(id).is_some_and(|group| group.diverged.is_some());
+        if matches!(step.action, RecoveryAction::Continue(_)) && has_diverged {
             write_diverged(&mut host.storage.batch, id, None);
         }
         Ok(())
@@ -219,20 +230,17 @@ impl ReplicaChanges {
     pub(super) fn prepared(
         &mut self,
         number: RequestNumber,
-        batches: Vec<(RecoveryStep, Result<Batch, Failure>)>,
+        mut batches: Vec<(RecoveryStep, Result<Batch, Failure>)>,
         host: &mut LocalReplicas<'_>,
     ) -> Option<u64> {
         let mut emptied_catalog = None;
-        for (step, batch) in batches
-            .into_iter()
-            .filter(|it| !host.lacks(it.0.id()))
-            .collect::<Vec<_>>()
-        {
+        batches.retain(|(step, _)| !host.is_gone(step.id()));
+        for (step, batch) in batches {
             let term = host.storage.log(step.id()).hard_state().current_term;
             let batch = step
                 .check(host.storage.recovery_freeze(step.id()), term)
                 .and(batch);
-            let Some(batch) = self.note(batch) else {
+            let Some(batch) = self.keep_first_failure(batch) else {
                 continue;
             };
             host.storage.batch.append_batch(&batch);

@@ -1,6 +1,4 @@
 //! The part of an inventory that a running host has in its memory.
-//!
-//! An *inventory* is a host's answer to the survey of a recovery: the other hosts that it knows, and the replicas that it stores.
 
 use super::LocalReplicas;
 use crate::group::{GroupsView, RunningGroup};
@@ -13,7 +11,7 @@ use crate::recovery::protocol::Inventory;
 use crate::transport::Transport;
 
 /// Returns the facts about a running replica that its files do not show.
-fn open(group: &RunningGroup) -> OpenReplica {
+fn describe_open(group: &RunningGroup) -> OpenReplica {
     OpenReplica {
         members: (group.members_index(), group.members().to_conf_state()),
         commit: group.committed(),
@@ -44,7 +42,7 @@ pub(crate) fn describe_cluster(
             .iter()
             .map(|(&id, it)| (id, it.clone()))
             .collect(),
-        roster: catalog.member_ids().collect(),
+        catalog_members: catalog.member_ids().collect(),
         heard: hosts.running().collect(),
         outdated: groups.member_ids().into_iter().filter(is_old).collect(),
         has_leases: groups.settings.has_leases,
@@ -53,7 +51,7 @@ pub(crate) fn describe_cluster(
 }
 
 impl LocalReplicas<'_> {
-    /// Collects the in-memory facts for a survey, which a job then combines with the files. `only` limits the survey to one group.
+    /// Collects the in-memory facts for the inventory, which a job then combines with the files. `only` limits them to one group.
     pub(super) fn in_memory(
         &self,
         mut inventory: Inventory,
@@ -70,7 +68,7 @@ impl LocalReplicas<'_> {
             open: groups
                 .all()
                 .filter(|it| is_wanted(it.id()))
-                .map(|it| (it.id(), open(it)))
+                .map(|it| (it.id(), describe_open(it)))
                 .collect(),
             leaving: storage
                 .logged_groups()
@@ -80,7 +78,7 @@ impl LocalReplicas<'_> {
             without_state: self.reconciler.without_state().collect(),
             ..InMemoryState::default()
         };
-        // A full survey lists each group that runs on all hosts with its first voters, even if it has no data here. For the first group,
+        // A full inventory lists each group that runs on all hosts with its first voters, even if it has no data here. For the first group,
         // these are the founders of the cluster, encoded as 8 bytes each.
         if only.is_none() {
             let voters = |id| {

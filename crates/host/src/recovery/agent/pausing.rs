@@ -13,11 +13,17 @@ use crate::recovery::protocol::{LeaderPosition, PauseRequest, ReplicaPosition, S
 use crate::small::SortedMap;
 use crate::tuning::{BACKUP_SPLIT_TICKS, MAX_WRITE_PAUSE, SPLIT_DELAY_TICKS};
 
+struct WritePause {
+    /// The time at which the pause ends by itself.
+    until: Instant,
+    /// The groups that this host led when the pause began, with their terms.
+    led_terms: SortedMap<GroupId, Term>,
+}
+
 /// The pauses, by the sessions of their backups.
 #[derive(Default)]
 pub(crate) struct Pauses {
-    /// Each has the time at which it ends by itself, and the terms of the groups that this host has led since.
-    writes: SortedMap<SessionId, (Instant, SortedMap<GroupId, Term>)>,
+    writes: SortedMap<SessionId, WritePause>,
     /// Each has the tick at which it ends by itself.
     splits: SortedMap<SessionId, Tick>,
     /// The last tick at which no backup has delayed the splits.
@@ -27,7 +33,8 @@ pub(crate) struct Pauses {
 /// Reports the term of a replica to a backup, and the commit index if it leads. `led` has the groups that this host led when the write
 /// pause began, with their terms. The same term now shows that the leader has not changed.
 fn position(group: &RunningGroup, led: Option<&SortedMap<GroupId, Term>>) -> ReplicaPosition {
-    let (term, commit) = (group.term(), group.committed());
+    let term = group.term();
+    let commit = group.committed();
     // Before its first commit, a leader may not know those of earlier terms.
     let is_informed = || group.term_at(commit) == Some(term);
     ReplicaPosition {
@@ -75,27 +82,26 @@ impl Pauses {
             PauseRequest::No => positions(None),
             PauseRequest::Begin(session) => {
                 let led = groups.all().filter(|it| it.is_leader());
-                let terms = led.map(|it| (it.id(), it.term())).collect();
+                let led_terms = led.map(|it| (it.id(), it.term())).collect();
                 // Backups that follow each other must not add up their pauses.
                 // So a new pause ends with the earliest running one. `slowness` scales the limit with the configured timeouts.
-                let until = self.writes.values().map(|it| it.0).min().unwrap_or(
+                let until = self.writes.values().map(|pause| pause.until).min().unwrap_or(
                     groups.instant + MAX_WRITE_PAUSE.mul_f64(groups.settings.timeout_factor()),
                 );
-                self.writes.insert(session, (until, terms));
+                self.writes.insert(session, WritePause { until, led_terms });
                 Vec::new()
             }
             PauseRequest::End(session) => {
-                let replicas = positions(self.writes.get(&session).map(|it| &it.1));
+                let replicas = positions(self.writes.get(&session).map(|pause| &pause.led_terms));
                 self.writes.remove(&session);
                 replicas
             }
             PauseRequest::Splits(session, waits) => {
-                match waits {
-                    true => self
-                        .splits
-                        .insert(session, groups.now() + SPLIT_DELAY_TICKS),
-                    false => self.splits.remove(&session),
-                };
+                if waits {
+                    self.splits.insert(session, groups.now() + SPLIT_DELAY_TICKS);
+                } else {
+                    self.splits.remove(&session);
+                }
                 Vec::new()
             }
         }
@@ -103,7 +109,8 @@ impl Pauses {
 
     /// Returns whether the leaders on this host must append no writes, because a backup is choosing its point in time.
     pub(crate) fn stops_writes(&self) -> bool {
-        !self.writes.is_empty() && !planted!(CutUnpaused)
+        planted!(CutUnpaused => return false);
+        !self.writes.is_empty()
     }
 
     /// Returns whether new splits must wait for a backup. The delay is limited, so that overlapping backups cannot block splits forever.
@@ -114,7 +121,7 @@ impl Pauses {
     /// Ends the expired pauses, so that a backup whose caller has disappeared blocks neither writes nor splits.
     pub(super) fn tick(&mut self, groups: &GroupsView) {
         let now = groups.now();
-        self.writes.retain(|_, it| it.0 > groups.instant);
+        self.writes.retain(|_, pause| pause.until > groups.instant);
         self.splits.retain(|_, until| *until > now);
         if self.splits.is_empty() {
             self.splits_free_at = now;

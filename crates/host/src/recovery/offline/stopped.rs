@@ -1,6 +1,6 @@
-//! A host without an engine. It serves its own requests from its directory, and sends the others in conversations.
+//! A host without an engine. It serves its own requests from its directory, and sends the others over the network.
 //!
-//! A *conversation* runs the network on the calling thread until the awaited replies have arrived. Each request has its own `Link`.
+//! The network runs on the calling thread, and only until the awaited replies have arrived.
 
 use std::collections::VecDeque;
 use std::io;
@@ -45,7 +45,9 @@ pub(super) struct StoppedHost<'n> {
 
 struct FirstState {
     members: Arc<Members>,
-    replicas: (LogIndex, almadia::ConfState),
+    applied: LogIndex,
+    /// The Raft membership at `applied`.
+    replicas: almadia::ConfState,
     listed: SortedMap<GroupId, bytes::Bytes>,
     deleted: Vec<GroupId>,
     has_disk: bool,
@@ -66,7 +68,7 @@ impl Conversation for PendingReplies<'_> {
         self.transport.handle(event);
     }
 
-    /// Advances the clock of the transport, collects the replies, and returns the next network effect. Also notes if another host reports
+    /// Advances the clock of the transport, collects the replies, and returns the next network action. Also notes if another host reports
     /// this directory as outdated.
     fn poll(&mut self, now: Instant) -> Option<NetAction> {
         if self.clock.ticks(now) > 0 {
@@ -105,13 +107,12 @@ impl<'n> StoppedHost<'n> {
         network: &'n mut dyn Network,
     ) -> Result<Self, OpenError> {
         let directory = HostDirectory::open(files, &settings)?;
-        let (log, metadata) = (directory.log.group(FIRST_GROUP), &directory.metadata);
-        let plan = metadata
-            .identity
-            .plan
-            .clone()
-            .filter(|_| metadata.identity.has_started)
-            .ok_or(OpenError::Identity)?;
+        let log = directory.log.group(FIRST_GROUP);
+        let metadata = &directory.metadata;
+        if !metadata.identity.has_started {
+            return Err(OpenError::Identity);
+        }
+        let plan = metadata.identity.plan.clone().ok_or(OpenError::Identity)?;
         let mut replica = first_replica(machine, plan.cluster, &metadata.former_clusters);
         let mut storage = GroupStorage::new(log.clone(), plan.conf_state());
         let mut open = || replica.open(&mut storage, &directory.snapshots, Members::new(&plan));
@@ -120,7 +121,8 @@ impl<'n> StoppedHost<'n> {
         let listed = replica.group_ids();
         let first = FirstState {
             members: Arc::clone(replica.members()),
-            replicas: (replica.last_applied().index, replica.replicas().clone()),
+            applied: replica.last_applied().index,
+            replicas: replica.replicas().clone(),
             listed: listed
                 .map(|id| (id, replica.first_voters_of(id).unwrap_or_default()))
                 .collect(),
@@ -152,16 +154,18 @@ impl<'n> StoppedHost<'n> {
     }
 
     pub(super) fn write(&mut self, batch: &Batch) -> Result<(), OpenError> {
-        match batch.is_empty() {
-            true => Ok(()),
-            false => Ok(self.directory.log.write(batch)?),
+        if batch.is_empty() {
+            Ok(())
+        } else {
+            Ok(self.directory.log.write(batch)?)
         }
     }
 
-    /// Collects the facts for a survey that the files do not show.
+    /// Collects the facts for the inventory that the files do not show.
     /// The first group counts as open, unless the recovery has replaced its state.
     fn in_memory(&mut self) -> InMemoryState {
-        let (first, me) = (&self.first, self.disk.me);
+        let first = &self.first;
+        let me = self.disk.me;
         let mut inventory = Inventory {
             nonce: self.directory.random.id(),
             fence: self.directory.fence(),
@@ -179,14 +183,14 @@ impl<'n> StoppedHost<'n> {
             .entry(me)
             .or_insert_with(|| own_member(&self.settings));
         let open = OpenReplica {
-            members: first.replicas.clone(),
-            commit: first.replicas.0,
-            applied: first.replicas.0,
+            members: (first.applied, first.replicas.clone()),
+            commit: first.applied,
+            applied: first.applied,
             has_disk: first.has_disk,
             is_working: true,
         };
         // A copy from another host replaces the state.
-        let is_current = self.disk.log.begins_after().index <= first.replicas.0;
+        let is_current = self.disk.log.begins_after().index <= first.applied;
         InMemoryState {
             inventory,
             open: is_current
@@ -218,8 +222,7 @@ impl<'n> StoppedHost<'n> {
             }
             RecoveryRequest::Change(fence, steps) => (fence, steps),
         };
-        // The fence, which excludes the lost hosts, is written together with all steps. Each step is checked against the stored freeze
-        // (hold) of its replica.
+        // The fence, which excludes the lost hosts, is written together with all steps.
         let mut batch = Batch::default();
         if let Some(fence) = fence {
             write_fence(&mut batch, Some(&fence));
@@ -282,10 +285,10 @@ impl HostClient for StoppedHost<'_> {
             request,
         } in requests
         {
-            asked.push(match to.non_zero().filter(|_| to != self.disk.me) {
+            asked.push(match to.non_zero() {
                 _ if self.error.is_some() => Err(Err(Failure::Silence)),
-                Some(node) => Ok(self.transport.ask(node, member, &encode(&request))),
-                None => Err(self.serve(request)),
+                Some(node) if to != self.disk.me => Ok(self.transport.ask(node, member, &encode(&request))),
+                Some(_) | None => Err(self.serve(request)),
             });
         }
         let mut replies = self.converse(
